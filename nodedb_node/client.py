@@ -14,9 +14,9 @@ from typing import Any, Self, TypeVar
 
 from nodedb_node.errors import NOT_APPLIED
 
-PATIENCE_S = 30.0  # the most that the node may take for any part of a request, not for all of it
+PATIENCE_S = 30.0  # the timeout of each socket operation, not of a whole request
 SEND_BYTES = 1 << 18
-PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # before the first retry, and before later ones
+PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # the first and the longest pause between retries
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ class Refused(Exception):
 
 
 class Busy(Refused):
-    """The node cannot do it now, and `retried` tries again."""
+    """A transient refusal, after which `retry_while_busy` tries again."""
 
 
 class TooLong(Exception):
@@ -37,7 +37,7 @@ class TooLong(Exception):
 class ErrorReply:
     """An error among the replies of a pipeline."""
 
-    line: bytes  # with its minus sign
+    line: bytes  # the error line, including its minus sign
 
     def __str__(self) -> str:
         return self.line[1:].decode(errors="replace")
@@ -57,7 +57,7 @@ def command(*arguments: bytes) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join([b"$%d\r\n%s\r\n" % (len(part), part) for part in arguments])
 
 
-def retried(work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
+def retry_while_busy(work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
     """Repeats the work while it raises Busy. After `patience_s` the last Busy is raised, which is a Refused."""
     until, pause_s = time.monotonic() + patience_s, PAUSE_S
     while True:
@@ -71,7 +71,8 @@ def retried(work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
 
 
 def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
-    """Trusts the system's CAs if `ca` is empty; the client's certificate is optional. Raises OSError."""
+    """Returns a TLS context that trusts the system's CAs if `ca` is empty; the client's certificate is optional. Raises
+    OSError."""
     context = ssl.create_default_context(cafile=ca or None)
     if cert:
         context.load_cert_chain(cert, key or None)
@@ -82,7 +83,7 @@ class Connection:
     """A connection that speaks RESP2."""
 
     def __init__(self, connected: socket.socket, bytes_max: float = math.inf, timeout_s: float = PATIENCE_S) -> None:
-        """bytes_max: of all replies together."""
+        """`bytes_max` limits the total size of all replies."""
         self._socket, self._bytes_left, self._timeout_s = connected, bytes_max, timeout_s
         self._is_limited = bytes_max < math.inf
         self._socket.settimeout(timeout_s)
@@ -100,7 +101,7 @@ class Connection:
         self.close()
 
     def close(self) -> None:
-        """A thread that waits for a reply gets an error."""
+        """Closes the connection. A thread that waits for a reply gets an error."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._file.close()
@@ -111,11 +112,11 @@ class Connection:
         self._send(commands)
         lines = []
         for _ in range(count):
-            lines.append(line := self._line())
-            self._value(line)
+            lines.append(line := self._read_line())
+            self._read_value(line)
         return lines
 
-    def integers(self, commands: bytes, count: int) -> list[bytes]:
+    def run_integer_commands(self, commands: bytes, count: int) -> list[bytes]:
         """As `run`, but faster, for commands whose replies are integers or errors. Each line keeps its end."""
         self._send(commands)
         lines = list(islice(self._file, count))
@@ -123,7 +124,7 @@ class Connection:
             raise ConnectionResetError("the node closed the connection")
         return lines
 
-    def must(self, *arguments: bytes) -> bytes:
+    def call_or_raise(self, *arguments: bytes) -> bytes:
         (reply,) = self.run(command(*arguments), 1)
         if reply.startswith(b"-"):
             raise Refused(str(ErrorReply(reply)))
@@ -141,37 +142,37 @@ class Connection:
         return self.replies(b"".join(command(*one) for one in commands), len(commands))
 
     def replies(self, commands: bytes, count: int) -> list[Any]:
-        """As `values`, for encoded commands."""
+        """Sends `count` encoded commands, and returns their decoded replies."""
         self._send(commands)
-        return [self._value(self._line()) for _ in range(count)]
+        return [self._read_value(self._read_line()) for _ in range(count)]
 
-    def slow_value(self, *arguments: bytes) -> Any:
+    def call_without_timeout(self, *arguments: bytes) -> Any:
         """Returns one reply as `values` does. Only the node's own deadline limits the wait for it."""
         self._send(command(*arguments))
         self._socket.settimeout(None)
-        line = self._line()
+        line = self._read_line()
         self._socket.settimeout(self._timeout_s)
-        return self._value(line)
+        return self._read_value(line)
 
     def _send(self, data: bytes) -> None:
         view, at = memoryview(data), 0
         while at < len(view):
             at += self._socket.send(view[at : at + SEND_BYTES])
 
-    def _line(self) -> bytes:
+    def _read_line(self) -> bytes:
         line = self._file.readline()
         if line[-1:] != b"\n":
             raise ConnectionResetError("the node closed the connection")
         if self._is_limited:
-            self._count(len(line))
+            self._count_reply_bytes(len(line))
         return line[:-2]
 
-    def _count(self, size: int) -> None:
+    def _count_reply_bytes(self, size: int) -> None:
         self._bytes_left -= size
         if self._bytes_left < 0:
             raise TooLong
 
-    def _value(self, line: bytes) -> Any:
+    def _read_value(self, line: bytes) -> Any:
         """Reads the rest of the reply that begins with this line."""
         kind = line[:1]
         if kind not in (b"$", b":", b"*"):
@@ -184,8 +185,8 @@ class Connection:
         if number < 0:
             return None
         if kind == b"*":
-            return [self._value(self._line()) for _ in range(number)]
-        self._count(number)
+            return [self._read_value(self._read_line()) for _ in range(number)]
+        self._count_reply_bytes(number)
         data = self._file.read(number + 2)
         if len(data) < number + 2:
             raise ConnectionResetError("the node closed the connection")

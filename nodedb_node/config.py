@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from nodedb_node import spelling
-from nodedb_node.families import check as check_families
+from nodedb_node.families import validate_rules as check_families
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -22,7 +22,7 @@ VALUE_BYTES_MAX = 16 * MIB
 ENTRY_BYTES_MAX = 17 * MIB
 BATCH_BYTES_MAX = 1 * MIB
 STALE_MS_MAX = 600_000  # fits into dest.stale (csrc/engine/dest.h)
-WORKERS_MAX = 64  # each pair of processes has a ring: memory and looking at them grow with the square
+WORKERS_MAX = 64  # each pair of processes has a ring, so memory and polling grow quadratically
 
 STORAGE = re.compile(r"file:///[^?#]+|s3://[a-z0-9][a-z0-9.-]+(/[^?#]*)?")
 
@@ -33,7 +33,7 @@ Auto = Literal["auto"]
 LONG_SCRIPT_MS = 800
 
 
-def about(unit: str, reason: str) -> Meta:
+def describe_setting(unit: str, reason: str) -> Meta:
     """The unit of a key and the reason for its default; docs/configuration.md is made from both."""
     return Meta(title=unit, description=reason)
 
@@ -41,43 +41,53 @@ def about(unit: str, reason: str) -> Meta:
 class NodeSection(Struct, frozen=True):
     """The node as a whole."""
 
-    data_dir: Annotated[str, Meta(min_length=1), about("path", "Directory for all of the node's data.")] = (
+    data_dir: Annotated[str, Meta(min_length=1), describe_setting("path", "Directory for all of the node's data.")] = (
         "./nodedb-data"
     )
-    bind: Annotated[str, Meta(min_length=1), about("address", "Address to listen on. Set a password first.")] = (
-        "127.0.0.1"
-    )
+    bind: Annotated[
+        str, Meta(min_length=1), describe_setting("address", "Address to listen on. Set a password first.")
+    ] = "127.0.0.1"
     announce: Annotated[
-        str, about("host", "Name or address that clients and peers are given. Empty: the bind address.")
+        str, describe_setting("host", "Name or address that clients and peers are given. Empty: the bind address.")
     ] = ""
     zone: Annotated[
         str,
         Meta(pattern=r"^[A-Za-z0-9._-]{0,63}\Z"),
-        about("name", "Rack or availability zone. Replicas of a key go to different zones. Empty: its own zone."),
+        describe_setting(
+            "name", "Rack or availability zone. Replicas of a key go to different zones. Empty: its own zone."
+        ),
     ] = ""
 
 
 class ClientsSection(Struct, frozen=True):
     """Connections that use the Redis protocol."""
 
-    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
-    port: Annotated[Port, about("port", "Port shared by all workers. 0: any free port.")] = 6379
-    worker_port: Annotated[Port, about("port", "Worker i listens on this + i. 0: any free ports.")] = 7000
+    bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, describe_setting("port", "Port shared by all workers. 0: any free port.")] = 6379
+    worker_port: Annotated[Port, describe_setting("port", "Worker i listens on this + i. 0: any free ports.")] = 7000
     mode: Annotated[
-        Literal["forward", "moved"], about("choice", "Whether the shared port forwards commands or replies MOVED.")
+        Literal["forward", "moved"],
+        describe_setting("choice", "Whether the shared port forwards commands or replies MOVED."),
     ] = "forward"
+    pipeline_order: Annotated[
+        Literal["default", "strict"],
+        describe_setting(
+            "choice",
+            "Which writes wait for their connection's earlier writes: pushes, deletes and the like, or all of them.",
+        ),
+    ] = "default"
     connections_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),
-        about("connections", "Client limit of the node, divided among its workers."),
+        describe_setting("connections", "Client limit of the node, divided among its workers."),
     ] = 10_000
     query_bytes_max: Annotated[
-        int, Meta(ge=1 * MIB, le=1 * GIB), about("bytes", "Limit on a connection's unparsed input.")
+        int, Meta(ge=1 * MIB, le=1 * GIB), describe_setting("bytes", "Limit on a connection's unparsed input.")
     ] = 32 * MIB
     output_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=4 * GIB),
-        about(
+        describe_setting(
             "bytes",
             "Limit on a connection's unread replies. Its pipeline pauses there, and it is closed if it reads "
             "nothing for deadline_ms.",
@@ -85,140 +95,163 @@ class ClientsSection(Struct, frozen=True):
     ] = 64 * MIB
     password_file: Annotated[
         str,
-        about("path", "File whose first line becomes the default user's password at each start."),
+        describe_setting("path", "File whose first line becomes the default user's password at each start."),
     ] = ""
     users_file: Annotated[
         str,
-        about("path", "Redis ACL file that is loaded at the first start only."),
+        describe_setting("path", "Redis ACL file that is loaded at the first start only."),
     ] = ""
     keyspace_events: Annotated[
         str,
         Meta(pattern=r"^[Ag$lshzxeKEtmdn]*$"),
-        about("letters", "Keyspace events to publish, as in notify-keyspace-events. Empty: none."),
+        describe_setting("letters", "Keyspace events to publish, as in notify-keyspace-events. Empty: none."),
     ] = ""
     protected_mode: Annotated[
-        bool, about("flag", "Accept only loopback clients while the default user has no password.")
+        bool, describe_setting("flag", "Accept only loopback clients while the default user has no password.")
     ] = True
     keepalive_s: Annotated[
         int,
         Meta(ge=0, le=32_767),
-        about("s", "Idle time before TCP keepalive probes detect vanished clients. 0: never."),
+        describe_setting("s", "Idle time before TCP keepalive probes detect vanished clients. 0: never."),
     ] = 300
     auth_failures_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),
-        about("failures", "Failed logins per minute, address and worker before AUTH is refused."),
+        describe_setting("failures", "Failed logins per minute, address and worker before AUTH is refused."),
     ] = 60
     auth_ms: Annotated[
         int,
         Meta(ge=0, le=3_600_000),
-        about("ms", "Time a connection has to authenticate. 0: no limit."),
+        describe_setting("ms", "Time a connection has to authenticate. 0: no limit."),
     ] = 60_000
     tls: Annotated[
         Literal["off", "both", "only"],
-        about("choice", "both: TLS on tls_port and tls_worker_port too. only: TLS on the usual ports."),
+        describe_setting("choice", "both: TLS on tls_port and tls_worker_port too. only: TLS on the usual ports."),
     ] = "off"
-    tls_port: Annotated[Port, about("port", "Shared TLS port if tls is both. 0: any free port.")] = 6380
-    tls_worker_port: Annotated[Port, about("port", "Like worker_port, for TLS if tls is both. 0: any free ports.")] = (
-        8000
-    )
-    tls_cert: Annotated[str, about("path", "Server certificate and its chain (PEM).")] = ""
-    tls_key: Annotated[str, about("path", "Private key, without a passphrase (PEM).")] = ""
-    tls_ca: Annotated[str, about("path", "CAs that issue client certificates (PEM).")] = ""
+    tls_port: Annotated[Port, describe_setting("port", "Shared TLS port if tls is both. 0: any free port.")] = 6380
+    tls_worker_port: Annotated[
+        Port, describe_setting("port", "Like worker_port, for TLS if tls is both. 0: any free ports.")
+    ] = 8000
+    tls_cert: Annotated[str, describe_setting("path", "Server certificate and its chain (PEM).")] = ""
+    tls_key: Annotated[str, describe_setting("path", "Private key, without a passphrase (PEM).")] = ""
+    tls_ca: Annotated[str, describe_setting("path", "CAs that issue client certificates (PEM).")] = ""
     tls_crl: Annotated[
-        str, about("path", "One revocation list per CA in tls_ca (PEM). Empty: no revocation checks.")
+        str, describe_setting("path", "One revocation list per CA in tls_ca (PEM). Empty: no revocation checks.")
     ] = ""
     tls_auth_clients: Annotated[
         Literal["no", "optional", "yes"],
-        about("choice", "Whether clients need a certificate from tls_ca. Passwords are still required."),
+        describe_setting("choice", "Whether clients need a certificate from tls_ca. Passwords are still required."),
     ] = "no"
-    tls_handshake_ms: Annotated[int, Meta(ge=100, le=60_000), about("ms", "Time limit of a TLS handshake.")] = 4_000
+    tls_handshake_ms: Annotated[
+        int, Meta(ge=100, le=60_000), describe_setting("ms", "Time limit of a TLS handshake.")
+    ] = 4_000
     tls_handshakes_max: Annotated[
-        int, Meta(ge=1, le=100_000), about("handshakes", "Concurrent TLS handshakes per worker.")
+        int, Meta(ge=1, le=100_000), describe_setting("handshakes", "Concurrent TLS handshakes per worker.")
     ] = 256
     deadline_ms: Annotated[
-        int, Meta(ge=10, le=600_000), about("ms", "Time until a command fails with -DEADLINE or -UNKNOWN.")
+        int, Meta(ge=10, le=600_000), describe_setting("ms", "Time until a command fails with -DEADLINE or -UNKNOWN.")
     ] = 4_000
     script_ms_max: Annotated[
         int,
         Meta(ge=10, le=60_000),
-        about(
+        describe_setting(
             "ms",
             "CPU time after which a script is stopped and rolled back. A script blocks its worker, so above 800 "
             "deadline_ms is raised to at least three times this value.",
         ),
     ] = 500
+    copy_bytes_max: Annotated[
+        int,
+        Meta(ge=0, le=1 << 20),
+        describe_setting(
+            "bytes",
+            "A script or command whose keys span vShards copies a collection whole up to this size, and otherwise "
+            "only the pages that it uses.",
+        ),
+    ] = 16_384
+    stage_bytes: Annotated[
+        int,
+        Meta(ge=1024, le=8 << 20),
+        describe_setting(
+            "bytes", "A larger result of a command whose keys span vShards is sent to its vShard in chunks."
+        ),
+    ] = 1 << 20
     sentinel_port: Annotated[
-        Port, about("port", "Port for Redis Sentinel's discovery protocol, usually 26379. 0: off.")
+        Port, describe_setting("port", "Port for Redis Sentinel's discovery protocol, usually 26379. 0: off.")
     ] = 0
     sentinel_name: Annotated[
-        str, Meta(pattern=r"^[!-~]{1,128}\Z"), about("name", "Master name that Sentinel clients ask for.")
+        str, Meta(pattern=r"^[!-~]{1,128}\Z"), describe_setting("name", "Master name that Sentinel clients ask for.")
     ] = "mymaster"
     sentinel_master: Annotated[
         Literal["auto", "one", "each"],
-        about(
-            "choice", "Whether all nodes name one master, or each itself. auto: one, in a cluster founded by 0.6.0 on."
+        describe_setting(
+            "choice", "Whether all nodes name one master, or each itself. auto: one, if founded by 0.6.0 or later."
         ),
     ] = "auto"
     sentinel_announce: Annotated[
-        str, about("host", "Name or address of this node for Sentinel clients. Empty: [node] announce.")
+        str, describe_setting("host", "Name or address of this node for Sentinel clients. Empty: [node] announce.")
     ] = ""
     sentinel_announce_ports: Annotated[
         list[str],
-        about("OUTER:INNER", "Ports that NAT maps to port, tls_port or sentinel_port, such as 16379:6379."),
+        describe_setting("OUTER:INNER", "Ports that NAT maps to port, tls_port or sentinel_port, such as 16379:6379."),
     ] = []
 
 
 class HttpSection(Struct, frozen=True):
     """Health, metrics and the admin page, served by the control process."""
 
-    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
-    port: Annotated[Port, about("port", "HTTP port. 0: any free port.")] = 6480
+    bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, describe_setting("port", "HTTP port. 0: any free port.")] = 6480
     token_file: Annotated[
         str,
-        about("path", "File with the admin token, at least 16 bytes. Empty: admin.token in data_dir."),
+        describe_setting("path", "File with the admin token, at least 16 bytes. Empty: admin.token in data_dir."),
     ] = ""
     hosts: Annotated[
         list[str],
-        about("names", "Extra host names that loopback clients may use without the token."),
+        describe_setting("names", "Extra host names that loopback clients may use without the token."),
     ] = []
-    tls_cert: Annotated[str, about("path", "Certificate for HTTPS (PEM). Empty: plain HTTP.")] = ""
-    tls_key: Annotated[str, about("path", "Private key, without a passphrase (PEM).")] = ""
+    tls_cert: Annotated[str, describe_setting("path", "Certificate for HTTPS (PEM). Empty: plain HTTP.")] = ""
+    tls_key: Annotated[str, describe_setting("path", "Private key, without a passphrase (PEM).")] = ""
 
 
 class PeersSection(Struct, frozen=True):
     """Connections between nodes: QUIC, with one UDP port per process."""
 
-    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
-    port: Annotated[Port, about("port", "UDP port of the control process. 0: any free port.")] = 6490
-    worker_port: Annotated[Port, about("port", "Worker i uses this UDP port + i. 0: any free ports.")] = 6500
+    bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, describe_setting("port", "UDP port of the control process. 0: any free port.")] = 6490
+    worker_port: Annotated[Port, describe_setting("port", "Worker i uses this UDP port + i. 0: any free ports.")] = 6500
     socket_bytes: Annotated[
         int,
         Meta(ge=128 * KIB, le=256 * MIB),
-        about("bytes", "UDP socket buffer size. Exceeding net.core.rmem_max needs CAP_NET_ADMIN."),
+        describe_setting("bytes", "UDP socket buffer size. Exceeding net.core.rmem_max needs CAP_NET_ADMIN."),
     ] = 8 * MIB
-    gso: Annotated[bool, about("flag", "Use UDP segmentation offload, unless the driver fails.")] = True
+    gso: Annotated[bool, describe_setting("flag", "Use UDP segmentation offload, unless the driver fails.")] = True
     seeds: Annotated[
         list[str],
-        about("HOST:PORT", "Peers to contact when no node is at its known address. Names are allowed."),
+        describe_setting("HOST:PORT", "Peers to contact when no node is at its known address. Names are allowed."),
     ] = []
     secret_file: Annotated[
-        str, about("path", "File with the cluster's secret. An empty node uses it to join a founder or seed.")
+        str,
+        describe_setting("path", "File with the cluster's secret. An empty node uses it to join a founder or seed."),
     ] = ""
     founders: Annotated[
         list[str],
-        about("HOST:PORT", "The first nodes, as they announce themselves. They found a cluster if all are empty."),
+        describe_setting(
+            "HOST:PORT", "The first nodes, as they announce themselves. They found a cluster if all are empty."
+        ),
     ] = []
     multicast: Annotated[
         str,
-        about("HOST:PORT", "Multicast group for finding peers that have moved. Empty: off."),
+        describe_setting("HOST:PORT", "Multicast group for finding peers that have moved. Empty: off."),
     ] = "239.255.64.90:6491"
     security: Annotated[
         Literal["mtls", "insecure"],
-        about("choice", "mtls: peers need certificates. insecure: anyone can act as a peer."),
+        describe_setting("choice", "mtls: peers need certificates. insecure: anyone can act as a peer."),
     ] = "mtls"
     certificate_days: Annotated[
-        int, Meta(ge=1, le=825), about("days", "Lifetime of a node's certificate, which renews automatically.")
+        int,
+        Meta(ge=1, le=825),
+        describe_setting("days", "Lifetime of a node's certificate, which renews automatically."),
     ] = 30
 
 
@@ -227,12 +260,14 @@ class RdmaSection(Struct, frozen=True):
 
     mode: Annotated[
         Literal["auto", "on", "off"],
-        about("choice", "auto: use a device if there is one. on: also refuse to start without one."),
+        describe_setting("choice", "auto: use a device if there is one. on: also refuse to start without one."),
     ] = "auto"
-    device: Annotated[str, about("name", "RDMA device, such as mlx5_0. Empty: the one with the peer address.")] = ""
+    device: Annotated[
+        str, describe_setting("name", "RDMA device, such as mlx5_0. Empty: the one with the peer address.")
+    ] = ""
     gid_index: Annotated[
         Annotated[int, Meta(ge=0, le=255)] | Auto,
-        about("index", "Entry of the port's GID table. auto: that of the peer address, preferring RoCE v2."),
+        describe_setting("index", "Entry of the port's GID table. auto: that of the peer address, preferring RoCE v2."),
     ] = "auto"
 
 
@@ -241,36 +276,41 @@ class CpuSection(Struct, frozen=True):
 
     workers: Annotated[
         Annotated[int, Meta(ge=1, le=WORKERS_MAX)] | Auto,
-        about("processes", "auto: usable cores minus one, at least 1 and at most one per group."),
+        describe_setting("processes", "auto: usable cores minus one, at least 1 and at most one per group."),
     ] = "auto"
     pin: Annotated[
-        bool | Auto, about("choice", "Pin workers to cores. auto: if a core is spare and no quota applies.")
+        bool | Auto, describe_setting("choice", "Pin workers to cores. auto: if a core is spare and no quota applies.")
     ] = "auto"
-    control_core: Annotated[Core | Auto, about("core", "Core for control. auto: the first spare one.")] = "auto"
+    control_core: Annotated[Core | Auto, describe_setting("core", "Core for control. auto: the first spare one.")] = (
+        "auto"
+    )
     smt: Annotated[
-        Literal["all", "one"], about("choice", "one: a worker per physical core. all: per hardware thread.")
+        Literal["all", "one"], describe_setting("choice", "one: a worker per physical core. all: per hardware thread.")
     ] = "one"
-    numa: Annotated[bool, about("flag", "Bind a pinned worker's memory to its NUMA node.")] = True
+    numa: Annotated[bool, describe_setting("flag", "Bind a pinned worker's memory to its NUMA node.")] = True
     cores: Annotated[
         list[Core],
-        about("cores", "Cores the node may use, e.g. to share a machine between nodes. Empty: all."),
+        describe_setting("cores", "Cores the node may use, e.g. to share a machine between nodes. Empty: all."),
     ] = []
-    reserved: Annotated[list[Core], about("cores", "Cores to leave to other programs.")] = []
+    reserved: Annotated[list[Core], describe_setting("cores", "Cores to leave to other programs.")] = []
 
 
 class WalSection(Struct, frozen=True):
     """The write-ahead log of each worker."""
 
     segment_bytes: Annotated[
-        int, Meta(ge=20 * MIB, le=1 * GIB), about("bytes", "Size of a log file. Files are pre-zeroed and recycled.")
+        int,
+        Meta(ge=20 * MIB, le=1 * GIB),
+        describe_setting("bytes", "Size of a log file. Files are pre-zeroed and recycled."),
     ] = 64 * MIB
     backend: Annotated[
-        Literal["auto", "uring", "thread"], about("choice", "auto: io_uring where allowed, otherwise a thread.")
+        Literal["auto", "uring", "thread"],
+        describe_setting("choice", "auto: io_uring where allowed, otherwise a thread."),
     ] = "auto"
     floor_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "Free disk space below which writes, except deletes, are refused."),
+        describe_setting("bytes", "Free disk space below which writes, except deletes, are refused."),
     ] = 128 * MIB
 
 
@@ -280,11 +320,11 @@ class StoreSection(Struct, frozen=True):
     dirty_bytes_max: Annotated[
         int,
         Meta(ge=64 * KIB, le=64 * GIB),
-        about("bytes", "Dirty rows per worker that trigger a checkpoint. Lower if memory is small."),
+        describe_setting("bytes", "Dirty rows per worker that trigger a checkpoint. Lower if memory is small."),
     ] = 64 * MIB
     memory_bytes_max: Annotated[
         Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
-        about(
+        describe_setting(
             "bytes",
             "Rows cached per worker. Writes wait when dirty rows fill it. auto: half of the memory left after "
             "the processes' own needs, divided among the workers.",
@@ -293,7 +333,7 @@ class StoreSection(Struct, frozen=True):
     maxmemory: Annotated[
         int,
         Meta(ge=0, le=1 << 60),
-        about(
+        describe_setting(
             "bytes",
             "Limit on the node's keys and values, in memory and on disk. 0: no limit.",
         ),
@@ -309,33 +349,49 @@ class StoreSection(Struct, frozen=True):
             "volatile-random",
             "volatile-ttl",
         ],
-        about("choice", "Which keys to evict above maxmemory. noeviction refuses writes instead."),
+        describe_setting("choice", "Which keys to evict above maxmemory. noeviction refuses writes instead."),
     ] = "noeviction"
     log_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "Log size per worker that triggers a checkpoint. Bounds the restart time."),
+        describe_setting("bytes", "Log size per worker that triggers a checkpoint. Bounds the restart time."),
     ] = 256 * MIB
     txn_rows_max: Annotated[
-        int, Meta(ge=100, le=1_000_000), about("rows", "Rows per checkpoint transaction. Bounds disk stalls.")
+        int,
+        Meta(ge=100, le=1_000_000),
+        describe_setting("rows", "Rows per checkpoint transaction. Bounds disk stalls."),
     ] = 10_000
     txn_bytes_max: Annotated[
         int,
         Meta(ge=64 * KIB, le=1 * GIB),
-        about("bytes", "Size of a checkpoint transaction. A vShard with more dirty rows is written twice."),
+        describe_setting("bytes", "Size of a checkpoint transaction. A vShard with more dirty rows is written twice."),
     ] = 32 * MIB
     pause_us: Annotated[
-        int, Meta(ge=0, le=1_000_000), about("µs", "Pause between checkpoint transactions, for log syncs.")
+        int, Meta(ge=0, le=1_000_000), describe_setting("µs", "Pause between checkpoint transactions, for log syncs.")
     ] = 1_000
     fetch_threads: Annotated[
         int,
         Meta(ge=0, le=64),
-        about("threads", "Disk reads in flight per worker. 0: the worker reads by itself, and all its clients wait."),
+        describe_setting(
+            "threads", "Disk reads in flight per worker. 0: the worker reads by itself, and all its clients wait."
+        ),
     ] = 32
+    scrub_interval_s: Annotated[
+        int,
+        Meta(ge=0, le=366 * 86_400),
+        describe_setting("s", "Time between scrubs, which read all stored rows to find damage. 0: only on command."),
+    ] = 7 * 86_400
+    scrub_bytes_per_s: Annotated[
+        int,
+        Meta(ge=1024),
+        describe_setting("bytes", "Keys and values that a scrub reads per second, in all workers together."),
+    ] = 16 * MIB
     fetch_delay_us: Annotated[
         int,
         Meta(ge=0, le=600_000_000),
-        about("µs", "For tests: simulates a slow disk. Each fetch takes 0.5 to 1.5 times this long, at random."),
+        describe_setting(
+            "µs", "For tests: simulates a slow disk. Each fetch takes 0.5 to 1.5 times this long, at random."
+        ),
     ] = 0
 
 
@@ -344,7 +400,7 @@ class IndexSection(Struct, frozen=True):
 
     memory_bytes_max: Annotated[
         Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
-        about(
+        describe_setting(
             "bytes",
             "Memory for the indexes of one worker, and again for its SQL tables. Above it, queries get OVERLOAD. auto "
             "is a quarter of the rows' memory, within the node's budget. A number is not checked against the budget. "
@@ -354,18 +410,18 @@ class IndexSection(Struct, frozen=True):
     vector_set_members_min: Annotated[
         int,
         Meta(ge=0, le=1 << 32),
-        about("members", "Size from which VSIM searches a vector set in a graph. 0: VSIM is always exact."),
+        describe_setting("members", "Size from which VSIM searches a vector set in a graph. 0: VSIM is always exact."),
     ] = 5000
 
 
 class SqlSection(Struct, frozen=True):
     """Connections that use the PostgreSQL protocol. Worker 0 serves them."""
 
-    bind: Annotated[str, about("address", "Address to listen on. Empty: as for [clients].")] = ""
-    port: Annotated[Port, about("port", "Port for PostgreSQL clients, usually 5432. 0: off.")] = 0
-    connections_max: Annotated[int, Meta(ge=1, le=10_000), about("connections", "Limit on PostgreSQL connections.")] = (
-        100
-    )
+    bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: as for [clients].")] = ""
+    port: Annotated[Port, describe_setting("port", "Port for PostgreSQL clients, usually 5432. 0: off.")] = 0
+    connections_max: Annotated[
+        int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on PostgreSQL connections.")
+    ] = 100
 
 
 class GraphSection(Struct, frozen=True):
@@ -374,15 +430,21 @@ class GraphSection(Struct, frozen=True):
     timeout_ms: Annotated[
         int,
         Meta(ge=1, le=86_400_000),
-        about("ms", "Time limit of a query without TIMEOUT. GRAPH.BULK and GRAPH.CONSTRAINT get ten times as much."),
+        describe_setting(
+            "ms", "Time limit of a query without TIMEOUT. GRAPH.BULK and GRAPH.CONSTRAINT get ten times as much."
+        ),
     ] = 30_000
     rows_max: Annotated[
-        int, Meta(ge=1, le=1_000_000_000), about("rows", "Rows that a query may hold to sort, group, change or return.")
+        int,
+        Meta(ge=1, le=1_000_000_000),
+        describe_setting("rows", "Rows that a query may hold to sort, group, change or return."),
     ] = 2_000_000
     cache_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "Cache of nodes and relationships per worker. The node's memory budget may allow less."),
+        describe_setting(
+            "bytes", "Cache of nodes and relationships per worker. The node's memory budget may allow less."
+        ),
     ] = 256 * MIB
 
 
@@ -391,7 +453,7 @@ class SeriesSection(Struct, frozen=True):
 
     cold_url: Annotated[
         str,
-        about(
+        describe_setting(
             "url",
             "Destination of old samples: s3://bucket/prefix, or a file:///directory shared by all nodes. Empty: off.",
         ),
@@ -399,17 +461,17 @@ class SeriesSection(Struct, frozen=True):
     cold_after_s: Annotated[
         int,
         Meta(ge=0, le=100 * 366 * 86_400),
-        about("s", "Age, relative to the newest sample of its series, at which a sample is moved."),
+        describe_setting("s", "Age, relative to the newest sample of its series, at which a sample is moved."),
     ] = 30 * 86_400
     cold_keep_s: Annotated[
         int,
         Meta(ge=86_400, le=100 * 366 * 86_400),
-        about("s", "How long unreferenced objects are kept. Match it to your backup retention."),
+        describe_setting("s", "How long unreferenced objects are kept. Match it to your backup retention."),
     ] = 30 * 86_400
     cold_memory_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "Cache of old samples per worker. One command may use half of it."),
+        describe_setting("bytes", "Cache of old samples per worker. One command may use half of it."),
     ] = 128 * MIB
 
 
@@ -419,12 +481,12 @@ class RingSection(Struct, frozen=True):
     bytes: Annotated[
         int,
         Meta(ge=256 * KIB, le=64 * MIB),
-        about("bytes", "Size of each ring, a power of two. Each ordered pair of processes has one."),
+        describe_setting("bytes", "Size of each ring, a power of two. Each ordered pair of processes has one."),
     ] = 1 * MIB
     overflow_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=4 * GIB),
-        about(
+        describe_setting(
             "bytes",
             "Queue per peer for a full ring. Clients pause when unanswered commands fill half of it.",
         ),
@@ -435,31 +497,47 @@ class PlacementSection(Struct, frozen=True):
     """The planner that moves groups between nodes. Give all nodes the same values: any of them may run it."""
 
     window_ms: Annotated[
-        int, Meta(ge=1_000, le=3_600_000), about("ms", "Interval at which load is measured and a plan is made.")
+        int,
+        Meta(ge=1_000, le=3_600_000),
+        describe_setting("ms", "Interval at which load is measured and a plan is made."),
     ] = 30_000
     busy_percent: Annotated[
-        int, Meta(ge=1, le=100), about("% of a core", "Load is moved only off workers above this.")
+        int, Meta(ge=1, le=100), describe_setting("% of a core", "Load is moved only off workers above this.")
     ] = 60
     disk_high_percent: Annotated[
-        int, Meta(ge=1, le=100), about("% of the disk", "Replicas move off a node with a fuller disk.")
+        int, Meta(ge=1, le=100), describe_setting("% of the disk", "Replicas move off a node with a fuller disk.")
     ] = 90
     disk_target_percent: Annotated[
-        int, Meta(ge=1, le=100), about("% of the disk", "Only a repair may fill a node's disk further.")
+        int, Meta(ge=1, le=100), describe_setting("% of the disk", "Only a repair may fill a node's disk further.")
     ] = 80
     target_silent_ms: Annotated[
         int,
         Meta(ge=1_000, le=86_400_000),
-        about("ms", "A move is undone if its target is silent for this long."),
+        describe_setting("ms", "A move is undone if its target is silent for this long."),
     ] = 60_000
     stall_ms: Annotated[
         int,
         Meta(ge=1_000, le=86_400_000),
-        about("ms", "A move without progress is undone after this long, plus a second per 2 MiB of the group."),
+        describe_setting(
+            "ms", "A move without progress is undone after this long, plus a second per 2 MiB of the group."
+        ),
     ] = 600_000
+    slow_disk_ms: Annotated[
+        int,
+        Meta(ge=0, le=60_000),
+        describe_setting("ms", "A node is slow if its syncs take longer than this, and 8 times its peers'. 0 = never."),
+    ] = 100
+    slow_link_ms: Annotated[
+        int,
+        Meta(ge=0, le=60_000),
+        describe_setting("ms", "Like slow_disk_ms, for the nearest peer's round trip. 0 = never."),
+    ] = 250
     copy_bytes_per_s: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "Snapshot bytes that the node sends per second. Sending workers share it, with 1 MiB at least."),
+        describe_setting(
+            "bytes", "Snapshot bytes that the node sends per second. Sending workers share it, with 1 MiB at least."
+        ),
     ] = 256 * MIB
 
 
@@ -469,7 +547,9 @@ class SwimSection(Struct, frozen=True):
     period_ms: Annotated[
         int,
         Meta(ge=100, le=60_000),
-        about("ms", "Interval between a node's probes. Keep it well above twice the round trip between nodes."),
+        describe_setting(
+            "ms", "Interval between a node's probes. Keep it well above twice the round trip between nodes."
+        ),
     ] = 1_000
 
 
@@ -477,19 +557,25 @@ class SuperviseSection(Struct, frozen=True):
     """How the supervisor restarts and stops processes."""
 
     backoff_first_ms: Annotated[
-        int, Meta(ge=1, le=60_000), about("ms", "Delay before the second consecutive restart. The first is immediate.")
+        int,
+        Meta(ge=1, le=60_000),
+        describe_setting("ms", "Delay before the second consecutive restart. The first is immediate."),
     ] = 100
-    backoff_max_ms: Annotated[int, Meta(ge=1, le=600_000), about("ms", "The delay doubles up to this limit.")] = 5_000
+    backoff_max_ms: Annotated[
+        int, Meta(ge=1, le=600_000), describe_setting("ms", "The delay doubles up to this limit.")
+    ] = 5_000
     stable_ms: Annotated[
-        int, Meta(ge=100, le=3_600_000), about("ms", "Uptime after which a process's restart delay is reset.")
+        int,
+        Meta(ge=100, le=3_600_000),
+        describe_setting("ms", "Uptime after which a process's restart delay is reset."),
     ] = 10_000
     stall_ms: Annotated[
         int,
         Meta(ge=1_000, le=600_000),
-        about("ms", "A process whose loop is blocked for this long is restarted."),
+        describe_setting("ms", "A process whose loop is blocked for this long is restarted."),
     ] = 10_000
     drain_ms: Annotated[
-        int, Meta(ge=100, le=60_000), about("ms", "Time from SIGTERM until remaining processes are killed.")
+        int, Meta(ge=100, le=60_000), describe_setting("ms", "Time from SIGTERM until remaining processes are killed.")
     ] = 8_000
 
 
@@ -497,10 +583,10 @@ class LogSection(Struct, frozen=True):
     """The log, on standard error."""
 
     level: Annotated[
-        Literal["debug", "info", "warning", "error"], about("choice", "info logs starts, stops and faults.")
+        Literal["debug", "info", "warning", "error"], describe_setting("choice", "info logs starts, stops and faults.")
     ] = "info"
     format: Annotated[
-        Literal["logfmt", "json"], about("choice", "logfmt: name=value pairs. json: one object per line.")
+        Literal["logfmt", "json"], describe_setting("choice", "logfmt: name=value pairs. json: one object per line.")
     ] = "logfmt"
 
 
@@ -510,19 +596,26 @@ class ReadsSection(Struct, frozen=True):
     stale_ms: Annotated[
         int,
         Meta(ge=0, le=STALE_MS_MAX),
-        about("ms", "Maximum staleness of a follower read. 0: always read from the leader."),
+        describe_setting("ms", "Maximum staleness of a follower read. 0: always read from the leader."),
     ] = 0
 
 
 class MirrorSection(Struct, frozen=True):
     """How this node serves the cluster's archive and its mirrors."""
 
-    port: Annotated[int, Meta(ge=0, le=65_535), about("TCP port", "Opened when first needed. 0: [peers] port + 2.")] = 0
+    port: Annotated[
+        int, Meta(ge=0, le=65_535), describe_setting("port", "Opened when first needed. 0: [peers] port + 2.")
+    ] = 0
+    quic: Annotated[bool, describe_setting("flag", "Accept mirrors by QUIC as well as by TCP.")] = True
     rate_bytes_per_s: Annotated[
-        int, Meta(ge=64 * 1024, le=1024 * GIB), about("bytes/s", "Rows and log that this node sends to all receivers.")
+        int,
+        Meta(ge=64 * 1024, le=1024 * GIB),
+        describe_setting("bytes/s", "Rows and log that this node sends to all receivers."),
     ] = 64 * MIB
     log_bytes_max: Annotated[
-        int, Meta(ge=0, le=1 << 50), about("bytes", "Log kept for receivers that are behind. 0: a tenth of the disk.")
+        int,
+        Meta(ge=0, le=1 << 50),
+        describe_setting("bytes", "Log kept for receivers that are behind. 0: a tenth of the disk."),
     ] = 0
 
 
@@ -530,11 +623,13 @@ class KeysSection(Struct, frozen=True):
     """Key families, which keep related keys in one vShard. They are fixed when a directory or cluster is created."""
 
     families: Annotated[
-        list[str], about("rules", 'Your own families, such as "jobs:*", "failed=jobs:" or "cart:<user>:*".')
+        list[str], describe_setting("rules", 'Your own families, such as "jobs:*", "failed=jobs:" or "cart:<user>:*".')
     ] = []
     built_in_families: Annotated[
         Literal["auto", "on", "off"],
-        about("choice", "The families of well-known job queues. auto: on for new data, and as stored for old data."),
+        describe_setting(
+            "choice", "The families of well-known job queues. auto: on for new data, and as stored for old data."
+        ),
     ] = "auto"
 
 
@@ -584,7 +679,7 @@ MULTICAST = re.compile(r"2(2[4-9]|3\d)\.")
 
 
 def host_and_port(text: str) -> tuple[str, int]:
-    """ValueError: it is not written HOST:PORT."""
+    """Parses HOST:PORT. Raises ValueError."""
     host, _, port = text.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not spelling.is_host(host) or not port.isdecimal() or not 0 < int(port) < 65536:
@@ -592,8 +687,8 @@ def host_and_port(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def relations(config: Config) -> Iterator[str]:
-    """How limits depend on each other; yields a line for each relation that does not hold."""
+def cross_setting_errors(config: Config) -> Iterator[str]:
+    """Checks the settings against each other, and yields a message for each conflict."""
     clients, wal, store, ring, supervise = config.clients, config.wal, config.store, config.ring, config.supervise
     peers = config.peers
     rules = (
@@ -653,16 +748,16 @@ def relations(config: Config) -> Iterator[str]:
         ),
     )
     yield from (line for holds, line in rules if not holds)
-    yield from _places(config.peers)
-    yield from _sentinel(clients)
+    yield from _peer_address_errors(config.peers)
+    yield from _sentinel_setting_errors(clients)
     try:
         check_families(config.keys.families)
     except ValueError as error:
         yield f"[keys] families: {error}"
-    yield from clashes(config, config.cpu.workers if isinstance(config.cpu.workers, int) else 1)
+    yield from port_conflicts(config, config.cpu.workers if isinstance(config.cpu.workers, int) else 1)
 
 
-def _places(peers: PeersSection) -> Iterator[str]:
+def _peer_address_errors(peers: PeersSection) -> Iterator[str]:
     multicast = [peers.multicast] if peers.multicast else []
     for name, places in {"seeds": peers.seeds, "founders": peers.founders, "multicast": multicast}.items():
         for place in places:
@@ -675,8 +770,9 @@ def _places(peers: PeersSection) -> Iterator[str]:
                     yield f"[peers] multicast: {host} is not a multicast address (224.0.0.0 to 239.255.255.255)"
 
 
-def outer_ports(entries: list[str]) -> dict[int, int]:
-    """The ports that Sentinel clients are told, by the node's own. ValueError: an entry is wrong."""
+def parse_announced_ports(entries: list[str]) -> dict[int, int]:
+    """Parses OUTER:INNER entries into a map from own ports to those announced to Sentinel clients. Raises
+    ValueError."""
     found = {}
     for entry in entries:
         pair = re.fullmatch(r"([1-9][0-9]{0,4}):([1-9][0-9]{0,4})", entry.strip())
@@ -689,22 +785,22 @@ def outer_ports(entries: list[str]) -> dict[int, int]:
     return found
 
 
-def _sentinel(clients: ClientsSection) -> Iterator[str]:
+def _sentinel_setting_errors(clients: ClientsSection) -> Iterator[str]:
     if clients.sentinel_port and clients.mode == "moved":
         yield '[clients] sentinel_port needs mode = "forward", because Sentinel clients do not follow MOVED'
     if clients.sentinel_announce and not spelling.is_host(clients.sentinel_announce):
         advice = "ports belong in sentinel_announce_ports"
         yield f"[clients] sentinel_announce: {clients.sentinel_announce} is not a host name or address; {advice}"
     try:
-        for inner in outer_ports(clients.sentinel_announce_ports):
+        for inner in parse_announced_ports(clients.sentinel_announce_ports):
             if inner not in (clients.port, clients.tls_port, clients.sentinel_port):
                 raise ValueError(f"{inner} is none of port, tls_port and sentinel_port")
     except ValueError as error:
         yield f"[clients] sentinel_announce_ports: {error}"
 
 
-def clashes(config: Config, workers: int) -> Iterator[str]:
-    """TCP and UDP ports that the node would take twice, with so many workers; 0 clashes with nothing."""
+def port_conflicts(config: Config, workers: int) -> Iterator[str]:
+    """Yields a message for each TCP or UDP port that two settings would use with this many workers."""
     clients, http, peers = config.clients, config.http, config.peers
     tcp = [("[clients] port", config.clients_bind, clients.port, 1)]
     tcp.append(("[clients] worker_port", config.clients_bind, clients.worker_port, workers))

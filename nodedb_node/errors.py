@@ -31,6 +31,10 @@ class Kind(Enum):
     HALTED = (
         "CLUSTERDOWN group {group} is halted here, other groups still work: {why}; see docs/runbook.md, Halted groups"
     )
+    DAMAGED = (
+        "CLUSTERDOWN vShard {vshard} is damaged on this node's disk, other vShards still work; "
+        "see docs/runbook.md, Damage on a disk"
+    )
     MOVED = "MOVED {slot} {host}:{port}"
     CROSSSLOT = "CROSSSLOT Keys in request don't hash to the same slot: give them a common {{tag}}"
     GROUPS = (
@@ -67,29 +71,29 @@ class NodeError(Exception):
         return b"-" + self.text() + b"\r\n"
 
 
-class Exit(Enum):
+class ExitCode(Enum):
     """Exit codes of the command line: sysexits.h where it has a word for it."""
 
     OK = 0
     USAGE = 64  # the command line is wrong
-    DATA = 65  # a file of the node holds what it must not
+    DATA = 65  # a data file is damaged or invalid
     NO_INPUT = 66  # a named file is missing
     UNAVAILABLE = 69  # a port is taken, an address is not there (yet), a node does not answer
     SOFTWARE = 70  # a defect of this program
-    OS = 71  # the system refused something that has no word of its own
+    OS = 71  # any other refusal by the operating system
     CANT_CREATE = 73  # a directory cannot be created or written
     IO = 74  # a disk failed
     TEMPORARY = 75  # try again: the data directory is locked by another process, the disk is full
-    CONFIG = 78  # configuration
+    CONFIG = 78  # the configuration is invalid
 
 
-# With these the user has to do something first: whoever starts the node again and again may give up.
-PERMANENT = frozenset({Exit.USAGE, Exit.DATA, Exit.NO_INPUT, Exit.CANT_CREATE, Exit.CONFIG})
+# These need action from the user, so a service manager should not keep restarting the node.
+PERMANENT = frozenset({ExitCode.USAGE, ExitCode.DATA, ExitCode.NO_INPUT, ExitCode.CANT_CREATE, ExitCode.CONFIG})
 
 
 class StartError(Exception):
     """The node cannot start, or a verb cannot do its work: one line for the user and the exit code."""
 
-    def __init__(self, code: Exit, line: str) -> None:
+    def __init__(self, code: ExitCode, line: str) -> None:
         super().__init__(line)
         self.code = code

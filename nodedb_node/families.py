@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 Table = tuple[str, ...]
 
 RULES_MAX = 64
-OWN_RULES_MAX = 40  # the rest is for BUILT_IN
+OWN_RULES_MAX = 40  # the most rules of an operator; the rest of RULES_MAX is for BUILT_IN
 TEXT_BYTES_MAX = 128
 BUILT_IN: Table = (
     "bull:<queue>:*",  # BullMQ and Bull
@@ -31,7 +31,7 @@ BUILT_IN: Table = (
     "dramatiq",  # the key that Dramatiq's script declares
     "dramatiq:*=dramatiq",
     "celery",  # the default queue; results are left out
-    "celery\x06\x16*=celery",  # its priorities
+    "celery\x06\x16*=celery",  # the default queue's priority queues
     "unacked=celery",
     "unacked_index=celery",
     "unacked_mutex=celery",
@@ -42,36 +42,37 @@ BUILT_IN: Table = (
     "stat:processed:*=sidekiq",
     "stat:failed=sidekiq",
     "stat:failed:*=sidekiq",
-    "asynq:*=asynq",  # the keys of its queues have tags of their own
+    "asynq:*=asynq",  # Asynq's queue keys have hash tags of their own
 )
 FIXED = "key families are fixed when data is created: change the setting, or import the data into a new directory"
 _TEXT = r"[^\0{}<>*=?\[\]]+"
 _RULE = re.compile(rf"(?P<prefix>{_TEXT})(?:<\w+>(?P<delimiter>[ -)+-;@-z|~])\*|(?P<star>\*)?(?:=(?P<name>{_TEXT}))?)")
 
 
-class Kind(IntEnum):
-    """As in csrc/base/family.h. Of rules with the same prefix, the lowest kind is tried first."""
+class RuleMatchKind(IntEnum):
+    """How a rule matches keys, as in csrc/base/family.h. Of rules with the same prefix, the lowest kind is tried
+    first."""
 
     EXACT = 0
     SEGMENT = 1
     PREFIX = 2
 
 
-class Rule(NamedTuple):
+class KeyFamilyRule(NamedTuple):
     """A parsed rule. One of kind SEGMENT has a delimiter, and the others have a name."""
 
     prefix: bytes
-    kind: Kind
+    kind: RuleMatchKind
     delimiter: bytes
     name: bytes
 
     @property
-    def pattern(self) -> tuple[bytes, Kind, bytes]:
+    def pattern(self) -> tuple[bytes, RuleMatchKind, bytes]:
         return self.prefix, self.kind, self.delimiter
 
 
-def parse(text: str) -> Rule:
-    """Raises ValueError."""
+def parse(text: str) -> KeyFamilyRule:
+    """Parses a rule. Raises ValueError if it is malformed."""
     match = _RULE.fullmatch(text)
     if match is None:
         forms = "KEY=FAMILY, PREFIX*, PREFIX*=FAMILY or PREFIX<word>:*"
@@ -80,28 +81,28 @@ def parse(text: str) -> Rule:
     if max(len(prefix), len(name)) > TEXT_BYTES_MAX:
         raise ValueError(f"{text[:40]!r}…: a prefix and a family's name may have {TEXT_BYTES_MAX} bytes each")
     if match["delimiter"]:
-        return Rule(prefix, Kind.SEGMENT, match["delimiter"].encode(), b"")
-    return Rule(prefix, Kind.PREFIX if match["star"] else Kind.EXACT, b"", name)
+        return KeyFamilyRule(prefix, RuleMatchKind.SEGMENT, match["delimiter"].encode(), b"")
+    return KeyFamilyRule(prefix, RuleMatchKind.PREFIX if match["star"] else RuleMatchKind.EXACT, b"", name)
 
 
-def in_order(table: Iterable[str]) -> list[Rule]:
+def rules_by_priority(table: Iterable[str]) -> list[KeyFamilyRule]:
     """The rules in the order in which they are tried. Raises ValueError."""
     return sorted(map(parse, table), key=lambda rule: (-len(rule.prefix), rule))
 
 
-def check(own: Sequence[str]) -> None:
+def validate_rules(own: Sequence[str]) -> None:
     """Raises ValueError if an operator's rules cannot be used."""
     if len(own) > OWN_RULES_MAX:
         raise ValueError(f"there may be {OWN_RULES_MAX} rules, not {len(own)}")
-    seen: dict[tuple[bytes, Kind, bytes], str] = {}
+    seen: dict[tuple[bytes, RuleMatchKind, bytes], str] = {}
     for text in own:
         if (pattern := parse(text).pattern) in seen:
             raise ValueError(f"{seen[pattern]!r} and {text!r} match the same keys: keep one")
         seen[pattern] = text
 
 
-class Wanted(NamedTuple):
-    """What the settings say. `built_in` is None if they leave that open."""
+class ConfiguredKeyFamilies(NamedTuple):
+    """The key families that the settings request. `built_in` is None if they leave that open."""
 
     own: Table = ()
     built_in: bool | None = None
@@ -114,33 +115,35 @@ class Wanted(NamedTuple):
 
     def conflict(self, stored: Table) -> str:
         """How a stored table contradicts the settings, as the end of a sentence about it; "" if it does not."""
-        if missing := _without(self.own, stored):
-            return f"lacks the key families {_listed(missing)} of [keys] families"
-        has_built_in = any(text in BUILT_IN for text in _without(stored, self.own))
+        if missing := _rules_not_in(self.own, stored):
+            return f"lacks the key families {_format_rules(missing)} of [keys] families"
+        has_built_in = any(text in BUILT_IN for text in _rules_not_in(stored, self.own))
         if self.built_in is False and has_built_in:
             return 'has the built-in key families, but [keys] built_in_families is "off"'
         if self.built_in and not has_built_in:
             return 'lacks the built-in key families, but [keys] built_in_families is "on"'
         return ""
 
-    def unnamed(self, stored: Table) -> list[str]:
+    def unconfigured_rules(self, stored: Table) -> list[str]:
         """An operator's rules in a stored table that the settings do not name."""
-        return _without(stored, (*self.own, *BUILT_IN))
+        return _rules_not_in(stored, (*self.own, *BUILT_IN))
 
 
-def wanted_by(config: Config) -> Wanted:
-    return Wanted(tuple(config.keys.families), {"on": True, "off": False}.get(config.keys.built_in_families))
+def families_from_settings(config: Config) -> ConfiguredKeyFamilies:
+    return ConfiguredKeyFamilies(
+        tuple(config.keys.families), {"on": True, "off": False}.get(config.keys.built_in_families)
+    )
 
 
-def _without(rules: Iterable[str], others: Iterable[str]) -> list[str]:
+def _rules_not_in(rules: Iterable[str], others: Iterable[str]) -> list[str]:
     known = set(map(parse, others))
     return [text for text in rules if parse(text) not in known]
 
 
-def are_same(one: Table, other: Table) -> bool:
+def tables_place_keys_alike(one: Table, other: Table) -> bool:
     """Whether two tables place all keys alike."""
-    return in_order(one) == in_order(other)
+    return rules_by_priority(one) == rules_by_priority(other)
 
 
-def _listed(rules: Iterable[str]) -> str:
+def _format_rules(rules: Iterable[str]) -> str:
     return ", ".join(map(repr, rules))

@@ -1,33 +1,34 @@
-"""Whether files were replaced or changed since they were looked at. Does I/O: stat.
+"""Detects whether files have been replaced or modified. Does I/O: stat.
 
-Invariant: a look costs one stat per file and reads nothing; a file that is missing for a moment, while it is replaced,
-is a change when it is back.
+Invariant: a check costs one stat per file and reads nothing. A file that is briefly missing while it is replaced counts
+as changed when it returns.
 """
 
 import os
 from collections.abc import Sequence
 
 
-class Watched:
-    """Some files that are used together."""
+class WatchedFiles:
+    """Detects changes to a set of files that are used together."""
 
     def __init__(self, paths: Sequence[str]) -> None:
         self._paths = [path for path in paths if path]
-        self._seen = self._look()
+        self._seen = self._stat_files()
 
     def changed(self) -> bool:
-        """Since the last call, or since the start; False while one of them cannot be looked at."""
-        now = self._look()
+        """Whether a file has changed since the last call or construction. It is False while any file is
+        inaccessible."""
+        now = self._stat_files()
         if now == self._seen or None in now:
             return False
         self._seen = now
         return True
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
-        return [_mark(path) for path in self._paths]
+    def _stat_files(self) -> list[tuple[int, int, int] | None]:
+        return [_file_mtime_size_inode(path) for path in self._paths]
 
 
-def _mark(path: str) -> tuple[int, int, int] | None:
+def _file_mtime_size_inode(path: str) -> tuple[int, int, int] | None:
     try:
         found = os.stat(path)
     except OSError:

@@ -13,8 +13,8 @@ Worker = NewType("Worker", int)  # 0..workers - 1
 Process = NewType("Process", int)  # number in shared memory: 0 = control, worker + 1
 NodeId = NewType("NodeId", str)  # 40 hex digits, made once per data directory
 ClusterId = NewType("ClusterId", str)  # 32 hex digits
-NodeNumber = NewType("NodeNumber", int)  # ≥ 1, of a node inside its cluster, given once and never again
-GroupId = NewType("GroupId", int)  # of a Raft group, the same on all nodes of the cluster
+NodeNumber = NewType("NodeNumber", int)  # a node's number in its cluster, from 1; never reused
+GroupId = NewType("GroupId", int)  # a Raft group's number, the same on all nodes
 
 CONTROL = Process(0)
 

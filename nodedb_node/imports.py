@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def without_collection() -> Iterator[None]:
+def without_garbage_collection() -> Iterator[None]:
     """Pauses the garbage collector, and exempts all objects that exist at the end from later collections.
 
     Use it only while a process starts. It saves a tenth of an import's time, and 30 ms in each full collection.

@@ -17,22 +17,22 @@ _PLAIN = re.compile(r"[^\s\"=\\\x00-\x1f]+")
 def setup(process: str, level: str, style: str = "logfmt") -> None:
     """Send this process's log, that of libraries too (from warning), to standard error; style: logfmt or json."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter({"logfmt": Logfmt, "json": Json}[style](process))
+    handler.setFormatter({"logfmt": LogfmtFormatter, "json": JsonFormatter}[style](process))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     _LOGGER.setLevel(level.upper())
 
 
-class Logfmt(logging.Formatter):
-    """ts level process msg, then the event's own fields."""
+class LogfmtFormatter(logging.Formatter):
+    """Formats an event as logfmt: ts, level, process and msg, then the event's own fields."""
 
     def __init__(self, process: str) -> None:
         super().__init__()
         self.process = process
 
     def format(self, record: logging.LogRecord) -> str:
-        return " ".join(f"{key}={quoted(value)}" for key, value in self.pairs(record).items())
+        return " ".join(f"{key}={quote_value(value)}" for key, value in self.pairs(record).items())
 
     def pairs(self, record: logging.LogRecord) -> dict[str, object]:
         """The names and values of a line, in their order."""
@@ -47,14 +47,14 @@ class Logfmt(logging.Formatter):
         return pairs
 
 
-class Json(Logfmt):
-    """The same as an object; numbers, truth values and lists stay what they are."""
+class JsonFormatter(LogfmtFormatter):
+    """Formats each event as a JSON object, in which numbers, booleans and lists keep their types."""
 
     def format(self, record: logging.LogRecord) -> str:
         return json.dumps(self.pairs(record), default=str)
 
 
-def quoted(value: object) -> str:
+def quote_value(value: object) -> str:
     """A logfmt value: bare when it may be, else in quotes with escapes, always on one line."""
     text = ",".join(str(item) for item in value) if isinstance(value, list | tuple) else str(value)
     if _PLAIN.fullmatch(text):
@@ -65,27 +65,27 @@ def quoted(value: object) -> str:
     return '"' + "".join(char if char.isprintable() else f"\\x{ord(char):02x}" for char in escaped) + '"'
 
 
-def _event(level: int, msg: str, fields: dict[str, object]) -> None:
+def _log_event(level: int, msg: str, fields: dict[str, object]) -> None:
     if _LOGGER.isEnabledFor(level):
         _LOGGER.log(level, "%s", msg, extra={"fields": fields})
 
 
 def debug(msg: str, **fields: object) -> None:
-    _event(logging.DEBUG, msg, fields)
+    _log_event(logging.DEBUG, msg, fields)
 
 
 def info(msg: str, **fields: object) -> None:
-    _event(logging.INFO, msg, fields)
+    _log_event(logging.INFO, msg, fields)
 
 
 def warning(msg: str, **fields: object) -> None:
-    _event(logging.WARNING, msg, fields)
+    _log_event(logging.WARNING, msg, fields)
 
 
 def error(msg: str, **fields: object) -> None:
-    _event(logging.ERROR, msg, fields)
+    _log_event(logging.ERROR, msg, fields)
 
 
 def exception(msg: str, **fields: object) -> None:
-    """An error with the trace of the exception being handled."""
+    """Logs an error with the traceback of the exception being handled."""
     _LOGGER.error("%s", msg, exc_info=True, extra={"fields": fields})

@@ -1,24 +1,24 @@
-"""How often lines about the same kind of trouble may be written: a token bucket per kind. Pure.
+"""Rate-limits log lines with a token bucket for each kind. Pure.
 
-Invariant: of each kind at most BURST lines at once and RATE a second after that; every line not written is counted, and
-the count is told with the next one of its kind or, when none comes, by overdue(). Mistakes of clients must not fill the
-disk that the log is on.
+Invariant: each kind may write BURST lines at once, and RATE per second after that. Suppressed lines are counted, and
+reported with the next line of their kind or by `unreported_suppressed_counts`. Clients' mistakes must not fill the
+log's disk.
 """
 
 BURST = 10
 PER_SECOND = 1
 
 
-class LineRate:
-    """Kinds are numbers of the caller's; times are microseconds of one clock."""
+class LogRateLimiter:
+    """A rate limiter for log lines. The caller numbers the kinds, and passes times in µs from one clock."""
 
     def __init__(self) -> None:
-        self._tokens: dict[int, tuple[float, int]] = {}  # at a time
+        self._tokens: dict[int, tuple[float, int]] = {}  # kind → (tokens, time of the last update)
         self._suppressed: dict[int, int] = {}
 
     def take(self, kind: int, now_us: int) -> int | None:
-        """How many of this kind were not written since the last one that was; None = do not write this one either."""
-        tokens = self._now(kind, now_us)
+        """Returns None if this line must be suppressed, and otherwise how many were suppressed before it."""
+        tokens = self._available_tokens(kind, now_us)
         if tokens < 1:
             self.suppress(kind, 1)
             return None
@@ -26,14 +26,14 @@ class LineRate:
         return self._suppressed.pop(kind, 0)
 
     def suppress(self, kind: int, count: int) -> None:
-        """Counts lines of which only the kind is known: they are told with the others that were not written."""
+        """Adds `count` to the suppressed lines of this kind."""
         self._suppressed[kind] = self._suppressed.get(kind, 0) + count
 
-    def overdue(self, now_us: int) -> list[tuple[int, int]]:
-        """(kind, lines not written) of kinds that may write again and had nothing to write since."""
-        due = [kind for kind in self._suppressed if self._now(kind, now_us) >= 1]
+    def unreported_suppressed_counts(self, now_us: int) -> list[tuple[int, int]]:
+        """Returns (kind, count) for suppressed lines that are unreported although their kind may write again."""
+        due = [kind for kind in self._suppressed if self._available_tokens(kind, now_us) >= 1]
         return [(kind, count) for kind in due if (count := self.take(kind, now_us))]
 
-    def _now(self, kind: int, now_us: int) -> float:
+    def _available_tokens(self, kind: int, now_us: int) -> float:
         tokens, then_us = self._tokens.get(kind, (float(BURST), now_us))
         return min(float(BURST), tokens + PER_SECOND * (now_us - then_us) / 1e6)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 
-class Incomplete(Exception):
+class IncompleteReply(Exception):
     """The buffer must have at least `size` bytes before the reply can be read."""
 
     def __init__(self, size: int) -> None:
@@ -20,10 +20,10 @@ def parse(
     data: bytes | bytearray, at: int, status: Callable[[str], Any], error: Callable[[str], Any]
 ) -> tuple[Any, int]:
     """Returns the reply that begins at `at`, and its end. `status` and `error` convert the text of such replies. A null
-    array is read as an empty one. Raises Incomplete, or ValueError if the bytes are not RESP2."""
+    array is read as an empty one. Raises IncompleteReply, or ValueError if the bytes are not RESP2."""
     end = data.find(b"\r\n", at)
     if end < 0:
-        raise Incomplete(len(data) + 1)
+        raise IncompleteReply(len(data) + 1)
     kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
     if kind == b"$":
         size = int(line)
@@ -31,7 +31,7 @@ def parse(
             return None, at
         end = at + size
         if len(data) < end + 2:
-            raise Incomplete(end + 2)
+            raise IncompleteReply(end + 2)
         return data[at:end] if type(data) is bytes else bytes(memoryview(data)[at:end]), end + 2  # one copy either way
     if kind == b"*":
         items = []

@@ -1,6 +1,7 @@
-"""How people write what a setting takes: sizes, times, lists, words in capitals; files as editors save them.
+"""Parses settings as people write them: sizes, durations, lists, upper-case words, and files with byte order marks.
 
-Invariant: what is read has one meaning, or it stays as it was written and is refused by whoever checks its type. Pure.
+Invariant: a text is converted only if its meaning is unambiguous. Otherwise it is left for the type check to reject.
+Pure.
 """
 
 import codecs
@@ -24,7 +25,7 @@ TIMES_US = {
 TIME_UNITS_US = {unit: TIMES_US[unit] for unit in ("µs", "ms", "s", "days")}
 FLAGS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 OTHER_WORDS = {"warn": "warning", "err": "error"}
-ANY_ADDRESS = "0.0.0.0"  # which Redis's file calls *
+ANY_ADDRESS = "0.0.0.0"  # redis.conf writes this address as *
 CORES = re.compile(r"\d{1,5}(-\d{1,5})?(\s*,\s*\d{1,5}(-\d{1,5})?)*|")
 LABEL = r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 HOST_NAME = re.compile(rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*\.?", re.IGNORECASE)
@@ -38,10 +39,10 @@ def is_address(host: str) -> bool:
 
 
 def is_host(text: str) -> bool:
-    """Whether it can be reached somewhere: a name, or an address; without a port."""
+    """Whether the text is a valid host name or IP address, without a port."""
     if not is_address(text):
         return HOST_NAME.fullmatch(text) is not None
-    import ipaddress  # only where an address is configured
+    import ipaddress  # imported late, since only a configured address needs it
 
     try:
         return not ipaddress.ip_address(text).is_unspecified
@@ -58,10 +59,10 @@ def as_utf8(raw: bytes) -> bytes:
     return raw
 
 
-def meant(value: object, types: Sequence[Any], unit: str) -> object:
-    """The value that a text stands for, where the setting takes one of `types`; any other as it is."""
+def convert_setting(value: object, types: Sequence[Any], unit: str) -> object:
+    """Converts a setting's text to one of `types` if its meaning is clear, and otherwise returns it unchanged."""
     if isinstance(value, list) and list[str] not in types:
-        parts = [cores(part) if isinstance(part, str) else [part] for part in value]
+        parts = [parse_cores(part) if isinstance(part, str) else [part] for part in value]
         return value if None in parts else [core for part in parts if part is not None for core in part]
     choices = [choice for kind in types if get_origin(kind) is Literal for choice in get_args(kind)]
     if isinstance(value, bool) and bool not in types:
@@ -81,16 +82,16 @@ def meant(value: object, types: Sequence[Any], unit: str) -> object:
         return FLAGS[word]
     found: object = None
     if int in types:
-        found = quantity(word, unit)
+        found = parse_quantity(word, unit)
     if list[str] in types:
         found = [part.strip() for part in value.split(",") if part.strip()]
     elif any(get_origin(kind) is list for kind in types):
-        found = cores(word)
+        found = parse_cores(word)
     return value if found is None else found
 
 
-def quantity(word: str, unit: str) -> int | None:
-    """A whole number of the unit: "64mb" bytes, "5s" in ms; None = it is none."""
+def parse_quantity(word: str, unit: str) -> int | None:
+    """Parses a quantity as a whole number of `unit`, such as "64mb" in bytes or "5s" in ms. Returns None if invalid."""
     match = re.fullmatch(r"(-?\d+(?:_\d+)*)(?:\.(\d{1,9}))?\s*([a-zµμ]*)", word)
     if match is None:
         return None
@@ -104,8 +105,8 @@ def quantity(word: str, unit: str) -> int | None:
     return number if factor and not rest else None
 
 
-def cores(text: str) -> list[int] | None:
-    """A list as the kernel and taskset write it, 0-3,8; None = it is none."""
+def parse_cores(text: str) -> list[int] | None:
+    """Parses a list of cores as taskset does, such as 0-3,8. Returns None if it is invalid."""
     text = text.strip()
     if not CORES.fullmatch(text):
         return None

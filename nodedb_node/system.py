@@ -17,7 +17,7 @@ def read_text(path: str) -> str | None:
         return None
 
 
-def process_bytes() -> int | None:
+def process_data_limit_bytes() -> int | None:
     """How much memory a process may take for its data (ulimit -d); None = any."""
     soft = resource.getrlimit(resource.RLIMIT_DATA)[0]
     return None if soft == resource.RLIM_INFINITY else soft

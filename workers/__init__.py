@@ -1,1 +1,1 @@
-"""One pinned process per core: clients, log, store, commands."""
+"""The worker process, one per core, which serves clients and owns the log and store for a share of the keys."""

@@ -4,16 +4,16 @@ import sys
 from importlib import import_module
 
 from nodedb_node.host import child
-from nodedb_node.host.patience import imported
-from nodedb_node.imports import without_collection
+from nodedb_node.host.patience import import_at_low_priority
+from nodedb_node.imports import without_garbage_collection
 
 WORKER = "workers.worker"
 
 
 def main() -> int:
-    boot = child.enter(sys.argv)
-    with without_collection():
-        worker = imported(WORKER) if boot.joins else import_module(WORKER)
+    boot = child.init_process(sys.argv)
+    with without_garbage_collection():
+        worker = import_at_low_priority(WORKER) if boot.is_first_start_of_member else import_module(WORKER)
     return int(worker.run(boot))
 
 

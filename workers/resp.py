@@ -1,6 +1,6 @@
-"""RESP replies as Python makes and reads them: a few per administrative command, never on the path of data.
+"""Encodes and decodes RESP replies in Python, for administrative commands. The data path does this in C.
 
-Invariant: what encode writes, decode reads back (RESP3 types that RESP2 lacks come back as their RESP2 form).
+Invariant: `decode` reads back what `encode` writes. RESP3 types that RESP2 lacks come back in their RESP2 form.
 """
 
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from nodedb_node.replies import parse
 
 
 class Flags(NamedTuple):
-    """A set of words, each as a status."""
+    """A set of words, each encoded as a simple string."""
 
     words: list[str]
 
@@ -40,7 +40,8 @@ def error(text: str) -> bytes:
 
 
 def integer(text: bytes) -> int | None:
-    """An argument that Redis takes for a 64-bit integer: canonical decimal, no plus sign, no leading zeros."""
+    """Parses a 64-bit integer as Redis does: decimal, without a plus sign or leading zeros. Returns None if it is
+    invalid."""
     if not text.removeprefix(b"-").isdigit() or text != b"%d" % int(text[:21]):
         return None
     number = int(text)
@@ -52,13 +53,13 @@ def bulk(data: bytes) -> bytes:
 
 
 def verbatim(text: str, resp: int) -> bytes:
-    """Text for people: a verbatim string where the protocol has one."""
+    """Encodes human-readable text: a verbatim string in RESP3, a bulk string in RESP2."""
     data = text.encode()
     return b"=%d\r\ntxt:%s\r\n" % (len(data) + 4, data) if resp == 3 else bulk(data)
 
 
 def encode(value: Value, resp: int) -> bytes:
-    """Strings and bytes as bulk strings, dicts as maps (flat arrays in RESP2)."""
+    """Encodes a value: strings and bytes as bulk strings, dicts as maps (flat arrays in RESP2)."""
     if value is None:
         return b"_\r\n" if resp == 3 else b"$-1\r\n"
     if isinstance(value, int):
@@ -70,10 +71,12 @@ def encode(value: Value, resp: int) -> bytes:
     if isinstance(value, bytes):
         return bulk(value)
     if isinstance(value, Flags):
-        return status_set(value.words, resp)
+        return encode_status_set(value.words, resp)
     if isinstance(value, list):
         return array([encode(item, resp) for item in value])
-    return map_head(len(value), resp) + b"".join(encode(key, resp) + encode(item, resp) for key, item in value.items())
+    return encode_map_header(len(value), resp) + b"".join(
+        encode(key, resp) + encode(item, resp) for key, item in value.items()
+    )
 
 
 def array(parts: Sequence[bytes]) -> bytes:
@@ -81,54 +84,54 @@ def array(parts: Sequence[bytes]) -> bytes:
     return b"*%d\r\n%b" % (len(parts), b"".join(parts))
 
 
-def array_head(count: int) -> bytes:
+def encode_array_header(count: int) -> bytes:
     return b"*%d\r\n" % count
 
 
-def set_head(count: int, resp: int) -> bytes:
+def encode_set_header(count: int, resp: int) -> bytes:
     """The header of a set of `count` replies (an array in RESP2)."""
     return b"~%d\r\n" % count if resp == 3 else b"*%d\r\n" % count
 
 
-def map_head(pairs: int, resp: int) -> bytes:
+def encode_map_header(pairs: int, resp: int) -> bytes:
     """The header of a map of `pairs` pairs of replies (a flat array in RESP2)."""
     return b"%%%d\r\n" % pairs if resp == 3 else b"*%d\r\n" % (2 * pairs)
 
 
 def double(value: float, resp: int) -> bytes:
-    """As Redis 7.0 writes it: 17 digits; a bulk string in RESP2."""
+    """Encodes a float with 17 digits, as Redis 7.0 does. In RESP2 it is a bulk string."""
     text = format(value, ".17g").encode()
     return b",%s\r\n" % text if resp == 3 else bulk(text)
 
 
-def status_set(words: list[str], resp: int) -> bytes:
+def encode_status_set(words: list[str], resp: int) -> bytes:
     """Flags as COMMAND INFO gives them: a set of simple strings."""
-    return set_head(len(words), resp) + b"".join(f"+{word}\r\n".encode() for word in words)
+    return encode_set_header(len(words), resp) + b"".join(f"+{word}\r\n".encode() for word in words)
 
 
 class ReplyError(Exception):
     """A worker answered with an error; its text is the reply."""
 
 
-def whole(reply: bytes) -> bytes:
-    """The bulk string that the reply is; raises ReplyError."""
+def bulk_contents(reply: bytes) -> bytes:
+    """Returns the contents of a bulk string reply. Raises ReplyError for an error reply."""
     if reply.startswith(b"-"):
         raise ReplyError(reply[1:-2].decode())
     return reply[reply.index(b"\n") + 1 : -2]
 
 
-def elements(data: bytes) -> list[bytes]:
-    """The replies that an array is made of, as they are written."""
+def split_array(data: bytes) -> list[bytes]:
+    """Splits an array reply into its elements, which stay encoded."""
     at, found = data.index(b"\n") + 1, list[bytes]()
     while at < len(data):
-        end = _end(data, at)
+        end = _reply_end(data, at)
         found.append(data[at:end])
         at = end
     return found
 
 
-def _end(data: bytes, at: int) -> int:
-    """Behind the reply, of either protocol, that begins there."""
+def _reply_end(data: bytes, at: int) -> int:
+    """Returns the offset after the RESP2 or RESP3 reply that starts at `at`."""
     left = 1
     while left:
         line_end = data.index(b"\r\n", at)
@@ -142,7 +145,7 @@ def _end(data: bytes, at: int) -> int:
 
 
 def decode(data: bytes) -> Reply:
-    """One whole RESP2 reply."""
+    """Decodes exactly one RESP2 reply."""
     value: Reply
     value, end = parse(data, 0, Simple, Error)
     assert end == len(data), "one reply, whole"

@@ -1,4 +1,4 @@
-"""Tasks that nobody awaits. Does I/O: the event loop."""
+"""Keeps background tasks alive that no caller awaits. Does I/O: the event loop."""
 
 import asyncio
 from collections.abc import Coroutine

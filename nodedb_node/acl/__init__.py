@@ -1,1 +1,1 @@
-"""Users as the control process keeps them: records it does not look into, who has which version, what was refused."""
+"""The control process's part in ACLs: opaque user records, their distribution to workers, and the log of denials."""

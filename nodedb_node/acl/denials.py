@@ -6,23 +6,23 @@ what others did. Pure: times come with the entries.
 
 import msgspec
 
-from nodedb_node.acl.messages import Denial
+from nodedb_node.acl.messages import AclLogEntry
 
 ENTRIES_MAX = 128
-LOOK_BACK = 10  # entries that a repetition is searched in, as Redis does
+LOOK_BACK = 10  # recent entries that are searched for a duplicate, as in Redis
 SAME_MS = 60_000
 
 
-class Denials:
-    """The node's log."""
+class AclLog:
+    """The node's ACL LOG."""
 
     def __init__(self) -> None:
-        self._entries: list[Denial] = []
+        self._entries: list[AclLogEntry] = []
         self._next_number = 0
 
-    def add(self, new: Denial) -> None:
+    def add(self, new: AclLogEntry) -> None:
         for number, old in enumerate(self._entries[:LOOK_BACK]):
-            if _same(old, new):
+            if _is_duplicate(old, new):
                 del self._entries[number]
                 new = msgspec.structs.replace(new, count=old.count + 1, number=old.number, first_ms=old.first_ms)
                 break
@@ -32,13 +32,13 @@ class Denials:
         self._entries.insert(0, new)
         del self._entries[ENTRIES_MAX:]
 
-    def newest(self, count: int) -> list[Denial]:
+    def newest(self, count: int) -> list[AclLogEntry]:
         return self._entries[: max(0, count)]
 
     def reset(self) -> None:
         self._entries.clear()
 
 
-def _same(old: Denial, new: Denial) -> bool:
+def _is_duplicate(old: AclLogEntry, new: AclLogEntry) -> bool:
     words = (old.reason, old.context, old.object, old.username) == (new.reason, new.context, new.object, new.username)
     return words and abs(new.at_ms - old.at_ms) <= SAME_MS

@@ -1,9 +1,9 @@
-"""The order of changes to the users, and which worker acts by which version.
+"""Orders changes to the users, and tracks which version each worker enforces.
 
-Invariants: a change is durable before anybody hears of it, and done only when every worker that serves clients acts by
-it; a worker serves clients only after its welcome, which comes behind everything that was sent to it before. So nobody
-acts by an older version once the change is answered. Changes are compared with the version they were made from, so none
-is lost. Pure: the caller stores and sends what `post` and the return values say.
+Invariants: a change is durable before it is sent to any worker, and is acknowledged only when every serving worker
+enforces it. A worker serves clients only after its welcome message, which follows everything sent to it earlier. So no
+worker enforces an older version once a change is acknowledged. Each change names the version that it is based on, so
+none is lost. Pure: the caller stores the changes and sends the returned messages.
 """
 
 from collections.abc import Callable, Mapping
@@ -11,26 +11,27 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from nodedb_node.acl.messages import Change, Result, Users
+from nodedb_node.acl.messages import ChangeUsers, ChangeUsersReply, UsersUpdate
 
 
-class Letter(NamedTuple):
-    """To be sent to a worker."""
+class OutgoingMessage(NamedTuple):
+    """A message to send to a worker."""
 
     worker: int
-    message: Struct | None  # None = its welcome
+    message: Struct | None  # None stands for the welcome message
     request: int = 0
 
 
-class _Waiting(NamedTuple):
+class _PendingChange(NamedTuple):
     worker: int
     request: int
     version: int
     missing: set[int]
 
 
-class Distribution:
-    """`store(puts, drops, version)` makes a change durable before it returns."""
+class UserDistributor:
+    """Distributes user changes to the workers. `store(puts, drops, version)` makes a change durable before it
+    returns."""
 
     def __init__(
         self,
@@ -40,54 +41,54 @@ class Distribution:
         store: Callable[[list[tuple[bytes, bytes]], list[bytes], int], None],
     ) -> None:
         self._users, self.version, self._settled, self._store = dict(users), version, settled, store
-        self._sent: set[int] = set()  # workers that were sent the set in this life of theirs
-        self._acts_by: dict[int, int] = {}  # worker → the version that it said to have
-        self._serving: set[int] = set()  # and were welcomed
-        self._waiting: list[_Waiting] = []
+        self._sent: set[int] = set()  # workers that have received all users since they started
+        self._acts_by: dict[int, int] = {}  # worker → the version that it has acknowledged
+        self._serving: set[int] = set()  # workers that have been welcomed
+        self._waiting: list[_PendingChange] = []
 
-    def came(self, worker: int) -> list[Letter]:
-        """A worker's life began."""
-        replies = self.went(worker)
+    def on_worker_start(self, worker: int) -> list[OutgoingMessage]:
+        """Handles a worker's start, by sending it all users."""
+        replies = self.on_worker_exit(worker)
         self._sent.add(worker)
         users = sorted(self._users.items())
-        return [*replies, Letter(worker, Users(self.version, True, not self._settled, users, []))]
+        return [*replies, OutgoingMessage(worker, UsersUpdate(self.version, True, not self._settled, users, []))]
 
-    def went(self, worker: int) -> list[Letter]:
-        """A worker's life ended; changes that waited for it go on without."""
+    def on_worker_exit(self, worker: int) -> list[OutgoingMessage]:
+        """Handles a worker's exit. Pending changes no longer wait for it."""
         self._sent.discard(worker)
         self._serving.discard(worker)
         self._acts_by.pop(worker, None)
         self._waiting = [waiting for waiting in self._waiting if waiting.worker != worker]
-        return self._confirmed(worker, self.version)
+        return self._complete_changes(worker, self.version)
 
-    def acked(self, worker: int, version: int) -> list[Letter]:
+    def on_worker_ack(self, worker: int, version: int) -> list[OutgoingMessage]:
         self._acts_by[worker] = version
-        return [*self._confirmed(worker, version), *self._welcomes()]
+        return [*self._complete_changes(worker, version), *self._send_users_to_new_workers()]
 
-    def change(self, worker: int, request: int, change: Change) -> list[Letter]:
+    def change(self, worker: int, request: int, change: ChangeUsers) -> list[OutgoingMessage]:
         if change.expected != self.version:
-            return [Letter(worker, Result(False), request)]
-        letters = self._news(change.puts, change.drops)
+            return [OutgoingMessage(worker, ChangeUsersReply(False), request)]
+        letters = self._store_and_broadcast(change.puts, change.drops)
         self._settled = self._settled or change.settles
-        return [*letters, *self.done(worker, request)]
+        return [*letters, *self.acknowledge_when_enforced(worker, request)]
 
-    def adopt(self, users: Mapping[bytes, bytes]) -> list[Letter]:
-        """The whole set, as the cluster has it."""
+    def replace_all_users(self, users: Mapping[bytes, bytes]) -> list[OutgoingMessage]:
+        """Replaces all users by the cluster's."""
         puts = [(name, record) for name, record in sorted(users.items()) if self._users.get(name) != record]
-        return self._news(puts, sorted(self._users.keys() - users.keys()))
+        return self._store_and_broadcast(puts, sorted(self._users.keys() - users.keys()))
 
-    def done(self, worker: int, request: int) -> list[Letter]:
-        """A worker's change is in the set: it hears so when all that serve act by it."""
+    def acknowledge_when_enforced(self, worker: int, request: int) -> list[OutgoingMessage]:
+        """Acknowledges a worker's stored change once all serving workers enforce it."""
         missing = {other for other in self._serving if self._acts_by[other] < self.version}
-        self._waiting.append(_Waiting(worker, request, self.version, missing))
-        return [*self._confirmed(-1, 0), *self._welcomes()]
+        self._waiting.append(_PendingChange(worker, request, self.version, missing))
+        return [*self._complete_changes(-1, 0), *self._send_users_to_new_workers()]
 
     @property
     def users(self) -> dict[bytes, bytes]:
         """Each user's record by name."""
         return dict(self._users)
 
-    def _news(self, puts: list[tuple[bytes, bytes]], drops: list[bytes]) -> list[Letter]:
+    def _store_and_broadcast(self, puts: list[tuple[bytes, bytes]], drops: list[bytes]) -> list[OutgoingMessage]:
         if not puts and not drops:
             return []
         self._store(puts, drops, self.version + 1)
@@ -95,19 +96,21 @@ class Distribution:
         self._users.update(puts)
         for name in drops:
             self._users.pop(name, None)
-        return [Letter(other, Users(self.version, False, False, puts, drops)) for other in sorted(self._sent)]
+        return [
+            OutgoingMessage(other, UsersUpdate(self.version, False, False, puts, drops)) for other in sorted(self._sent)
+        ]
 
-    def _confirmed(self, worker: int, version: int) -> list[Letter]:
+    def _complete_changes(self, worker: int, version: int) -> list[OutgoingMessage]:
         letters = []
         for waiting in list(self._waiting):
             if version >= waiting.version:
                 waiting.missing.discard(worker)
             if not waiting.missing:
                 self._waiting.remove(waiting)
-                letters.append(Letter(waiting.worker, Result(True), waiting.request))
+                letters.append(OutgoingMessage(waiting.worker, ChangeUsersReply(True), waiting.request))
         return letters
 
-    def _welcomes(self) -> list[Letter]:
+    def _send_users_to_new_workers(self) -> list[OutgoingMessage]:
         fresh = sorted(self._acts_by.keys() - self._serving) if self._settled else []
         self._serving.update(fresh)
-        return [Letter(worker, None) for worker in fresh]
+        return [OutgoingMessage(worker, None) for worker in fresh]

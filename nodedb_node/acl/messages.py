@@ -21,9 +21,9 @@ RESULT: Final = 18
 LOG: Final = 19
 
 
-class Change(Struct, frozen=True, array_like=True):
-    """Store `puts` and forget `drops` if the set is still of version `expected`. `settles`: the configuration's own
-    users are in it, clients may come."""
+class ChangeUsers(Struct, frozen=True, array_like=True):
+    """Stores `puts` and deletes `drops` if the users are still at version `expected`. `settles`: the change includes
+    the users from the configuration, so clients may be accepted."""
 
     expected: int
     puts: list[tuple[bytes, bytes]] = []
@@ -31,9 +31,9 @@ class Change(Struct, frozen=True, array_like=True):
     settles: bool = False
 
 
-class Users(Struct, frozen=True, array_like=True):
-    """The set at `version`: all of it, or what changed since the version before. `unsettled`: worker 0 is asked to
-    bring in what the configuration says."""
+class UsersUpdate(Struct, frozen=True, array_like=True):
+    """The users at `version`: all of them, or the changes since the previous version. `unsettled`: worker 0 must add
+    the users from the configuration."""
 
     version: int
     full: bool
@@ -42,22 +42,22 @@ class Users(Struct, frozen=True, array_like=True):
     drops: list[bytes]
 
 
-class Ack(Struct, frozen=True, array_like=True):
-    """The worker acts by this version."""
+class UsersAck(Struct, frozen=True, array_like=True):
+    """Confirms that the worker enforces this version."""
 
     version: int
 
 
-class Result(Struct, frozen=True, array_like=True):
-    """The answer to a Change: it is done, durable and in effect in every worker; or another change came first; or the
-    reason why it cannot be done."""
+class ChangeUsersReply(Struct, frozen=True, array_like=True):
+    """The answer to a ChangeUsers: it is done, durable and in effect in every worker; or another change came first; or
+    the reason why it cannot be done."""
 
     done: bool
     refused: str = ""
 
 
-class Denial(Struct, frozen=True, array_like=True):
-    """Something a client was refused; times are milliseconds since 1970."""
+class AclLogEntry(Struct, frozen=True, array_like=True):
+    """An entry of ACL LOG. Times are milliseconds since 1970."""
 
     reason: str
     context: str
@@ -66,20 +66,20 @@ class Denial(Struct, frozen=True, array_like=True):
     client: str
     at_ms: int
     count: int = 1
-    number: int = 0  # this and the next are set by the node's log
+    number: int = 0  # `number` and `first_ms` are set by the node's ACL log
     first_ms: int = 0
 
 
-class ReadLog(Struct, frozen=True, array_like=True):
-    """The newest `count` entries, or `reset`."""
+class ReadAclLog(Struct, frozen=True, array_like=True):
+    """Requests the newest `count` entries of the ACL log, or clears it if `reset` is set."""
 
     count: int
     reset: bool = False
 
 
-class Visit(Struct, frozen=True, array_like=True):
-    """Somebody who came by HTTP and wants to run commands: with it goes a socket, on which the first line says whether
-    that is allowed, `+OK` or an error. Not on the rings, but through `Boot.door_fds`."""
+class HttpLoginRequest(Struct, frozen=True, array_like=True):
+    """An HTTP client's request to run commands. It travels through `BootParams.door_fds`, not the rings, with a socket
+    on which the worker first replies `+OK` or an error."""
 
     user: str
     password: str | None

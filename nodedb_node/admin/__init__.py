@@ -1,1 +1,1 @@
-"""The account that a node gives of itself: facts, readiness, the status document, metrics, and their HTTP endpoints."""
+"""A node's monitoring: facts, readiness, the status document, metrics, and their HTTP endpoints."""

@@ -1,8 +1,8 @@
 """The HTTP endpoints as an ASGI application: the page, the health probes, /metrics, /status, samples, arrays.
 
-Invariant: every answer is computed from facts read for that request; only an order to /cluster changes the node. Health
-answers are plain text with one line per check, so that a probe's log can be read by a person. guard.py decides who may
-ask; only the details of readiness are left out here, for those who may not.
+Invariant: every response is computed from facts read for that request, and only a request to /cluster changes the node.
+Health responses are plain text with one line per check, so that a probe's log is readable. guard.py controls access;
+this module only hides the details of readiness from untrusted clients.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from nodedb_node.admin.exposition import NodeCollector
 from nodedb_node.admin.facts import NodeFacts
 from nodedb_node.admin.guard import TRUSTED
 from nodedb_node.admin.loops import LoopMetrics
-from nodedb_node.admin.page import page
-from nodedb_node.admin.query import Queries
-from nodedb_node.admin.readiness import Check, excluded, readiness
+from nodedb_node.admin.page import build_page
+from nodedb_node.admin.query import QueryEndpoint
+from nodedb_node.admin.readiness import ReadinessCheck, run_readiness_checks, without_excluded_checks
 from nodedb_node.admin.remotewrite import PATH, Enter, RemoteWrite
-from nodedb_node.admin.status import Document
+from nodedb_node.admin.status import StatusDocument
 from nodedb_node.admin.users import ARRAYS_PREFIX, QUERY_PATH
 from nodedb_node.errors import UNREADABLE
 from nodedb_node.membership.rules import Refused
-from nodedb_node.rpc.orders import AnyOrder, CheckStop
+from nodedb_node.rpc.orders import AnyOrder, CheckNodeCanStop
 
 ORDER_BYTES_MAX = 4096
 
@@ -50,14 +50,15 @@ INDEX = """nodedb-node
 """
 
 
-class Endpoints:
-    """The answers; `facts` reads the node without what processes use, `measured` with it, `document` is the status."""
+class HttpEndpoints:
+    """The HTTP handlers. `facts` reads the node's state, `measured` adds resource usage, and `document` is
+    the status."""
 
     def __init__(
         self,
         facts: Callable[[], NodeFacts],
         measured: Callable[[], NodeFacts],
-        document: Callable[[], Document],
+        document: Callable[[], StatusDocument],
         loops: Callable[[], Iterable[LoopMetrics]],
         order: Callable[[AnyOrder], Awaitable[Struct]],
         enter: Enter,
@@ -66,57 +67,57 @@ class Endpoints:
         only_tls: bool = False,
         fetch: Callable[[bool], Awaitable[None]] | None = None,
     ) -> None:
-        """fetch: gets the other nodes' reports; its argument says that only moves are of interest."""
+        """`fetch` refreshes the other nodes' reports. Its argument is True if only moves are of interest."""
         self._fetch = fetch
         self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)
-        self.queries = Queries(connect, only_tls)
+        self.queries = QueryEndpoint(connect, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
         self._document = document
         self._metrics = CollectorRegistry(auto_describe=False)
         self._metrics.register(NodeCollector(measured, loops))
 
-    async def index(self, request: Request) -> Response:
-        """The page for browsers, a list of the endpoints for who does not ask for HTML."""
+    async def get_index(self, request: Request) -> Response:
+        """Returns the admin page, or a list of the endpoints if the client does not accept HTML."""
         if "text/html" not in request.headers.get("accept", ""):
             return PlainTextResponse(INDEX, headers={"vary": "accept"})
-        body, headers = page("page")
+        body, headers = build_page("page")
         return Response(body, media_type="text/html", headers=headers)
 
-    async def console(self, _: Request) -> Response:
-        body, headers = page("console")
+    async def get_console(self, _: Request) -> Response:
+        body, headers = build_page("console")
         return Response(body, media_type="text/html", headers=headers)
 
-    async def live(self, _: Request) -> Response:
+    async def get_livez(self, _: Request) -> Response:
         return PlainTextResponse("ok\n")
 
-    async def ready(self, request: Request) -> Response:
+    async def get_readyz(self, request: Request) -> Response:
         names = frozenset(name for text in request.query_params.getlist("exclude") for name in text.split(",") if name)
-        checks = readiness(self._facts())
-        counted = excluded(checks, names)
+        checks = run_readiness_checks(self._facts())
+        counted = without_excluded_checks(checks, names)
         ok = all(check.ok for check in counted)
         verbose = request.scope.get(TRUSTED, False) and ("verbose" in request.query_params or not ok)
-        text = _verbose(checks, names, ok) if verbose else "ok\n" if ok else "not ready\n"
+        text = _format_checks(checks, names, ok) if verbose else "ok\n" if ok else "not ready\n"
         return PlainTextResponse(text, status_code=200 if ok else 503)
 
-    async def stoppable(self, _: Request) -> Response:
+    async def get_stopz(self, _: Request) -> Response:
         try:
-            await self._order(CheckStop())
+            await self._order(CheckNodeCanStop())
         except Refused as error:
             return PlainTextResponse(f"{error}\n", status_code=503)
         return PlainTextResponse("ok\n")
 
-    async def metrics(self, request: Request) -> Response:
+    async def get_metrics(self, request: Request) -> Response:
         if self._fetch is not None:
             await self._fetch(True)
         encode, content_type = choose_encoder(request.headers.get("accept", ""))
         return Response(encode(self._metrics), media_type=None, headers={"content-type": content_type})
 
-    async def cluster(self, request: Request) -> Response:
-        """An order of an operator (orders.py); 409 says why it cannot be carried out."""
+    async def post_cluster_request(self, request: Request) -> Response:
+        """Executes an operator's request (orders.py). A refusal has status 409 and gives the reason."""
         try:
-            order = msgspec.json.decode(await _body(request), type=AnyOrder)
+            order = msgspec.json.decode(await _read_body(request), type=AnyOrder)
         except UNREADABLE as error:
             return PlainTextResponse(f"invalid request: {error}\n", status_code=400)
         try:
@@ -125,21 +126,21 @@ class Endpoints:
             why = str(error) or "the cluster did not decide in time: check nodedb-node status, and try again"
             return PlainTextResponse(f"{why}\n", status_code=409)
 
-    async def status(self, _: Request) -> Response:
+    async def get_status(self, _: Request) -> Response:
         if self._fetch is not None:
             await self._fetch(False)
         return Response(msgspec.json.encode(self._document()), media_type="application/json")
 
-    async def placement(self, _: Request) -> Response:
+    async def get_placement(self, _: Request) -> Response:
         return Response(msgspec.json.encode(await self._placement()), media_type="application/json")
 
-    async def arrays(self, request: Request) -> ASGIApp:
-        from nodedb_node.admin.arrays import ArrayRequest  # a node without arrays does without
+    async def get_array_file(self, request: Request) -> ASGIApp:
+        from nodedb_node.admin.arrays import ArrayRequest  # imported late: only arrays need it
 
         return ArrayRequest(request, self._connect, self._only_tls)
 
 
-async def _body(request: Request) -> bytes:
+async def _read_body(request: Request) -> bytes:
     body = b""
     async for part in request.stream():
         body += part
@@ -148,7 +149,7 @@ async def _body(request: Request) -> bytes:
     return body
 
 
-def _verbose(checks: tuple[Check, ...], names: frozenset[str], ok: bool) -> str:
+def _format_checks(checks: tuple[ReadinessCheck, ...], names: frozenset[str], ok: bool) -> str:
     lines = []
     for check in checks:
         if check.name in names:
@@ -160,21 +161,21 @@ def _verbose(checks: tuple[Check, ...], names: frozenset[str], ok: bool) -> str:
     return "\n".join(lines) + "\n"
 
 
-def application(endpoints: Endpoints) -> Starlette:
+def build_asgi_app(endpoints: HttpEndpoints) -> Starlette:
     """The ASGI application."""
     return Starlette(
         routes=[
-            Route("/", endpoints.index),
-            Route("/console", endpoints.console),
-            Route(QUERY_PATH, endpoints.queries.answer, methods=["POST"]),
-            Route("/livez", endpoints.live),
-            Route("/readyz", endpoints.ready),
-            Route("/stopz", endpoints.stoppable),
-            Route("/metrics", endpoints.metrics),
-            Route("/status", endpoints.status),
-            Route("/placement", endpoints.placement),
-            Route("/cluster", endpoints.cluster, methods=["POST"]),
+            Route("/", endpoints.get_index),
+            Route("/console", endpoints.get_console),
+            Route(QUERY_PATH, endpoints.queries.handle_request, methods=["POST"]),
+            Route("/livez", endpoints.get_livez),
+            Route("/readyz", endpoints.get_readyz),
+            Route("/stopz", endpoints.get_stopz),
+            Route("/metrics", endpoints.get_metrics),
+            Route("/status", endpoints.get_status),
+            Route("/placement", endpoints.get_placement),
+            Route("/cluster", endpoints.post_cluster_request, methods=["POST"]),
             Route(PATH, endpoints.remote_write.write, methods=["POST"]),
-            Route(ARRAYS_PREFIX + "{target:path}", endpoints.arrays),
+            Route(ARRAYS_PREFIX + "{target:path}", endpoints.get_array_file),
         ]
     )

@@ -15,22 +15,22 @@ from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from nodedb_node.admin import users
-from nodedb_node.admin.door import Connect, Refused
-from nodedb_node.admin.users import Answer
+from nodedb_node.admin.door import Connect, LoginRefused
+from nodedb_node.admin.users import HttpError
 from nodedb_node.arrays import documents, layout
-from nodedb_node.arrays.client import Client, Connection, over_socket
-from nodedb_node.arrays.dataset import NEWEST, Dataset, View
+from nodedb_node.arrays.client import Client, Connection, connect_over_socket
+from nodedb_node.arrays.dataset import NEWEST, Dataset, ReadView
 from nodedb_node.arrays.errors import ArrayError, Unavailable
 from nodedb_node.arrays.layout import Blob
 
 PATIENCE_S = 10.0
-PIECE_BYTES = 4 * layout.PART_BYTES  # of a body, read and sent at a time
+PIECE_BYTES = 4 * layout.PART_BYTES  # a response body is read and sent in pieces of this size
 TARGET = re.compile(r"([^@/]*)(?:@([0-9]{1,15}))?(?:/(.*))?", re.DOTALL)
 RANGE = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})")
 STATUS = {"NOPERM": 403, "TOOOLD": 410, "NOVERSION": 400}
 
 
-def _span(header: str, size: int) -> tuple[int, int] | None:
+def _parse_range(header: str, size: int) -> tuple[int, int] | None:
     """The one range that a Range header asks for. Other forms get the whole body, as RFC 9110 allows."""
     found = RANGE.fullmatch(header)
     if found is None or not any(found.groups()):
@@ -39,7 +39,7 @@ def _span(header: str, size: int) -> tuple[int, int] | None:
     start = int(first) if first else max(0, size - int(last))
     stop = min(size, int(last) + 1) if first and last else size
     if start >= stop:
-        raise Answer(416, f"the range is outside the {size} bytes", **{"content-range": f"bytes */{size}"})
+        raise HttpError(416, f"the range is outside the {size} bytes", **{"content-range": f"bytes */{size}"})
     return start, stop
 
 
@@ -48,56 +48,57 @@ class ArrayRequest:
 
     def __init__(self, request: Request, connect: Connect, only_tls: bool) -> None:
         self._request, self._connect, self._only_tls = request, connect, only_tls
-        self._client = Client(self._connected, PATIENCE_S)
+        self._client = Client(self._connect_as_user, PATIENCE_S)
 
-    async def _connected(self) -> Connection:
-        return await over_socket(await self._connect(users.visit(self._request, self._only_tls)))
+    async def _connect_as_user(self) -> Connection:
+        return await connect_over_socket(await self._connect(users.parse_credentials(self._request, self._only_tls)))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
-            await (await self._response())(scope, receive, send)
+            await (await self._response_or_error())(scope, receive, send)
         finally:
             self._client.close()
 
-    async def _response(self) -> Response:
+    async def _response_or_error(self) -> Response:
         try:
-            return await self._found()
-        except Refused as error:
-            return users.refusal(str(error))
-        except Answer as answer:
+            return await self._look_up_key()
+        except LoginRefused as error:
+            return users.login_error_response(str(error))
+        except HttpError as answer:
             return answer.response()
         except Unavailable as error:
             return PlainTextResponse(f"{str(error).partition(' ')[2]}\n", 503, {"retry-after": "1"})
         except ArrayError as error:
             return PlainTextResponse(f"{error}\n", STATUS.get(error.code, 503 if error.code == "LOADING" else 500))
 
-    async def _found(self) -> Response:
+    async def _look_up_key(self) -> Response:
         target = TARGET.fullmatch(self._request.path_params["target"])
         try:
             if target is None:
                 raise ArrayError("ERR the path must be /arrays/NAME/KEY or /arrays/NAME@VERSION/KEY")
             dataset, key = Dataset(self._client, target[1]), target[3] or ""
-            layout.encoded_key(key)
+            layout.encode_zarr_key(key)
         except ArrayError as error:
-            raise Answer(400, str(error).partition(" ")[2]) from None
+            raise HttpError(400, str(error).partition(" ")[2]) from None
 
-        async def respond(view: View, blobs: list[Blob | None]) -> Response:
+        async def respond(view: ReadView, blobs: list[Blob | None]) -> Response:
             if blobs[0] is None:
-                raise Answer(404, f"the dataset {dataset.name} has no key {key!r}")
-            return await self._body(dataset, view, key, blobs[0])
+                raise HttpError(404, f"the dataset {dataset.name} has no key {key!r}")
+            return await self._blob_response(dataset, view, key, blobs[0])
 
-        return await dataset.consistently(View(int(target[2])) if target[2] else NEWEST, [key], respond)
+        return await dataset.read_consistently(ReadView(int(target[2])) if target[2] else NEWEST, [key], respond)
 
-    async def _body(self, dataset: Dataset, view: View, key: str, blob: Blob) -> Response:
-        """A failure after the first piece ends the connection before the announced length."""
-        document = await documents.current(dataset, view, key, blob) if layout.is_metadata(key) else None
+    async def _blob_response(self, dataset: Dataset, view: ReadView, key: str, blob: Blob) -> Response:
+        """Builds the response for a blob. A failure after the first piece ends the connection before the announced
+        length."""
+        document = await documents.read_zarr_json(dataset, view, key, blob) if layout.is_metadata(key) else None
         size, name = (blob.size, blob.id) if document is None else (len(document), hashlib.sha256(document).hexdigest())
         asked, tag = self._request.headers, f'"{name}"'
         headers = {"accept-ranges": "bytes", "etag": tag, "cache-control": "private, no-cache"}
         headers["x-content-type-options"] = "nosniff"  # a browser must not run a stored value as a page
         if asked.get("if-none-match") == tag:
             return Response(status_code=304, headers=headers)
-        span = _span(asked.get("range", ""), size) if asked.get("if-range", tag) == tag else None
+        span = _parse_range(asked.get("range", ""), size) if asked.get("if-range", tag) == tag else None
         start, stop = span or (0, size)
         headers["content-length"] = str(stop - start)
         if span:
@@ -112,9 +113,9 @@ class ArrayRequest:
         if stop - start <= PIECE_BYTES:
             return Response(first, status, headers, kind)
 
-        async def pieces() -> AsyncIterator[bytes]:
+        async def stream_body() -> AsyncIterator[bytes]:
             yield first
             for offset in range(start + PIECE_BYTES, stop, PIECE_BYTES):
                 yield await dataset.read(view, key, blob, offset, min(stop, offset + PIECE_BYTES))
 
-        return StreamingResponse(pieces(), status, headers, kind)
+        return StreamingResponse(stream_body(), status, headers, kind)

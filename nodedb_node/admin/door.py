@@ -1,7 +1,6 @@
-"""The way by which HTTP requests become clients of a worker: control makes a pair of sockets and hands one over.
-Does I/O: sockets.
+"""Connects HTTP requests to a worker: control creates a socket pair and hands one end over. Does I/O: sockets.
 
-Invariant: a command sent has one reply, or the connection's end is told; what a worker refuses at the door is raised.
+Invariant: each command gets one reply, or the loss of the connection is raised. So is a worker's refusal of the login.
 """
 
 from __future__ import annotations
@@ -12,28 +11,28 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
-from nodedb_node.acl.messages import Visit, encode
+from nodedb_node.acl.messages import HttpLoginRequest, encode
 
 READ_BYTES = 1 << 16
-PASSING = b"TRYAGAIN "  # begins an error that passes
+TRANSIENT_PREFIX = b"TRYAGAIN "  # the prefix of a temporary error
 
-Connect = Callable[[Visit], Awaitable[socket.socket]]  # Door.connect
-
-
-class Refused(Exception):
-    """The worker does not let the client in; the text is its error, without the sign before it."""
+Connect = Callable[[HttpLoginRequest], Awaitable[socket.socket]]  # the type of WorkerConnector.connect
 
 
-class Client:
+class LoginRefused(Exception):
+    """The worker rejected the login. The message is its error reply, without the leading minus sign."""
+
+
+class WorkerClient:
     """A connection to a worker, as one user."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
-        self.numbers = 0  # received in arrays so far: of TS.MADD, the samples that were stored
+        self.numbers = 0  # integers received in array replies, which for TS.MADD count the stored samples
 
-    async def ask(self, commands: bytes, count: int) -> list[bytes]:
-        """The error of each command, or of a part of it, rather one that passes; empty: there is none. Replies may be
-        arrays of numbers. Raises OSError when the worker ends."""
+    async def run_commands(self, commands: bytes, count: int) -> list[bytes]:
+        """Sends `count` commands, and returns each one's error, or b"" on success. Of several errors in an array reply,
+        a temporary one is preferred. Raises OSError if the worker exits."""
         self._writer.write(commands)
         errors, within, rest = list[bytes](), 0, b""
         while len(errors) < count or within:
@@ -46,22 +45,22 @@ class Client:
                 if within:
                     within -= 1
                     self.numbers += not error
-                    errors[-1] = error if error.startswith(PASSING) else errors[-1] or error
+                    errors[-1] = error if error.startswith(TRANSIENT_PREFIX) else errors[-1] or error
                 else:
                     within = int(line[1:]) if line.startswith(b"*") else 0
                     errors.append(error)
         return errors
 
 
-class Door:
-    """Leads to the workers; any that is there takes the next client."""
+class WorkerConnector:
+    """The socket through which control hands clients to the workers. Any running worker may take the next one."""
 
     def __init__(self, descriptor: int) -> None:
         self._door = socket.socket(fileno=os.dup(descriptor))
 
-    async def connect(self, visit: Visit) -> socket.socket:
-        """A non-blocking socket that a worker serves as the user. Raises Refused, or OSError when no worker takes
-        anybody."""
+    async def connect(self, visit: HttpLoginRequest) -> socket.socket:
+        """Returns a non-blocking socket that is logged in as the user. Raises LoginRefused, or OSError if no
+        worker accepts."""
         here, there = socket.socketpair()
         try:
             with there:
@@ -74,17 +73,17 @@ class Door:
                     raise ConnectionResetError("the worker ended")
                 answer += data
             if answer.rstrip() != b"+OK":
-                raise Refused(answer[1:].rstrip().decode())
+                raise LoginRefused(answer[1:].rstrip().decode())
         except BaseException:
             here.close()
             raise
         return here
 
     @asynccontextmanager
-    async def enter(self, visit: Visit) -> AsyncIterator[Client]:
-        """The same as a client for samples."""
+    async def open_client(self, visit: HttpLoginRequest) -> AsyncIterator[WorkerClient]:
+        """Like `connect`, but yields a Client for writing samples."""
         reader, writer = await asyncio.open_unix_connection(sock=await self.connect(visit))
         try:
-            yield Client(reader, writer)
+            yield WorkerClient(reader, writer)
         finally:
             writer.close()

@@ -15,16 +15,16 @@ from msgspec import Struct
 
 from nodedb_node.ids import Process
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.mirrors import Status
-from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.native.metrics import Block, CommandRow
+from nodedb_node.membership.mirrors import MirroringStatus
+from nodedb_node.membership.swim.messages import MemberState as Liveness
+from nodedb_node.native.metrics import CommandRow, ProcessCounters
 from nodedb_node.placement.overview import VShardRow
-from nodedb_node.placement.tracker import Progress
-from nodedb_node.rpc.reports import Report
-from nodedb_node.transport.board import LaneBoard
+from nodedb_node.placement.tracker import MoveProgress
+from nodedb_node.rpc.reports import NodeReport
+from nodedb_node.transport.board import TransportStatus
 
 
-class State(Enum):
+class ProcessState(Enum):
     """The state of a process, as the supervisor knows it."""
 
     STARTING = "starting"
@@ -33,15 +33,15 @@ class State(Enum):
     DOWN = "down"
 
 
-class Life(NamedTuple):
-    """A process as the supervisor's table has it; once it is down, `generation` is that of its next life."""
+class ProcessEntry(NamedTuple):
+    """A row of the supervisor's process table. Once the process is down, `generation` is its successor's."""
 
-    state: State
+    state: ProcessState
     pid: int
     generation: int
 
 
-class Usage(Struct, frozen=True):
+class ResourceUsage(Struct, frozen=True):
     """The resources that a process uses, as the kernel counts them."""
 
     cpu_seconds: float
@@ -51,7 +51,7 @@ class Usage(Struct, frozen=True):
     open_files: int
 
 
-class Sidecar(Struct, frozen=True):
+class SidecarProcess(Struct, frozen=True):
     """A process that a worker or the control process has started, such as an index or SQL process."""
 
     name: str
@@ -65,15 +65,15 @@ class ProcessFacts(Struct, frozen=True, kw_only=True):
 
     name: str
     worker: int | None
-    state: State
+    state: ProcessState
     pid: int
     generation: int
     heartbeat_age_ms: int | None
-    counters: Block
-    usage: Usage | None
+    counters: ProcessCounters
+    usage: ResourceUsage | None
     cores: tuple[int, ...] = ()
     port: int | None = None
-    commands: Mapping[str, CommandRow] = {}  # with `usage`
+    commands: Mapping[str, CommandRow] = {}  # read only together with `usage`
     groups: int = 0
     vshards: int = 0
 
@@ -83,15 +83,15 @@ class ProcessFacts(Struct, frozen=True, kw_only=True):
         return max(0, self.generation - 1)
 
 
-class Disk(Struct, frozen=True):
+class DiskUsage(Struct, frozen=True):
     """The file system of the data directory."""
 
     size_bytes: int
     free_bytes: int
-    used_bytes: int = 0  # with `free_bytes` less than the size, if the file system reserves blocks
+    used_bytes: int = 0  # used plus free is less than the size if the file system reserves blocks
 
 
-class Health(Struct, frozen=True):
+class SubsystemHealth(Struct, frozen=True):
     """A part of the control process: `state` is ok, degraded or failed, and `detail` says why it is not ok."""
 
     name: str
@@ -99,16 +99,16 @@ class Health(Struct, frozen=True):
     detail: str = ""
 
 
-class Member(Struct, frozen=True):
-    """Another node as SWIM sees it here, and for how long it has. indirect: it replies only through other nodes."""
+class MemberLiveness(Struct, frozen=True):
+    """Another node's SWIM state, and how long it has had it. `indirect`: it replies only through other nodes."""
 
     state: Liveness
     seconds: float
     indirect: bool = False
 
 
-class Limits(Struct, frozen=True, kw_only=True):
-    """Settings that facts are judged by; units are in config.py."""
+class HealthThresholds(Struct, frozen=True, kw_only=True):
+    """The settings that readiness and status compare facts with; config.py has the units."""
 
     floor_bytes: int
     dirty_bytes_max: int
@@ -116,7 +116,8 @@ class Limits(Struct, frozen=True, kw_only=True):
 
 
 class PeerFacts(Struct, frozen=True, kw_only=True):
-    """How peers know each other. Times are seconds since 1970, 0 = there is none (insecure, or not made yet)."""
+    """The state of peer authentication. Times are Unix seconds, or 0 if there is no certificate (insecure, or
+    not yet)."""
 
     insecure: bool = False
     insecure_warnings: int = 0
@@ -144,43 +145,44 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     http_host: str
     http_port: int
     draining: bool
-    disk: Disk | None
+    disk: DiskUsage | None
     control: ProcessFacts
     workers: tuple[ProcessFacts, ...]
-    limits: Limits
+    limits: HealthThresholds
     peers: PeerFacts = PeerFacts()
-    splits: Mapping[int, int] = {}  # the first vShard of each of `groups` that a split makes
+    splits: Mapping[int, int] = {}  # the first vShard of each group that a split created, by group number
     admin_refusals: int = 0  # requests without the token, since control started
-    lanes: tuple[tuple[str, LaneBoard], ...] = ()  # by process, of those that have one
+    lanes: tuple[tuple[str, TransportStatus], ...] = ()  # the lane statistics of each process that has a lane endpoint
     cluster: Cluster | None = None  # None: the node is alone
-    reports: Mapping[str, Report] = {}  # of other nodes, by their ids
-    members: Mapping[str, Member] = {}  # likewise; without those of which nothing is known, and older versions
+    reports: Mapping[str, NodeReport] = {}  # the other nodes' reports, by node id
+    members: Mapping[
+        str, MemberLiveness
+    ] = {}  # SWIM states by node id; omits nodes whose state is unknown, and older versions
     catching_up: tuple[int, ...] = ()  # groups whose replica here has not caught up since its worker started
-    datagram_refusals: Mapping[str, int] = {}  # of SWIM, by reason
-    moves: tuple[Progress, ...] = ()  # of the whole cluster; only with `usage`
-    busiest: tuple[VShardRow, ...] = ()  # likewise
-    subsystems: tuple[Health, ...] = ()
-    mirroring: Status = Status()
-    kept_log_bytes: int = 0  # for the archive and mirrors
+    datagram_refusals: Mapping[str, int] = {}  # counts of rejected SWIM datagrams, by reason
+    moves: tuple[MoveProgress, ...] = ()  # the whole cluster's moves; read only together with resource usage
+    busiest: tuple[VShardRow, ...] = ()  # the whole cluster's busiest vShards; read only together with resource usage
+    subsystems: tuple[SubsystemHealth, ...] = ()
+    mirroring: MirroringStatus = MirroringStatus()
+    kept_log_bytes: int = 0  # the size of the log that is retained for the archive and mirrors
 
     @property
     def uptime_seconds(self) -> float:
-        """Since the node was started."""
         return (self.now_us - self.started_us) / 1e6
 
     @property
     def processes(self) -> tuple[ProcessFacts, ...]:
-        """Control first, then the workers in order."""
+        """All processes: control first, then the workers in order."""
         return (self.control, *self.workers)
 
 
-class Lives(Protocol):
-    """Where lives and counters are read: shared memory, or a table in a test."""
+class ProcessTable(Protocol):
+    """The source of process states and counters: shared memory, or a table in a test."""
 
-    def life(self, process: Process) -> Life:
+    def life(self, process: Process) -> ProcessEntry:
         """The supervisor's record of a process."""
 
-    def block(self, process: Process) -> Block:
+    def block(self, process: Process) -> ProcessCounters:
         """A process's counters."""
 
     def commands(self, process: Process) -> Mapping[str, CommandRow]:

@@ -1,12 +1,12 @@
-"""An ASGI layer before the application that decides who may ask the admin endpoints what.
+"""An ASGI middleware that controls access to the admin endpoints.
 
-Invariant: from loopback everything may be asked, under a name that means this machine: a web page elsewhere may have
-its own name mean 127.0.0.1 and read the answers in a browser that runs here (DNS rebinding). Everybody else needs the
-token, but for whether the node lives and is ready, which is one word: load balancers ask it, and carry no secrets. A
-browser asks its user for it, as the password of any name, but only at a name that means this host: at another one the
-page may be after it. Senders of samples and readers of arrays are users of the node, and show their passwords to the
-application. A refused request never reaches that. The peer's own address counts, never a header that says where a
-request came from.
+Invariant: loopback clients need no token to read, provided that the Host header names this machine. Otherwise a foreign
+web page could point its own name at 127.0.0.1 and read responses through a local browser (DNS rebinding). All other
+clients need the token, except for the one-word liveness and readiness probes, because load balancers carry no secrets.
+
+A browser is prompted for the token, as the password of any user name, but only under one of this host's names, since a
+foreign page could steal it. Senders of samples and readers of arrays log in to the application as database users. A
+refused request never reaches the application. Only the peer's address counts, never a forwarding header.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ from nodedb_node.admin import remotewrite, users
 
 OPEN_PATHS = frozenset({"/livez", "/readyz"})
 ASK_PASSWORD = 'Basic realm="nodedb-node: any name, the admin token as password", charset="UTF-8"'
-USERS_PATHS = frozenset({remotewrite.PATH})  # for users of the node: the application asks for their passwords
-TRUSTED = "nodedb.trusted"  # in the scope: details may be told
+USERS_PATHS = frozenset({remotewrite.PATH})  # paths where the application authenticates database users
+TRUSTED = "nodedb.trusted"  # ASGI scope key: the client may see details
 HOST = re.compile(r"(?:\[(?P<v6>[^]]+)\]|(?P<name>[^:]*?)\.?)(?::\d*)?")
 
 
-class Guard:
-    """`is_token` compares in constant time; `refused` is told the address of who was; `names` are this host's."""
+class RequestGuard:
+    """Checks each request. `is_token` compares in constant time, `refused` receives the address of each rejected
+    client, and `names` are this host's names."""
 
     def __init__(
         self, app: ASGIApp, is_token: Callable[[bytes], bool], refused: Callable[[str], None], names: Iterable[str] = ()
@@ -42,10 +43,10 @@ class Guard:
             return
         client = scope.get("client")
         address = str(client[0]) if client else ""
-        local, known = loopback(address), self._is_known(scope)
-        asks = scope["method"] in ("GET", "HEAD")  # whoever changes something shows the token: a web page cannot
+        local, known = is_loopback(address), self._has_known_host(scope)
+        asks = scope["method"] in ("GET", "HEAD")  # changes always need the token, which a web page lacks
         asks |= scope["path"] == users.QUERY_PATH  # query.py keeps other web pages out, and asks for a user
-        trusted = (local and known and asks) or self._shows_token(scope)
+        trusted = (local and known and asks) or self._has_valid_token(scope)
         if trusted or scope["path"] in OPEN_PATHS | USERS_PATHS or scope["path"].startswith(users.ARRAYS_PREFIX):
             await self._app({**scope, TRUSTED: trusted, users.LOCAL: local and known}, receive, send)
             return
@@ -56,15 +57,15 @@ class Guard:
         text = f"{why} this needs the admin token: Authorization: Bearer TOKEN\n"
         await PlainTextResponse(text, status_code=401, headers=headers)(scope, receive, send)
 
-    def _is_known(self, scope: Scope) -> bool:
-        """Whether it is asked as this host: by an address, by one of its names, or by none, as no browser does."""
+    def _has_known_host(self, scope: Scope) -> bool:
+        """Whether the Host header is an IP address, one of this host's names, or absent (browsers always send it)."""
         hosts = [value.decode("latin-1").lower() for name, value in scope["headers"] if name == b"host"]
         if len(hosts) != 1:
             return not hosts
         match = HOST.fullmatch(hosts[0])
         return match is not None and (match["name"] in self._names or is_address(match["v6"] or match["name"]))
 
-    def _shows_token(self, scope: Scope) -> bool:
+    def _has_valid_token(self, scope: Scope) -> bool:
         shown = [value for name, value in scope["headers"] if name == b"authorization"]
         if len(shown) != 1:
             return False
@@ -73,12 +74,12 @@ class Guard:
             case b"bearer":
                 return self._is_token(rest.strip())
             case b"basic":
-                return self._is_token(password(rest.strip()))
+                return self._is_token(basic_auth_password(rest.strip()))
         return False
 
 
-def password(credentials: bytes) -> bytes:
-    """The password in a name and password as browsers send them (RFC 7617); b"", which is no token, when they are
+def basic_auth_password(credentials: bytes) -> bytes:
+    """Returns the password of HTTP Basic credentials (RFC 7617), or b"", which matches no token, if they are
     malformed."""
     try:
         return base64.b64decode(credentials, validate=True).partition(b":")[2]
@@ -94,8 +95,8 @@ def is_address(text: str) -> bool:
     return True
 
 
-def loopback(address: str) -> bool:
-    """Returns true for a loopback address: IPv4, IPv6 or mapped. Anything that is no address is none."""
+def is_loopback(address: str) -> bool:
+    """Whether the text is a loopback address: IPv4, IPv6 or IPv4-mapped."""
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:

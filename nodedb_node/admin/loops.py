@@ -1,7 +1,7 @@
-"""The same figures for every loop of the control process: runs, time, errors by kind, last run.
+"""Metrics for each periodic loop of the control process: runs, time, errors by kind, and the last run.
 
-Invariant: a run is counted whether it ends well or not, and an error never ends the loop that reports here. It
-keeps totals only; rates are the reader's business. It owns no task and no clock: the caller times its runs.
+Invariant: failed runs are counted too, and an error never ends the loop. Only totals are kept; readers compute rates.
+The module has no task or clock: the caller times its runs.
 """
 
 from __future__ import annotations
@@ -19,17 +19,16 @@ class LoopMetrics:
         self.errors: dict[str, int] = {}
         self.last_error = ""
         self.failures_in_a_row = 0
-        self._failing = False  # the run being timed
+        self._failing = False  # the current run has failed
 
-    def ran(self, seconds: float) -> None:
-        """One run took `seconds`."""
+    def record_run(self, seconds: float) -> None:
         self.runs += 1
         self.failures_in_a_row = self.failures_in_a_row + 1 if self._failing else 0
         self._failing = False
         self.seconds += seconds
 
-    def failed(self, error: Exception) -> None:
-        """The run being timed ended in `error`."""
+    def record_error(self, error: Exception) -> None:
+        """Records that the current run failed."""
         kind, self._failing = type(error).__name__, True
         self.errors[kind] = self.errors.get(kind, 0) + 1
         self.last_error = f"{kind}: {error}"[:200]
@@ -42,11 +41,10 @@ class LoopRegistry:
         self._loops: dict[str, LoopMetrics] = {}
 
     def add(self, name: str) -> LoopMetrics:
-        """The figures of a new loop; each name once."""
+        """Registers a loop under a unique name, and returns its metrics."""
         assert name not in self._loops
         self._loops[name] = LoopMetrics(name)
         return self._loops[name]
 
     def all(self) -> tuple[LoopMetrics, ...]:
-        """Every loop."""
         return tuple(self._loops.values())

@@ -12,18 +12,18 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from nodedb_node.admin.facts import NodeFacts, ProcessFacts, State
+from nodedb_node.admin.facts import NodeFacts, ProcessFacts, ProcessState
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.multiraft.messages import Reason
-from nodedb_node.placement.planner import named
+from nodedb_node.membership.swim.messages import MemberState as Liveness
+from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.placement.planner import format_numbered
 
 HALTED_SHOWN_MAX = 4
 DIRTY_FACTOR = 4
-"""Changed rows start a checkpoint at their limit; at this many times that it does not keep up."""
+"""Checkpoints count as falling behind when dirty rows exceed their limit by this factor."""
 
 
-class Check(Struct, frozen=True):
+class ReadinessCheck(Struct, frozen=True):
     """The outcome of one check; `detail` is never empty when it failed."""
 
     name: str
@@ -31,54 +31,61 @@ class Check(Struct, frozen=True):
     detail: str = ""
 
 
-def readiness(facts: NodeFacts) -> tuple[Check, ...]:
-    """Every check, in the order they are shown."""
+def run_readiness_checks(facts: NodeFacts) -> tuple[ReadinessCheck, ...]:
+    """Runs all readiness checks, and returns them in display order."""
     checks = [
-        Check(
+        ReadinessCheck(
             "drain", not facts.draining, "the node is draining: clients should go elsewhere" if facts.draining else ""
         )
     ]
-    checks += [_worker(worker) for worker in facts.workers]
+    checks += [_check_worker_state(worker) for worker in facts.workers]
     checks += [
-        _over("loop", facts, _loop),
-        _over("wal", facts, _wal),
-        _over("groups", facts, _groups),
-        _over("store", facts, _store),
-        _disk(facts),
+        _check_each_ready_worker("loop", facts, _describe_event_loop_problem),
+        _check_each_ready_worker("wal", facts, _describe_wal_problem),
+        _check_each_ready_worker("groups", facts, _halted_groups_problem),
+        _check_each_ready_worker("store", facts, _describe_store_problem),
+        _check_disk(facts),
     ]
     if facts.cluster is not None:
-        leaders = _over("leaders", facts, _leaders)
-        checks[-1:-1] = leaders, _peers(facts, facts.cluster, leaders.ok), _replicas(facts)
+        leaders = _check_each_ready_worker("leaders", facts, _describe_leaderless_groups)
+        checks[-1:-1] = (
+            leaders,
+            _check_peers_reachable(facts, facts.cluster, leaders.ok),
+            _check_node_not_slow(facts),
+            _check_replicas(facts),
+        )
     return tuple(checks)
 
 
-def excluded(checks: tuple[Check, ...], names: frozenset[str]) -> tuple[Check, ...]:
+def without_excluded_checks(checks: tuple[ReadinessCheck, ...], names: frozenset[str]) -> tuple[ReadinessCheck, ...]:
     """The checks that count when `names` are left out."""
     return tuple(check for check in checks if check.name not in names)
 
 
-def _worker(worker: ProcessFacts) -> Check:
+def _check_worker_state(worker: ProcessFacts) -> ReadinessCheck:
     match worker.state:
-        case State.READY:
-            return Check(worker.name, ok=True)
-        case State.STARTING:
-            return Check(worker.name, ok=False, detail="starting: recovering its log, not yet listening")
-        case State.DRAINING:
-            return Check(worker.name, ok=False, detail="draining")
-        case State.DOWN:
-            return Check(
+        case ProcessState.READY:
+            return ReadinessCheck(worker.name, ok=True)
+        case ProcessState.STARTING:
+            return ReadinessCheck(worker.name, ok=False, detail="starting: recovering its log, not yet listening")
+        case ProcessState.DRAINING:
+            return ReadinessCheck(worker.name, ok=False, detail="draining")
+        case ProcessState.DOWN:
+            return ReadinessCheck(
                 worker.name, ok=False, detail="not running: the supervisor starts it again; see its last log lines"
             )
 
 
-def _over(name: str, facts: NodeFacts, complaint: Callable[[NodeFacts, ProcessFacts], str]) -> Check:
-    """One check over all workers that run: the complaints of each, joined."""
-    found = [(worker.name, complaint(facts, worker)) for worker in facts.workers if worker.state is State.READY]
+def _check_each_ready_worker(
+    name: str, facts: NodeFacts, complaint: Callable[[NodeFacts, ProcessFacts], str]
+) -> ReadinessCheck:
+    """Applies `complaint` to every ready worker, and joins the results into one check."""
+    found = [(worker.name, complaint(facts, worker)) for worker in facts.workers if worker.state is ProcessState.READY]
     text = "; ".join(f"{who}: {what}" for who, what in found if what)
-    return Check(name, not text, text)
+    return ReadinessCheck(name, not text, text)
 
 
-def _loop(facts: NodeFacts, worker: ProcessFacts) -> str:
+def _describe_event_loop_problem(facts: NodeFacts, worker: ProcessFacts) -> str:
     age, limit = worker.heartbeat_age_ms, facts.limits.stall_ms // 2
     if age is None:
         return "has not turned its loop yet"
@@ -87,7 +94,7 @@ def _loop(facts: NodeFacts, worker: ProcessFacts) -> str:
     return ""
 
 
-def _wal(facts: NodeFacts, worker: ProcessFacts) -> str:
+def _describe_wal_problem(facts: NodeFacts, worker: ProcessFacts) -> str:
     if worker.counters.values["nospace"]:
         return "refuses writes for lack of disk space: free some, and writes resume automatically"
     if not worker.counters.values["wal_backend"]:
@@ -95,13 +102,13 @@ def _wal(facts: NodeFacts, worker: ProcessFacts) -> str:
     return ""
 
 
-def _groups(_: NodeFacts, worker: ProcessFacts) -> str:
-    halted = [(group, row) for group, row in worker.counters.groups.items() if row.reason == Reason.HALTED]
+def _halted_groups_problem(_: NodeFacts, worker: ProcessFacts) -> str:
+    halted = [(group, row) for group, row in worker.counters.groups.items() if row.reason == StallReason.HALTED]
     text = "; ".join(f"group {group} is halted: {row.why or 'see the log'}" for group, row in halted[:HALTED_SHOWN_MAX])
     return text + (f"; {len(halted) - HALTED_SHOWN_MAX} more" if len(halted) > HALTED_SHOWN_MAX else "")
 
 
-def _leaders(_: NodeFacts, worker: ProcessFacts) -> str:
+def _describe_leaderless_groups(_: NodeFacts, worker: ProcessFacts) -> str:
     led = [group for group, row in worker.counters.groups.items() if row.leader]
     if len(led) == worker.groups:
         return ""
@@ -109,41 +116,52 @@ def _leaders(_: NodeFacts, worker: ProcessFacts) -> str:
     return f"{count}: a majority of the nodes must run and reach each other"
 
 
-def _peers(facts: NodeFacts, cluster: Cluster, knows_all_leaders: bool) -> Check:
-    """Fails only together with `leaders`, and only if another node may do better. A group that has lost its majority
-    fails on every node alike, and a load balancer must keep them for the other keys."""
+def _check_peers_reachable(facts: NodeFacts, cluster: Cluster, knows_all_leaders: bool) -> ReadinessCheck:
+    """Checks that this node reaches its peers. Fails only together with `leaders`, and only if another node may do
+    better. A group that has lost its majority fails on every node alike, and a load balancer must keep them for the
+    other keys."""
     members = (facts.members.get(node.node_id) for node in cluster.nodes if node.node_id != facts.node_id)
     reached = 1 + sum(one is not None and one.state is Liveness.ALIVE and not one.indirect for one in members)
     if knows_all_leaders:
-        return Check("peers", ok=True)
+        return ReadinessCheck("peers", ok=True)
     if 2 * reached <= len(cluster.nodes):
-        return Check("peers", False, f"this node reaches {reached - 1} of {len(cluster.nodes) - 1} others: use another")
-    running = [worker for worker in facts.workers if worker.state is State.READY and worker.groups]
+        return ReadinessCheck(
+            "peers", False, f"this node reaches {reached - 1} of {len(cluster.nodes) - 1} others: use another"
+        )
+    running = [worker for worker in facts.workers if worker.state is ProcessState.READY and worker.groups]
     if all(not row.leader for worker in running for row in worker.counters.groups.values()):
-        return Check("peers", False, "this node knows no leader yet: use another")
-    return Check("peers", ok=True)
+        return ReadinessCheck("peers", False, "this node knows no leader yet: use another")
+    return ReadinessCheck("peers", ok=True)
 
 
-def _replicas(facts: NodeFacts) -> Check:
+def _check_node_not_slow(facts: NodeFacts) -> ReadinessCheck:
+    verdict = facts.workers[0].counters.values
+    for word, subject in (("slow_disk", "disk is"), ("slow_links", "links are")):
+        if verdict[word]:
+            return ReadinessCheck("speed", False, f"this node's {subject} much slower than the others': use another")
+    return ReadinessCheck("speed", ok=True)
+
+
+def _check_replicas(facts: NodeFacts) -> ReadinessCheck:
     if not facts.catching_up:
-        return Check("replicas", ok=True)
-    text = f"the copies of {named('group', list(facts.catching_up))} have not caught up since the start"
-    return Check("replicas", ok=False, detail=f"{text}: stop no other node meanwhile")
+        return ReadinessCheck("replicas", ok=True)
+    text = f"the copies of {format_numbered('group', list(facts.catching_up))} have not caught up since the start"
+    return ReadinessCheck("replicas", ok=False, detail=f"{text}: stop no other node meanwhile")
 
 
-def _store(facts: NodeFacts, worker: ProcessFacts) -> str:
+def _describe_store_problem(facts: NodeFacts, worker: ProcessFacts) -> str:
     dirty, limit = worker.counters.values["store_dirty_bytes"], DIRTY_FACTOR * facts.limits.dirty_bytes_max
     if dirty > limit:
         return f"{dirty >> 20} MiB of changed rows wait for a checkpoint, limit {limit >> 20}: is the disk slow?"
     return ""
 
 
-def _disk(facts: NodeFacts) -> Check:
+def _check_disk(facts: NodeFacts) -> ReadinessCheck:
     disk = facts.disk
     if disk is None:
-        return Check("disk", ok=False, detail=f"the file system of {facts.data_dir} does not answer")
+        return ReadinessCheck("disk", ok=False, detail=f"the file system of {facts.data_dir} does not answer")
     if disk.free_bytes < facts.limits.floor_bytes:
         free, floor = disk.free_bytes >> 20, facts.limits.floor_bytes >> 20
         text = f"{free} MiB free below {facts.data_dir}, the floor is {floor} MiB: free some"
-        return Check("disk", ok=False, detail=text)
-    return Check("disk", ok=True)
+        return ReadinessCheck("disk", ok=False, detail=text)
+    return ReadinessCheck("disk", ok=True)

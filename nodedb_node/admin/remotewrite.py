@@ -1,9 +1,9 @@
-"""POST /api/v1/write: the samples that Prometheus and its like send become time series. Does I/O: it waits for
-workers and for bodies.
+"""POST /api/v1/write: stores Prometheus remote-write samples as time series. Does I/O: it waits for workers and for
+request bodies.
 
-Invariant: a 2xx says that all samples are on disk. A sender tries again after a 5xx and never after a 4xx, so the first
-is for what may go well later, the second for what never will; a body sent twice changes nothing. Web pages cannot write
-here: the type of the body makes a browser ask first, and nobody answers.
+Invariant: a 2xx means that all samples are on disk. Senders retry after a 5xx and never after a 4xx, so temporary
+errors get the former and permanent ones the latter. Sending a body twice changes nothing. Web pages cannot write here,
+because the content type triggers a CORS preflight, which the node never approves.
 """
 
 from __future__ import annotations
@@ -16,29 +16,29 @@ from contextlib import AbstractAsyncContextManager
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 
-from nodedb_node.acl.messages import Visit
+from nodedb_node.acl.messages import HttpLoginRequest
 from nodedb_node.admin import users
-from nodedb_node.admin.door import Client, Refused
-from nodedb_node.admin.users import Answer
-from nodedb_node.native.remotewrite import BYTES_MAX, Metrics, TooLarge, read
+from nodedb_node.admin.door import LoginRefused, WorkerClient
+from nodedb_node.admin.users import HttpError
+from nodedb_node.native.remotewrite import BYTES_MAX, SampleCommands, TooLarge, decode_request_body
 
 PATH = "/api/v1/write"
-AT_ONCE = 4  # bodies that are read or stored; others wait
-SECONDS_MAX = 25.0  # senders wait for 30
+AT_ONCE = 4  # requests processed concurrently; the others wait
+SECONDS_MAX = 25.0  # senders time out after 30 s
 KIND = re.compile(r"application/x-protobuf(?:;\s*proto=(prometheus\.WriteRequest|io\.prometheus\.write\.v2\.Request))?")
 SPAN = re.compile(r"(\d{1,9})(ms|s|m|h|d|w|y)")
 SPANS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000, "y": 31_536_000_000}
 TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: send fewer samples per request"
 NO_SERIES = b"ERR TSDB: the key does not exist"
 GONE = b"TRYAGAIN the series has just been deleted"
-NEVER = ("ERR ", "WRONGTYPE ", "NOPERM ")  # errors that the same samples meet again
+NEVER = ("ERR ", "WRONGTYPE ", "NOPERM ")  # permanent errors, which a retry would repeat
 
 
-Enter = Callable[[Visit], AbstractAsyncContextManager[Client]]
+Enter = Callable[[HttpLoginRequest], AbstractAsyncContextManager[WorkerClient]]
 
 
 class RemoteWrite:
-    """The endpoint. enter: makes the sender a client; raises Refused, or OSError if there is no worker."""
+    """The remote-write endpoint. `enter` logs the sender in at a worker, and raises LoginRefused or OSError."""
 
     def __init__(self, enter: Enter, only_tls: bool) -> None:
         """only_tls: passwords are accepted over HTTPS alone."""
@@ -47,18 +47,18 @@ class RemoteWrite:
 
     async def write(self, request: Request) -> Response:
         try:
-            second, retention_ms = _second(request), _retention_ms(request)
-            visit = users.visit(request, self._only_tls)
+            second, retention_ms = _is_version_2(request), _retention_ms(request)
+            visit = users.parse_credentials(request, self._only_tls)
             async with asyncio.timeout(SECONDS_MAX), self._enter(visit) as client, self._room:
-                metrics = _read(await _body(request), second, retention_ms)
-                errors = await _written(client, metrics)
-                return _outcome(errors, metrics, min(client.numbers, metrics.samples))
-        except Refused as error:
-            return users.refusal(str(error))
-        except Answer as answer:
+                metrics = _decode_body(await _read_body(request), second, retention_ms)
+                errors = await _write_samples(client, metrics)
+                return _build_response(errors, metrics, min(client.numbers, metrics.samples))
+        except LoginRefused as error:
+            return users.login_error_response(str(error))
+        except HttpError as answer:
             return answer.response()
         except ClientDisconnect:
-            return Response(status_code=400)  # which nobody reads
+            return Response(status_code=400)  # the client has gone and will not read this
         except (TimeoutError, OSError) as error:
             why = str(error) or "it took too long"
             return PlainTextResponse(
@@ -66,8 +66,8 @@ class RemoteWrite:
             )
 
 
-def _outcome(errors: list[bytes], metrics: Metrics, stored: int) -> Response:
-    """The response to a body that was read: 204 only if all of it is stored. It always says how much is."""
+def _build_response(errors: list[bytes], metrics: SampleCommands, stored: int) -> Response:
+    """Builds the response, which is 204 only if everything was stored. Its headers count the stored samples."""
     counts = {"samples": stored, "histograms": 0, "exemplars": 0}
     headers = {f"x-prometheus-remote-write-{what}-written": str(count) for what, count in counts.items()}
     failed = [error.decode(errors="replace") for error in errors if error]
@@ -81,50 +81,50 @@ def _outcome(errors: list[bytes], metrics: Metrics, stored: int) -> Response:
     return Response(status_code=204, headers=headers)
 
 
-async def _written(client: Client, metrics: Metrics) -> list[bytes]:
-    """The error of each TS.MADD. Series that are missing are made, and theirs sent again."""
-    errors = await client.ask(metrics.adds, metrics.commands)
+async def _write_samples(client: WorkerClient, metrics: SampleCommands) -> list[bytes]:
+    """Runs each TS.MADD and returns its error. It creates missing series, and resends their samples."""
+    errors = await client.run_commands(metrics.adds, metrics.commands)
     new = [number for number, error in enumerate(errors) if error == NO_SERIES]
     if new:
         creates = [create for create in map(metrics.create, new) if create]
-        made = await client.ask(b"".join(creates), len(creates))
+        made = await client.run_commands(b"".join(creates), len(creates))
         refused = next((error for error in made if error and b"already exists" not in error), GONE)
-        again = await client.ask(b"".join(map(metrics.add, new)), len(new))
+        again = await client.run_commands(b"".join(map(metrics.add, new)), len(new))
         for number, error in zip(new, again, strict=True):
             errors[number] = refused if error == NO_SERIES else error
     return errors
 
 
-def _second(request: Request) -> bool:
+def _is_version_2(request: Request) -> bool:
     """Whether the body is of version 2 of the protocol."""
     kind = KIND.fullmatch(request.headers.get("content-type", ""))
     if kind is None or request.headers.get("content-encoding") != "snappy":
-        raise Answer(415, "the body must be application/x-protobuf, compressed with snappy")
+        raise HttpError(415, "the body must be application/x-protobuf, compressed with snappy")
     return (kind[1] or "").startswith("io.")
 
 
-async def _body(request: Request) -> bytes:
+async def _read_body(request: Request) -> bytes:
     body = bytearray()
     async for part in request.stream():
         body += part
         if len(body) > BYTES_MAX:
-            raise Answer(413, TOO_LARGE)
+            raise HttpError(413, TOO_LARGE)
     return bytes(body)
 
 
-def _read(body: bytes, second: bool, retention_ms: int) -> Metrics:
+def _decode_body(body: bytes, second: bool, retention_ms: int) -> SampleCommands:
     try:
-        return read(body, second, retention_ms)
+        return decode_request_body(body, second, retention_ms)
     except TooLarge:
-        raise Answer(413, TOO_LARGE) from None
+        raise HttpError(413, TOO_LARGE) from None
     except ValueError:
-        raise Answer(400, "the body is not a Prometheus write request, or is damaged") from None
+        raise HttpError(400, "the body is not a Prometheus write request, or is damaged") from None
 
 
 def _retention_ms(request: Request) -> int:
-    """?retention=30d, of series that are new."""
+    """Returns the retention for new series, from a query parameter such as ?retention=30d."""
     text = request.query_params.get("retention")
     span = SPAN.fullmatch(text or "0s")
     if span is None:
-        raise Answer(400, "retention is a number and one of ms, s, m, h, d, w, y, as in ?retention=30d")
+        raise HttpError(400, "retention is a number and one of ms, s, m, h, d, w, y, as in ?retention=30d")
     return int(span[1]) * SPANS_MS[span[2]]

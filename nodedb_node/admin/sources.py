@@ -14,63 +14,65 @@ from contextlib import suppress
 
 from nodedb_node import __version__
 from nodedb_node.admin.facts import (
-    Disk,
-    Health,
-    Limits,
-    Lives,
-    Member,
+    DiskUsage,
+    HealthThresholds,
+    MemberLiveness,
     NodeFacts,
     PeerFacts,
     ProcessFacts,
-    Sidecar,
-    State,
-    Usage,
+    ProcessState,
+    ProcessTable,
+    ResourceUsage,
+    SidecarProcess,
+    SubsystemHealth,
 )
 from nodedb_node.clocks.system import now_us
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import CONTROL, Process, process_name
-from nodedb_node.membership.mirrors import Status
+from nodedb_node.membership.mirrors import MirroringStatus
 from nodedb_node.partition import groups_of_worker
 from nodedb_node.placement.overview import VShardRow
-from nodedb_node.placement.tracker import Progress
-from nodedb_node.rpc.reports import Holdings, Report, WorkerState
+from nodedb_node.placement.tracker import MoveProgress
+from nodedb_node.rpc.reports import NodeReport, PlacementReport, WorkerState
 from nodedb_node.transport import board
-from nodedb_node.transport.board import LaneBoard
+from nodedb_node.transport.board import TransportStatus
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 CHILDREN_AGE_US_MAX = 5_000_000
 USAGE_AGE_US_MAX = 1_000_000
 
 
-class Sources:
-    """The readers of one control process; `draining`, `peers` and `admin_refusals` are set by it."""
+class FactsCollector:
+    """Collects the node's facts in the control process, which sets `draining`, `peers` and `admin_refusals`."""
 
-    def __init__(self, boot: Boot, lives: Lives) -> None:
+    def __init__(self, boot: BootParams, lives: ProcessTable) -> None:
         self._boot = boot
         self._lives = lives
-        self._usages: dict[int, tuple[int, Usage | None]] = {}
+        self._usages: dict[int, tuple[int, ResourceUsage | None]] = {}
         self._groups = [groups_of_worker(n, boot.groups, boot.workers, boot.bound_splits) for n in range(boot.workers)]
-        self._children: dict[int, str] = {}  # names by pid
+        self._children: dict[int, str] = {}  # the sidecars' names, by pid
         self._children_us = 0
         self.draining = False
         self.cluster = boot.cluster
-        self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
-        self.members: Callable[[], Mapping[str, Member]] = dict
+        self.reports: Callable[[], Mapping[str, NodeReport]] = dict  # returns the other nodes' reports
+        self.members: Callable[[], Mapping[str, MemberLiveness]] = dict
         self.catching_up: Callable[[], tuple[int, ...]] = tuple
         self.datagram_refusals: Mapping[str, int] = {}
-        self.placement: Callable[[], tuple[tuple[Progress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
-        self.subsystems: Callable[[], tuple[Health, ...]] = tuple
-        self.mirroring: Callable[[], tuple[Status, int]] = lambda: (Status(), 0)
+        self.placement: Callable[[], tuple[tuple[MoveProgress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
+        self.subsystems: Callable[[], tuple[SubsystemHealth, ...]] = tuple
+        self.mirroring: Callable[[], tuple[MirroringStatus, int]] = lambda: (MirroringStatus(), 0)
         self.peers = PeerFacts()
         self.admin_refusals = 0
 
     def facts(self, *, usage: bool) -> NodeFacts:
-        """Everything now; what processes use only with `usage`."""
+        """Reads the node's current facts, including the processes' resource usage only if `usage` is set."""
         boot, read_at_us = self._boot, now_us()
         config = boot.config
         mirroring, kept_log_bytes = self.mirroring()
         moves, busiest = self.placement() if usage else ((), ())
-        workers = tuple(self._process(Process(worker + 1), read_at_us, usage) for worker in range(boot.workers))
+        workers = tuple(
+            self._read_process_facts(Process(worker + 1), read_at_us, usage) for worker in range(boot.workers)
+        )
         splits = {group: row.start for one in workers for group, row in one.counters.groups.items() if row.start}
         splits |= self.cluster.children if self.cluster else {}
         return NodeFacts(
@@ -89,17 +91,17 @@ class Sources:
             http_host=boot.ports.http_host,
             http_port=boot.ports.http,
             draining=self.draining,
-            disk=_disk(boot.data_dir),
-            control=self._process(CONTROL, read_at_us, usage),
+            disk=_read_disk_usage(boot.data_dir),
+            control=self._read_process_facts(CONTROL, read_at_us, usage),
             workers=workers,
-            limits=Limits(
+            limits=HealthThresholds(
                 floor_bytes=config.wal.floor_bytes,
                 dirty_bytes_max=config.store.dirty_bytes_max,
                 stall_ms=config.supervise.stall_ms,
             ),
             peers=self.peers,
             admin_refusals=self.admin_refusals,
-            lanes=self._lanes() if usage else (),
+            lanes=self._read_lane_stats() if usage else (),
             cluster=self.cluster,
             reports=self.reports(),
             members=self.members(),
@@ -112,22 +114,22 @@ class Sources:
             kept_log_bytes=kept_log_bytes,
         )
 
-    def sidecars(self) -> tuple[Sidecar, ...]:
-        """Finding them reads all of /proc, so a new one may appear some seconds late."""
+    def find_sidecar_processes(self) -> tuple[SidecarProcess, ...]:
+        """Returns the sidecar processes. Finding them scans all of /proc, so a new one may appear some seconds late."""
         read_at_us = now_us()
         if read_at_us > self._children_us + CHILDREN_AGE_US_MAX:
             parents = {self._lives.life(Process(number)).pid for number in range(self._boot.workers + 1)}
-            self._children, self._children_us = _children(parents - {0}), read_at_us
-        usages = ((name, pid, self._usage(pid, read_at_us)) for pid, name in self._children.items())
-        found = (Sidecar(name, pid, usage.cpu_seconds, usage.pss_bytes) for name, pid, usage in usages if usage)
+            self._children, self._children_us = _find_child_processes(parents - {0}), read_at_us
+        usages = ((name, pid, self._cached_usage(pid, read_at_us)) for pid, name in self._children.items())
+        found = (SidecarProcess(name, pid, usage.cpu_seconds, usage.pss_bytes) for name, pid, usage in usages if usage)
         return tuple(sorted(found, key=lambda one: one.name))
 
-    def holdings(self, states: Mapping[int, WorkerState], data_bytes: int) -> Holdings:
-        """This node for the planner. states: what its workers have told, by process."""
-        boot, disk = self._boot, _disk(self._boot.data_dir) or Disk(0, 0)
+    def placement_report(self, states: Mapping[int, WorkerState], data_bytes: int) -> PlacementReport:
+        """Describes this node for the planner. states: the workers' latest reports, by process."""
+        boot, disk = self._boot, _read_disk_usage(self._boot.data_dir) or DiskUsage(0, 0)
         workers = [Process(worker + 1) for worker in range(boot.workers)]
-        ready = all(worker in states and self._lives.life(worker).state is State.READY for worker in workers)
-        return Holdings(
+        ready = all(worker in states and self._lives.life(worker).state is ProcessState.READY for worker in workers)
+        return PlacementReport(
             serves=ready and not self.draining,
             workers=tuple(states.get(worker, WorkerState()) for worker in workers),
             disk_bytes=disk.used_bytes + disk.free_bytes,
@@ -136,49 +138,49 @@ class Sources:
             data_bytes=data_bytes,
         )
 
-    def _lanes(self) -> tuple[tuple[str, LaneBoard], ...]:
-        """The lane figures of each process that lives; those that a dead process left are not among them."""
+    def _read_lane_stats(self) -> tuple[tuple[str, TransportStatus], ...]:
+        """Returns the lane metrics of each running process, ignoring those that a dead process left."""
         found = []
         for process in (CONTROL, *(Process(worker + 1) for worker in range(self._boot.workers))):
-            shown = board.read(self._boot.board_fds[process])
+            shown = board.read_transport_status(self._boot.board_fds[process])
             if shown is not None and shown.pid == self._lives.life(process).pid:
                 found.append((process_name(process), shown))
         return tuple(found)
 
-    def _process(self, process: Process, now_us: int, usage: bool) -> ProcessFacts:
+    def _read_process_facts(self, process: Process, now_us: int, usage: bool) -> ProcessFacts:
         boot, block = self._boot, self._lives.block(process)
         state, pid, generation = self._lives.life(process)
-        alive = state is not State.DOWN and pid > 0
+        alive = state is not ProcessState.DOWN and pid > 0
         beat = block.values["heartbeat_us"]
         worker = None if process == CONTROL else process - 1
         groups = {} if worker is None else self._groups[worker]
         return ProcessFacts(
             name=process_name(process),
             worker=worker,
-            state=State.DRAINING if self.draining and state is State.READY else state,
+            state=ProcessState.DRAINING if self.draining and state is ProcessState.READY else state,
             pid=pid if alive else 0,
             generation=generation,
             heartbeat_age_ms=max(0, now_us - beat) // 1000 if beat else None,
             counters=block,
-            usage=self._usage(pid, now_us) if alive and usage else None,
-            cores=_cores(pid) if alive and usage else (),
+            usage=self._cached_usage(pid, now_us) if alive and usage else None,
+            cores=_allowed_cores(pid) if alive and usage else (),
             commands=self._lives.commands(process) if usage else {},
             port=None if worker is None else boot.ports.workers[worker],
             groups=len(groups) + sum(bool(row.start) for row in block.groups.values()),
             vshards=sum(map(len, groups.values())),
         )
 
-    def _usage(self, pid: int, now_us: int) -> Usage | None:
+    def _cached_usage(self, pid: int, now_us: int) -> ResourceUsage | None:
         read_us, found = self._usages.get(pid, (0, None))
         if not read_us or now_us - read_us > USAGE_AGE_US_MAX:
             if len(self._usages) > 2 * (len(self._boot.pins) + len(self._children)):
                 self._usages.clear()
-            found = read_usage(pid)
+            found = read_process_resource_usage(pid)
             self._usages[pid] = (now_us, found)
         return found
 
 
-def _children(parents: set[int]) -> dict[int, str]:
+def _find_child_processes(parents: set[int]) -> dict[int, str]:
     found = {}
     for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
         with suppress(OSError), open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
@@ -188,15 +190,15 @@ def _children(parents: set[int]) -> dict[int, str]:
     return found
 
 
-def _cores(pid: int) -> tuple[int, ...]:
-    """Those that the process's first thread may run on now."""
+def _allowed_cores(pid: int) -> tuple[int, ...]:
+    """Returns the cores on which the process's main thread may run."""
     try:
         return tuple(sorted(os.sched_getaffinity(pid)))
-    except OSError:  # it is gone
+    except OSError:  # the process has exited
         return ()
 
 
-def stat_fields(pid: int) -> list[str] | None:
+def proc_stat_fields(pid: int) -> list[str] | None:
     """The fields of /proc/PID/stat from the third (state) on; the second may hold blanks and brackets."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
@@ -205,17 +207,17 @@ def stat_fields(pid: int) -> list[str] | None:
         return None
 
 
-def read_usage(pid: int) -> Usage | None:
-    """The kernel's figures for the process `pid`; None when it is gone."""
-    fields = stat_fields(pid)
+def read_process_resource_usage(pid: int) -> ResourceUsage | None:
+    """Returns the process's resource usage, or None if it has exited."""
+    fields = proc_stat_fields(pid)
     if fields is None:
         return None
     try:
-        sizes = _rollup(pid)
+        sizes = _read_smaps_rollup(pid)
         open_files = len(os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError):
         return None
-    return Usage(
+    return ResourceUsage(
         cpu_seconds=(int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND,
         resident_bytes=sizes.get("Rss", 0),
         pss_bytes=sizes.get("Pss", 0),
@@ -224,8 +226,8 @@ def read_usage(pid: int) -> Usage | None:
     )
 
 
-def _rollup(pid: int) -> dict[str, int]:
-    """/proc/PID/smaps_rollup in bytes by name; the kernel yields its lock as it walks: the process is not held up."""
+def _read_smaps_rollup(pid: int) -> dict[str, int]:
+    """Parses /proc/PID/smaps_rollup into bytes by name. The kernel yields its lock, so this stalls no process."""
     sizes = {}
     with open(f"/proc/{pid}/smaps_rollup", encoding="ascii") as file:
         for line in file:
@@ -235,10 +237,10 @@ def _rollup(pid: int) -> dict[str, int]:
     return sizes
 
 
-def _disk(path: str) -> Disk | None:
+def _read_disk_usage(path: str) -> DiskUsage | None:
     try:
         found = os.statvfs(path)
     except OSError:
         return None
     blocks = found.f_blocks, found.f_bavail, found.f_blocks - found.f_bfree
-    return Disk(*(count * found.f_frsize for count in blocks))
+    return DiskUsage(*(count * found.f_frsize for count in blocks))

@@ -1,8 +1,8 @@
-"""The status document: one JSON picture of the node that feeds the command line, the web page and INFO.
+"""The status document: a JSON summary of the node, for the command line, the web page and INFO.
 
-Invariant: a pure function of the facts now and the facts a while ago; every rate names the interval it was taken
-over. Whatever keeps the node from being ready, or from being faster, is said in words under a stable name. It holds
-no secrets: it may be pasted into a bug report.
+Invariant: it is a pure function of the current facts and an earlier sample, and every rate states its interval. Each
+cause of unreadiness or slowness has a description and a stable name. The document holds no secrets, so it can be pasted
+into a bug report.
 """
 
 from __future__ import annotations
@@ -15,31 +15,40 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.admin.events import Event
-from nodedb_node.admin.facts import Health, Member, NodeFacts, PeerFacts, ProcessFacts, Sidecar, State, Usage
+from nodedb_node.admin.events import StatusEvent
+from nodedb_node.admin.facts import (
+    MemberLiveness,
+    NodeFacts,
+    PeerFacts,
+    ProcessFacts,
+    ProcessState,
+    ResourceUsage,
+    SidecarProcess,
+    SubsystemHealth,
+)
 from nodedb_node.admin.loops import LoopMetrics
-from nodedb_node.admin.readiness import Check, readiness
+from nodedb_node.admin.readiness import ReadinessCheck, run_readiness_checks
 from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, node_of
 from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus
-from nodedb_node.membership.placement import holders
-from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.multiraft.messages import REASON_TEXT, Reason
+from nodedb_node.membership.placement import planned_replica_nodes
+from nodedb_node.membership.swim.messages import MemberState as Liveness
+from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
 from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
 from nodedb_node.partition import ranges
 from nodedb_node.placement.overview import VShardRow
-from nodedb_node.placement.tracker import Progress
+from nodedb_node.placement.tracker import MoveProgress
 from nodedb_node.raft.messages import Role
-from nodedb_node.rpc.reports import Replica, Report
-from nodedb_node.transport.board import LaneBoard
+from nodedb_node.rpc.reports import NodeReport, ReplicaReport
+from nodedb_node.transport.board import TransportStatus
 from nodedb_node.transport.lane import LaneStatus
 
 SCHEMA = 1
 BACKENDS = {0: "not open", 1: "thread", 2: "io_uring"}
 
 
-class Process(Struct, frozen=True, kw_only=True):
+class ProcessStatus(Struct, frozen=True, kw_only=True):
     """One process of the node."""
 
     name: str
@@ -54,9 +63,9 @@ class Process(Struct, frozen=True, kw_only=True):
     heartbeat_age_ms: int | None
 
 
-class Recent(Struct, frozen=True, kw_only=True):
-    """The work of one worker in the document's interval. Quantiles are upper bounds; those of commands are from a
-    command parsed to its reply written."""
+class RecentActivity(Struct, frozen=True, kw_only=True):
+    """One worker's activity during the document's interval. Quantiles are upper bounds. A command's latency runs from
+    parsing it to writing its reply."""
 
     reads_per_second: float
     writes_per_second: float
@@ -68,8 +77,8 @@ class Recent(Struct, frozen=True, kw_only=True):
     loop_stall_us_p99: int
 
 
-class Worker(Struct, frozen=True, kw_only=True):
-    """The things that one worker owns, and its work since its start."""
+class WorkerStatus(Struct, frozen=True, kw_only=True):
+    """One worker's resources, and its activity since it started."""
 
     worker: int
     port: int | None
@@ -93,10 +102,10 @@ class Worker(Struct, frozen=True, kw_only=True):
     checkpoint_ms_p50: int
     ring_depth_bytes_p99: int
     ring_full: int
-    recent: Recent | None = None
+    recent: RecentActivity | None = None
 
 
-class Index(Struct, frozen=True, kw_only=True):
+class SearchIndexStatus(Struct, frozen=True, kw_only=True):
     """A search index on all workers of this node: the documents of replicas count too, `state` is that of the worker
     that is worst off, and `reason` says why that one is down."""
 
@@ -109,8 +118,8 @@ class Index(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
-class Table(Struct, frozen=True, kw_only=True):
-    """An SQL table on all workers of this node, as an index is; refused: values that do not fit their types."""
+class SqlTableStatus(Struct, frozen=True, kw_only=True):
+    """An SQL table's totals over this node's workers. `refused` counts the values that do not fit their types."""
 
     name: str
     state: str
@@ -121,7 +130,7 @@ class Table(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
-class Arrays(Struct, frozen=True):
+class ArrayEngineStatus(Struct, frozen=True):
     """The array processes of this node: how many run, and their work since their workers started."""
 
     running: int
@@ -132,7 +141,7 @@ class Arrays(Struct, frozen=True):
     prune_errors: int
 
 
-class Lane(Struct, frozen=True, kw_only=True):
+class PeerEndpointStatus(Struct, frozen=True, kw_only=True):
     """A process's endpoint towards other nodes."""
 
     process: str
@@ -148,10 +157,12 @@ class Lane(Struct, frozen=True, kw_only=True):
     peers: tuple[LaneStatus, ...]
 
 
-class Group(Struct, frozen=True, kw_only=True):
-    """One Raft group as the worker that holds its replica sees it. `leader` is a node's number, 0 = not known;
-    `reason` says why it does not move, empty = it does; commands are those of the worker here. `can_lose`: how many
-    more of its nodes may fail, as its leader knows."""
+class RaftGroupStatus(Struct, frozen=True, kw_only=True):
+    """One Raft group, as seen by the worker with its local replica.
+
+    leader: a node number, or 0 if unknown. reason: why the group makes no progress, or empty. Commands are counted in
+    this worker. can_lose: how many more of its nodes may fail, according to its leader.
+    """
 
     group: int
     worker: int
@@ -167,12 +178,16 @@ class Group(Struct, frozen=True, kw_only=True):
     entries_per_second: float | None = None
 
 
-class Node(Struct, frozen=True, kw_only=True):
-    """A node of the cluster as this one sees it. `reached`: its workers that ours have a session with; `led`: groups
-    that it leads; `behind`: entries that it has not acknowledged, of the group led here where these are most, None =
-    nothing that it has is led here; `report`: what it says of itself, None = it did not answer lately. `liveness`:
-    alive, suspect or dead, for `liveness_seconds` as far as this node knows; empty if it knows nothing yet, or the
-    node has a version without SWIM. `indirect`: it replies to probes only through other nodes."""
+class NodeStatus(Struct, frozen=True, kw_only=True):
+    """A node of the cluster, as this node sees it.
+
+    reached: its workers that have a session with ours.
+    led: the groups that it leads.
+    behind: its largest count of unacknowledged entries in a group led here; None if it is in no such group.
+    report: its own report; None if it has not replied recently.
+    liveness: alive, suspect or dead, for `liveness_seconds`; empty if unknown, or if its version lacks SWIM.
+    indirect: it replies to probes only through other nodes.
+    """
 
     number: int
     node_id: str
@@ -181,18 +196,18 @@ class Node(Struct, frozen=True, kw_only=True):
     reached: int
     led: int
     behind: int | None
-    report: Report | None = None
+    report: NodeReport | None = None
     zone: str = ""
     liveness: str = ""
     liveness_seconds: float | None = None
     indirect: bool = False
-    workers: int = 0  # 0: the node that tells this has an older version, and all nodes have as many as it has
-    wanted_workers: int = 0  # by `node workers`
+    workers: int = 0  # 0 in documents of older versions, where all nodes have the same number of workers
+    wanted_workers: int = 0  # the worker count that `node workers` requested; 0 = none
     worker_groups: tuple[tuple[int, ...], ...] = ()  # for each of its workers, the groups of which it has a replica
 
 
-class Job(Struct, frozen=True, kw_only=True):
-    """A job that control does again and again: how often it ran, how long all runs took, and what failed."""
+class PeriodicJobStatus(Struct, frozen=True, kw_only=True):
+    """A periodic job of the control process: how often it ran, how long all runs took, and what failed."""
 
     name: str
     runs: int
@@ -201,15 +216,15 @@ class Job(Struct, frozen=True, kw_only=True):
     last_error: str
 
 
-class Limiting(Struct, frozen=True):
-    """The thing that bounds the node now; `name` is stable, `detail` is for people."""
+class Bottleneck(Struct, frozen=True):
+    """The node's current bottleneck. `name` is stable, and `detail` is for people."""
 
     name: str
     detail: str
 
 
-class Document(Struct, frozen=True, kw_only=True):
-    """The whole picture."""
+class StatusDocument(Struct, frozen=True, kw_only=True):
+    """The complete status document."""
 
     schema: int
     version: str
@@ -219,10 +234,11 @@ class Document(Struct, frozen=True, kw_only=True):
     ready: bool
     reasons: tuple[str, ...]
     warnings: tuple[str, ...] = ()  # what needs an operator, although this node may be ready
-    checks: tuple[Check, ...]
+    damage: tuple[str, ...] = ()  # the warnings about damaged disks, of any node
+    checks: tuple[ReadinessCheck, ...]
     uptime_seconds: float
     interval_seconds: float | None
-    limited_by: Limiting
+    limited_by: Bottleneck
     clients_host: str
     clients_port: int
     http_host: str
@@ -233,47 +249,50 @@ class Document(Struct, frozen=True, kw_only=True):
     disk_size_bytes: int | None
     disk_free_bytes: int | None
     disk_floor_bytes: int
-    dirty_bytes_max: int = 0  # of a worker; with more a checkpoint begins
+    dirty_bytes_max: int = 0  # per worker; exceeding it starts a checkpoint
     peers: PeerFacts = PeerFacts()
-    processes: tuple[Process, ...]
-    workers: tuple[Worker, ...]
-    lanes: tuple[Lane, ...] = ()
-    indexes: tuple[Index, ...] = ()
-    tables: tuple[Table, ...] = ()
-    graphs: tuple[GraphRow, ...] = ()  # the largest of those whose name is in a group that this node leads
-    arrays: Arrays | None = None  # until an array process has started
-    replicas: tuple[Group, ...]
-    nodes: tuple[Node, ...] = ()  # of a node that is alone: none
-    level: int = levels.UNTOLD  # of what versions understand, that which the cluster uses
-    upgrade: str = ""  # what is still to be done for one
+    processes: tuple[ProcessStatus, ...]
+    workers: tuple[WorkerStatus, ...]
+    lanes: tuple[PeerEndpointStatus, ...] = ()
+    indexes: tuple[SearchIndexStatus, ...] = ()
+    tables: tuple[SqlTableStatus, ...] = ()
+    graphs: tuple[GraphRow, ...] = ()  # the largest graphs whose name is in a group that this node leads
+    arrays: ArrayEngineStatus | None = None  # None until an array process has started
+    replicas: tuple[RaftGroupStatus, ...]
+    nodes: tuple[NodeStatus, ...] = ()  # empty on a single node
+    level: int = levels.UNTOLD  # the cluster's apply level
+    upgrade: str = ""  # the next step of an upgrade in progress
     leaders: dict[int, int] = {}  # group → node that operators want to lead it
-    nodes_to_lose: int | None = None  # how many may fail before a key cannot be written; None = not all groups tell
-    jobs: tuple[Job, ...] = ()
-    subsystems: tuple[Health, ...] = ()  # of the control process
-    paused: bool = False  # balancing by count and load
-    pinned: tuple[int, ...] = ()  # groups
-    splits: dict[int, int] = {}  # the first vShard of each of `groups` that a split makes, by group number
-    moves: tuple[Progress, ...] = ()  # of the whole cluster
-    busiest: tuple[VShardRow, ...] = ()  # likewise
+    nodes_to_lose: int | None = None  # nodes that may fail before a key is unwritable; None if a group is unreported
+    jobs: tuple[PeriodicJobStatus, ...] = ()
+    subsystems: tuple[SubsystemHealth, ...] = ()  # the health of the control process's subsystems
+    paused: bool = False  # balancing by count and load is paused
+    pinned: tuple[int, ...] = ()  # groups that the planner moves only for a repair
+    splits: dict[int, int] = {}  # the first vShard of each group that a split created, by group number
+    moves: tuple[MoveProgress, ...] = ()  # the replica moves under way in the whole cluster
+    busiest: tuple[VShardRow, ...] = ()  # the busiest vShards of the whole cluster
     archive: ArchiveStatus = ArchiveStatus()
     mirror: MirrorStatus = MirrorStatus()
-    sidecars: tuple[Sidecar, ...] = ()
-    events: tuple[Event, ...] = ()
+    sidecars: tuple[SidecarProcess, ...] = ()
+    events: tuple[StatusEvent, ...] = ()
 
 
 Pairs = list[tuple[ProcessFacts, ProcessFacts | None]]
 
 
-def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
-    """The picture now, with rates since `earlier` where there is one."""
-    checks = readiness(now)
-    failed = _failed(checks)
-    interval, pairs = _paired(now, earlier)
-    workers = tuple(_worker(worker, previous, interval) for worker, previous in pairs)
-    replicas = tuple(group for pair in pairs for group in _replicas(*pair, interval))
+def build_status_document(
+    now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()
+) -> StatusDocument:
+    """Builds the status document, with rates since `earlier` if that is given."""
+    checks = run_readiness_checks(now)
+    failed = _describe_failed_checks(checks)
+    interval, pairs = _pair_with_earlier_sample(now, earlier)
+    workers = tuple(_worker_status(worker, previous, interval) for worker, previous in pairs)
+    replicas = tuple(group for pair in pairs for group in _replica_statuses(*pair, interval))
     used = now.cluster.level if now.cluster else levels.OWN
-    nodes = tuple(_nodes(now, _report(now, failed, pairs, interval, replicas)))
-    return Document(
+    nodes = tuple(_node_statuses(now, _build_report_for_peers(now, failed, pairs, interval, replicas)))
+    damage = tuple(_damage_warnings(now, nodes))
+    return StatusDocument(
         schema=SCHEMA,
         version=now.version,
         node_id=now.node_id,
@@ -281,11 +300,12 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         generation=now.generation,
         ready=not failed,
         reasons=failed,
-        warnings=tuple(_warnings(nodes, now.subsystems)),
+        warnings=(*damage, *_collect_warnings(nodes, now.subsystems)),
+        damage=damage,
         checks=checks,
         uptime_seconds=now.uptime_seconds,
         interval_seconds=interval,
-        limited_by=limiting(now, pairs),
+        limited_by=worst_bottleneck(now, pairs),
         clients_host=now.clients_host,
         clients_port=now.clients_port,
         http_host=now.http_host,
@@ -299,24 +319,28 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         disk_floor_bytes=now.limits.floor_bytes,
         dirty_bytes_max=now.limits.dirty_bytes_max,
         peers=now.peers,
-        processes=tuple(_process(process) for process in now.processes),
+        processes=tuple(_process_status(process) for process in now.processes),
         workers=workers,
-        lanes=tuple(_lane(name, board, now) for name, board in now.lanes),
+        lanes=tuple(_peer_endpoint_status(name, board, now) for name, board in now.lanes),
         indexes=tuple(
-            Index(documents=held, **rest) for held, rest in _followed(worker.counters.indexes for worker in now.workers)
+            SearchIndexStatus(documents=held, **rest)
+            for held, rest in _merge_index_rows(worker.counters.indexes for worker in now.workers)
         ),
         tables=tuple(
-            Table(rows=held, **rest) for held, rest in _followed(worker.counters.tables for worker in now.workers)
+            SqlTableStatus(rows=held, **rest)
+            for held, rest in _merge_index_rows(worker.counters.tables for worker in now.workers)
         ),
         graphs=tuple(graph for worker in now.workers for graph in worker.counters.graphs),
-        arrays=_arrays(now),
+        arrays=_array_engine_totals(now),
         replicas=replicas,
         nodes=nodes,
         level=used,
-        upgrade=levels.upgrade(used, {node.number: node.report.level for node in nodes if node.report}),
+        upgrade=levels.describe_next_upgrade_step(
+            used, {node.number: node.report.level for node in nodes if node.report}
+        ),
         leaders=now.cluster.leaders if now.cluster else {},
-        nodes_to_lose=_nodes_to_lose(nodes, now.groups),
-        jobs=tuple(_job(loop) for loop in loops),
+        nodes_to_lose=_tolerated_node_failures(nodes, now.groups),
+        jobs=tuple(_periodic_job_status(loop) for loop in loops),
         subsystems=now.subsystems,
         paused=now.cluster is not None and now.cluster.paused,
         pinned=now.cluster.pinned if now.cluster else (),
@@ -327,14 +351,15 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
     )
 
 
-def own_report(now: NodeFacts, earlier: NodeFacts | None) -> Report:
-    """Only the part of `document` that other nodes ask for. The planner asks every node after each of its steps."""
-    interval, pairs = _paired(now, earlier)
-    replicas = [group for pair in pairs for group in _replicas(*pair, interval)]
-    return _report(now, _failed(readiness(now)), pairs, interval, replicas)
+def local_node_report(now: NodeFacts, earlier: NodeFacts | None) -> NodeReport:
+    """Builds only the part of the status that other nodes request. The planner asks every node after each of its
+    steps."""
+    interval, pairs = _pair_with_earlier_sample(now, earlier)
+    replicas = [group for pair in pairs for group in _replica_statuses(*pair, interval)]
+    return _build_report_for_peers(now, _describe_failed_checks(run_readiness_checks(now)), pairs, interval, replicas)
 
 
-def _warnings(nodes: Iterable[Node], subsystems: Iterable[Health]) -> Iterator[str]:
+def _collect_warnings(nodes: Iterable[NodeStatus], subsystems: Iterable[SubsystemHealth]) -> Iterator[str]:
     for node in (node for node in nodes if not node.here):
         if node.liveness == "dead":
             yield f"node {node.number} is down"
@@ -347,29 +372,46 @@ def _warnings(nodes: Iterable[Node], subsystems: Iterable[Health]) -> Iterator[s
     yield from (f"subsystem {one.name} is {one.state}: {one.detail}" for one in subsystems if one.state != "ok")
 
 
-def _failed(checks: Iterable[Check]) -> tuple[str, ...]:
+def _describe_store_damage(now: NodeFacts) -> str:
+    """Says where this node's stores are known to be damaged. Returns "" if they are not."""
+    if count := sum(worker.counters.values["store_damaged_vshards"] for worker in now.workers):
+        return f"{count} of its vShards"
+    return "a store's file" if any(worker.counters.values["store_file_damaged"] for worker in now.workers) else ""
+
+
+def _damage_warnings(now: NodeFacts, nodes: Iterable[NodeStatus]) -> Iterator[str]:
+    others = {f"node {node.number}": node.report.disk_damage for node in nodes if node.report and not node.here}
+    for name, damage in ({"this node": _describe_store_damage(now)} | others).items():
+        if damage:
+            yield f"{name} is DAMAGED on disk, in {damage}: see docs/runbook.md, Damage on a disk"
+
+
+def _describe_failed_checks(checks: Iterable[ReadinessCheck]) -> tuple[str, ...]:
     return tuple(f"{check.name}: {check.detail}" for check in checks if not check.ok)
 
 
-def _paired(now: NodeFacts, earlier: NodeFacts | None) -> tuple[float | None, Pairs]:
-    """The seconds since `earlier`, and each worker with its facts of then."""
+def _pair_with_earlier_sample(now: NodeFacts, earlier: NodeFacts | None) -> tuple[float | None, Pairs]:
+    """Returns the seconds since `earlier`, and each worker's current and earlier facts."""
     if earlier is None or earlier.now_us >= now.now_us:
         return None, [(worker, None) for worker in now.workers]
     return (now.now_us - earlier.now_us) / 1e6, list(zip(now.workers, earlier.workers, strict=True))
 
 
-def _arrays(now: NodeFacts) -> Arrays | None:
-    sums = [sum(one.counters.values[f"arrays_{name}"] for one in now.workers) for name in Arrays.__struct_fields__]
-    return Arrays(*sums) if any(sums) else None
+def _array_engine_totals(now: NodeFacts) -> ArrayEngineStatus | None:
+    sums = [
+        sum(one.counters.values[f"arrays_{name}"] for one in now.workers)
+        for name in ArrayEngineStatus.__struct_fields__
+    ]
+    return ArrayEngineStatus(*sums) if any(sums) else None
 
 
-def _report(
-    now: NodeFacts, failed: Sequence[str], pairs: Pairs, interval: float | None, replicas: Sequence[Group]
-) -> Report:
+def _build_report_for_peers(
+    now: NodeFacts, failed: Sequence[str], pairs: Pairs, interval: float | None, replicas: Sequence[RaftGroupStatus]
+) -> NodeReport:
     """The report that this node gives the others about itself."""
-    rates = [found for pair in pairs if (found := rate("commands", *pair, interval)) is not None]
+    rates = [found for pair in pairs if (found := counter_rate("commands", *pair, interval)) is not None]
     led = [group.can_lose or 0 for group in replicas if group.role == "leader"]
-    return Report(
+    return NodeReport(
         version=now.version,
         uptime_seconds=now.uptime_seconds,
         ready=not failed,
@@ -378,12 +420,13 @@ def _report(
         disk_free_bytes=now.disk.free_bytes if now.disk else None,
         led=len(led),
         can_lose=min(led, default=None),
-        replicas=tuple(_replica(group) for group in replicas),
+        replicas=tuple(_replica_report(group) for group in replicas),
         level=levels.OWN,
         http_host=now.http_host,
         http_port=now.http_port,
         memory_bytes=sum(worker.counters.values["store_memory_bytes"] for worker in now.workers),
         connections=sum(worker.counters.values["connections"] for worker in now.workers),
+        disk_damage=_describe_store_damage(now),
         catching_up=now.catching_up,
         clock_ahead_ms=max((_clock_ahead_ms(worker) for worker in now.workers), key=abs, default=0),
     )
@@ -393,18 +436,18 @@ def _clock_ahead_ms(worker: ProcessFacts) -> int:
     return worker.counters.values["clock_ahead_ms"] - worker.counters.values["clock_behind_ms"]
 
 
-def _replica(group: Group) -> Replica:
-    return Replica(**{name: getattr(group, name) for name in Replica.__struct_fields__})
+def _replica_report(group: RaftGroupStatus) -> ReplicaReport:
+    return ReplicaReport(**{name: getattr(group, name) for name in ReplicaReport.__struct_fields__})
 
 
-def _nodes_to_lose(nodes: Sequence[Node], groups: int) -> int | None:
+def _tolerated_node_failures(nodes: Sequence[NodeStatus], groups: int) -> int | None:
     told = [node.report for node in nodes if node.report is not None]
     if not nodes or sum(report.led for report in told) < groups:
         return None
     return min((report.can_lose for report in told if report.can_lose is not None), default=None)
 
 
-def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
+def _node_statuses(now: NodeFacts, own: NodeReport) -> Iterator[NodeStatus]:
     leaders = Counter(node_of(row.leader) for worker in now.workers for row in worker.counters.groups.values())
     up = {(lane.peer, lane.lane) for _, board in now.lanes for lane in board.lanes if lane.up and lane.lane}
     sessions = Counter(peer for peer, _ in up)
@@ -414,8 +457,8 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
     for node in now.cluster.nodes if now.cluster else ():
         here = node.node_id == now.node_id
         report = own if here else now.reports.get(node.node_id)
-        member = Member(Liveness.ALIVE, now.uptime_seconds) if here else now.members.get(node.node_id)
-        yield Node(
+        member = MemberLiveness(Liveness.ALIVE, now.uptime_seconds) if here else now.members.get(node.node_id)
+        yield NodeStatus(
             number=node.number,
             node_id=node.node_id,
             clients=f"{node.host}:{node.clients}",
@@ -430,23 +473,23 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
             indirect=member is not None and member.indirect,
             workers=now.cluster.workers_of(node) if now.cluster else 0,
             wanted_workers=node.wanted_workers,
-            worker_groups=_worker_groups(now.cluster, node.number, report) if now.cluster else (),
+            worker_groups=_groups_per_worker(now.cluster, node.number, report) if now.cluster else (),
         )
 
 
-def _worker_groups(cluster: Cluster, number: int, report: Report | None) -> tuple[tuple[int, ...], ...]:
-    """A node that does not report is shown with the groups that it should have."""
+def _groups_per_worker(cluster: Cluster, number: int, report: NodeReport | None) -> tuple[tuple[int, ...], ...]:
+    """Returns the groups on each of a node's workers. Without a report, the planned groups are used."""
     runs, bounds = cluster.ranges(), cluster.bounds(cluster.node(number))
-    wanted = (group for group in range(len(runs)) if number in holders(cluster, group))
+    wanted = (group for group in range(len(runs)) if number in planned_replica_nodes(cluster, group))
     found: list[list[int]] = [[] for _ in bounds]
     for group in sorted(one.group for one in report.replicas if one.group < len(runs)) if report else wanted:
         found[bisect_right(bounds, runs[group][0]) - 1].append(group)
     return tuple(map(tuple, found))
 
 
-def _lane(name: str, board: LaneBoard, now: NodeFacts) -> Lane:
+def _peer_endpoint_status(name: str, board: TransportStatus, now: NodeFacts) -> PeerEndpointStatus:
     values = next(process.counters.values for process in now.processes if process.name == name)
-    return Lane(
+    return PeerEndpointStatus(
         process=name,
         host=board.host,
         port=board.port,
@@ -461,8 +504,8 @@ def _lane(name: str, board: LaneBoard, now: NodeFacts) -> Lane:
     )
 
 
-def _followed(workers: Iterable[Iterable[IndexRow]]) -> Iterator[tuple[int, dict[str, Any]]]:
-    """What all workers hold of each index or table, and all else about it."""
+def _merge_index_rows(workers: Iterable[Iterable[IndexRow]]) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yields each index's or table's row count over all workers, with its other status fields."""
     found = dict[str, list[IndexRow]]()
     for row in (row for rows in workers for row in rows):
         found.setdefault(row.name, []).append(row)
@@ -481,21 +524,23 @@ def _followed(workers: Iterable[Iterable[IndexRow]]) -> Iterator[tuple[int, dict
         )
 
 
-def _job(loop: LoopMetrics) -> Job:
+def _periodic_job_status(loop: LoopMetrics) -> PeriodicJobStatus:
     errors = sum(loop.errors.values())
-    return Job(
+    return PeriodicJobStatus(
         name=loop.name, runs=loop.runs, seconds=round(loop.seconds, 3), errors=errors, last_error=loop.last_error
     )
 
 
-def _replicas(worker: ProcessFacts, earlier: ProcessFacts | None, interval: float | None) -> Iterator[Group]:
+def _replica_statuses(
+    worker: ProcessFacts, earlier: ProcessFacts | None, interval: float | None
+) -> Iterator[RaftGroupStatus]:
     assert worker.worker is not None
     known = earlier.counters.groups if earlier else {}
     for group, row in worker.counters.groups.items():
-        if row.reason == Reason.ELSEWHERE:
+        if row.reason == StallReason.ELSEWHERE:
             continue
         before = known.get(group)
-        yield Group(
+        yield RaftGroupStatus(
             group=group,
             worker=worker.worker,
             role=Role(row.role).name.lower(),
@@ -504,16 +549,16 @@ def _replicas(worker: ProcessFacts, earlier: ProcessFacts | None, interval: floa
             commit=row.commit,
             applied=row.applied,
             last=row.last,
-            reason=f"halted: {row.why}" if row.why else REASON_TEXT[Reason(row.reason)],
+            reason=f"halted: {row.why}" if row.why else REASON_TEXT[StallReason(row.reason)],
             can_lose=row.spare - 1 if row.spare else None,
-            commands_per_second=per_second(row.commands, before.commands if before else None, interval),
-            entries_per_second=per_second(row.commit, before.commit if before else None, interval),
+            commands_per_second=increase_per_second(row.commands, before.commands if before else None, interval),
+            entries_per_second=increase_per_second(row.commit, before.commit if before else None, interval),
         )
 
 
-def _process(process: ProcessFacts) -> Process:
-    usage: Usage | None = process.usage
-    return Process(
+def _process_status(process: ProcessFacts) -> ProcessStatus:
+    usage: ResourceUsage | None = process.usage
+    return ProcessStatus(
         name=process.name,
         state=process.state.value,
         pid=process.pid,
@@ -527,18 +572,18 @@ def _process(process: ProcessFacts) -> Process:
     )
 
 
-def _worker(worker: ProcessFacts, earlier: ProcessFacts | None, interval: float | None) -> Worker:
+def _worker_status(worker: ProcessFacts, earlier: ProcessFacts | None, interval: float | None) -> WorkerStatus:
     values, histograms = worker.counters.values, worker.counters.histograms
     assert worker.worker is not None
     batches = histograms["batch_commands"]
-    return Worker(
+    return WorkerStatus(
         worker=worker.worker,
         port=worker.port,
         groups=worker.groups,
         vshards=worker.vshards,
         connections=values["connections"],
         commands=values["commands"],
-        commands_per_second=rate("commands", worker, earlier, interval),
+        commands_per_second=counter_rate("commands", worker, earlier, interval),
         batch_commands_mean=round(batches.sum / batches.count, 1) if batches.count else None,
         wal_backend=BACKENDS.get(values["wal_backend"], "unknown"),
         wal_segments=values["wal_segments"],
@@ -554,27 +599,29 @@ def _worker(worker: ProcessFacts, earlier: ProcessFacts | None, interval: float 
         checkpoint_ms_p50=histograms["checkpoint_ms"].quantile(0.5),
         ring_depth_bytes_p99=histograms["ring_depth_bytes"].quantile(0.99),
         ring_full=values["ring_tx_full"],
-        recent=_recent(worker, earlier, interval) if earlier and interval else None,
+        recent=_recent_activity(worker, earlier, interval) if earlier and interval else None,
     )
 
 
-def _recent(worker: ProcessFacts, earlier: ProcessFacts, interval: float) -> Recent:
-    commands = recent("command_us", worker, earlier)
-    return Recent(
-        reads_per_second=round(added("commands_read", worker, earlier) / interval, 1),
+def _recent_activity(worker: ProcessFacts, earlier: ProcessFacts, interval: float) -> RecentActivity:
+    commands = histogram_since("command_us", worker, earlier)
+    return RecentActivity(
+        reads_per_second=round(counter_increase("commands_read", worker, earlier) / interval, 1),
         writes_per_second=round(
-            (added("commands_write", worker, earlier) + added("commands_noop", worker, earlier)) / interval, 1
+            (counter_increase("commands_write", worker, earlier) + counter_increase("commands_noop", worker, earlier))
+            / interval,
+            1,
         ),
-        errors_per_second=round(added("errors", worker, earlier) / interval, 1),
-        log_bytes_per_second=round(added("wal_bytes", worker, earlier) / interval, 1),
+        errors_per_second=round(counter_increase("errors", worker, earlier) / interval, 1),
+        log_bytes_per_second=round(counter_increase("wal_bytes", worker, earlier) / interval, 1),
         command_us_p50=commands.quantile(0.5),
         command_us_p99=commands.quantile(0.99),
-        wal_sync_us_p99=recent("wal_sync_us", worker, earlier).quantile(0.99),
-        loop_stall_us_p99=recent("loop_stall_us", worker, earlier).quantile(0.99),
+        wal_sync_us_p99=histogram_since("wal_sync_us", worker, earlier).quantile(0.99),
+        loop_stall_us_p99=histogram_since("loop_stall_us", worker, earlier).quantile(0.99),
     )
 
 
-def added(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> int:
+def counter_increase(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> int:
     """The growth of a counter since `earlier`; its whole value when the process was restarted in between."""
     value = now.counters.values[name]
     if earlier is None or earlier.counters.values[name] > value:
@@ -582,20 +629,20 @@ def added(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> int:
     return value - earlier.counters.values[name]
 
 
-def per_second(value: int, before: int | None, interval: float | None) -> float | None:
-    """A count's gain per second; a count that is lower than before began anew. None without an interval."""
+def increase_per_second(value: int, before: int | None, interval: float | None) -> float | None:
+    """Returns a counter's increase per second, or None without an interval. A lower value means that it was reset."""
     if before is None or not interval:
         return None
     return round((value - before if value >= before else value) / interval, 1)
 
 
-def rate(name: str, now: ProcessFacts, earlier: ProcessFacts | None, interval: float | None) -> float | None:
+def counter_rate(name: str, now: ProcessFacts, earlier: ProcessFacts | None, interval: float | None) -> float | None:
     """A counter's gain per second; None without an interval."""
-    return None if earlier is None or not interval else round(added(name, now, earlier) / interval, 1)
+    return None if earlier is None or not interval else round(counter_increase(name, now, earlier) / interval, 1)
 
 
-def recent(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> Histogram:
-    """A histogram of what came since `earlier`."""
+def histogram_since(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> Histogram:
+    """Returns the part of a histogram that was recorded since `earlier`."""
     found = now.counters.histograms[name]
     return found if earlier is None else found.minus(earlier.counters.histograms[name])
 
@@ -605,18 +652,18 @@ STALL_US_SLOW = 50_000
 DISK_NEAR = 2
 
 
-def limiting(now: NodeFacts, pairs: Pairs) -> Limiting:
-    """The first thing in order of severity that bounds the node; `none` when nothing known does."""
-    return next(_limits(now, pairs), Limiting("none", "no known bottleneck"))
+def worst_bottleneck(now: NodeFacts, pairs: Pairs) -> Bottleneck:
+    """Returns the node's most severe bottleneck, or `none`."""
+    return next(_find_bottlenecks(now, pairs), Bottleneck("none", "no known bottleneck"))
 
 
-def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
+def _find_bottlenecks(now: NodeFacts, pairs: Pairs) -> Iterator[Bottleneck]:
     nospace = [worker.name for worker, _ in pairs if worker.counters.values["nospace"]]
     if nospace:
-        yield Limiting("disk_space", f"{', '.join(nospace)} refuse writes: free disk space below {now.data_dir}")
-    down = [worker.name for worker, _ in pairs if worker.state is State.DOWN]
+        yield Bottleneck("disk_space", f"{', '.join(nospace)} refuse writes: free disk space below {now.data_dir}")
+    down = [worker.name for worker, _ in pairs if worker.state is ProcessState.DOWN]
     if down:
-        yield Limiting("process_down", f"{', '.join(down)} not running: its keys are not served")
+        yield Bottleneck("process_down", f"{', '.join(down)} not running: its keys are not served")
     for name, words, text in (
         (
             "overload",
@@ -629,9 +676,9 @@ def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
             "messages between workers found a full ring: use the workers' own ports, or raise [ring] bytes",
         ),
     ):
-        count = sum(added(words, worker, earlier) for worker, earlier in pairs if earlier is not None)
+        count = sum(counter_increase(words, worker, earlier) for worker, earlier in pairs if earlier is not None)
         if count:
-            yield Limiting(name, f"{count} {text}")
+            yield Bottleneck(name, f"{count} {text}")
     for name, source, limit, text in (
         ("disk_latency", "wal_sync_us", SYNC_US_SLOW, "log syncs take up to {ms} ms (p99): the disk is slow or shared"),
         (
@@ -642,16 +689,16 @@ def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
         ),
     ):
         for worker, earlier in pairs:
-            slow = recent(source, worker, earlier).quantile(0.99)
+            slow = histogram_since(source, worker, earlier).quantile(0.99)
             if slow > limit:
-                yield Limiting(name, f"{worker.name}: " + text.format(ms=slow // 1000))
+                yield Bottleneck(name, f"{worker.name}: " + text.format(ms=slow // 1000))
     if now.disk is not None and now.disk.free_bytes < DISK_NEAR * now.limits.floor_bytes:
-        yield Limiting(
+        yield Bottleneck(
             "disk_space_near",
             f"{now.disk.free_bytes >> 20} MiB free, writes stop at {now.limits.floor_bytes >> 20} MiB",
         )
 
 
-def group_ranges(document: Document) -> Mapping[int, range]:
+def vshard_ranges_by_group(document: StatusDocument) -> Mapping[int, range]:
     """The vShards of each group, by ascending group number."""
     return {int(group): run for group, run in ranges(document.groups - len(document.splits), document.splits).items()}

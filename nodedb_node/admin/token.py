@@ -11,8 +11,8 @@ import os
 import secrets
 
 from nodedb_node import log
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.files import Watched
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.files import WatchedFiles
 from nodedb_node.host.datadir import sync_dir
 from nodedb_node.spelling import as_utf8
 
@@ -27,36 +27,36 @@ class AdminToken:
     def __init__(self, token_file: str, data_dir: str) -> None:
         self.path = token_file or os.path.join(data_dir, NAME)
         if not token_file:
-            _make(self.path)
-        self._token = read(self.path)
-        self._file = Watched([self.path])
+            _create_token_file(self.path)
+        self._token = read_token(self.path)
+        self._file = WatchedFiles([self.path])
 
     def matches(self, shown: bytes) -> bool:
-        """In constant time; looks whether the file was replaced."""
+        """Compares in constant time, after reloading the token if its file has changed."""
         if self._file.changed():
             try:
-                self._token = read(self.path)
+                self._token = read_token(self.path)
             except StartError as error:
                 log.error("the admin token cannot be used; the previous one stays valid", reason=error)
         return hmac.compare_digest(shown, self._token)
 
 
-def read(path: str) -> bytes:
+def read_token(path: str) -> bytes:
     """The token in a file; raises StartError."""
     try:
         with open(path, "rb") as file:
             token = as_utf8(file.read(BYTES_MAX)).strip()
     except UnicodeDecodeError as error:
-        raise StartError(Exit.CONFIG, f"admin token {path}: {error}; save it as UTF-8") from error
+        raise StartError(ExitCode.CONFIG, f"admin token {path}: {error}; save it as UTF-8") from error
     except OSError as error:
-        raise StartError(Exit.CONFIG, f"admin token {path} cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.CONFIG, f"admin token {path} cannot be read: {error.strerror}") from error
     if len(token) < BYTES_MIN:
-        raise StartError(Exit.CONFIG, f"admin token {path} is shorter than {BYTES_MIN} bytes")
+        raise StartError(ExitCode.CONFIG, f"admin token {path} is shorter than {BYTES_MIN} bytes")
     return token
 
 
-def _make(path: str) -> None:
-    """A new token, unless there is one; whole or not at all."""
+def _create_token_file(path: str) -> None:
+    """Creates the token file atomically, unless it exists."""
     if os.path.exists(path):
         return
     fresh = f"{path}.new"

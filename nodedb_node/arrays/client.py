@@ -17,17 +17,17 @@ from socket import socket
 from typing import Any, TypeVar, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from nodedb_node.arrays.errors import ArrayError, Unavailable, from_reply
+from nodedb_node.arrays.errors import ArrayError, Unavailable, exception_from_reply
 from nodedb_node.errors import NOT_APPLIED
-from nodedb_node.replies import Incomplete, parse
+from nodedb_node.replies import IncompleteReply, parse
 
 Word = bytes | memoryview | str | int
 T = TypeVar("T")
 R = TypeVar("R")
 
-PATIENCE_S = 30.0  # for one command with all its retries; an election or a restart takes much less
+PATIENCE_S = 30.0  # the timeout of a command with all its retries; an election or a restart takes much less
 PAUSE_S, PAUSE_S_MAX = 0.02, 0.5
-IN_FLIGHT_MAX = 32  # commands; with parts of 256 KiB these are 8 MiB
+IN_FLIGHT_MAX = 32  # concurrent commands; with parts of 256 KiB they hold 8 MiB
 REFUSED = ("OOM", "NOSPACE", "READONLY", "NOPERM", "NOAUTH", "WRONGPASS")
 REDIRECTED = "ERR arrays need a port that forwards commands: use the node's shared port, not in mode 'moved'"
 TLS_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
@@ -52,14 +52,14 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         while self._replies:
-            self._settle(ConnectionResetError(str(exc or self._why)))
+            self._resolve_next_reply(ConnectionResetError(str(exc or self._why)))
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
         while self._buffer and len(self._buffer) >= self._needed:
             try:
-                reply, end = parse(self._buffer, 0, str, from_reply)
-            except Incomplete as incomplete:
+                reply, end = parse(self._buffer, 0, str, exception_from_reply)
+            except IncompleteReply as incomplete:
                 self._needed = incomplete.size
                 return
             except ValueError as error:
@@ -69,17 +69,18 @@ class Connection(asyncio.Protocol):
             del self._buffer[:end]
             self._needed = 0
             if self._replies:
-                self._settle(reply)
+                self._resolve_next_reply(reply)
             else:  # the node says why it refuses the connection
                 self._why = str(reply)
 
-    def _settle(self, reply: Any) -> None:
+    def _resolve_next_reply(self, reply: Any) -> None:
         future = self._replies.popleft()
         if not future.done():
             future.set_result(reply)
 
     async def call(self, *words: Word) -> Any:
-        """The reply to a command. Raises ArrayError for an error reply, and OSError if the connection ends."""
+        """Sends a command and returns its reply. Raises ArrayError for an error reply, and OSError if the connection
+        ends."""
         if self._transport is None or not self.is_open:
             raise ConnectionResetError(self._why)
         pieces: list[bytes | memoryview] = [b"*%d\r\n" % len(words)]
@@ -99,7 +100,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
 
-async def over_socket(connected: socket) -> Connection:
+async def connect_over_socket(connected: socket) -> Connection:
     """A connection over a socket that a worker has adopted."""
     return (await asyncio.get_running_loop().create_unix_connection(Connection, sock=connected))[1]
 
@@ -114,14 +115,14 @@ class Client:
         self._room = asyncio.Semaphore(IN_FLIGHT_MAX)
 
     async def call(self, *words: Word) -> Any:
-        """The reply to a command that may be repeated. Raises ArrayError."""
+        """Sends a command that is safe to repeat, with retries, and returns its reply. Raises ArrayError."""
         async with self._room:
             until, pause_s, code = time.monotonic() + self._patience_s, PAUSE_S, "TRYAGAIN"
             while True:
                 connection = None
                 try:
                     async with asyncio.timeout(self._patience_s):
-                        connection = await self._connected()
+                        connection = await self._ensure_connected()
                         return await connection.call(*words)
                 except ArrayError as error:
                     if code == "UNKNOWN" and error.code in REFUSED:  # the first attempt may have been applied
@@ -140,7 +141,7 @@ class Client:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
-    async def _connected(self) -> Connection:
+    async def _ensure_connected(self) -> Connection:
         async with self._connecting:
             if self._connection is None or not self._connection.is_open:
                 self._connection = await self._connect()
@@ -165,7 +166,7 @@ class Address:
             raise ValueError(f"unknown option {unknown[0]!r} in the URL; rediss:// takes {', '.join(TLS_OPTIONS)}")
         self.host, self.port = parts.hostname, parts.port or 6379
         self.user, self.password = unquote(parts.username or ""), unquote(parts.password or "")
-        self.shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # without the password
+        self.shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # the URL without credentials
 
     async def connect(self) -> Connection:
         context = None
@@ -187,7 +188,7 @@ class Address:
 _clients = dict[tuple[int, asyncio.AbstractEventLoop, str], Client]()
 
 
-def client_of(url: str) -> Client:
+def shared_client_for_url(url: str) -> Client:
     """The client for this process and event loop. Stores hold only the URL, because dask pickles them."""
     key = os.getpid(), asyncio.get_running_loop(), url
     if key not in _clients:
@@ -197,19 +198,20 @@ def client_of(url: str) -> Client:
     return _clients[key]
 
 
-async def each(function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int) -> list[R]:
-    """The results in order. The first failure cancels the other calls, and is raised as it is."""
+async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int) -> list[R]:
+    """Calls `function` on the items, `at_once` at a time, and returns the results in order. The first failure cancels
+    the other calls, and is raised as it is."""
     pending = list(items)
     if len(pending) == 1:
         return [await function(pending[0])]
     results: list[Any] = [None] * len(pending)
     numbered = enumerate(pending)
 
-    async def work() -> None:
+    async def process_items() -> None:
         for number, item in numbered:
             results[number] = await function(item)
 
-    tasks = [asyncio.ensure_future(work()) for _ in range(min(at_once, len(pending)))]
+    tasks = [asyncio.ensure_future(process_items()) for _ in range(min(at_once, len(pending)))]
     try:
         await asyncio.gather(*tasks)
     finally:

@@ -23,7 +23,7 @@ class Unavailable(ArrayError):
     """The node did not answer in time. If the code is UNKNOWN, a write may or may not have been applied."""
 
 
-def from_reply(text: str) -> ArrayError:
+def exception_from_reply(text: str) -> ArrayError:
     """The exception for an error reply."""
     kind = {"CONFLICT": Conflict, "TOOOLD": TooOld}.get(text.partition(" ")[0], ArrayError)
     return kind(text)

@@ -49,12 +49,12 @@ class Blob(NamedTuple):
         return min(PART_BYTES, self.size - part * PART_BYTES)
 
 
-def name_of(blob: Blob | None) -> bytes:
+def encode_blob_name(blob: Blob | None) -> bytes:
     """How the catalog names a blob; an absent key has the empty name."""
     return b"" if blob is None else blob.name
 
 
-def blob_of(name: bytes) -> Blob | None:
+def parse_blob_name(name: bytes) -> Blob | None:
     return Blob.parse(name) if name else None
 
 
@@ -64,7 +64,7 @@ def checked_name(name: str) -> str:
     return name
 
 
-def encoded_key(key: str) -> bytes:
+def encode_zarr_key(key: str) -> bytes:
     """A Zarr key as the index holds it."""
     data = key.encode()
     if b"\0" in data or len(data) > KEY_BYTES_MAX:
@@ -72,25 +72,25 @@ def encoded_key(key: str) -> bytes:
     return data
 
 
-def head_key(dataset: str) -> bytes:
+def dataset_head_key(dataset: str) -> bytes:
     return f"array:{dataset}:{{{dataset}}}:head".encode()
 
 
-def folder(path: str) -> str:
+def path_prefix(path: str) -> str:
     """The prefix of all keys below a group or array."""
     path = path.rstrip("/")
     return f"{path}/" if path else ""
 
 
 def metadata_key(path: str) -> str:
-    return folder(path) + METADATA
+    return path_prefix(path) + METADATA
 
 
 def is_metadata(key: str) -> bool:
     return key.rpartition("/")[2] == METADATA
 
 
-def ancestors(path: str) -> list[str]:
+def ancestor_paths(path: str) -> list[str]:
     """The paths above this one, from the root down."""
     names = path.split("/") if path else []
     return ["/".join(names[:count]) for count in range(len(names))]

@@ -24,7 +24,7 @@ def vshard_of_tag(tag: int) -> int:
 
 
 @cache
-def _tags() -> dict[int, int]:
+def _tags_by_vshard() -> dict[int, int]:
     """The smallest tag of each vShard."""
     tags, numbers = dict[int, int](), itertools.count()
     while len(tags) < VSHARDS:
@@ -34,13 +34,13 @@ def _tags() -> dict[int, int]:
 
 
 @cache
-def _curve(dimensions: int) -> HilbertCurve:
+def _hilbert_curve(dimensions: int) -> HilbertCurve:
     return HilbertCurve(CURVE_BITS, dimensions)
 
 
-def tag_of(path: str, tile: Sequence[int] = (), grid: Sequence[int] = ()) -> int:
-    """The hash tag for a tile of the array at `path`, which has `grid` tiles in each dimension. Other keys have only
-    a path."""
+def hash_tag_for_tile(path: str, tile: Sequence[int] = (), grid: Sequence[int] = ()) -> int:
+    """Returns the hash tag that selects the vShard for a tile of the array at `path`. `tile` gives its coordinates,
+    and `grid` the number of tiles in each dimension. For a key that is not a tile, pass only `path`."""
     point = [index % (1 << CURVE_BITS) for index, count in zip(tile, grid, strict=True) if count > 1 or index]
-    distance = _curve(len(point)).distance_from_point(point) if len(point) > 1 else sum(point)
-    return _tags()[(zlib.crc32(path.encode()) + STRIDE * distance) % VSHARDS]
+    distance = _hilbert_curve(len(point)).distance_from_point(point) if len(point) > 1 else sum(point)
+    return _tags_by_vshard()[(zlib.crc32(path.encode()) + STRIDE * distance) % VSHARDS]

@@ -26,12 +26,12 @@ from zarr.core.sync import sync
 from zarr.registry import get_pipeline_class, register_pipeline
 
 from nodedb_node.arrays import documents, handles, layout, placement, writing
-from nodedb_node.arrays.client import Address, client_of, each
-from nodedb_node.arrays.dataset import ANY, NEWEST, SAME, Change, Dataset, View
+from nodedb_node.arrays.client import Address, map_concurrently, shared_client_for_url
+from nodedb_node.arrays.dataset import ANY, NEWEST, SAME, Dataset, KeyChange, ReadView
 from nodedb_node.arrays.documents import parse_document
 from nodedb_node.arrays.errors import ArrayError, Conflict, Unavailable
 from nodedb_node.arrays.layout import Blob
-from nodedb_node.arrays.opened import Opened
+from nodedb_node.arrays.opened import OpenedArray
 
 READS_AT_ONCE = 10
 ZARR_2 = (".zarray", ".zgroup", ".zattrs", ".zmetadata")
@@ -41,7 +41,7 @@ BYPASSED = (
 )
 
 
-def _span(wanted: abc.ByteRequest | None, size: int) -> tuple[int, int]:
+def _byte_range_bounds(wanted: abc.ByteRequest | None, size: int) -> tuple[int, int]:
     match wanted:
         case None:
             return 0, size
@@ -81,31 +81,31 @@ class Store(abc.Store):
         if version is not None:
             if version < 0:
                 raise ValueError("a version cannot be negative")
-            self.view = self._run(Dataset.fixed, View(version))
+            self.view = self._run_sync(Dataset.pin_view, ReadView(version))
         elif at is not None:
             seconds = at.timestamp() if isinstance(at, datetime) else at
-            self.view = self._run(Dataset.at_time, math.floor(round(seconds * 1000, 3)))
+            self.view = self._run_sync(Dataset.view_at_time, math.floor(round(seconds * 1000, 3)))
 
     @property
     def dataset(self) -> Dataset:
-        """Usable only in the running event loop."""
-        return Dataset(client_of(self.url), self.name)
+        """The store's Dataset, which is usable only in the running event loop."""
+        return Dataset(shared_client_for_url(self.url), self.name)
 
-    def _run(self, method: Any, *arguments: Any) -> Any:
+    def _run_sync(self, method: Any, *arguments: Any) -> Any:
         async def call() -> Any:
             return await method(self.dataset, *arguments)
 
         return sync(call())
 
-    def _with(self, view: View, read_only: bool) -> Self:
+    def _with_view(self, view: ReadView, read_only: bool) -> Self:
         other = copy.copy(self)
         other.view, other._read_only, other._is_open = view, read_only, False
         return other
 
-    def expecting(self, view: View, key: str, blob: Blob | None) -> Self:
+    def with_expected_blob(self, view: ReadView, key: str, blob: Blob | None) -> Self:
         """A store for a transaction's view, which sets the key only while it has this blob."""
-        other = self._with(view, read_only=False)
-        other._expected = key, layout.name_of(blob)
+        other = self._with_view(view, read_only=False)
+        other._expected = key, layout.encode_blob_name(blob)
         return other
 
     def __eq__(self, other: object) -> bool:
@@ -126,7 +126,7 @@ class Store(abc.Store):
         """A read-only store that is fixed at the newest version."""
         if self.view.stage:
             raise ValueError("a transaction has no snapshots")
-        return self._with(self._run(Dataset.fixed, self.view), read_only=True)
+        return self._with_view(self._run_sync(Dataset.pin_view, self.view), read_only=True)
 
     @contextmanager
     def transaction(self) -> Iterator[Self]:
@@ -136,21 +136,21 @@ class Store(abc.Store):
         self._check_writable()
         if self.view.stage:
             raise ValueError("transactions cannot be nested")
-        inner = self._with(self._run(Dataset.begin), read_only=False)
+        inner = self._with_view(self._run_sync(Dataset.begin), read_only=False)
         try:
             yield inner
         except Unavailable:
             raise
         except BaseException:
-            with suppress(ArrayError):  # the transaction then expires
-                self._run(Dataset.abort, inner.view)
+            with suppress(ArrayError):  # if the abort fails, the transaction expires
+                self._run_sync(Dataset.abort, inner.view)
             raise
-        inner.committed = self._run(Dataset.commit, inner.view)
+        inner.committed = self._run_sync(Dataset.commit, inner.view)
 
     def with_read_only(self, read_only: bool = False) -> Self:
         if not read_only and self.version is not None and not self.view.stage:
             raise ValueError("an earlier version cannot be written")
-        return self._with(self.view, read_only)
+        return self._with_view(self.view, read_only)
 
     # ---- reading ----
 
@@ -164,11 +164,13 @@ class Store(abc.Store):
     ) -> list[Buffer | None]:
         wanted = list(key_ranges)
 
-        async def read(seen: View, blobs: list[Blob | None]) -> list[Buffer | None]:
-            getters = [_Getter(self.dataset, seen, key, blob) for (key, _), blob in zip(wanted, blobs, strict=True)]
-            return await each(lambda n: getters[n].get(prototype, wanted[n][1]), range(len(wanted)), READS_AT_ONCE)
+        async def read(seen: ReadView, blobs: list[Blob | None]) -> list[Buffer | None]:
+            getters = [_BlobReader(self.dataset, seen, key, blob) for (key, _), blob in zip(wanted, blobs, strict=True)]
+            return await map_concurrently(
+                lambda n: getters[n].get(prototype, wanted[n][1]), range(len(wanted)), READS_AT_ONCE
+            )
 
-        return await self.dataset.consistently(self.view, [key for key, _ in wanted], read)
+        return await self.dataset.read_consistently(self.view, [key for key, _ in wanted], read)
 
     async def exists(self, key: str) -> bool:
         return (await self.dataset.find(self.view, [key]))[1] != [None]
@@ -177,10 +179,12 @@ class Store(abc.Store):
         seen, (blob,) = await self.dataset.find(self.view, [key])
         if blob is None:
             raise FileNotFoundError(key)
-        return len(await documents.current(self.dataset, seen, key, blob)) if layout.is_metadata(key) else blob.size
+        return (
+            len(await documents.read_zarr_json(self.dataset, seen, key, blob)) if layout.is_metadata(key) else blob.size
+        )
 
     async def getsize_prefix(self, prefix: str) -> int:
-        return sum([blob.size async for _, blob in self.dataset.entries(self.view, layout.folder(prefix))])
+        return sum([blob.size async for _, blob in self.dataset.entries(self.view, layout.path_prefix(prefix))])
 
     async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
         async for key, _ in self.dataset.entries(self.view, prefix):
@@ -192,35 +196,35 @@ class Store(abc.Store):
 
     # ---- writing ----
 
-    async def _refuse_tile(self, key: str) -> None:
+    async def _reject_direct_tile_write(self, key: str) -> None:
         if layout.is_metadata(key):
             return
-        keys = [layout.metadata_key(path) for path in layout.ancestors(key)]
+        keys = [layout.metadata_key(path) for path in layout.ancestor_paths(key)]
         seen, blobs = await self.dataset.find(self.view, keys)
         for above, blob in zip(keys, blobs, strict=True):
             if blob and parse_document(await self.dataset.read(seen, above, blob)).get("node_type") == "array":
                 raise ArrayError(BYPASSED.format(key=f"{self.name}/{key}"))
 
-    async def _group_guard(self, key: str) -> list[Change]:
+    async def _parent_exists_condition(self, key: str) -> list[KeyChange]:
         """For a new array or group: the condition that the group above it is not deleted meanwhile."""
         if not layout.is_metadata(key):
             return []
-        keys = [layout.metadata_key(path) for path in layout.ancestors(key)]
+        keys = [layout.metadata_key(path) for path in layout.ancestor_paths(key)]
         _, (*blobs, own) = await self.dataset.find(self.view, keys)
         above = [(one, blob) for one, blob in zip(keys, blobs, strict=False) if blob and own is None]
-        return [Change(one, ANY if self.view.stage else blob.name, SAME) for one, blob in above[-1:]]
+        return [KeyChange(one, ANY if self.view.stage else blob.name, SAME) for one, blob in above[-1:]]
 
-    async def _set(self, key: str, value: Buffer, expected: bytes) -> bool:
-        """Returns False if the key does not have the expected blob."""
+    async def _compare_and_set(self, key: str, value: Buffer, expected: bytes) -> bool:
+        """Sets the key. Returns False if the key does not have the expected blob."""
         if not key or key.startswith("\1"):
             raise ArrayError(f"ERR invalid key {key!r}")
         if key.rpartition("/")[2] in ZARR_2:
             raise ArrayError("ERR datasets have Zarr format 3: pass zarr_format=3")
-        await self._refuse_tile(key)
-        new = {key: (placement.tag_of(key), expected, value.to_bytes())}
-        async for _ in writing.attempts():
-            guard = await self._group_guard(key)
-            version = await writing.replace(self.dataset, self.view, new, guard)
+        await self._reject_direct_tile_write(key)
+        new = {key: (placement.hash_tag_for_tile(key), expected, value.to_bytes())}
+        async for _ in writing.attempts_with_backoff():
+            guard = await self._parent_exists_condition(key)
+            version = await writing.replace_keys(self.dataset, self.view, new, guard)
             if version is not None or not guard:
                 break
             if not await self.exists(guard[0].key):
@@ -230,25 +234,25 @@ class Store(abc.Store):
     async def set(self, key: str, value: Buffer) -> None:
         self._check_writable()
         expected = self._expected[1] if self._expected and self._expected[0] == key else ANY
-        if not await self._set(key, value, expected):
+        if not await self._compare_and_set(key, value, expected):
             raise Conflict(f"CONFLICT another writer has changed {self.name}/{key}")
 
     async def set_if_not_exists(self, key: str, value: Buffer) -> None:
         self._check_writable()
         if not await self.exists(key):
-            await self._set(key, value, b"")
+            await self._compare_and_set(key, value, b"")
 
     async def delete(self, key: str) -> None:
         self._check_writable()
         if get_pipeline_class() is not Pipeline:  # otherwise zarr deletes tiles here only to shrink an array
-            await self._refuse_tile(key)
+            await self._reject_direct_tile_write(key)
         if self.view.stage or await self.exists(key):
-            await self.dataset.put(self.view, [Change(key, ANY, b"")])
+            await self.dataset.put(self.view, [KeyChange(key, ANY, b"")])
 
     async def delete_dir(self, prefix: str) -> None:
         self._check_writable()
-        async for _ in writing.attempts():
-            changes = await writing.removal(self.dataset, await self.dataset.fixed(self.view), prefix)
+        async for _ in writing.attempts_with_backoff():
+            changes = await writing.changes_to_delete_path(self.dataset, await self.dataset.pin_view(self.view), prefix)
             if not changes or isinstance(await self.dataset.put(self.view, changes), int):
                 return
 
@@ -257,11 +261,11 @@ class Store(abc.Store):
 
 
 @dataclass
-class _Getter:
-    """What zarr reads in place of a key: the blob that the key had when the read began."""
+class _BlobReader:
+    """A byte getter for zarr, which reads the blob that the key had when the read began."""
 
     dataset: Dataset
-    view: View
+    view: ReadView
     key: str
     blob: Blob | None
 
@@ -269,20 +273,20 @@ class _Getter:
         if self.blob is None:
             return None
         if layout.is_metadata(self.key):
-            data = await documents.current(self.dataset, self.view, self.key, self.blob)
-            return prototype.buffer.from_bytes(data[slice(*_span(byte_range, len(data)))])
-        data = await self.dataset.read(self.view, self.key, self.blob, *_span(byte_range, self.blob.size))
+            data = await documents.read_zarr_json(self.dataset, self.view, self.key, self.blob)
+            return prototype.buffer.from_bytes(data[slice(*_byte_range_bounds(byte_range, len(data)))])
+        data = await self.dataset.read(self.view, self.key, self.blob, *_byte_range_bounds(byte_range, self.blob.size))
         return prototype.buffer.from_bytes(data)
 
 
 @dataclass
-class _Setter:
-    """What zarr reads and writes in place of a key during an assignment."""
+class _TileWriter:
+    """A byte setter for zarr, which reads and writes one tile during an assignment."""
 
-    tile: writing.Tile
+    tile: writing.TileUpdate
 
     async def get(self, prototype: BufferPrototype, byte_range: abc.ByteRequest | None = None) -> Buffer | None:
-        data = await self.tile.read(*_span(byte_range, self.tile.blob.size if self.tile.blob else 0))
+        data = await self.tile.read(*_byte_range_bounds(byte_range, self.tile.blob.size if self.tile.blob else 0))
         return None if data is None else prototype.buffer.from_bytes(data)
 
     async def set(self, value: Buffer) -> None:
@@ -294,34 +298,36 @@ class _Setter:
 
 @dataclass(frozen=True)
 class Pipeline(BatchedCodecPipeline):
-    """Makes one read see one version, and one assignment make one."""
+    """A codec pipeline in which each read sees one version, and each assignment creates one version."""
 
-    opened: Opened | None = field(default=None, compare=False)  # None for other stores, and inside shards
+    opened: OpenedArray | None = field(default=None, compare=False)  # None for other stores, and inside shards
 
     @classmethod
     def from_array_metadata_and_store(cls, array_metadata: Any, store: abc.Store) -> Self:
         if not isinstance(store, Store) or not isinstance(array_metadata, ArrayV3Metadata):
             raise NotImplementedError  # zarr then calls from_codecs
-        plain: Any = create_codec_pipeline(array_metadata)  # of this class, with the codecs prepared for the array
-        pipeline: Self = replace(plain, opened=Opened(array_metadata))
+        plain: Any = create_codec_pipeline(array_metadata)  # a Pipeline whose codecs are prepared for the array
+        pipeline: Self = replace(plain, opened=OpenedArray(array_metadata))
         return pipeline
 
     async def read(self, batch_info: Iterable[Any], out: NDBuffer, drop_axes: tuple[int, ...] = ()) -> Any:
-        """From zarr 3.2 on, it returns for each tile whether it is stored."""
+        """Reads tiles from one version. From zarr 3.2 on, it returns for each tile whether it is stored."""
         batch, opened, decode = list(batch_info), self.opened, super().read
         if opened is None or not batch:
             return await decode(batch, out, drop_axes)
         store, keys = batch[0][0].store, [place.path for place, *_ in batch]
-        dataset, path = store.dataset, opened.tiling.path_of(keys[0])
+        dataset, path = store.dataset, opened.tiling.array_path_of_tile(keys[0])
 
-        async def read(seen: View, blobs: list[Blob | None]) -> tuple[Any, ...]:
-            await opened.check(dataset, path, keys, seen, blobs[0])
+        async def read(seen: ReadView, blobs: list[Blob | None]) -> tuple[Any, ...]:
+            await opened.check_tiles(dataset, path, keys, seen, blobs[0])
             rows = zip(keys, blobs[1:], batch, strict=True)
-            tiles: list[Any] = [(_Getter(dataset, seen, key, blob), *info[1:]) for key, blob, info in rows]
-            results: list[Any] = await each(lambda tile: self.read_batch([tile], out, drop_axes), tiles, _at_once())
+            tiles: list[Any] = [(_BlobReader(dataset, seen, key, blob), *info[1:]) for key, blob, info in rows]
+            results: list[Any] = await map_concurrently(
+                lambda tile: self.read_batch([tile], out, drop_axes), tiles, _concurrency_limit()
+            )
             return tuple(one for result in results for one in result or ())
 
-        return await dataset.consistently(store.view, [layout.metadata_key(path), *keys], read)
+        return await dataset.read_consistently(store.view, [layout.metadata_key(path), *keys], read)
 
     async def write(self, batch_info: Iterable[Any], value: NDBuffer, drop_axes: tuple[int, ...] = ()) -> None:
         batch, opened = list(batch_info), self.opened
@@ -330,25 +336,27 @@ class Pipeline(BatchedCodecPipeline):
         store, infos = batch[0][0].store, {place.path: info for place, *info in batch}
         store._check_writable()
         dataset, tiling = store.dataset, opened.tiling
-        path = tiling.path_of(batch[0][0].path)
-        places = {key: tiling.tile_of(path, key) or (0,) * len(tiling.grid) for key in infos}
+        path = tiling.array_path_of_tile(batch[0][0].path)
+        places = {key: tiling.parse_tile_coordinates(path, key) or (0,) * len(tiling.grid) for key in infos}
         tags = {key: tiling.tag(path, place) for key, place in places.items()}
         for key, place in places.items():  # zarr replaces a tile at the edge unread, though others may have appended
             infos[key][-1] = infos[key][-1] and tiling.is_inside(place)
 
-        async def make(tiles: list[writing.Tile]) -> None:
-            rows: list[Any] = [(_Setter(tile), *infos[tile.key]) for tile in tiles]
-            await each(lambda row: self.write_batch([row], value, drop_axes), rows, _at_once())
+        async def write_tiles(tiles: list[writing.TileUpdate]) -> None:
+            rows: list[Any] = [(_TileWriter(tile), *infos[tile.key]) for tile in tiles]
+            await map_concurrently(lambda row: self.write_batch([row], value, drop_axes), rows, _concurrency_limit())
 
-        await writing.assign(dataset, store.view, path, tags, partial(opened.check, dataset, path, infos), make)
+        await writing.write_tiles(
+            dataset, store.view, path, tags, partial(opened.check_tiles, dataset, path, infos), write_tiles
+        )
         return None
 
 
-def _at_once() -> int:
+def _concurrency_limit() -> int:
     return int(zarr.config.get("async.concurrency") or READS_AT_ONCE)
 
 
-handles.install()
+handles.patch_zarr_methods()
 register_pipeline(Pipeline)
-if get_pipeline_class() is BatchedCodecPipeline:  # an application's own choice stays
+if get_pipeline_class() is BatchedCodecPipeline:  # a pipeline that the application chose is kept
     zarr.config.set({"codec_pipeline.path": f"{__name__}.Pipeline"})

@@ -16,13 +16,13 @@ from nodedb_node.arrays.errors import ArrayError
 ENCODING = ("data_type", "chunk_grid", "chunk_key_encoding", "fill_value", "codecs")
 
 
-def document_of(metadata: ArrayV3Metadata) -> dict[str, Any]:
+def zarr_json_document(metadata: ArrayV3Metadata) -> dict[str, Any]:
     """The array's zarr.json, as zarr would write it."""
     return dict(json.loads(metadata.to_buffer_dict(default_buffer_prototype())[layout.METADATA].to_bytes()))
 
 
-def encoding_of(document: dict[str, Any]) -> str:
-    """Equal for two arrays whose tiles can be exchanged."""
+def tile_encoding_signature(document: dict[str, Any]) -> str:
+    """Returns a string that is equal for two arrays if their tiles are encoded alike."""
     return json.dumps([document.get(field) for field in ENCODING], sort_keys=True)
 
 
@@ -38,15 +38,15 @@ class Tiling:
         self._depth = metadata.encode_chunk_key((0,) * len(self.grid)).count("/") + 1
 
     def key(self, path: str, tile: Sequence[int]) -> str:
-        return layout.folder(path) + self.metadata.encode_chunk_key(tuple(tile))
+        return layout.path_prefix(path) + self.metadata.encode_chunk_key(tuple(tile))
 
-    def path_of(self, key: str) -> str:
+    def array_path_of_tile(self, key: str) -> str:
         """The path of the array that has this tile."""
         return "/".join(key.split("/")[: -self._depth])
 
-    def tile_of(self, path: str, key: str) -> tuple[int, ...] | None:
+    def parse_tile_coordinates(self, path: str, key: str) -> tuple[int, ...] | None:
         """The coordinates in the grid, or None if the key is not that of a tile."""
-        words = key[len(layout.folder(path)) :].replace(".", "/").split("/")
+        words = key[len(layout.path_prefix(path)) :].replace(".", "/").split("/")
         words = words[len(words) - len(self.grid) :]
         if len(words) != len(self.grid) or not all(word.isascii() and word.isdigit() for word in words):
             return None
@@ -59,4 +59,4 @@ class Tiling:
         return all((index + 1) * length <= size for index, length, size in sizes)
 
     def tag(self, path: str, tile: Sequence[int]) -> int:
-        return placement.tag_of(path, tile, self.grid)
+        return placement.hash_tag_for_tile(path, tile, self.grid)

@@ -1,7 +1,7 @@
-"""Keys of a dump into a running node, as a client of it. Does I/O: one connection.
+"""Imports a dump's keys into a running node, as a client. Does I/O: one connection.
 
-Invariant: a key is there whole or not at all: small values are one command, large ones are built under another name
-of the same vShard, which becomes the key's in the end.
+Invariant: each key appears atomically. A small value is one command. A large one is built under a temporary name in the
+same vShard, and then renamed.
 """
 
 from __future__ import annotations
@@ -11,59 +11,67 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from nodedb_node.backup.dumpfile import Entry, ModuleData, Unsupported, entries
-from nodedb_node.client import Busy, Connection, ErrorReply, Refused, command, retried
+from nodedb_node.backup.dumpfile import ModuleData, RdbKey, UnsupportedKey, iter_dump_entries
+from nodedb_node.client import Busy, Connection, ErrorReply, Refused, command, retry_while_busy
 from nodedb_node.native.kernels import hash_slot
-from nodedb_node.native.rdb import KIND_STREAM, KIND_STRING, VERSION, Bytes, checksum, kind_of, split_commands
+from nodedb_node.native.rdb import (
+    KIND_STREAM,
+    KIND_STRING,
+    VERSION,
+    RdbReader,
+    dump_payload_crc64,
+    row_type_for_rdb_type,
+    split_resp_commands,
+)
 from nodedb_node.routing.table import vshard_of_slot
 
 BATCH_BYTES = 1 << 20
 BATCH_KEYS = 512
-LARGE_BYTES = 1 << 16  # of a collection, as it stands in the dump: more may be too much for one command
-LARGE_STREAM_BYTES = 1 << 20  # the same of a stream, which takes a command for each entry otherwise
+LARGE_BYTES = 1 << 16  # a collection that is larger in the dump may not fit into one command
+LARGE_STREAM_BYTES = 1 << 20  # higher for streams, since building one takes a command per entry
 PIECE_BYTES = 1 << 19
 
 
-class Progress(NamedTuple):
-    """So far."""
+class ImportProgress(NamedTuple):
+    """The counts of an import so far."""
 
     keys: int
     expired: int
 
 
-class Import:
-    """The import of one dump, which was checked."""
+class DumpImporter:
+    """Imports a dump that has been validated."""
 
     def __init__(
         self,
-        data: Bytes,
+        data: RdbReader,
         connection: Connection,
         replace: bool,
         streams: bool,
-        tell: Callable[[Progress], None],
-        skip: Callable[[Unsupported], None] | None,
+        tell: Callable[[ImportProgress], None],
+        skip: Callable[[UnsupportedKey], None] | None,
         expiry: Callable[[int], int] = lambda time_ms: time_ms,
     ) -> None:
-        """skip: is told of each key that the node cannot take; without it such a key ends the import. expiry: gives
-        the node's expiry time for the dump's."""
+        """`skip` is called for each unsupported key; without it, such a key ends the import. `expiry` maps the dump's
+        expiry times to the node's."""
         self._skip, self._expiry = skip, expiry
         self._data, self._connection, self._replace, self._tell = data, connection, replace, tell
         self._streams = streams
-        self._batch: list[Entry] = []
+        self._batch: list[RdbKey] = []
         self._bytes = self._db = self._keys = self._expired = 0
 
-    def run(self) -> Progress:
-        """Functions and all keys, streams if they are wanted; Refused at the first one that the node does not take."""
+    def run(self) -> ImportProgress:
+        """Imports the functions and all keys, including streams if enabled. Raises Refused at the first rejection."""
         now_ms = time.time_ns() // 1_000_000
-        for entry in entries(self._data):
+        for entry in iter_dump_entries(self._data):
             if isinstance(entry, bytes):
-                self._load(entry)
+                self._load_function_library(entry)
                 continue
-            if isinstance(entry, Unsupported):
-                self._cannot_take(entry)
-            if isinstance(entry, Unsupported | ModuleData):
+            if isinstance(entry, UnsupportedKey):
+                self._skip_or_raise(entry)
+            if isinstance(entry, UnsupportedKey | ModuleData):
                 continue
-            kind = kind_of(entry.type)
+            kind = row_type_for_rdb_type(entry.type)
             if kind == KIND_STREAM and not self._streams:
                 continue
             if entry.expire_ms:
@@ -72,87 +80,89 @@ class Import:
                 self._expired += 1
                 continue
             if entry.db != self._db:
-                self._send()
-                self._connection.must(b"SELECT", b"%d" % entry.db)
+                self._send_batch()
+                self._connection.call_or_raise(b"SELECT", b"%d" % entry.db)
                 self._db = entry.db
             size = entry.end - entry.start
             if kind != KIND_STRING and size > (LARGE_STREAM_BYTES if kind == KIND_STREAM else LARGE_BYTES):
-                self._send()
-                self._build(entry)
+                self._send_batch()
+                self._import_in_pieces(entry)
                 continue
             self._batch.append(entry)
             self._bytes += size + len(entry.key)
             if self._bytes > BATCH_BYTES or len(self._batch) == BATCH_KEYS:
-                self._send()
-        self._send()
-        return Progress(self._keys, self._expired)
+                self._send_batch()
+        self._send_batch()
+        return ImportProgress(self._keys, self._expired)
 
-    def _load(self, library: bytes) -> None:
-        """Functions, which stand before all keys."""
+    def _load_function_library(self, library: bytes) -> None:
+        """Loads a function library. In a dump, these precede all keys."""
         try:
-            self._connection.must(b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replace, library)
+            self._connection.call_or_raise(b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replace, library)
         except Refused as error:
             hint = "; --replace overwrites it" if str(error).endswith("already exists") else ""
             name = library.partition(b"\n")[0][:80].decode(errors="backslashreplace")
             raise Refused(f"function library '{name}': {error}{hint}") from None
 
-    def _restore(self, entry: Entry, replace: bool) -> bytes:
+    def _restore_command(self, entry: RdbKey, replace: bool) -> bytes:
         payload = (
-            bytes([entry.type]) + self._data.raw(entry.start, entry.end - entry.start) + VERSION.to_bytes(2, "little")
+            bytes([entry.type])
+            + self._data.read_bytes(entry.start, entry.end - entry.start)
+            + VERSION.to_bytes(2, "little")
         )
-        payload += checksum(payload).to_bytes(8, "little")
+        payload += dump_payload_crc64(payload).to_bytes(8, "little")
         options = [b"ABSTTL"] + [b"REPLACE"] * replace
         return command(b"RESTORE", entry.key, b"%d" % entry.expire_ms, payload, *options)
 
-    def _send(self) -> None:
-        """Sends the waiting entries; those that found the node busy go again. One that may have been done replaces
-        itself."""
+    def _send_batch(self) -> None:
+        """Sends the batch, retrying entries that found the node busy. One that may have been applied is retried with
+        REPLACE."""
         left = [(entry, self._replace) for entry in self._batch]
 
         def attempt() -> None:
             sent, why = left.copy(), ""
             left.clear()
-            replies = self._connection.run(b"".join(self._restore(*one) for one in sent), len(sent))
+            replies = self._connection.run(b"".join(self._restore_command(*one) for one in sent), len(sent))
             for (entry, replace), reply in zip(sent, replies, strict=True):
                 if not reply.startswith(b"-"):
                     self._keys += 1
                 elif (error := ErrorReply(reply)).not_applied or error.unknown:
                     left.append((entry, replace or error.unknown))
-                    why = why or str(Unsupported(entry.db, entry.key, str(error)))
+                    why = why or str(UnsupportedKey(entry.db, entry.key, str(error)))
                 else:
-                    self._refused(entry, reply)
+                    self._handle_error_reply(entry, reply)
             if left:
                 raise Busy(why)
 
-        retried(attempt)
+        retry_while_busy(attempt)
         self._batch, self._bytes = [], 0
-        self._tell(Progress(self._keys, self._expired))
+        self._tell(ImportProgress(self._keys, self._expired))
 
-    def _cannot_take(self, key: Unsupported) -> None:
+    def _skip_or_raise(self, key: UnsupportedKey) -> None:
         if self._skip is None:
             raise Refused(f"{key}; --skip-unsupported leaves such keys out")
         self._skip(key)
 
-    def _refused(self, entry: Entry, reply: bytes) -> None:
+    def _handle_error_reply(self, entry: RdbKey, reply: bytes) -> None:
         """Raises Refused, unless the error is about this value alone and such keys are skipped."""
-        key = Unsupported(entry.db, entry.key, reply[1:].decode(errors="replace"))
+        key = UnsupportedKey(entry.db, entry.key, reply[1:].decode(errors="replace"))
         if reply.startswith(b"-ERR"):
-            self._cannot_take(key)
+            self._skip_or_raise(key)
         elif reply.startswith(b"-BUSYKEY"):
             raise Refused(str(key._replace(why="it already exists; --replace overwrites existing keys")))
         else:
             raise Refused(str(key))
 
-    def _family_of(self, key: bytes) -> bytes | None:
-        """None also if the node is too old to know key families, or the user may not ask."""
+    def _fetch_key_family(self, key: bytes) -> bytes | None:
+        """Returns the key's family. Returns None if it has none, the node is too old, or the user lacks permission."""
         family = self._connection.values([(b"CLUSTER", b"KEYFAMILY", key)])[0]
         return family if isinstance(family, bytes) else None
 
-    def _build(self, entry: Entry) -> None:
-        """A large collection, in pieces."""
-        name = _other_name(entry.key, self._family_of(entry.key))
-        count, pieces = self._data.commands(entry.type, entry.start, entry.end, name, PIECE_BYTES)
-        if kind_of(entry.type) == KIND_STREAM and b"XCLAIM" in pieces:
+    def _import_in_pieces(self, entry: RdbKey) -> None:
+        """Builds a large collection in pieces under a temporary name, then renames it."""
+        name = _temporary_key_name(entry.key, self._fetch_key_family(entry.key))
+        count, pieces = self._data.collection_to_commands(entry.type, entry.start, entry.end, name, PIECE_BYTES)
+        if row_type_for_rdb_type(entry.type) == KIND_STREAM and b"XCLAIM" in pieces:
             count, pieces = _with_deleted_entries(name, pieces)
         ends = [command(b"PEXPIREAT", name, b"%d" % entry.expire_ms)] if entry.expire_ms else []
         replace = self._replace
@@ -170,23 +180,23 @@ class Import:
             return reply
 
         try:
-            reply = retried(attempt)
+            reply = retry_while_busy(attempt)
         except Busy as busy:
             reply = f"-{busy}".encode()
-        if reply == b"-ERR no such key":  # it has expired meanwhile, or all its fields have
+        if reply == b"-ERR no such key":  # the key has expired meanwhile, or all its fields have
             self._expired += 1
         elif reply in (b"+OK", b":1"):
             self._keys += 1
-            self._tell(Progress(self._keys, self._expired))
+            self._tell(ImportProgress(self._keys, self._expired))
         else:
             self._connection.run(command(b"DEL", name), 1)
-            self._refused(entry, b"-BUSYKEY" if reply == b":0" else reply)
+            self._handle_error_reply(entry, b"-BUSYKEY" if reply == b":0" else reply)
 
 
 def _with_deleted_entries(key: bytes, pieces: bytes) -> tuple[int, bytes]:
-    """A stream's commands, with their number. Entries may be pending after they were deleted or trimmed, but XCLAIM
-    takes only those that exist. So these are added for the time being."""
-    commands = list(split_commands(pieces))
+    """Returns a stream's commands and their number. XCLAIM needs existing entries, so pending entries that were deleted
+    or trimmed are added temporarily."""
+    commands = list(split_resp_commands(pieces))
     added = {one[2]: one for one in commands if one[0] == b"XADD"}
     deleted = {one[5] for one in commands if one[0] == b"XCLAIM"} - added.keys()
     if not deleted:
@@ -201,8 +211,8 @@ def _with_deleted_entries(key: bytes, pieces: bytes) -> tuple[int, bytes]:
     return len(commands), b"".join(command(*one) for one in commands)
 
 
-def _other_name(key: bytes, family: bytes | None) -> bytes:
-    """Another name in the same vShard, as RENAME wants it: some tag leads there."""
+def _temporary_key_name(key: bytes, family: bytes | None) -> bytes:
+    """Returns a temporary name whose hash tag puts it into the key's vShard, as RENAME needs."""
     vshard = vshard_of_slot(hash_slot(family or key))
     tags = (b"{%d}" % number for number in itertools.count())
     return next(tag for tag in tags if vshard_of_slot(hash_slot(tag)) == vshard) + b"importing:" + key[-1000:]

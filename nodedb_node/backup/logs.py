@@ -1,8 +1,7 @@
-"""A worker's log up to a moment, copied while it is written. Does I/O: reads segments, keeps the copy in unnamed
-files.
+"""Copies a live worker's log up to a point in time. Does I/O: reads segments, keeps the copy in unnamed files.
 
-Invariant: what is given out is a log that a start accepts: one chain of appends from the oldest segment on, without any
-that was stamped after the moment. All that had been acknowledged by then is in it.
+Invariant: the copy is a log that recovery accepts: one chain of appends from the oldest segment on, with no append
+stamped after that time. It includes every write that had been acknowledged by then.
 """
 
 from __future__ import annotations
@@ -13,20 +12,20 @@ import time
 from typing import BinaryIO, NamedTuple
 
 from nodedb_node.clocks.hlc import LOGICAL_BITS, SKEW_MS_MAX
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import copy, wal
 from nodedb_node.storage.directory import SEGMENT_NAME
-from nodedb_node.storage.recovery import read_header
+from nodedb_node.storage.recovery import read_segment_header
 
 TRIES = 10
 
 
-class Moved(Exception):
-    """The log went on in a way that this copy cannot follow: begin again."""
+class LogChanged(Exception):
+    """The log changed in a way that invalidates this copy, which must start over."""
 
 
 class LogFile(NamedTuple):
-    """A segment's bytes up to the moment; zeros follow them up to `length`."""
+    """A segment's bytes up to the backup's point in time; zeros follow them up to `length`."""
 
     name: str
     length: int
@@ -34,72 +33,74 @@ class LogFile(NamedTuple):
     file: BinaryIO
 
 
-def oldest(path: str) -> bytes | None:
-    """The beginning of the log in this directory, which changes when segments are dropped; None: there is no log."""
-    numbers = _numbers(path)
-    return _header(path, numbers[0]) if numbers else None
+def oldest_segment_header(path: str) -> bytes | None:
+    """Returns the header of the oldest segment, which changes when segments are dropped, or None without a log."""
+    numbers = _segment_numbers(path)
+    return _read_segment_header(path, numbers[0]) if numbers else None
 
 
 def copy_log(path: str, moment_ms: int, begin: bytes | None) -> list[LogFile]:
-    """The log in this directory, whose process may run. begin: as `oldest` found it before the store was copied, which
-    lacks what is dropped since. Moved: it dropped segments."""
-    files = _segments(path, _numbers(path), moment_ms)
-    if begin is not None and oldest(path) != begin:
-        raise Moved
+    """Copies a log that may be in use. `begin` is the result of `oldest_segment_header` from before the store was
+    copied. Raises Moved if segments were dropped since, because the store's copy lacks their entries."""
+    files = _copy_segments(path, _segment_numbers(path), moment_ms)
+    if begin is not None and oldest_segment_header(path) != begin:
+        raise LogChanged
     return files
 
 
-def _numbers(path: str) -> list[int]:
+def _segment_numbers(path: str) -> list[int]:
     return sorted(int(match[1]) for match in map(SEGMENT_NAME.fullmatch, os.listdir(path)) if match)
 
 
-def _name(number: int) -> str:
+def _segment_name(number: int) -> str:
     return f"wal-{number:016d}"
 
 
-def _header(path: str, number: int) -> bytes:
+def _read_segment_header(path: str, number: int) -> bytes:
     try:
-        with open(os.path.join(path, _name(number)), "rb", buffering=0) as file:
+        with open(os.path.join(path, _segment_name(number)), "rb", buffering=0) as file:
             return file.read(wal.HEADER_BYTES)
     except FileNotFoundError as error:
-        raise Moved from error
+        raise LogChanged from error
 
 
-def _segments(path: str, numbers: list[int], moment_ms: int) -> list[LogFile]:
-    """The newest one is read first: what stands before it is written by then, so that nothing is missing between."""
+def _copy_segments(path: str, numbers: list[int], moment_ms: int) -> list[LogFile]:
+    """Copies the segments, newest first. Older ones are complete by then, so the copy has no gap."""
     files = list[LogFile]()
     for number in reversed(numbers):
-        name = os.path.join(path, _name(number))
-        view, stop, why = _settled(name, number, moment_ms)
+        name = os.path.join(path, _segment_name(number))
+        view, stop, why = _read_stable_segment(name, number, moment_ms)
         file = tempfile.TemporaryFile()  # noqa: SIM115 - who gets it closes it
         file.write(view[:stop])
         file.seek(0)
         if why == copy.LATER:
             files.clear()
-        files.insert(0, LogFile(_name(number), len(view), stop, file))
+        files.insert(0, LogFile(_segment_name(number), len(view), stop, file))
     return files
 
 
-def _settled(name: str, number: int, moment_ms: int) -> tuple[memoryview, int, int]:
-    """A segment, where it is to end, and what follows there. An append may be written just now: look again."""
+def _read_stable_segment(name: str, number: int, moment_ms: int) -> tuple[memoryview, int, int]:
+    """Returns a segment, the offset where its copy ends, and what follows. It retries if an append is being written."""
     for attempt in range(TRIES):
-        view = _read(name)
-        header = read_header(name, view, number)
+        view = _read_segment(name)
+        header = read_segment_header(name, view, number)
         future_ms = time.time_ns() // 1_000_000 + SKEW_MS_MAX
-        stop, why = copy.log_until(view, header.segment_id, (moment_ms + 1) << LOGICAL_BITS, future_ms << LOGICAL_BITS)
+        stop, why = copy.segment_offset_before_timestamp(
+            view, header.segment_id, (moment_ms + 1) << LOGICAL_BITS, future_ms << LOGICAL_BITS
+        )
         if why != copy.TORN:
             return view, stop, why
         time.sleep(0.001 * attempt)
     line = f"{name}: offset {stop}: damaged, with valid data after it; see nodedb-node wal verify"
-    raise StartError(Exit.DATA, line)
+    raise StartError(ExitCode.DATA, line)
 
 
-def _read(name: str) -> memoryview:
+def _read_segment(name: str) -> memoryview:
     try:
         with open(name, "rb", buffering=0) as file:
             data = bytearray(os.fstat(file.fileno()).st_size)
             if file.readinto(data) != len(data):
-                raise Moved
+                raise LogChanged
             return memoryview(data)
     except FileNotFoundError as error:
-        raise Moved from error
+        raise LogChanged from error

@@ -11,25 +11,25 @@ from typing import Any
 
 from obstore.store import from_url
 
-TRIES = 8  # after the first one; their pauses grow from 0.1 s to PAUSE_S_MAX
+TRIES = 8  # retries after the first attempt, with pauses that grow from 0.1 s to PAUSE_S_MAX
 PAUSE_S_MAX = 5.0
-REQUEST_S = 60.0  # for a request with all its tries
+REQUEST_S = 60.0  # the timeout of a request, including its retries
 CONNECT_S = 5.0
 UPLOAD_BYTES_PER_S = 64 << 10  # the slowest link on which an upload ends in time
 DOWNLOAD_S = 86_400.0  # a download ends sooner only if it stalls
 ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-SHOWN = 200  # characters of what storage says
-FOREIGN = (errno.EACCES, errno.EINVAL)  # folders that we may not read, or whose file system syncs none
+SHOWN = 200  # characters of the storage's error message that are shown
+FOREIGN = (errno.EACCES, errno.EINVAL)  # errors for folders that are unreadable, or that cannot be synced
 
 
-def upload_s(size: int) -> float:
+def upload_timeout_s(size: int) -> float:
     """How long an upload of so many bytes may take. Sizes are rounded up, so that few stores serve all of them."""
     return REQUEST_S / 2 + (1 << max(16, size.bit_length())) / UPLOAD_BYTES_PER_S
 
 
-def open_store(url: str, *, create: bool = True, upload_s: float = 0.0) -> Any:
-    """create: a missing directory is made. upload_s: the time for one try, in a store for uploads, whose progress the
-    library does not see. Buckets take their keys and endpoint from the variables AWS_…"""
+def open_object_store(url: str, *, create: bool = True, upload_s: float = 0.0) -> Any:
+    """Opens an object store. `create` makes a missing directory. `upload_s` is the timeout of one upload attempt, since
+    the library cannot see an upload's progress. Buckets take their keys and endpoint from the AWS_* variables."""
     if url.startswith("file:"):
         return from_url(url, mkdir=create)
     is_plain = any(os.environ.get(name, "").startswith("http:") for name in ENDPOINTS)
@@ -53,20 +53,20 @@ def open_store(url: str, *, create: bool = True, upload_s: float = 0.0) -> Any:
     )
 
 
-class Uploaders:
-    """The stores for uploads to one URL, each with the time limit of some sizes."""
+class ObjectStoreCache:
+    """Caches the object stores for uploads to one URL, one for each size-dependent timeout."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._stores: dict[float, Any] = {}
 
-    def for_size(self, size: int) -> Any:
-        if (seconds := upload_s(size)) not in self._stores:
-            self._stores[seconds] = open_store(self._url, create=False, upload_s=seconds)
+    def store_for_upload_size(self, size: int) -> Any:
+        if (seconds := upload_timeout_s(size)) not in self._stores:
+            self._stores[seconds] = open_object_store(self._url, create=False, upload_s=seconds)
         return self._stores[seconds]
 
 
-def sync(path: Path) -> None:
+def fsync_path(path: Path) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -74,20 +74,21 @@ def sync(path: Path) -> None:
         os.close(fd)
 
 
-def settle(place: Path) -> None:
-    """Returns once a file is on disk, with the folders above it, which may be new: the library leaves that to the
-    kernel, and the log names the object next."""
-    sync(place)
+def sync_with_parents(place: Path) -> None:
+    """Syncs a file and its parent folders, which may be new. The library does not, and the log is about to refer to the
+    object."""
+    fsync_path(place)
     for folder in place.parents:
         try:
-            sync(folder)
+            fsync_path(folder)
         except OSError as error:
             if error.errno not in FOREIGN:
                 raise
 
 
-def why(error: Exception) -> str:
-    """The cause in one line. The library puts the URL first and the store's answer last, and then all that it tried."""
+def summarize_storage_error(error: Exception) -> str:
+    """Shortens a storage error to one line. The library puts the URL first and the store's answer last, and then all
+    that it tried."""
     said = " ".join(str(error).partition("Debug source:")[0].split())
     if code := re.search(r"<Code>(.+?)</Code>", said):
         message = re.search(r"<Message>(.+?)</Message>", said)

@@ -1,6 +1,6 @@
-"""A backup read again: checked, or made a data directory. Does I/O.
+"""Verifies a backup, or restores it into a data directory. Does I/O.
 
-Invariant: the directory holds a node only when every byte was found as it was written. A failure leaves nothing.
+Invariant: the directory becomes usable only if all checksums match. A failure leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -12,26 +12,26 @@ from nodedb_node.backup.members import (
     CONTENTS,
     HEAD,
     BackupDamaged,
-    Contents,
-    Head,
-    Part,
-    check_path,
-    decode_contents,
+    BackupHeader,
+    FilePart,
+    Manifest,
     decode_head,
-    part_name,
-    participant_of,
+    decode_manifest,
+    file_part_name,
+    file_part_with_checksum,
+    reject_escaping_path,
 )
 from nodedb_node.backup.members import PART as PART_NAME
 from nodedb_node.backup.newdir import new_data_dir
-from nodedb_node.backup.targets import Member, write_file
+from nodedb_node.backup.targets import Member, write_and_sync_file
 from nodedb_node.host.datadir import make_dirs, sync_dir
 
 Writer = Callable[[str, bytes], None]
 
 
-def check(members: Iterator[Member], write: Writer = lambda path, data: None) -> tuple[Head, Contents]:
-    """Reads all of it, giving each file's bytes to `write`. BackupDamaged when anything differs or is missing."""
-    found: dict[str, Part] = {}
+def verify_backup(members: Iterator[Member], write: Writer = lambda path, data: None) -> tuple[BackupHeader, Manifest]:
+    """Verifies the whole backup, passing each file's bytes to `write`. Raises BackupDamaged if anything is wrong."""
+    found: dict[str, FilePart] = {}
     head, contents = None, None
     for name, data in members:
         if contents is not None:
@@ -41,36 +41,36 @@ def check(members: Iterator[Member], write: Writer = lambda path, data: None) ->
                 raise BackupDamaged(f"it begins with {name}")
             head = decode_head(data)
         elif name == CONTENTS:
-            contents = decode_contents(data)
+            contents = decode_manifest(data)
             continue
         else:
             match = PART_NAME.fullmatch(name)
             if match is None or name in found:
                 raise BackupDamaged(f"it holds {name!r}")
-            check_path(match[1])
+            reject_escaping_path(match[1])
             write(match[1], data)
-        found[name] = participant_of(name, data)
+        found[name] = file_part_with_checksum(name, data)
     if head is None or contents is None:
         raise BackupDamaged("it was cut short: its contents are missing")
-    _compare(contents, found)
+    _compare_with_manifest(contents, found)
     return head, contents
 
 
-def _compare(contents: Contents, found: dict[str, Part]) -> None:
-    """Every part as it was, in its file's order, and no other."""
+def _compare_with_manifest(contents: Manifest, found: dict[str, FilePart]) -> None:
+    """Checks that the parts found are exactly those of the manifest, in each file's order."""
     told = [contents.head, *(part for file in contents.files for part in file.parts)]
     for part in told:
         if part.name not in found:
             raise BackupDamaged(f"{part.name} is missing")
         if found[part.name] != part:
             raise BackupDamaged(f"{part.name} is damaged")
-    names = [part_name(file.path, number) for file in contents.files for number in range(len(file.parts))]
+    names = [file_part_name(file.path, number) for file in contents.files for number in range(len(file.parts))]
     if [contents.head.name, *names] != list(found):
         raise BackupDamaged("its parts are not in order")
 
 
-def with_head_checked(members: Iterator[Member], judge: Callable[[Head], None]) -> Iterator[Member]:
-    """The same members. `judge` may refuse the backup before its files are read."""
+def with_head_checked(members: Iterator[Member], judge: Callable[[BackupHeader], None]) -> Iterator[Member]:
+    """Passes the members through, and lets `judge` reject the backup before its files are read."""
     for name, data in members:
         if name == HEAD:
             judge(decode_head(data))
@@ -78,18 +78,18 @@ def with_head_checked(members: Iterator[Member], judge: Callable[[Head], None]) 
 
 
 def restore(
-    members: Iterator[Member], data_dir: str, finish: Callable[[str, Head], None] = lambda directory, head: None
-) -> tuple[Head, Contents]:
-    """A new data directory, which a node starts on as after a crash at the backup's moment. finish: what is to be done
-    with it, at the path that it has meanwhile, before it is there."""
+    members: Iterator[Member], data_dir: str, finish: Callable[[str, BackupHeader], None] = lambda directory, head: None
+) -> tuple[BackupHeader, Manifest]:
+    """Creates a data directory, on which a node starts as if it had crashed at the backup's time. `finish` is called
+    with the directory's temporary path, before it is moved into place."""
     with new_data_dir(data_dir) as partial:
 
         def write(name: str, data: bytes) -> None:
             place = os.path.join(partial, name)
             make_dirs(os.path.dirname(place))
-            write_file(place, data, os.O_APPEND)
+            write_and_sync_file(place, data, os.O_APPEND)
 
-        head, contents = check(members, write)
+        head, contents = verify_backup(members, write)
         for file in contents.files:
             place = os.path.join(partial, file.path)
             if not file.parts:

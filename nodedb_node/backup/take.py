@@ -1,7 +1,7 @@
-"""Takes a backup of a data directory, beside the node that runs on it or with none. Does I/O.
+"""Takes a backup of a data directory, whether or not its node is running. Does I/O.
 
-Invariant: the backup is of one moment for all workers: it has every write that was acknowledged before, and none that a
-client could only have sent after seeing one it lacks. A node that is alone is not asked, only its files are read.
+Invariant: the backup is one point in time for all workers. It has every write acknowledged before then, and no write
+that causally follows one that it lacks. A single node is not contacted; only its files are read.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node import __version__
-from nodedb_node.backup.logs import TRIES, LogFile, Moved, copy_log, oldest
+from nodedb_node.backup.logs import TRIES, LogChanged, LogFile, copy_log, oldest_segment_header
 from nodedb_node.backup.members import (
     CONTENTS,
     FORMAT,
@@ -26,17 +26,17 @@ from nodedb_node.backup.members import (
     FORMAT_WITHOUT_PLACES,
     HEAD,
     PART_BYTES,
-    Contents,
-    File,
-    Head,
-    Part,
-    encode_contents,
-    part_name,
-    participant_of,
+    BackedUpFile,
+    BackupHeader,
+    FilePart,
+    Manifest,
+    encode_manifest,
+    file_part_name,
+    file_part_with_checksum,
 )
-from nodedb_node.backup.targets import Target
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import LayoutFile, cluster_of, identity_of, layout_of
+from nodedb_node.backup.targets import BackupDestination
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import LayoutFile, read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.native.copy import StoreCopy
 
@@ -44,61 +44,63 @@ SMALL = ("node.json", "layout", "cluster.json", "admin.token", "tls")
 """Files and directories that are copied as they are."""
 NICENESS = 19
 Progress = Callable[[int, int], None]
-EVERYTHING_MS = 1 << 47  # a moment behind all
+EVERYTHING_MS = 1 << 47  # later than any timestamp
 
 
-class Others(Protocol):
-    """The cluster that a node is of, as far as its backup needs it."""
+class ClusterAccess(Protocol):
+    """The operations on the cluster that the backup of a member needs."""
 
-    def gathered(self, cluster: Cluster) -> AbstractContextManager[None]:
-        """Within this the directory has a copy of every key; StartError: it cannot have that."""
+    def with_all_replicas(self, cluster: Cluster) -> AbstractContextManager[None]:
+        """Within this context the node has a replica of every group. Raises StartError if that is impossible."""
         ...
 
     def find(self, cluster: Cluster) -> tuple[int, ...]:
-        """By vShard where the logs stand at one moment, once this node has them up to there; (): nobody can say."""
+        """Returns each vShard's log index at one consistent point, once this node has reached it; () if unknown."""
         ...
 
 
-class Pace:
-    """Bytes written so far, and the wait that keeps them below a rate."""
+class Throttle:
+    """Counts the bytes written, and sleeps to keep them below a rate."""
 
     def __init__(self, bytes_per_second: float, progress: Progress, expected: int) -> None:
         self._rate, self._progress, self._expected = bytes_per_second, progress, expected
         self.done = 0
         self._began = time.monotonic()
 
-    def passed(self, count: int) -> None:
+    def record_and_wait(self, count: int) -> None:
         self.done += count
         self._progress(self.done, max(self.done, self._expected))
         if self._rate:
             time.sleep(max(0.0, self._began + self.done / self._rate - time.monotonic()))
 
 
-class Taken(Struct, frozen=True):
+class BackupResult(Struct, frozen=True):
     """The backup that was written."""
 
-    head: Head
+    head: BackupHeader
     files: int
     size: int
     seconds: float
 
 
-def take(data_dir: str, target: Target, bytes_per_second: float, progress: Progress, others: Others) -> Taken:
-    """The whole backup; a failure leaves nothing in the target that could be taken for one."""
+def take_backup(
+    data_dir: str, target: BackupDestination, bytes_per_second: float, progress: Progress, others: ClusterAccess
+) -> BackupResult:
+    """Writes the whole backup. A failure leaves nothing in the target that could be mistaken for one."""
     began = time.monotonic()
     try:
         head, files, size = _Backup(
-            data_dir, target, Pace(bytes_per_second, progress, expected(data_dir)), others
+            data_dir, target, Throttle(bytes_per_second, progress, estimate_size(data_dir)), others
         ).run()
         target.finish()
     except BaseException:
         target.undo()
         raise
-    return Taken(head, files, size, time.monotonic() - began)
+    return BackupResult(head, files, size, time.monotonic() - began)
 
 
-def expected(data_dir: str) -> int:
-    """About how many bytes it will be: what the files take on disk."""
+def estimate_size(data_dir: str) -> int:
+    """Estimates the backup's size from the files' disk usage."""
     found = (os.path.join(base, name) for base, _, names in os.walk(data_dir) for name in names)
     total = 0
     for path in found:
@@ -111,24 +113,24 @@ def expected(data_dir: str) -> int:
 
 
 class _Backup:
-    """One backup while it is taken."""
+    """The state of a backup in progress."""
 
-    def __init__(self, data_dir: str, target: Target, pace: Pace, others: Others) -> None:
+    def __init__(self, data_dir: str, target: BackupDestination, pace: Throttle, others: ClusterAccess) -> None:
         self._dir, self._target, self._pace, self._others = os.path.abspath(data_dir), target, pace, others
-        self._files: list[File] = []
+        self._files: list[BackedUpFile] = []
         # A priority belongs to a thread, and child processes inherit it. Readers that started with the lowest one would
         # take minutes to load on a busy machine, so only the thread that moves the bytes has it.
         self._background = ThreadPoolExecutor(1, "backup", os.nice, (NICENESS,))
 
-    def run(self) -> tuple[Head, int, int]:
-        node, layout = identity_of(self._dir), layout_of(self._dir)
-        cluster = cluster_of(self._dir, node, layout)
+    def run(self) -> tuple[BackupHeader, int, int]:
+        node, layout = read_node_identity(self._dir), read_current_layout(self._dir)
+        cluster = read_cluster_file(self._dir, node, layout)
         with ExitStack() as stack:
             stack.enter_context(self._background)
-            with self._others.gathered(cluster) if cluster else nullcontext():
-                moment_ms, places, stores, logs = self._moment(stack, layout, cluster)
+            with self._others.with_all_replicas(cluster) if cluster else nullcontext():
+                moment_ms, places, stores, logs = self._snapshot_stores_and_logs(stack, layout, cluster)
             oldest_format = FORMAT_WITH_PLACES if places else FORMAT_WITHOUT_PLACES if cluster else FORMAT_ALONE
-            head = Head(
+            head = BackupHeader(
                 format=FORMAT if node.families else oldest_format,
                 version=__version__,
                 moment_ms=moment_ms,
@@ -143,31 +145,31 @@ class _Backup:
             raw = msgspec.json.encode(head)
             self._target.write(HEAD, raw)
             for path, log in logs:
-                self._file(os.path.join(path, log.name), log.file, log.length)
+                self._add_file(os.path.join(path, log.name), log.file, log.length)
                 log.file.close()
             for path, store in stores:
-                self._file(os.path.join(path, "data.mdb"), store.stream)
+                self._add_file(os.path.join(path, "data.mdb"), store.stream)
                 store.end()
             with StoreCopy(os.path.join(self._dir, "catalog")) as catalog:
-                self._file("catalog/data.mdb", catalog.stream)
+                self._add_file("catalog/data.mdb", catalog.stream)
                 catalog.end()
-            self._small()
-        if identity_of(self._dir) != node or layout_of(self._dir) != layout:
-            raise StartError(Exit.TEMPORARY, "the node restarted meanwhile: take the backup again")
-        contents = Contents(participant_of(HEAD, raw), tuple(self._files))
-        self._target.write(CONTENTS, encode_contents(contents))
+            self._copy_small_files()
+        if read_node_identity(self._dir) != node or read_current_layout(self._dir) != layout:
+            raise StartError(ExitCode.TEMPORARY, "the node restarted meanwhile: take the backup again")
+        contents = Manifest(file_part_with_checksum(HEAD, raw), tuple(self._files))
+        self._target.write(CONTENTS, encode_manifest(contents))
         return head, len(self._files), self._pace.done
 
-    def _moment(
+    def _snapshot_stores_and_logs(
         self, stack: ExitStack, layout: LayoutFile, cluster: Cluster | None
     ) -> tuple[int, tuple[int, ...], list[tuple[str, StoreCopy]], list[tuple[str, LogFile]]]:
-        """Fixes every store, then the moment, then reads the logs up to it: they go on where the stores end. Where the
-        moment is known by places the logs may go on behind it."""
+        """Takes a snapshot of every store, chooses the backup's time, and copies the logs from the snapshots up to it.
+        If log indexes define that point, the copied logs may extend beyond it."""
         base = f"layout-{layout.number}"
         workers = [os.path.join(base, f"worker-{worker}") for worker in range(layout.workers)]
         for _ in range(TRIES):
-            with ExitStack() as attempt, suppress(Moved):
-                begins = [oldest(os.path.join(self._dir, path, "wal")) for path in workers]
+            with ExitStack() as attempt, suppress(LogChanged):
+                begins = [oldest_segment_header(os.path.join(self._dir, path, "wal")) for path in workers]
                 stores = [
                     (
                         os.path.join(path, "store"),
@@ -186,36 +188,36 @@ class _Backup:
                 stack.enter_context(attempt.pop_all())
                 return moment_ms, places, stores, logs
         raise StartError(
-            Exit.TEMPORARY, "the logs are compacted faster than they can be read; try again with less load"
+            ExitCode.TEMPORARY, "the logs are compacted faster than they can be read; try again with less load"
         )
 
     def _copy_log(self, path: str, until_ms: int, begin: bytes | None) -> list[LogFile]:
         return self._background.submit(copy_log, path, until_ms, begin).result()
 
-    def _small(self) -> None:
+    def _copy_small_files(self) -> None:
         for name in SMALL:
             path = os.path.join(self._dir, name)
             found = [os.path.join(name, inner) for inner in sorted(os.listdir(path))] if os.path.isdir(path) else [name]
             for relative in found:
                 if os.path.isfile(os.path.join(self._dir, relative)):
                     with open(os.path.join(self._dir, relative), "rb") as file:
-                        self._file(relative, file)
+                        self._add_file(relative, file)
 
-    def _file(self, path: str, source: BinaryIO, length: int = 0) -> None:
-        """Everything that the source has, in parts; `length` where zeros follow."""
-        parts = tuple(self._parts(path, source))
-        self._files.append(File(path, max(length, sum(part.size for part in parts)), parts))
+    def _add_file(self, path: str, source: BinaryIO, length: int = 0) -> None:
+        """Adds a file to the backup in parts. `length` is its full size if zeros follow the source's data."""
+        parts = tuple(self._write_parts(path, source))
+        self._files.append(BackedUpFile(path, max(length, sum(part.size for part in parts)), parts))
 
-    def _parts(self, path: str, source: BinaryIO) -> Iterator[Part]:
-        def write(number: int) -> Part | None:
+    def _write_parts(self, path: str, source: BinaryIO) -> Iterator[FilePart]:
+        def write(number: int) -> FilePart | None:
             if not (data := source.read(PART_BYTES)):
                 return None
-            part = participant_of(part_name(path, number), data)
+            part = file_part_with_checksum(file_part_name(path, number), data)
             self._target.write(part.name, data)
             return part
 
         number = 0
         while part := self._background.submit(write, number).result():
-            self._pace.passed(part.size)
+            self._pace.record_and_wait(part.size)
             yield part
             number += 1

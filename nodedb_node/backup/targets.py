@@ -13,27 +13,27 @@ import tarfile
 from collections.abc import Iterator
 from typing import BinaryIO, Protocol
 
-from nodedb_node.backup.members import CONTENTS, HEAD, BackupDamaged, check_path, decode_contents
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.backup.members import CONTENTS, HEAD, BackupDamaged, decode_manifest, reject_escaping_path
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import make_dirs, sync_dir
 
 Member = tuple[str, bytes]
 PIECE_BYTES = 1 << 20
-"""Synced at once: the log of a node on the same disk waits behind no more than this."""
+"""Files are synced in pieces of this size, so that a node's log on the same disk never waits long."""
 
 
-class Target(Protocol):
+class BackupDestination(Protocol):
     def write(self, name: str, data: bytes | memoryview) -> None: ...
     def finish(self) -> None: ...
     def undo(self) -> None: ...
 
 
 class DirectoryTarget:
-    """A new directory."""
+    """Writes a backup to a new directory."""
 
     def __init__(self, path: str) -> None:
         self._path, self._partial = os.path.abspath(path), os.path.abspath(path) + ".partial"
-        refuse_taken(self._path)
+        require_empty_target(self._path)
         shutil.rmtree(self._partial, ignore_errors=True)
         make_dirs(self._partial)
         self._directories = {self._partial}
@@ -43,19 +43,19 @@ class DirectoryTarget:
         if os.path.dirname(path) not in self._directories:
             make_dirs(os.path.dirname(path))
             self._directories.add(os.path.dirname(path))
-        write_file(path, data)
+        write_and_sync_file(path, data)
 
     def finish(self) -> None:
         for directory in self._directories:
             sync_dir(directory)
-        publish(self._partial, self._path)
+        rename_durably(self._partial, self._path)
 
     def undo(self) -> None:
         shutil.rmtree(self._partial, ignore_errors=True)
 
 
 class TarTarget:
-    """A tar stream."""
+    """Writes a backup as a tar stream."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
@@ -71,24 +71,24 @@ class TarTarget:
         self._stream.flush()
 
     def undo(self) -> None:
-        """Does nothing: a stream that lacks its contents is no backup."""
+        """Does nothing: a stream without a manifest cannot be mistaken for a backup."""
 
 
 def members_of_directory(path: str) -> Iterator[Member]:
-    """The head, every part as the contents name them, the contents."""
+    """Yields a backup directory's head, then its parts in the manifest's order, then the manifest."""
     if not os.path.isdir(path):
-        raise StartError(Exit.NO_INPUT, f"{path} is not a backup directory")
-    yield HEAD, _read(path, HEAD)
-    raw = _read(path, CONTENTS)
-    for file in decode_contents(raw).files:
+        raise StartError(ExitCode.NO_INPUT, f"{path} is not a backup directory")
+    yield HEAD, _read_backup_file(path, HEAD)
+    raw = _read_backup_file(path, CONTENTS)
+    for file in decode_manifest(raw).files:
         for part in file.parts:
-            check_path(part.name)
-            yield part.name, _read(path, part.name)
+            reject_escaping_path(part.name)
+            yield part.name, _read_backup_file(path, part.name)
     yield CONTENTS, raw
 
 
 def members_of_stream(stream: BinaryIO) -> Iterator[Member]:
-    """As they come."""
+    """Yields the members of a tar stream in order."""
     try:
         with tarfile.open(fileobj=stream, mode="r|") as tar:
             for entry in tar:
@@ -100,7 +100,7 @@ def members_of_stream(stream: BinaryIO) -> Iterator[Member]:
         raise BackupDamaged(f"the stream is not a backup, or was cut short ({error})") from error
 
 
-def _read(path: str, name: str) -> bytes:
+def _read_backup_file(path: str, name: str) -> bytes:
     try:
         with open(os.path.join(path, name), "rb") as file:
             return file.read()
@@ -108,20 +108,20 @@ def _read(path: str, name: str) -> bytes:
         raise BackupDamaged(f"{path} has no {name}: it is not a backup, or is incomplete") from error
 
 
-def refuse_taken(path: str) -> None:
-    """Nothing that is there is ever written over."""
+def require_empty_target(path: str) -> None:
+    """Raises StartError unless the path is missing or an empty directory, so that nothing is overwritten."""
     if os.path.lexists(path) and (not os.path.isdir(path) or os.listdir(path)):
-        raise StartError(Exit.CANT_CREATE, f"{path} exists and is not empty: name a new directory")
+        raise StartError(ExitCode.CANT_CREATE, f"{path} exists and is not empty: name a new directory")
 
 
-def publish(partial: str, path: str) -> None:
-    """The rename is the moment from which it is there."""
+def rename_durably(partial: str, path: str) -> None:
+    """Gives the finished backup its final name, atomically and durably."""
     os.rename(partial, path)
     sync_dir(os.path.dirname(path))
 
 
-def write_file(path: str, data: bytes | memoryview, flags: int = os.O_TRUNC) -> None:
-    """Synced, and not kept in the page cache, which is the node's."""
+def write_and_sync_file(path: str, data: bytes | memoryview, flags: int = os.O_TRUNC) -> None:
+    """Writes and syncs a file, then drops it from the page cache, which the node needs."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | flags, 0o600)
     try:
         view = memoryview(data)

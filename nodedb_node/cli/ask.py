@@ -1,4 +1,4 @@
-"""Orders to a running node, by its HTTP port and its admin token. Does I/O: one HTTP request."""
+"""Sends operators' requests to a running node's HTTP port, with its admin token. Does I/O: one HTTP request."""
 
 from __future__ import annotations
 
@@ -8,12 +8,19 @@ import click
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.admin.status import Document
-from nodedb_node.cli.http import ask, configured, parse, post, running, token_of
+from nodedb_node.admin.status import StatusDocument
+from nodedb_node.cli.http import (
+    configured_address,
+    http_get,
+    http_post,
+    parse_address,
+    read_admin_token,
+    running_node_address,
+)
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
+from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.config import Config
-from nodedb_node.errors import UNREADABLE, Exit, StartError
+from nodedb_node.errors import UNREADABLE, ExitCode, StartError
 from nodedb_node.placement.overview import Overview
 from nodedb_node.rpc.orders import AnyOrder
 
@@ -32,8 +39,8 @@ node_options = (
 )
 
 
-class Asked(Struct, frozen=True):
-    """Which node is asked, as the options say."""
+class AdminClient(Struct, frozen=True):
+    """An HTTP client for the node that the command-line options select."""
 
     config_file: str | None = None
     data_dir: str | None = None
@@ -41,52 +48,52 @@ class Asked(Struct, frozen=True):
     token_file: str | None = None
     ca: str | None = None
 
-    def document(self) -> Document:
-        """The node's status; StartError in one line when there is none."""
-        return self._get("/status", Document)
+    def fetch_status(self) -> StatusDocument:
+        """Fetches the node's status document. Raises StartError if that fails."""
+        return self._get_json("/status", StatusDocument)
 
-    def overview(self) -> Overview:
-        """The groups and their moves, as all nodes report them now."""
-        return self._get("/placement", Overview)
+    def fetch_overview(self) -> Overview:
+        """Fetches the groups and their moves, as all nodes report them now."""
+        return self._get_json("/placement", Overview)
 
-    def placement(self) -> Overview:
-        """As `overview`, but refused while the cluster's upgrade is not finished."""
-        found = self.overview()
+    def fetch_placement(self) -> Overview:
+        """Fetches the placement overview. Raises StartError while the cluster's upgrade is not finished."""
+        found = self.fetch_overview()
         if found.refusal:
-            raise StartError(Exit.UNAVAILABLE, found.refusal)
+            raise StartError(ExitCode.UNAVAILABLE, found.refusal)
         return found
 
-    def _get(self, path: str, kind: type[T]) -> T:
-        config = load_config(self.config_file, flags({"data_dir": self.data_dir}))
-        host, port = self._place(config)
-        raw = ask(host, port, token_of(config, self.token_file), self._trusted(config), path)
+    def _get_json(self, path: str, kind: type[T]) -> T:
+        config = load_config(self.config_file, settings_from_flags({"data_dir": self.data_dir}))
+        host, port = self._http_address(config)
+        raw = http_get(host, port, read_admin_token(config, self.token_file), self._ca_file(config), path)
         try:
             return msgspec.json.decode(raw, type=kind)
         except UNREADABLE as error:
             line = f"{host}:{port} answers, but not with a status this version knows ({error})"
-            raise StartError(Exit.UNAVAILABLE, line) from error
+            raise StartError(ExitCode.UNAVAILABLE, line) from error
 
-    def _place(self, config: Config) -> tuple[str, int]:
-        found = running(config, asked=self.data_dir is not None) if not self.address else None
-        return parse(self.address) if self.address else found or configured(config)
+    def _http_address(self, config: Config) -> tuple[str, int]:
+        found = running_node_address(config, asked=self.data_dir is not None) if not self.address else None
+        return parse_address(self.address) if self.address else found or configured_address(config)
 
-    def _trusted(self, config: Config) -> str:
+    def _ca_file(self, config: Config) -> str:
         return self.ca or (config.http.tls_cert if not self.address else "")
 
-    def order(self, order: AnyOrder, answer: type[T]) -> T:
-        """StartError in one line when the node does not do it."""
-        config = load_config(self.config_file, flags({"data_dir": self.data_dir}))
-        host, port = self._place(config)
-        token = token_of(config, self.token_file)
+    def send_request(self, order: AnyOrder, answer: type[T]) -> T:
+        """Sends a request and returns its decoded reply. Raises StartError if the node refuses it."""
+        config = load_config(self.config_file, settings_from_flags({"data_dir": self.data_dir}))
+        host, port = self._http_address(config)
+        token = read_admin_token(config, self.token_file)
         if not token:
             line = "this change needs the node's admin token: pass --data-dir or --token-file"
-            raise StartError(Exit.USAGE, line)
-        body = post(host, port, token, self._trusted(config), "/cluster", msgspec.json.encode(order))
+            raise StartError(ExitCode.USAGE, line)
+        body = http_post(host, port, token, self._ca_file(config), "/cluster", msgspec.json.encode(order))
         return msgspec.json.decode(body, type=answer)
 
 
-def asks_a_node(function: click.decorators.FC) -> click.decorators.FC:
-    """The options by which a verb finds the node."""
+def with_node_options(function: click.decorators.FC) -> click.decorators.FC:
+    """Adds the options that select a node to a subcommand."""
     for option in reversed(node_options):
         function = option(function)
     return function

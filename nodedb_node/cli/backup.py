@@ -8,15 +8,15 @@ import time
 
 import click
 
-from nodedb_node.backup.take import take
-from nodedb_node.backup.targets import DirectoryTarget, Target, TarTarget
-from nodedb_node.cli.format import bytes_text
+from nodedb_node.backup.take import take_backup
+from nodedb_node.backup.targets import BackupDestination, DirectoryTarget, TarTarget
+from nodedb_node.cli.format import format_bytes
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.moment import Moment
+from nodedb_node.cli.moment import BackupPointFinder
 from nodedb_node.cli.progress import StatusLine
-from nodedb_node.cli.start import flags
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import layout_dir, layout_of
+from nodedb_node.cli.start import settings_from_flags
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import read_current_layout, workers_parent_dir
 from nodedb_node.storage.audit import audit
 
 
@@ -37,41 +37,41 @@ def command(target: str, config_file: str | None, data_dir: str | None, rate: in
     holds only some of the keys first fetches the rest, and must be running for that.
 
     Exit code 65 when the backup was written but the stored rows are damaged."""
-    path = os.path.abspath(load_config(config_file, flags({"data_dir": data_dir})).node.data_dir)
+    path = os.path.abspath(load_config(config_file, settings_from_flags({"data_dir": data_dir})).node.data_dir)
     if target == "-" and sys.stdout.isatty():
-        raise StartError(Exit.USAGE, "a backup is binary: redirect it to a file or program, as in `backup - >FILE`")
+        raise StartError(ExitCode.USAGE, "a backup is binary: redirect it to a file or program, as in `backup - >FILE`")
     progress = StatusLine()
     try:
-        place: Target = TarTarget(sys.stdout.buffer) if target == "-" else DirectoryTarget(target)
-        taken = take(path, place, rate << 20, progress, Moment(path, config_file, progress.tell))
+        place: BackupDestination = TarTarget(sys.stdout.buffer) if target == "-" else DirectoryTarget(target)
+        taken = take_backup(path, place, rate << 20, progress, BackupPointFinder(path, config_file, progress.update))
     except OSError as error:
         reason = error.strerror or str(error)
-        raise StartError(Exit.CANT_CREATE, f"no backup was made: {reason} ({error.filename or target})") from error
+        raise StartError(ExitCode.CANT_CREATE, f"no backup was made: {reason} ({error.filename or target})") from error
     finally:
-        progress.end()
+        progress.clear()
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(taken.head.moment_ms / 1000))
-    size, speed = bytes_text(taken.size), bytes_text(int(taken.size / max(taken.seconds, 1e-3)))
+    size, speed = format_bytes(taken.size), format_bytes(int(taken.size / max(taken.seconds, 1e-3)))
     click.echo(f"backup as of {moment}: {size}, {taken.seconds:.1f} s, {speed}/s", err=True)
-    return _judge_stores(path, rate << 20)
+    return _check_stores_for_damage(path, rate << 20)
 
 
-def _judge_stores(path: str, bytes_per_second: int) -> int:
-    """A backup of damaged stores is kept, since it may be the best that there is."""
-    layout, progress = layout_of(path), StatusLine()
+def _check_stores_for_damage(path: str, bytes_per_second: int) -> int:
+    """Checks the node's stores for damage. The backup is kept even then, since it may be the best copy there is."""
+    layout, progress = read_current_layout(path), StatusLine()
     try:
         stored = audit(
-            layout_dir(path, layout),
+            workers_parent_dir(path, layout),
             layout.workers,
             bytes_per_second,
-            lambda share: progress.tell(f"reading the stored rows: {share:.0%}"),
+            lambda share: progress.update(f"reading the stored rows: {share:.0%}"),
         )
     finally:
-        progress.end()
+        progress.clear()
     if stored.damage:
         line = (
             f"the backup was written, but the node's disk is damaged, and so is the backup: {'; '.join(stored.damage)}"
         )
-        raise StartError(Exit.DATA, f"{line}; keep your earlier backups, and see docs/runbook.md, Damage on a disk")
+        raise StartError(ExitCode.DATA, f"{line}; keep your earlier backups, and see docs/runbook.md, Damage on a disk")
     if stored.problem:
-        raise StartError(Exit.IO, f"the backup was written, but {stored.problem}: run nodedb-node verify on it")
-    return Exit.OK.value
+        raise StartError(ExitCode.IO, f"the backup was written, but {stored.problem}: run nodedb-node verify on it")
+    return ExitCode.OK.value

@@ -9,12 +9,12 @@ import click
 from msgspec.structs import replace
 
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.recover import missing_groups, newest_list
-from nodedb_node.cli.start import flags
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import cluster_of, identity_of, layout_of, locked
-from nodedb_node.placement.planner import named
-from nodedb_node.supervisor.alone import add_own_folder, go_alone
+from nodedb_node.cli.recover import groups_without_full_copy, newest_member_list
+from nodedb_node.cli.start import settings_from_flags
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import locked, read_cluster_file, read_current_layout, read_node_identity
+from nodedb_node.placement.planner import format_numbered
+from nodedb_node.supervisor.alone import add_own_storage_folder, convert_to_single_node
 
 
 @click.command("clone")
@@ -28,26 +28,29 @@ def command(config_file: str | None, data_dir: str | None, also: tuple[str, ...]
     The result is one node with all keys, which new nodes can join. It cannot talk to the original cluster, which may
     keep running, and does not write to its archive or its samples in object storage. Each group of keys is taken from
     its most recent copy. The directories that --also names can never start again."""
-    config = load_config(config_file, flags({"data_dir": data_dir}))
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
     path, others = os.path.abspath(config.node.data_dir), [os.path.abspath(one) for one in also]
-    cluster = cluster_of(path, identity_of(path), layout_of(path))
+    cluster = read_cluster_file(path, read_node_identity(path), read_current_layout(path))
     if cluster is None and others:
-        raise StartError(Exit.USAGE, f"{path} is a copy of a single node, which has all keys: leave out --also")
+        raise StartError(ExitCode.USAGE, f"{path} is a copy of a single node, which has all keys: leave out --also")
     if cluster is not None:
-        cluster, numbers = newest_list([path, *others])
-        if gone := missing_groups(cluster, numbers):
-            line = f"these directories lack {len(gone)} of {cluster.count} groups of keys ({named('group', gone)})"
-            raise StartError(Exit.USAGE, f"{line}: name copies of more members with --also")
+        cluster, numbers = newest_member_list([path, *others])
+        if gone := groups_without_full_copy(cluster, numbers):
+            line = (
+                f"these directories lack {len(gone)} of {cluster.count} "
+                f"groups of keys ({format_numbered('group', gone)})"
+            )
+            raise StartError(ExitCode.USAGE, f"{line}: name copies of more members with --also")
     if not yes:
         click.echo(f"{path} will become a cluster of its own, and can never return to the original")
         click.echo("nothing was changed: if these directories are copies, run this again with --yes")
-        return Exit.OK.value
+        return ExitCode.OK.value
     with ExitStack() as stack:
         for other in others:
             stack.enter_context(locked(other))
         with locked(path):
-            folders = add_own_folder(path, cluster)
+            folders = add_own_storage_folder(path, cluster)
         if cluster is not None:
-            go_alone(config, path, replace(cluster, folders=folders), survivors=others)
+            convert_to_single_node(config, path, replace(cluster, folders=folders), survivors=others)
     click.echo(f"next: nodedb-node start --data-dir {path}, then nodedb-node token create, and let new nodes join")
-    return Exit.OK.value
+    return ExitCode.OK.value

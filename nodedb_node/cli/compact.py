@@ -12,9 +12,9 @@ from contextlib import suppress
 import click
 
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import identity_of, layout_of, locked, sync_dir
+from nodedb_node.cli.start import settings_from_flags
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import locked, read_current_layout, read_node_identity, sync_dir
 from nodedb_node.native.copy import StoreCopy
 
 MIB = 1 << 20
@@ -27,22 +27,22 @@ def command(config_file: str | None, data_dir: str | None) -> int:
     """Shrink the files of a stopped node to the size of its data.
 
     The disk needs room for a copy of one worker's data. In a cluster, compact one node at a time."""
-    path = os.path.abspath(load_config(config_file, flags({"data_dir": data_dir})).node.data_dir)
-    identity_of(path)
+    path = os.path.abspath(load_config(config_file, settings_from_flags({"data_dir": data_dir})).node.data_dir)
+    read_node_identity(path)
     with locked(path):
-        layout = layout_of(path)
+        layout = read_current_layout(path)
         for worker in range(layout.workers):
             store = os.path.join(path, f"layout-{layout.number}", f"worker-{worker}", "store")
             try:
-                before, after = _compact(store)
+                before, after = _compact_store(store)
             except OSError as error:
-                raise StartError(Exit.IO, f"{store} stays as it was: {error.strerror or error}") from error
+                raise StartError(ExitCode.IO, f"{store} stays as it was: {error.strerror or error}") from error
             click.echo(f"worker {worker}: {before / MIB:.1f} MiB -> {after / MIB:.1f} MiB")
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def _compact(store: str) -> tuple[int, int]:
-    """Returns the size of the file before and after."""
+def _compact_store(store: str) -> tuple[int, int]:
+    """Rewrites a store's file, and returns its size before and after."""
     data, copied = os.path.join(store, "data.mdb"), os.path.join(store, "data.mdb.compact")
     before = os.stat(data)
     try:
@@ -53,7 +53,7 @@ def _compact(store: str) -> tuple[int, int]:
             copy.end()
             file.flush()
             os.fsync(file.fileno())
-        os.remove(os.path.join(store, "lock.mdb"))  # it describes the old file, which a backup may have open
+        os.remove(os.path.join(store, "lock.mdb"))  # the lock file describes the old file, which a backup may have open
         os.replace(copied, data)
     finally:
         with suppress(FileNotFoundError):

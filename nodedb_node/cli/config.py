@@ -1,12 +1,11 @@
-"""nodedb-node config print|lint|doc: what a node would run with, whether it would start with it, and the table of all
-keys. Does I/O: the environment."""
+"""nodedb-node config print|lint|doc: prints, checks and documents the configuration. Does I/O: the environment."""
 
 import os
 
 import click
 
 from nodedb_node.cli.load import read_config
-from nodedb_node.config_sources import SECTIONS, Key, keys, strangers, to_toml, toml_value
+from nodedb_node.config_sources import SECTIONS, SettingSpec, all_settings, to_toml, toml_value, unknown_env_variables
 
 INTRODUCTION = """# Configuration
 
@@ -55,33 +54,38 @@ def print_config(config_file: str | None) -> int:
 
 @command.command("lint")
 @click.argument("file", required=False)
-def lint(file: str | None) -> int:
+def lint_config(file: str | None) -> int:
     """Check a file and the environment. Prints each problem and exits with 78 if there is any."""
     read_config(file, {})
-    for name in strangers(os.environ):
+    for name in unknown_env_variables(os.environ):
         click.echo(f"{name} is not a setting and is ignored")
     click.echo("ok")
     return 0
 
 
 @command.command("doc")
-def doc() -> int:
+def print_settings_reference() -> int:
     """Print the reference of all settings (docs/configuration.md)."""
-    click.echo(document(), nl=False)
+    click.echo(render_settings_reference(), nl=False)
     return 0
 
 
-def document() -> str:
+def render_settings_reference() -> str:
     """docs/configuration.md."""
     parts = [INTRODUCTION]
     for section, kind in SECTIONS.items():
-        parts.append(
-            f"\n## [{section}]\n\n{kind.__doc__}\n\n| Key | Default | Unit | Values | Description "
-            "|\n|---|---|---|---|---|\n"
-        )
-        parts += [_row(key) for key in keys() if key.section == section]
+        parts.append(f"\n## [{section}]\n\n{kind.__doc__}\n\n")
+        parts.append("| Key | Default | Values | Description |\n|---|---|---|---|\n")
+        parts += [_setting_table_row(key) for key in all_settings() if key.section == section]
     return "".join(parts)
 
 
-def _row(key: Key) -> str:
-    return f"| `{key.name}` | `{toml_value(key.default)}` | {key.unit} | {key.expected} | {key.reason} |\n"
+def _setting_table_row(key: SettingSpec) -> str:
+    return f"| `{key.name}` | `{toml_value(key.default)}` | {_allowed_values(key)} | {key.reason} |\n"
+
+
+def _allowed_values(key: SettingSpec) -> str:
+    """Returns a short form of a setting's values for the manual, such as `0..65535` or `list of HOST:PORT`."""
+    if "a string" in key.expected:
+        return f"list of {key.unit}" if key.expected.startswith("a list") else key.unit
+    return key.expected.replace("an integer ", "").replace("a list of:", "list of").replace(" or ", ", ")

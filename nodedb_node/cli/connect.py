@@ -1,4 +1,4 @@
-"""Connects a verb to a node's Redis port. Does I/O: the connection, the password file and the certificates."""
+"""Connects a subcommand to a node's Redis port. Does I/O: the connection, the password file and the certificates."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
-from nodedb_node.cli.http import parse
+from nodedb_node.cli.http import parse_address
 from nodedb_node.cli.load import load_config
 from nodedb_node.client import Connection, Refused, tls_context
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 
 Verb = Callable[..., int]
 
@@ -21,7 +21,7 @@ CONFIG_HELP = "The node's TOML configuration file (or set $NODEDB_CONFIG)."
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class LoginOptions:
     """The options that name a node and log in to it."""
 
     address: str | None
@@ -34,8 +34,9 @@ class Login:
     cert_key: str | None
 
 
-def node_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
-    """Gives a verb the options of a Login, and passes it `to_node`, which connects. `option` takes the address."""
+def with_login_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
+    """Adds the LoginOptions options to a subcommand, and passes it a connect function, `to_node`. `option` is the name
+    of the address option."""
     options = [
         click.option(option, "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured)."),
         click.option("--config", "config_file", metavar="FILE", help=CONFIG_HELP),
@@ -50,7 +51,7 @@ def node_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
     def decorate(verb: Verb) -> Verb:
         @wraps(verb)
         def with_node(**given: Any) -> int:
-            login = Login(*(given.pop(field.name) for field in fields(Login)))
+            login = LoginOptions(*(given.pop(field.name) for field in fields(LoginOptions)))
             if login.cert_key and not login.cert:
                 raise click.UsageError("--cert-key needs --cert")
             return verb(to_node=lambda: connect(login, option), **given)
@@ -63,39 +64,39 @@ def node_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
     return decorate
 
 
-def connect(login: Login, option: str) -> Connection:
-    """Returns once the node has answered. Without an address, the configuration tells the port and its protocol."""
+def connect(login: LoginOptions, option: str) -> Connection:
+    """Connects and logs in to the node. Without an address, the port and protocol come from the configuration."""
     clients = load_config(login.config_file, {}).clients
     tls, own_cert = bool(login.tls or login.ca or login.cert), ""
     if login.address:
-        host, port = parse(login.address, option)
+        host, port = parse_address(login.address, option)
     else:
         tls = tls or clients.tls == "only"
         host, port = clients.bind or "127.0.0.1", clients.tls_port if tls and clients.tls == "both" else clients.port
         own_cert = clients.tls_cert
-    context = _context(login, own_cert) if tls else None
-    password = _password(login.password_file) if login.password_file else None
+    context = _tls_context(login, own_cert) if tls else None
+    password = _read_password(login.password_file) if login.password_file else None
     connection = None
     try:
         connection = Connection.to(host, port, context)
-        _greet(connection, login.user, password)
+        _authenticate(connection, login.user, password)
         return connection
     except (OSError, Refused) as error:
         if connection is not None:
             connection.close()
-        line = _explained(error, f"{host}:{port}", option, tls, connection is not None)
-        raise StartError(Exit.UNAVAILABLE, line) from error
+        line = _explain_connect_error(error, f"{host}:{port}", option, tls, connection is not None)
+        raise StartError(ExitCode.UNAVAILABLE, line) from error
 
 
-def _greet(connection: Connection, user: str, password: bytes | None) -> None:
+def _authenticate(connection: Connection, user: str, password: bytes | None) -> None:
     try:
-        connection.must(*([b"PING"] if password is None else [b"AUTH", user.encode(), password]))
+        connection.call_or_raise(*([b"PING"] if password is None else [b"AUTH", user.encode(), password]))
     except Refused as error:
         if password is not None or not str(error).startswith(("NOPERM", "LOADING")):
             raise
 
 
-def _explained(error: OSError | Refused, where: str, option: str, tls: bool, was_connected: bool) -> str:
+def _explain_connect_error(error: OSError | Refused, where: str, option: str, tls: bool, was_connected: bool) -> str:
     if isinstance(error, Refused):
         advice = "; give the password with --password-file" if str(error).startswith("NOAUTH") else ""
         return f"the node refused the login: {error}{advice}"
@@ -108,22 +109,23 @@ def _explained(error: OSError | Refused, where: str, option: str, tls: bool, was
     return f"no node answers on {where} ({reason}); {advice}"
 
 
-def _context(login: Login, own_cert: str) -> ssl.SSLContext:
-    """Without --ca, the certificate in the node's own configuration is trusted, whatever names it has."""
+def _tls_context(login: LoginOptions, own_cert: str) -> ssl.SSLContext:
+    """Builds the TLS context. Without --ca, the certificate in the node's own configuration is trusted, whatever names
+    it has."""
     try:
         context = tls_context(login.ca or own_cert, login.cert or "", login.cert_key or "")
     except OSError as error:
         files = ", ".join(filter(None, (login.ca or own_cert, login.cert, login.cert_key)))
-        raise StartError(Exit.NO_INPUT, f"{files}: cannot be used for TLS: {error.strerror or error}") from error
+        raise StartError(ExitCode.NO_INPUT, f"{files}: cannot be used for TLS: {error.strerror or error}") from error
     if own_cert and not login.ca:
         context.check_hostname = False
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
-def _password(path: str) -> bytes:
+def _read_password(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             return file.readline().rstrip(b"\r\n")
     except OSError as error:
-        raise StartError(Exit.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error

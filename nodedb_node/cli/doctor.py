@@ -1,8 +1,8 @@
 """nodedb-node doctor: whether this machine and data directory can carry a node, without starting one. Does I/O.
 
-Invariant: it leaves nothing behind and changes nothing: what it writes are temporary files beside the data, ports are
-taken and given back. Each line is one finding with what to do; a warning costs speed or comfort, a failure keeps a node
-from starting or its promises from holding. Judgements are examine.py's, this file only takes the readings.
+Invariant: the checks leave nothing behind: temporary files are removed and ports are released. A warning costs speed or
+convenience; a failure prevents a start or breaks a guarantee. This module takes the measurements, and examine.py
+evaluates them.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from collections.abc import Iterator
 import click
 
 from nodedb_node.cli import examine
-from nodedb_node.cli.examine import Finding, Syncs, Verdict
+from nodedb_node.cli.examine import CheckResult, Severity, SyncTimings
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
+from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.config import Config
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import cgroup, extras, mounts, pinplan
-from nodedb_node.host.datadir import holder
-from nodedb_node.host.ports import Reservation
+from nodedb_node.host.datadir import lock_holder
+from nodedb_node.host.ports import PortReservation
 from nodedb_node.multiraft.start import BUFFER_BYTES
 from nodedb_node.native import wal
-from nodedb_node.native.walio import IoConfig, Walio
+from nodedb_node.native.walio import IoConfig, WalWriter
 from nodedb_node.rpc.verbs import RdmaError
-from nodedb_node.storage.sectors import sectors
-from nodedb_node.system import process_bytes, read_text
-from nodedb_node.transport.quic import best
+from nodedb_node.storage.sectors import device_sector_sizes
+from nodedb_node.system import process_data_limit_bytes, read_text
+from nodedb_node.transport.quic import fastest_carrier
 from nodedb_node.transport.rdma.devices import Devices
 
 SYNCS = 64
 SYNC_BYTES = 3_000
 SYNC_WAIT_MS = 10_000
 PROBE_SEGMENT_BYTES = 4 << 20
-MARKS = {Verdict.OK: "ok  ", Verdict.WARN: "warn", Verdict.FAIL: "FAIL"}
+MARKS = {Severity.OK: "ok  ", Severity.WARN: "warn", Severity.FAIL: "FAIL"}
 
 
 @click.command("doctor")
@@ -56,102 +56,108 @@ MARKS = {Verdict.OK: "ok  ", Verdict.WARN: "warn", Verdict.FAIL: "FAIL"}
 @click.option("--workers", metavar="N", help='Number of workers, or "auto" (default: usable cores minus one).')
 def command(config_file: str | None, **options: str | None) -> int:
     """Check that this machine and data directory can run a node. Exits with 1 if a check fails."""
-    worst = Verdict.OK
-    for finding in findings(load_config(config_file, flags(options))):
+    worst = Severity.OK
+    for finding in run_checks(load_config(config_file, settings_from_flags(options))):
         click.echo(f"{MARKS[finding.verdict]}  {finding.name:<10} {finding.text}")
         if finding.advice:
             click.echo(f"      {'':<10} -> {finding.advice}")
         worst = max(worst, finding.verdict, key=lambda verdict: verdict.value)
-    return 1 if worst is Verdict.FAIL else Exit.OK.value
+    return 1 if worst is Severity.FAIL else ExitCode.OK.value
 
 
-def findings(config: Config) -> Iterator[Finding]:
-    """Every finding, in the order shown; a slow one is shown when it is known."""
-    yield examine.python(sys.version_info[:3], __debug__)
-    yield examine.kernel(os.uname().release)
-    yield from _cores(config)
-    yield examine.clock(read_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"))
-    yield examine.huge_pages(read_text("/sys/kernel/mm/transparent_hugepage/enabled"))
-    yield examine.open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[1], config.clients.connections_max)
-    yield examine.locked_memory(resource.getrlimit(resource.RLIMIT_MEMLOCK)[0], os.geteuid() == 0)
-    allowed, workers = cgroup.memory_bytes(read_text), _workers(config)
-    yield examine.memory(read_text("/proc/meminfo") or "", allowed, process_bytes(), workers, config.store)
-    place = _nearest(config.node.data_dir)
-    yield _directory(config.node.data_dir, place)
+def run_checks(config: Config) -> Iterator[CheckResult]:
+    """Runs all checks, and yields each finding as soon as it is known."""
+    yield examine.check_python(sys.version_info[:3], __debug__)
+    yield examine.check_kernel(os.uname().release)
+    yield from _check_cores(config)
+    yield examine.check_clock_source(read_text("/sys/devices/system/clocksource/clocksource0/current_clocksource"))
+    yield examine.check_huge_pages(read_text("/sys/kernel/mm/transparent_hugepage/enabled"))
+    yield examine.check_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[1], config.clients.connections_max)
+    yield examine.check_locked_memory(resource.getrlimit(resource.RLIMIT_MEMLOCK)[0], os.geteuid() == 0)
+    allowed, workers = cgroup.memory_limit_bytes(read_text), _planned_workers(config)
+    yield examine.check_memory(
+        read_text("/proc/meminfo") or "", allowed, process_data_limit_bytes(), workers, config.store
+    )
+    place = _nearest_existing_dir(config.node.data_dir)
+    yield _check_directory(config.node.data_dir, place)
     space = os.statvfs(place)
-    yield examine.space(space.f_bavail * space.f_frsize, config.wal)
+    yield examine.check_disk_space(space.f_bavail * space.f_frsize, config.wal)
     device = os.stat(place).st_dev
-    disk = sectors(read_text, os.major(device), os.minor(device))
-    yield examine.sectors(disk)
+    disk = device_sector_sizes(read_text, os.major(device), os.minor(device))
+    yield examine.check_disk_sector_sizes(disk)
     if os.access(place, os.W_OK | os.X_OK):
-        syncs = {backend: measure(place, backend, disk.append_bytes) for backend in ("uring", "thread")}
-        yield examine.io_uring(syncs["uring"], config.wal.backend)
-        yield examine.sync_times(syncs)
-    yield examine.lanes(best().name)
-    yield _rdma(config)
-    if missing := extras.missing(config):
-        yield examine.failed("packages", missing.problem, missing.advice)
-    yield _ports(config)
+        syncs = {backend: measure_fsync_latency(place, backend, disk.append_bytes) for backend in ("uring", "thread")}
+        yield examine.check_io_uring(syncs["uring"], config.wal.backend)
+        yield examine.check_sync_times(syncs)
+    yield examine.check_quic_library(fastest_carrier().name)
+    yield _check_rdma(config)
+    if missing := extras.find_missing_dependency(config):
+        yield examine.failure_finding("packages", missing.problem, missing.advice)
+    yield _check_ports_free(config)
 
 
-def _cores(config: Config) -> Iterator[Finding]:
-    machine = pinplan.machine(read_text, os.sched_getaffinity(0))
+def _check_cores(config: Config) -> Iterator[CheckResult]:
+    machine = pinplan.read_topology(read_text, os.sched_getaffinity(0))
     try:
-        plan = pinplan.plan(machine, config.cpu)
+        plan = pinplan.plan_cpu_pinning(machine, config.cpu)
     except pinplan.PlanError as error:
-        yield examine.failed("cores", str(error), "change the [cpu] section")
+        yield examine.failure_finding("cores", str(error), "change the [cpu] section")
         return
-    yield examine.cores(machine, plan)
+    yield examine.check_cores(machine, plan)
 
 
-def _rdma(config: Config) -> Finding:
+def _check_rdma(config: Config) -> CheckResult:
     try:
         port = Devices.of(config).find()
     except RdmaError as error:
-        return examine.no_rdma(config.rdma, str(error), error.advice)
-    return examine.rdma(str(port), resource.getrlimit(resource.RLIMIT_MEMLOCK)[0], os.geteuid() == 0)
+        return examine.check_missing_rdma(config.rdma, str(error), error.advice)
+    return examine.check_rdma_memlock_limit(
+        str(port), resource.getrlimit(resource.RLIMIT_MEMLOCK)[0], os.geteuid() == 0
+    )
 
 
-def _workers(config: Config) -> int:
+def _planned_workers(config: Config) -> int:
     try:
-        return pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), config.cpu).workers
+        return pinplan.plan_cpu_pinning(pinplan.read_topology(read_text, os.sched_getaffinity(0)), config.cpu).workers
     except pinplan.PlanError:
         return 1
 
 
-def _ports(config: Config) -> Finding:
-    if os.path.isdir(config.node.data_dir) and holder(config.node.data_dir):
-        return examine.passed("ports", "not checked: the node that runs on this directory has them open")
+def _check_ports_free(config: Config) -> CheckResult:
+    if os.path.isdir(config.node.data_dir) and lock_holder(config.node.data_dir):
+        return examine.ok_finding("ports", "not checked: the node that runs on this directory has them open")
     try:
-        plan = pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), config.cpu)
-        reservation = Reservation(config, plan.workers)
+        plan = pinplan.plan_cpu_pinning(pinplan.read_topology(read_text, os.sched_getaffinity(0)), config.cpu)
+        reservation = PortReservation(config, plan.workers)
     except pinplan.PlanError:
-        return examine.warned("ports", "not checked: the number of workers is not known", "change the [cpu] section")
+        return examine.warning_finding(
+            "ports", "not checked: the number of workers is not known", "change the [cpu] section"
+        )
     except StartError as error:
         problem, _, advice = str(error).partition("; ")
-        return examine.failed("ports", problem, advice)
+        return examine.failure_finding("ports", problem, advice)
     reservation.close()
     tcp = [str(config.clients.port), f"{config.clients.worker_port} (+ worker)", str(config.http.port)]
     udp = [str(config.peers.port), f"{config.peers.worker_port} (+ worker)"]
-    return examine.passed("ports", f"free: {', '.join(tcp)}; UDP {', '.join(udp)}")
+    return examine.ok_finding("ports", f"free: {', '.join(tcp)}; UDP {', '.join(udp)}")
 
 
-def _directory(wanted: str, place: str) -> Finding:
-    """Whether the data directory can be used; one that does not exist is judged by where it would be made."""
+def _check_directory(wanted: str, place: str) -> CheckResult:
+    """Checks that the data directory is usable. If it does not exist, its nearest existing parent is checked."""
     path = os.path.abspath(wanted)
     if not os.access(place, os.W_OK | os.X_OK):
-        return examine.failed(
+        return examine.failure_finding(
             "directory", f"{place} cannot be written", "choose another with --data-dir, or run as its owner"
         )
-    kind = mounts.file_system(read_text("/proc/self/mountinfo") or "", os.path.realpath(place))
-    if place == path and holder(path):
-        return examine.warned(
+    kind = mounts.file_system_type(read_text("/proc/self/mountinfo") or "", os.path.realpath(place))
+    if place == path and lock_holder(path):
+        return examine.warning_finding(
             "directory", f"{path} is in use by a running node", "inspect that node with nodedb-node status"
         )
-    return examine.directory(path, place == path, kind)
+    return examine.check_directory(path, place == path, kind)
 
 
-def _nearest(path: str) -> str:
+def _nearest_existing_dir(path: str) -> str:
     """The directory itself or the nearest one above it that exists."""
     path = os.path.abspath(path)
     while not os.path.isdir(path):
@@ -159,23 +165,23 @@ def _nearest(path: str) -> str:
     return path
 
 
-def measure(place: str, backend: str, sector_bytes: int) -> Syncs:
-    """Durable appends of one page each through the log's own code, in a directory of their own; what they took."""
+def measure_fsync_latency(place: str, backend: str, sector_bytes: int) -> SyncTimings:
+    """Times durable one-page appends through the log's own code, in a temporary directory."""
     directory = tempfile.mkdtemp(prefix=".nodedb-doctor-", dir=place)
     try:
-        io = Walio(_io_config(directory, backend, sector_bytes))
+        io = WalWriter(_wal_io_config(directory, backend, sector_bytes))
         try:
-            return Syncs(_timed_appends(io), "")
+            return SyncTimings(_time_wal_appends(io), "")
         finally:
             io.close()
     except OSError as error:
-        return Syncs((), error.strerror or str(error))
+        return SyncTimings((), error.strerror or str(error))
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _timed_appends(io: Walio) -> tuple[int, ...]:
-    records, payloads = wal.records_array([wal.Record(wal.PROBE, 0, 1, 0, bytes(SYNC_BYTES))])
+def _time_wal_appends(io: WalWriter) -> tuple[int, ...]:
+    records, payloads = wal.to_c_record_array([wal.Record(wal.PROBE, 0, 1, 0, bytes(SYNC_BYTES))])
     took = []
     for _ in range(SYNCS):
         began = time.perf_counter_ns()
@@ -186,7 +192,7 @@ def _timed_appends(io: Walio) -> tuple[int, ...]:
     return tuple(took)
 
 
-def _io_config(directory: str, backend: str, sector_bytes: int) -> IoConfig:
+def _wal_io_config(directory: str, backend: str, sector_bytes: int) -> IoConfig:
     return IoConfig(
         dir=directory,
         backend=backend,

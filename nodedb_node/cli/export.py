@@ -16,13 +16,13 @@ from typing import IO, cast
 
 import click
 
-from nodedb_node.cli.connect import node_options
-from nodedb_node.cli.format import printable
+from nodedb_node.cli.connect import with_login_options
+from nodedb_node.cli.format import replace_control_characters
 from nodedb_node.client import Connection, Refused
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import extras
-from nodedb_node.tabular.exporting import Result, write_csv, write_json_lines
-from nodedb_node.tabular.rows import ENDINGS, FileError, counted
+from nodedb_node.tabular.exporting import QueryResult, write_csv, write_json_lines
+from nodedb_node.tabular.rows import ENDINGS, FileError, pluralize
 
 SEPARATORS = {".csv": ",", ".tsv": "\t"}
 
@@ -30,7 +30,7 @@ SEPARATORS = {".csv": ",", ".tsv": "\t"}
 @click.command("export")
 @click.argument("query", metavar='"SELECT ..."')
 @click.option("--out", required=True, metavar="FILE", help=f"Ends with {', '.join(ENDINGS)}, and perhaps .gz.")
-@node_options("--from", "A user who may read the tables.")
+@with_login_options("--from", "A user who may read the tables.")
 @click.option("--raw", is_flag=True, help="In CSV and TSV, put no apostrophe before text that looks like a formula.")
 def command(query: str, out: str, to_node: Callable[[], Connection], raw: bool) -> int:
     """Write the result of an SQL query as CSV, TSV, JSON Lines or Parquet."""
@@ -40,10 +40,10 @@ def command(query: str, out: str, to_node: Callable[[], Connection], raw: bool) 
     if raw and ending not in SEPARATORS:
         raise click.UsageError("--raw applies only to CSV and TSV")
     if ending == ".parquet" and not find_spec("pyarrow"):
-        raise StartError(Exit.UNAVAILABLE, f"Parquet needs the package pyarrow: {extras.SQL.advice}")
+        raise StartError(ExitCode.UNAVAILABLE, f"Parquet needs the package pyarrow: {extras.SQL.advice}")
     connection = to_node()
     try:
-        with _created(Path(out)) as file, closing(Result(connection, query)) as result:
+        with _create_atomically(Path(out)) as file, closing(QueryResult(connection, query)) as result:
             if ending in SEPARATORS:
                 guarded = write_csv(file, result.columns, result.rows(), SEPARATORS[ending], raw)
             elif ending == ".parquet":
@@ -53,18 +53,18 @@ def command(query: str, out: str, to_node: Callable[[], Connection], raw: bool) 
             else:
                 write_json_lines(file, result.columns, result.rows())
     except (FileError, Refused) as error:
-        raise StartError(Exit.DATA, printable(f"nothing was exported: {error}")) from error
+        raise StartError(ExitCode.DATA, replace_control_characters(f"nothing was exported: {error}")) from error
     except (ConnectionError, TimeoutError, ssl.SSLError) as error:
-        raise StartError(Exit.UNAVAILABLE, f"nothing was exported: {error.strerror or error}") from error
+        raise StartError(ExitCode.UNAVAILABLE, f"nothing was exported: {error.strerror or error}") from error
     except OSError as error:
-        raise StartError(Exit.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
+        raise StartError(ExitCode.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
     note = f"; {guarded} cells that look like formulas begin with an apostrophe (see --raw)" if guarded else ""
-    click.echo(f"{counted(result.count, 'row')} in {out}{note}", err=True)
-    return Exit.OK.value
+    click.echo(f"{pluralize(result.count, 'row')} in {out}{note}", err=True)
+    return ExitCode.OK.value
 
 
 @contextmanager
-def _created(path: Path) -> Iterator[IO[bytes]]:
+def _create_atomically(path: Path) -> Iterator[IO[bytes]]:
     partial = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         with open(partial, "wb") as file:

@@ -11,14 +11,14 @@ import click
 import uvloop
 
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.peer import credentials_of
-from nodedb_node.cli.start import flags
-from nodedb_node.cli.survey import Survey
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import cluster_of, identity_of, layout_of
+from nodedb_node.cli.peer import load_node_credentials
+from nodedb_node.cli.start import settings_from_flags
+from nodedb_node.cli.survey import ReplicaComparer
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.ids import ClusterId, NodeId
-from nodedb_node.rpc.hashes import Verdict
-from nodedb_node.rpc.orders import Audited
+from nodedb_node.rpc.hashes import ReplicaComparison
+from nodedb_node.rpc.orders import AuditReply
 
 
 @click.group("hash")
@@ -33,44 +33,44 @@ def command() -> None:
 @click.option(
     "--timeout", default=10.0, show_default=True, help="Seconds to wait for the replicas to reach the same log index."
 )
-def compare(config_file: str | None, data_dir: str | None, peers: str | None, timeout: float) -> int:
+def compare_replica_hashes(config_file: str | None, data_dir: str | None, peers: str | None, timeout: float) -> int:
     """Compare all replicas of each group at the same log index, while the cluster keeps serving. Each node also reads
     all its stored rows.
 
     Exits with 65 if some differ or are damaged, and with 69 if some could not be compared."""
-    config = load_config(config_file, flags({"data_dir": data_dir, "peers": peers}))
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir, "peers": peers}))
     path = os.path.abspath(config.node.data_dir)
-    ids = identity_of(path)
-    cluster = cluster_of(path, ids, layout_of(path))
+    ids = read_node_identity(path)
+    cluster = read_cluster_file(path, ids, read_current_layout(path))
     if cluster is None:
-        raise StartError(Exit.UNAVAILABLE, f"{path} belongs to a single node: it has no other replicas")
+        raise StartError(ExitCode.UNAVAILABLE, f"{path} belongs to a single node: it has no other replicas")
     us = NodeId(ids.node_id)
-    credentials = credentials_of(path, config.peers.security == "insecure", ClusterId(ids.cluster_id), us)
+    credentials = load_node_credentials(path, config.peers.security == "insecure", ClusterId(ids.cluster_id), us)
 
-    async def run() -> tuple[dict[int, Verdict], dict[int, str], dict[int, Audited | None]]:
-        with closing(Survey(cluster, us, credentials)) as survey:
-            return await survey.compare(timeout), survey.silent, await survey.audit(timeout)
+    async def compare_and_audit() -> tuple[dict[int, ReplicaComparison], dict[int, str], dict[int, AuditReply | None]]:
+        with closing(ReplicaComparer(cluster, us, credentials)) as survey:
+            return await survey.compare(timeout), survey.silent, await survey.check_stored_rows(timeout)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        found, silent, audits = runner.run(run())
+        found, silent, audits = runner.run(compare_and_audit())
     stored = {node: one for node, one in audits.items() if one is not None}
     if older := sorted(audits.keys() - stored.keys()):
-        click.echo(f"node {_names(older)}: an older version, which does not read its stored rows", err=True)
-    for line in lines(found, silent, cluster.count, stored):
+        click.echo(f"node {_join_numbers(older)}: an older version, which does not read its stored rows", err=True)
+    for line in format_replica_comparison(found, silent, cluster.count, stored):
         click.echo(line)
     if any(not verdict.equal for verdict in found.values()) or any(one.damage for one in stored.values()):
-        return Exit.DATA.value
+        return ExitCode.DATA.value
     is_complete = len(found) == cluster.count and not any(one.problem for one in stored.values())
-    return Exit.OK.value if is_complete else Exit.UNAVAILABLE.value
+    return ExitCode.OK.value if is_complete else ExitCode.UNAVAILABLE.value
 
 
-def lines(
-    found: Mapping[int, Verdict], silent: Mapping[int, str], groups: int, stored: Mapping[int, Audited]
+def format_replica_comparison(
+    found: Mapping[int, ReplicaComparison], silent: Mapping[int, str], groups: int, stored: Mapping[int, AuditReply]
 ) -> Iterator[str]:
-    """The findings in lines for people: differences first."""
+    """Yields the comparison's results for the terminal, differences first."""
     for group, verdict in sorted(found.items()):
         if not verdict.equal:
-            sides = ", ".join(f"{value:016x} on node {_names(nodes)}" for value, nodes in verdict.nodes.items())
+            sides = ", ".join(f"{value:016x} on node {_join_numbers(nodes)}" for value, nodes in verdict.nodes.items())
             yield f"group {group} DIFFERS at entry {verdict.index}: {sides}"
     for node, one in sorted(stored.items()):
         yield from (f"node {node} is DAMAGED on disk: {line}" for line in one.damage)
@@ -80,7 +80,7 @@ def lines(
         yield f"node {node} does not answer: {why or 'no session'}"
     missing = [group for group in range(groups) if group not in found]
     if missing and not silent:
-        yield f"group {_names(missing)}: a replica is too far behind to be compared; try again later"
+        yield f"group {_join_numbers(missing)}: a replica is too far behind to be compared; try again later"
     equal = sum(verdict.equal for verdict in found.values())
     if any(one.damage for one in stored.values()):
         yield f"{equal} of {groups} groups were written alike, but a damaged node now holds other rows: refill it"
@@ -88,5 +88,5 @@ def lines(
         yield f"{equal} of {groups} groups are equal on all replicas"
 
 
-def _names(numbers: Iterable[int]) -> str:
+def _join_numbers(numbers: Iterable[int]) -> str:
     return " and ".join(str(number) for number in numbers)

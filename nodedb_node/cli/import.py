@@ -11,22 +11,22 @@ from typing import Any
 
 import click
 
-from nodedb_node.backup.dumpfile import Contents, DumpError, Unsupported, check
-from nodedb_node.backup.importing import Import, Progress
-from nodedb_node.cli.connect import node_options
-from nodedb_node.cli.import_rows import import_rows, request_of
+from nodedb_node.backup.dumpfile import DumpError, DumpSummary, UnsupportedKey, validate_dump
+from nodedb_node.backup.importing import DumpImporter, ImportProgress
+from nodedb_node.cli.connect import with_login_options
+from nodedb_node.cli.import_rows import import_rows, parse_options
 from nodedb_node.client import Connection, Refused
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.native.rdb import Bytes
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.native.rdb import RdbReader
 from nodedb_node.tabular.rows import ENDINGS
 
-LOOK_S = 0.5
+PROGRESS_S = 0.5
 
 
 @click.command("import")
 @click.argument("path", metavar="[FILE]", required=False)
 @click.option("--follow", metavar="URL", help="Instead of a file, follow the Redis at redis://HOST:PORT until Ctrl-C.")
-@node_options("--to", "A user who may write all keys.")
+@with_login_options("--to", "A user who may write all keys.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that already exist.")
 @click.option("--discard", is_flag=True, help="With --follow: delete the node's keys and functions, and copy anew.")
 @click.option("--no-compare", is_flag=True, help="With --follow: do not compare the node with Redis at the end.")
@@ -73,7 +73,7 @@ def command(
     if follow is not None:
         if path is not None or without_streams or skip_unsupported or any(for_rows.values()):
             raise click.UsageError("--follow copies all keys: it takes neither a file nor the options for files")
-        _follow(follow, to_node, replace, discard, not no_compare, finish)
+        _replicate_from_redis(follow, to_node, replace, discard, not no_compare, finish)
     elif path is None:
         raise click.UsageError("name a FILE, or a Redis with --follow")
     elif discard or no_compare or finish:
@@ -81,37 +81,37 @@ def command(
     elif for_rows["prefix"] is not None or for_rows["dry_run"]:
         if without_streams or skip_unsupported:
             raise click.UsageError("--without-streams and --skip-unsupported apply to dumps, and --prefix to rows")
-        import_rows(request_of(path, replace, for_rows), to_node)
+        import_rows(parse_options(path, replace, for_rows), to_node)
     elif any(for_rows.values()) or path.lower().removesuffix(".gz").endswith((*ENDINGS, ".json", ".xlsx")):
         raise click.UsageError("rows need --prefix, the beginning of their keys, such as --prefix user:")
     else:
         _import_dump(path, to_node, replace, without_streams, skip_unsupported)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def _follow(
+def _replicate_from_redis(
     url: str, to_node: Callable[[], Connection], replace: bool, discard: bool, compare: bool, finish: bool
 ) -> None:
-    from nodedb_node.cli.import_follow import Follower, Options, login_of
+    from nodedb_node.cli.import_follow import FollowOptions, RedisFollower, parse_redis_url
 
     if finish and discard:
         raise click.UsageError("--finish keeps the node's keys, and --discard deletes them: give one of the two")
-    Follower(login_of(url), to_node, Options(replace, discard, compare, finish)).run()
+    RedisFollower(parse_redis_url(url), to_node, FollowOptions(replace, discard, compare, finish)).run()
 
 
 def _import_dump(
     dump: str, to_node: Callable[[], Connection], replace: bool, without_streams: bool, skip_unsupported: bool
 ) -> None:
-    data = opened(dump)
+    data = map_dump_file(dump)
     skipped = 0
 
-    def skip(key: Unsupported) -> None:
+    def report_skipped(key: UnsupportedKey) -> None:
         nonlocal skipped
         skipped += 1
         click.echo(f"skipped {key}", err=True)
 
     try:
-        contents = check(data)
+        contents = validate_dump(data)
         if contents.unsupported and not skip_unsupported:
             raise DumpError(
                 f"{contents.unsupported} keys cannot be imported, first {contents.first_unsupported}; "
@@ -119,15 +119,17 @@ def _import_dump(
             )
         began = time.monotonic()
         connection = to_node()
-        tell = _teller(contents)
-        done = Import(data, connection, replace, not without_streams, tell, skip if skip_unsupported else None).run()
+        tell = _progress_printer(contents)
+        done = DumpImporter(
+            data, connection, replace, not without_streams, tell, report_skipped if skip_unsupported else None
+        ).run()
     except DumpError as error:
-        raise StartError(Exit.DATA, f"nothing was imported from {dump}: {error}") from error
+        raise StartError(ExitCode.DATA, f"nothing was imported from {dump}: {error}") from error
     except Refused as error:
-        raise StartError(Exit.UNAVAILABLE, f"the import stopped: {error}; earlier keys were imported") from error
+        raise StartError(ExitCode.UNAVAILABLE, f"the import stopped: {error}; earlier keys were imported") from error
     except OSError as error:
         line = f"the connection ended: {error.strerror or error}; run it again with --replace"
-        raise StartError(Exit.UNAVAILABLE, line) from error
+        raise StartError(ExitCode.UNAVAILABLE, line) from error
     finally:
         if sys.stderr.isatty():
             click.echo("\r\x1b[K", err=True, nl=False)
@@ -141,25 +143,25 @@ def _import_dump(
     click.echo("; ".join([f"{done.keys} keys{libraries} in {time.monotonic() - began:.1f} s", *left_out]), err=True)
 
 
-def opened(path: str) -> Bytes:
-    """The file, not yet read."""
+def map_dump_file(path: str) -> RdbReader:
+    """Maps the dump file into memory."""
     try:
         with open(path, "rb") as file:
             if os.fstat(file.fileno()).st_size == 0:
-                raise StartError(Exit.DATA, f"{path} is empty")
-            return Bytes(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+                raise StartError(ExitCode.DATA, f"{path} is empty")
+            return RdbReader(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
     except OSError as error:
-        raise StartError(Exit.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
 
 
-def _teller(contents: Contents) -> Callable[[Progress], None]:
-    """Tells a terminal how far it is, now and then."""
+def _progress_printer(contents: DumpSummary) -> Callable[[ImportProgress], None]:
+    """Returns a callback that periodically prints the progress on a terminal."""
     told = time.monotonic()
 
-    def tell(progress: Progress) -> None:
+    def print_progress(progress: ImportProgress) -> None:
         nonlocal told
-        if sys.stderr.isatty() and time.monotonic() - told > LOOK_S:
+        if sys.stderr.isatty() and time.monotonic() - told > PROGRESS_S:
             told = time.monotonic()
             click.echo(f"\r\x1b[K{progress.keys} of {contents.keys} keys", err=True, nl=False)
 
-    return tell
+    return print_progress

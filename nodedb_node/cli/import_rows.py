@@ -12,40 +12,40 @@ from typing import Any
 
 import click
 
-from nodedb_node.cli.format import printable
-from nodedb_node.cli.progress import bar
+from nodedb_node.cli.format import replace_control_characters
+from nodedb_node.cli.progress import progress_bar
 from nodedb_node.client import Connection, Refused
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.tabular.checking import CheckedFile
 from nodedb_node.tabular.formats import WrongOption, open_source
-from nodedb_node.tabular.grid import Hints
-from nodedb_node.tabular.loading import Loader, Target, column_names
-from nodedb_node.tabular.rows import FileError, Source, counted
+from nodedb_node.tabular.grid import ParseHints
+from nodedb_node.tabular.loading import ImportTarget, RowLoader, column_names
+from nodedb_node.tabular.rows import FileError, RowSource, pluralize
 from nodedb_node.tabular.source_file import SourceFile
 
-FIRST_ROWS, FIRST_ROW_CHARACTERS = 5, 1000  # that --dry-run shows
-YOUNG_OBJECTS = 50_000  # more than a batch of rows has, so that the garbage collector does not scan each batch
+FIRST_ROWS, FIRST_ROW_CHARACTERS = 5, 1000  # how much --dry-run shows
+YOUNG_OBJECTS = 50_000  # a GC threshold above the objects in a batch, so that not every batch is scanned
 BAD_ROWS_SHOWN = 10
 AGAIN = "run the same command again to go on"
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class ImportOptions:
     """The options of one import."""
 
     path: str
-    target: Target
+    target: ImportTarget
     key_column: str | None
     table: str | None
     encoding: str | None
-    hints: Hints
+    hints: ParseHints
     skip_bad_rows: bool
     sheet: str | None
     dry_run: bool
 
 
-def request_of(path: str, replace: bool, given: dict[str, Any]) -> Request:
-    """`given` has the command line's options for rows."""
+def parse_options(path: str, replace: bool, given: dict[str, Any]) -> ImportOptions:
+    """Validates the command line's options for importing rows."""
     separator = (given["separator"] or "").replace("\\t", "\t")
     if len(separator) > 1 or separator in ('"', "\r", "\n"):
         raise click.UsageError("--separator must be one character, or \\t")
@@ -56,95 +56,99 @@ def request_of(path: str, replace: bool, given: dict[str, Any]) -> Request:
     quotes = None if given["quotes"] is None else given["quotes"] == "yes"
     header, all_rows = given["header"] or 0, given["all_rows"]
     not_for_csv = given["stored_results"], given["rows_in"]
-    hints = Hints(separator, header, columns, given["text"], given["null"], decisions, quotes, all_rows, *not_for_csv)
+    hints = ParseHints(
+        separator, header, columns, given["text"], given["null"], decisions, quotes, all_rows, *not_for_csv
+    )
     try:
         "".encode(given["encoding"] or "utf-8")
     except LookupError:
         raise click.UsageError(f"--encoding: {given['encoding']!r} is unknown") from None
-    target = Target(given["prefix"] or "", given["kind"] or "hash", replace)
+    target = ImportTarget(given["prefix"] or "", given["kind"] or "hash", replace)
     others = (given[name] for name in ("skip_bad_rows", "sheet", "dry_run"))
-    return Request(path, target, given["key"], given["table"], given["encoding"], hints, *others)
+    return ImportOptions(path, target, given["key"], given["table"], given["encoding"], hints, *others)
 
 
-def import_rows(request: Request, connect: Callable[[], Connection]) -> None:
+def import_rows(request: ImportOptions, connect: Callable[[], Connection]) -> None:
     """Checks the whole file, and then writes its rows."""
     began, loader = time.monotonic(), None
     gc.set_threshold(YOUNG_OBJECTS)
 
-    def stopped(why: object) -> str:
+    def failure_message(why: object) -> str:
         if loader is not None and loader.has_sent:
-            return printable(f"the import stopped, and earlier rows were imported: {why}")
-        return printable(f"nothing was imported from {request.path}: {why}")
+            return replace_control_characters(f"the import stopped, and earlier rows were imported: {why}")
+        return replace_control_characters(f"nothing was imported from {request.path}: {why}")
 
     try:
-        file = _opened(request.path)
+        file = _open_file(request.path)
         connection = None if request.dry_run else connect()
-        with bar("reading") as file.progress:
+        with progress_bar("reading") as file.progress:
             source = open_source(file, request.hints, request.encoding, request.sheet)
-        with bar("checking") as file.progress:
+        with progress_bar("checking") as file.progress:
             checked = CheckedFile(source, request.key_column)
         with closing(checked):
             if connection is None:
                 file.progress = lambda share: None
-                _preview(request, source, checked)
+                _print_preview(request, source, checked)
                 return
-            _report(source, checked, request.skip_bad_rows)
-            loader = Loader(connection, request.target, source.unit)
-            is_old = bool(request.table and not loader.declare(request.table, checked.columns))
-            with bar("importing") as file.progress:
+            _report_problems(source, checked, request.skip_bad_rows)
+            loader = RowLoader(connection, request.target, source.unit)
+            is_old = bool(request.table and not loader.declare_table(request.table, checked.columns))
+            with progress_bar("importing") as file.progress:
                 loader.load(checked.keyed_rows())
-        if request.table and is_old and not loader.shows_rows(request.table):
+        if request.table and is_old and not loader.table_covers_rows(request.table):
             line = f"the rows were imported, but the table {request.table} existed before and covers other keys"
-            raise StartError(Exit.DATA, f"{line}: drop it or choose another name, and {AGAIN}")
+            raise StartError(ExitCode.DATA, f"{line}: drop it or choose another name, and {AGAIN}")
     except WrongOption as error:
         raise click.UsageError(str(error)) from None
     except FileError as error:
-        raise StartError(Exit.DATA, stopped(error)) from error
+        raise StartError(ExitCode.DATA, failure_message(error)) from error
     except Refused as error:
-        raise StartError(Exit.UNAVAILABLE, stopped(error)) from error
+        raise StartError(ExitCode.UNAVAILABLE, failure_message(error)) from error
     except OSError as error:
-        raise StartError(Exit.UNAVAILABLE, stopped(f"{error.strerror or error}; {AGAIN}")) from error
-    _say(_columns(checked, bool(request.table) and not is_old))
-    parts = [f"{counted(loader.written, 'row')} in {time.monotonic() - began:.1f} s"]
+        raise StartError(ExitCode.UNAVAILABLE, failure_message(f"{error.strerror or error}; {AGAIN}")) from error
+    _print_message(_format_columns(checked, bool(request.table) and not is_old))
+    parts = [f"{pluralize(loader.written, 'row')} in {time.monotonic() - began:.1f} s"]
     parts += [f"{loader.present} {'was' if loader.present == 1 else 'were'} there already"] * bool(loader.present)
-    parts += [f"{counted(checked.bad, 'bad row')} {'was' if checked.bad == 1 else 'were'} skipped"] * bool(checked.bad)
+    parts += [f"{pluralize(checked.bad, 'bad row')} {'was' if checked.bad == 1 else 'were'} skipped"] * bool(
+        checked.bad
+    )
     parts += [f"the table {request.table} existed and keeps its columns"] * is_old
-    _say("; ".join(parts))
+    _print_message("; ".join(parts))
 
 
-def _opened(path: str) -> SourceFile:
+def _open_file(path: str) -> SourceFile:
     try:
         return SourceFile(path)
     except OSError as error:
-        raise StartError(Exit.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
 
 
-def _say(line: str) -> None:
-    click.echo(printable(line), err=True)
+def _print_message(line: str) -> None:
+    click.echo(replace_control_characters(line), err=True)
 
 
-def _columns(checked: CheckedFile, as_table: bool) -> str:
+def _format_columns(checked: CheckedFile, as_table: bool) -> str:
     names = column_names(checked.columns) if as_table else {}
     return "columns: " + ", ".join(f"{names.get(name, name)} {kind}" for name, kind in checked.columns.items())
 
 
-def _preview(request: Request, source: Source, checked: CheckedFile) -> None:
+def _print_preview(request: ImportOptions, source: RowSource, checked: CheckedFile) -> None:
     """Shows how the file is read, and then fails if the import would."""
-    lines = [f"format: {source.dialect}", _columns(checked, bool(request.table))]
+    lines = [f"format: {source.dialect}", _format_columns(checked, bool(request.table))]
     for key, row in islice(checked.keyed_rows(), FIRST_ROWS):
-        document = row.document().decode()
+        document = row.as_json().decode()
         cut = "..." * (len(document) > FIRST_ROW_CHARACTERS)
         lines.append(f"{request.target.prefix}{key} {document[:FIRST_ROW_CHARACTERS]}{cut}")
-    click.echo("\n".join(map(printable, lines)))
-    _report(source, checked, request.skip_bad_rows)
-    click.echo(f"{counted(checked.good, 'row')} would be imported")
+    click.echo("\n".join(map(replace_control_characters, lines)))
+    _report_problems(source, checked, request.skip_bad_rows)
+    click.echo(f"{pluralize(checked.good, 'row')} would be imported")
 
 
-def _report(source: Source, checked: CheckedFile, skip_bad_rows: bool) -> None:
+def _report_problems(source: RowSource, checked: CheckedFile, skip_bad_rows: bool) -> None:
     for note in source.notes:
-        _say(note)
+        _print_message(note)
     for row in islice(checked.bad_rows(), None if skip_bad_rows else BAD_ROWS_SHOWN):
-        _say(f"{source.unit} {row.line}: {row.why}")
+        _print_message(f"{source.unit} {row.line}: {row.why}")
     if checked.bad and not skip_bad_rows:
         total = checked.good + checked.bad
         raise FileError(f"{checked.bad} of {total} rows are bad; --skip-bad-rows lists them all and imports the rest")

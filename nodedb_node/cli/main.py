@@ -1,7 +1,6 @@
-"""The command line's frame: finds a verb's file when it is used, and turns errors into one clear line and an exit code.
+"""The command line's entry point: loads a subcommand on demand, and turns errors into one line and an exit code.
 
-Invariant: what a user did wrong never ends in a trace; a trace is a defect. Verbs not used are not imported, so that
-`start` is quick.
+Invariant: a user's mistake never ends in a traceback. Unused subcommands are not imported, so `start` is quick.
 """
 
 import importlib
@@ -10,13 +9,14 @@ import click
 
 from nodedb_node import __version__
 from nodedb_node.config_sources import ConfigError
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 
 VERBS = {
     "start": "Start a node in the foreground.",
     "status": "Show what a running node is doing.",
     "doctor": "Check this machine and data directory.",
     "check": "Find and repair damaged keys.",
+    "scrub": "Verify the stored rows of a running node.",
     "config": "Print or check the configuration.",
     "backup": "Back up a node, running or stopped.",
     "archive": "Keep a continuous backup in a folder or bucket.",
@@ -41,8 +41,8 @@ VERBS = {
 }
 
 
-class Verbs(click.Group):
-    """VERB -> the attribute `command` of nodedb_node.cli.VERB."""
+class LazySubcommands(click.Group):
+    """Loads the subcommand VERB from the attribute `command` of nodedb_node.cli.VERB."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(VERBS)
@@ -54,12 +54,12 @@ class Verbs(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Without importing the verbs."""
+        """Lists the subcommands without importing them."""
         with formatter.section("Commands"):
             formatter.write_dl(list(VERBS.items()))
 
 
-@click.group(cls=Verbs, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=LazySubcommands, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, message="nodedb-node %(version)s")
 def cli() -> None:
     """A distributed database node that speaks the Redis protocol."""
@@ -70,22 +70,22 @@ def main() -> int:
         result = cli.main(prog_name="nodedb-node", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.ctx.get_help() if error.ctx else str(error))
-        return Exit.USAGE.value
+        return ExitCode.USAGE.value
     except click.UsageError as error:
-        return _say(
+        return _print_error(
             f"{error.format_message()} (see {error.ctx.command_path if error.ctx else 'nodedb-node'} --help)",
-            Exit.USAGE,
+            ExitCode.USAGE,
         )
     except click.Abort:
         return 130
     except ConfigError as error:
-        return _say(str(error), Exit.CONFIG)
+        return _print_error(str(error), ExitCode.CONFIG)
     except StartError as error:
-        return _say(str(error), error.code)
+        return _print_error(str(error), error.code)
     return int(result or 0)
 
 
-def _say(text: str, code: Exit) -> int:
+def _print_error(text: str, code: ExitCode) -> int:
     for line in text.splitlines():
         click.echo(f"nodedb-node: {line}", err=True)
     return code.value

@@ -1,7 +1,6 @@
-"""nodedb-node peer: other nodes, as this one can talk to them. Does I/O: event loop, clock, data directory.
+"""nodedb-node peer: tests the connection to another node. Does I/O: event loop, clock, data directory.
 
-Invariant: what is measured and judged is the lane's own work (transport/ping.py); the node whose directory it is may
-run or not, and is not disturbed.
+Invariant: the test uses the lanes' own code (transport/ping.py). It does not disturb a node that runs on the directory.
 """
 
 from __future__ import annotations
@@ -14,22 +13,22 @@ from collections.abc import Iterator
 import click
 import uvloop
 
-from nodedb_node.cli.format import duration, printable
+from nodedb_node.cli.format import format_duration, replace_control_characters
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
+from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.clocks.system import wall_s
 from nodedb_node.config import ANYWHERE, Config
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import identity_of
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.ids import ClusterId, NodeId, Process, process_name
 from nodedb_node.rpc.frame import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Kind
-from nodedb_node.rpc.hello import ALPN, VERSION_MAX, VERSION_MIN, Why
+from nodedb_node.rpc.hello import ALPN, VERSION_MAX, VERSION_MIN, CloseReason
 from nodedb_node.rpc.messages import BODIES, Type
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.live import InsecureCredentials, LiveCredentials
-from nodedb_node.transport.credentials.reasons import Reason
+from nodedb_node.transport.credentials.reasons import RefusalReason
 from nodedb_node.transport.interface import Address
-from nodedb_node.transport.ping import Pinger, Refused, Report
+from nodedb_node.transport.ping import Pinger, PingReport, Refused
 from nodedb_node.transport.quic import Credentials
 from nodedb_node.transport.rdma.devices import Devices
 
@@ -40,14 +39,14 @@ def command() -> None:
 
 
 @command.command("protocol", short_help="Print this build's protocol versions and messages.")
-def protocol() -> int:
+def print_peer_protocol() -> int:
     """Print this build's protocol versions, traffic classes and message types."""
-    for line in lines():
+    for line in format_peer_protocol():
         click.echo(line)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def lines() -> Iterator[str]:
+def format_peer_protocol() -> Iterator[str]:
     yield f"protocol {ALPN}, versions {VERSION_MIN}..{VERSION_MAX}"
     for kind in Kind:
         yield f"class {kind.name.lower()}: frames up to {FRAME_BYTES_MAX[kind]} B, messages {MESSAGE_BYTES_MAX[kind]} B"
@@ -56,8 +55,8 @@ def lines() -> Iterator[str]:
         yield f"type {number.value} {number.name.lower()}" + (f": {', '.join(body.__struct_fields__)}" if body else "")
 
 
-def address_of(text: str) -> Address:
-    """HOST:PORT or [V6]:PORT."""
+def parse_address(text: str) -> Address:
+    """Parses HOST:PORT or [V6]:PORT."""
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise click.UsageError(f"{text}: expected HOST:PORT")
@@ -91,77 +90,82 @@ def ping(
 ) -> int:
     """Connect to a peer with this node's credentials and report its identity, version and speed. Exits with 69 if
     refused, or if --rdma is given and RDMA does not work."""
-    config = load_config(config_file, flags({"data_dir": data_dir, "peers": peers}))
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir, "peers": peers}))
     path = os.path.abspath(config.node.data_dir)
-    ids = identity_of(path)
+    ids = read_node_identity(path)
     cluster_id, node_id = ClusterId(ids.cluster_id), NodeId(ids.node_id)
-    credentials = credentials_of(path, config.peers.security == "insecure", cluster_id, node_id)
+    credentials = load_node_credentials(path, config.peers.security == "insecure", cluster_id, node_id)
 
-    async def run() -> Report:
-        target = resolved(address_of(address))
+    async def run() -> PingReport:
+        target = resolve_address(parse_address(address))
         pinger = Pinger(credentials, cluster_id, node_id, target)
-        return await pinger.run(count, mib << 20, timeout, _devices(config, target).open if rdma else None)
+        return await pinger.run(count, mib << 20, timeout, _rdma_devices(config, target).open if rdma else None)
 
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             report = runner.run(run())
     except Refused as error:
-        raise StartError(Exit.UNAVAILABLE, f"{address}: no session: {explained(str(error))}") from error
-    for line in report_lines(report):
+        raise StartError(
+            ExitCode.UNAVAILABLE, f"{address}: no session: {explain_connection_failure(str(error))}"
+        ) from error
+    for line in format_ping_report(report):
         click.echo(line)
     if report.rdma_failure:
-        raise StartError(Exit.UNAVAILABLE, f"no RDMA to {address}: {printable(report.rdma_failure)}")
-    return Exit.OK.value
+        raise StartError(
+            ExitCode.UNAVAILABLE, f"no RDMA to {address}: {replace_control_characters(report.rdma_failure)}"
+        )
+    return ExitCode.OK.value
 
 
-def _devices(config: Config, target: Address) -> Devices:
-    """If the settings name no address, the node may have a flag for it: then the route to the peer decides."""
+def _rdma_devices(config: Config, target: Address) -> Devices:
+    """Returns the RDMA devices for the configured address or, without one, for the local address that reaches the
+    peer."""
     if config.peers_bind not in (*ANYWHERE, Config().peers_bind):
         return Devices.of(config)
     with socket.socket(socket.AF_INET6 if ":" in target.host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((target.host, target.port))
         except OSError as error:
-            raise StartError(Exit.UNAVAILABLE, f"{target.host}: {error.strerror}") from error
+            raise StartError(ExitCode.UNAVAILABLE, f"{target.host}: {error.strerror}") from error
         return Devices(config.rdma, probe.getsockname()[0])
 
 
-def explained(failure: str) -> str:
-    """With who refused whom, and where to look."""
+def explain_connection_failure(failure: str) -> str:
+    """Explains a connection failure: which side refused, and what to check."""
     word = failure.partition(":")[0].upper()
-    if word in Why.__members__:
+    if word in CloseReason.__members__:
         return f"it refused this node, {failure}; compare nodedb-node cert show on both"
-    if word.replace("-", "_") in Reason.__members__:
+    if word.replace("-", "_") in RefusalReason.__members__:
         return f"this node does not accept it, {failure}; is it in this cluster? compare nodedb-node cert show on both"
     return failure
 
 
-def credentials_of(path: str, insecure: bool, cluster_id: ClusterId, node_id: NodeId) -> Credentials:
-    """Those of the directory's node."""
+def load_node_credentials(path: str, insecure: bool, cluster_id: ClusterId, node_id: NodeId) -> Credentials:
+    """Returns the credentials of the directory's node."""
     if insecure:
         return InsecureCredentials(cluster_id, node_id, wall_s())
     live = LiveCredentials(CredentialFiles(path), wall_s)
     if not live.reload():
         line = f"{path} has no certificate yet: start the node, or run nodedb-node cert init"
-        raise StartError(Exit.NO_INPUT, line)
+        raise StartError(ExitCode.NO_INPUT, line)
     return live
 
 
-def resolved(address: Address) -> Address:
-    """With a numeric host, which is what datagrams come from."""
+def resolve_address(address: Address) -> Address:
+    """Resolves the host to a numeric address, to match the source of incoming datagrams."""
     try:
         found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_DGRAM)
     except OSError as error:
-        raise StartError(Exit.UNAVAILABLE, f"{address.host}: {error.strerror}") from error
+        raise StartError(ExitCode.UNAVAILABLE, f"{address.host}: {error.strerror}") from error
     return Address(str(found[0][4][0]), address.port)
 
 
-def report_lines(report: Report) -> Iterator[str]:
+def format_ping_report(report: PingReport) -> Iterator[str]:
     yield f"node {report.peer}, {process_name(Process(report.lane))}, start {report.generation}"
     if report.identity is None:
         yield "certificate NOT checked: insecure mode"
     else:
-        ends = duration(max(0, report.identity.until_s - wall_s()))
+        ends = format_duration(max(0, report.identity.until_s - wall_s()))
         yield f"certificate {report.identity.name}, expires in {ends}"
     yield f"protocol version {report.version}, software {report.software or '-'}"
     yield f"connected in {report.connect_us / 1000:.1f} ms, datagrams up to {report.datagram_bytes} B"

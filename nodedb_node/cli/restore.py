@@ -12,17 +12,17 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from nodedb_node.backup.members import Head
+from nodedb_node.backup.members import BackupHeader
 from nodedb_node.backup.restore import restore, with_head_checked
 from nodedb_node.backup.targets import Member, members_of_directory, members_of_stream
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
+from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.config import Config
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import cluster_of, identity_of, layout_of
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.mirror.fill import check_families
-from nodedb_node.supervisor.alone import add_own_folder, go_alone
+from nodedb_node.mirror.fill import check_key_families_match_source
+from nodedb_node.supervisor.alone import add_own_storage_folder, convert_to_single_node
 
 
 @click.command("restore")
@@ -40,36 +40,38 @@ def command(source: str, config_file: str | None, data_dir: str | None, at: str 
     been verified. A single node's backup can be started with a different number of workers. A cluster node's backup
     becomes a one-node cluster with the same number, which new nodes can join. An archive becomes a new single node, as
     of its end unless --at or --before is given."""
-    config = load_config(config_file, flags({"data_dir": data_dir}))
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
     path = config.node.data_dir
     is_archive = re.match(r"[a-z][a-z0-9]*://", source) and not os.path.isdir(source)
     if (at is not None and before is not None) or ((at is not None or before is not None) and not is_archive):
-        raise StartError(Exit.USAGE, "give one of --at and --before, and an archive's URL such as file:///backups")
+        raise StartError(ExitCode.USAGE, "give one of --at and --before, and an archive's URL such as file:///backups")
     try:
         if is_archive:
             from nodedb_node.cli.restore_archive import restore_archive
 
             return restore_archive(config, source, at, before)
-        members = with_head_checked(opened(source), lambda head: check_families(config, "the backup", head.families))
-        head, _ = restore(members, path, partial(leave_others, config))
+        members = with_head_checked(
+            open_backup(source), lambda head: check_key_families_match_source(config, "the backup", head.families)
+        )
+        head, _ = restore(members, path, partial(detach_from_cluster, config))
     except OSError as error:
         line = f"nothing was restored: {error.strerror or error} ({error.filename or path})"
-        raise StartError(Exit.CANT_CREATE, line) from error
+        raise StartError(ExitCode.CANT_CREATE, line) from error
     click.echo(f"restored node {head.node_id[:16]} to {path}; next: nodedb-node start --data-dir {path}", err=True)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def leave_others(config: Config, directory: str, head: Head) -> None:
+def detach_from_cluster(config: Config, directory: str, head: BackupHeader) -> None:
     """Makes the restored directory a cluster of its own, with its own folder for samples in object storage."""
-    cluster = cluster_of(directory, identity_of(directory), layout_of(directory))
-    folders = add_own_folder(directory, cluster)
+    cluster = read_cluster_file(directory, read_node_identity(directory), read_current_layout(directory))
+    folders = add_own_storage_folder(directory, cluster)
     if cluster is not None:
-        go_alone(config, directory, replace(cluster, folders=folders), head.places)
+        convert_to_single_node(config, directory, replace(cluster, folders=folders), head.places)
     else:
         with Catalog.open(Path(directory) / "catalog") as catalog:
-            catalog.put_documents({})  # it was copied after the rows, and may know later versions
+            catalog.put_documents({})  # the catalog was copied after the rows, so its documents may be newer
 
 
-def opened(source: str) -> Iterator[Member]:
-    """The members of a backup where the command line says it is."""
+def open_backup(source: str) -> Iterator[Member]:
+    """Returns the members of the backup in a directory, or on standard input for "-"."""
     return members_of_stream(sys.stdin.buffer) if source == "-" else members_of_directory(source)

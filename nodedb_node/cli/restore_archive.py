@@ -7,61 +7,63 @@ from typing import TYPE_CHECKING
 
 import click
 
-from nodedb_node.backup.newdir import refuse_used
-from nodedb_node.cli.archive import opened
+from nodedb_node.backup.newdir import require_empty_dir
+from nodedb_node.cli.archive import open_archive
 from nodedb_node.cli.progress import StatusLine
 from nodedb_node.config import Config
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.membership.rules import Refused
-from nodedb_node.mirror.archive.layout import Damaged, Owner
-from nodedb_node.mirror.fill import check_families, fill
+from nodedb_node.mirror.archive.layout import ArchiveDamaged, ArchiveOwner
+from nodedb_node.mirror.fill import check_key_families_match_source, create_restored_directory
 from nodedb_node.mirror.stream import records
-from nodedb_node.mirror.texts import parse_time, time_text
+from nodedb_node.mirror.texts import format_iso_time, parse_time
 
 if TYPE_CHECKING:
-    from nodedb_node.mirror.archive.replay import Replay
+    from nodedb_node.mirror.archive.replay import ArchiveReplay
 
 
 def restore_archive(config: Config, url: str, at: str | None, before: str | None) -> int:
-    """If an object of the newest base is damaged, an older base may still lead to the moment."""
+    """Restores a data directory from an archive. If the newest base is damaged, it tries older ones."""
     try:
         at_ms = None if at is None else parse_time(at)
     except Refused as error:
-        raise StartError(Exit.USAGE, f"--at: {error}") from error
+        raise StartError(ExitCode.USAGE, f"--at: {error}") from error
     path, progress = config.node.data_dir, StatusLine()
-    refuse_used(path)
-    with opened(url) as shelf:
+    require_empty_dir(path)
+    with open_archive(url) as shelf:
         from nodedb_node.mirror.archive import replay
 
         try:
-            owner = replay.owner_of(shelf)
-            check_families(config, "the archive", owner.families)
-            plans = replay.plan(shelf, at_ms, None if before is None else before.upper(), progress.objects)
+            owner = replay.read_archive_owner(shelf)
+            check_key_families_match_source(config, "the archive", owner.families)
+            plans = replay.plan_restore(
+                shelf, at_ms, None if before is None else before.upper(), progress.show_object_count
+            )
             for planned in plans:
-                one = replay.Replay(shelf, planned)
+                one = replay.ArchiveReplay(shelf, planned)
                 try:
-                    fill_from(config, one, owner, progress)
+                    fill_from_replay(config, one, owner, progress)
                     break
-                except Damaged as error:
+                except ArchiveDamaged as error:
                     if planned is plans[-1] or planned.folder not in str(error):
-                        raise Damaged(f"nothing was restored: {error}") from error
+                        raise ArchiveDamaged(f"nothing was restored: {error}") from error
                     click.echo(f"{error}; using an older base", err=True)
         finally:
-            progress.end()
+            progress.clear()
         is_superseded = not shelf.histories()[-1].bases
-    moment = f"as of {time_text(one.reached_ms)}"
+    moment = f"as of {format_iso_time(one.reached_ms)}"
     if before is not None:
-        moment = f"from before the {before.upper()} of {time_text(one.reached_ms)}"
+        moment = f"from before the {before.upper()} of {format_iso_time(one.reached_ms)}"
     if at_ms is None and is_superseded:
         click.echo("a newer range has no complete base yet, so later writes are not restored", err=True)
     click.echo(f"restored the data {moment} to {path}; next: nodedb-node start --data-dir {path}", err=True)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def fill_from(config: Config, replay: Replay, owner: Owner, progress: StatusLine) -> None:
+def fill_from_replay(config: Config, replay: ArchiveReplay, owner: ArchiveOwner, progress: StatusLine) -> None:
     def commands(_: str) -> Iterator[bytes]:
-        for batch in replay.batches(progress.objects):
-            for vshard, some in records.by_vshard(batch).items():
-                yield records.run_command(vshard, 0, some)
+        for batch in replay.batches(progress.show_object_count):
+            for vshard, some in records.group_records_by_vshard(batch).items():
+                yield records.encode_mirror_command(vshard, 0, some)
 
-    fill(config, commands, lambda: replay.users, owner)
+    create_restored_directory(config, commands, lambda: replay.users, owner)

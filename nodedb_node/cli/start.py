@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.cli.load import load_config
 from nodedb_node.config import Config, host_and_port
-from nodedb_node.config_sources import Sections, strangers
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.config_sources import Sections, unknown_env_variables
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.supervisor.run import run
 
 
@@ -36,9 +36,9 @@ def command(
 ) -> int:
     """Start a node in the foreground. SIGTERM or Ctrl-C stops it gracefully; a second signal stops it at once."""
     started_us = time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
-    config = load_config(config_file, flags(options))
+    config = load_config(config_file, settings_from_flags(options))
     log.setup("supervisor", config.log.level, config.log.format)
-    for name in strangers(os.environ):
+    for name in unknown_env_variables(os.environ):
         log.warning("ignoring an environment variable that is not a setting", name=name)
     if any(part.startswith("~") for part in config.node.data_dir.split("/")):
         log.warning(
@@ -48,43 +48,45 @@ def command(
     if mirror is not None:
         if join is not None or token is None:
             raise StartError(
-                Exit.USAGE, "--mirror needs --token, and no --join: nodedb-node mirror token prints the line"
+                ExitCode.USAGE, "--mirror needs --token, and no --join: nodedb-node mirror token prints the line"
             )
-        from nodedb_node.mirror.replica.founding import found_mirror
+        from nodedb_node.mirror.replica.founding import initialize_mirror
 
-        log.info(found_mirror(config, mirror, token))
+        log.info(initialize_mirror(config, mirror, token))
     elif join is not None or token is not None:
-        config = _join(config, join or "", token or "")
-    if config.peers.secret_file and not _form(config):
-        return Exit.OK.value
+        config = _join_cluster(config, join or "", token or "")
+    if config.peers.secret_file and not _form_cluster(config):
+        return ExitCode.OK.value
     return run(config, started_us)
 
 
-def _form(config: Config) -> bool:
+def _form_cluster(config: Config) -> bool:
     """Checks the secret, and finds a cluster for an empty directory. Returns False if it was stopped meanwhile."""
-    from nodedb_node.host.secret import read_key
+    from nodedb_node.host.secret import derive_key_from_secret_file
 
-    read_key(config.peers.secret_file)
+    derive_key_from_secret_file(config.peers.secret_file)
     if os.path.exists(os.path.join(config.node.data_dir, "node.json")):
         return True
-    from nodedb_node.supervisor.forming import form
+    from nodedb_node.supervisor.forming import form_cluster
 
-    return form(config)
+    return form_cluster(config)
 
 
-def _join(config: Config, address: str, token: str) -> Config:
-    """Once in a node's life. In later ones the address is one more where others can be found, and needs no token."""
+def _join_cluster(config: Config, address: str, token: str) -> Config:
+    """Joins the cluster at the first start. Later, the address is just another seed, and needs no token."""
     member = os.path.exists(os.path.join(config.node.data_dir, "cluster.json"))
     if not address or not (token or member):
-        raise StartError(Exit.USAGE, "--join and --token must be given together: nodedb-node token create prints both")
-    from nodedb_node.host.patience import imported
+        raise StartError(
+            ExitCode.USAGE, "--join and --token must be given together: nodedb-node token create prints both"
+        )
+    from nodedb_node.host.patience import import_at_low_priority
 
     if not member:
-        log.info(imported("nodedb_node.supervisor.joining").join(config, address, token))
+        log.info(import_at_low_priority("nodedb_node.supervisor.joining").join(config, address, token))
     try:
         host_and_port(address)
     except ValueError as error:
-        raise StartError(Exit.USAGE, f"--join: {error}") from error
+        raise StartError(ExitCode.USAGE, f"--join: {error}") from error
     return replace(config, peers=replace(config.peers, seeds=[*config.peers.seeds, address]))
 
 
@@ -104,8 +106,8 @@ KEYS = {
 }
 
 
-def flags(options: dict[str, str | None]) -> Sections:
-    """Options that were given, by section and key."""
+def settings_from_flags(options: dict[str, str | None]) -> Sections:
+    """Returns the given command-line options as settings, by section and key."""
     given: Sections = {}
     for option, value in options.items():
         if value is not None:

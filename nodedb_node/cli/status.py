@@ -1,7 +1,7 @@
 """nodedb-node status: asks a running node for its status document and shows it. Does I/O: one HTTP request.
 
-Invariant: it needs nothing but the HTTP port, so it works on a node that serves no client; what answers wrongly or not
-at all is one line and exit code 69. It computes nothing that is not in the document: --json prints that as received.
+Invariant: only the HTTP port is needed, so this works on a node that serves no clients. A missing or invalid reply
+gives one line and exit code 69. All output comes from the status document, which --json prints as received.
 """
 
 from __future__ import annotations
@@ -19,15 +19,31 @@ import click
 import msgspec
 
 from nodedb_node.admin.facts import PeerFacts
-from nodedb_node.admin.status import Document, Group, Index, Lane, Node, Process, Table, Worker
-from nodedb_node.cli.format import bytes_text, duration, microseconds, per_second, printable, table
-from nodedb_node.cli.http import ask, configured, parse, running, token_of
+from nodedb_node.admin.status import (
+    NodeStatus,
+    PeerEndpointStatus,
+    ProcessStatus,
+    RaftGroupStatus,
+    SearchIndexStatus,
+    SqlTableStatus,
+    StatusDocument,
+    WorkerStatus,
+)
+from nodedb_node.cli.format import (
+    format_bytes,
+    format_duration,
+    format_latency_bound,
+    format_rate,
+    format_table,
+    replace_control_characters,
+)
+from nodedb_node.cli.http import configured_address, http_get, parse_address, read_admin_token, running_node_address
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.start import flags
+from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.clocks.hlc import SKEW_MS_MAX
-from nodedb_node.errors import UNREADABLE, Exit, StartError
-from nodedb_node.host.pinplan import core_list
-from nodedb_node.mirror.texts import archive_line, mirror_lines
+from nodedb_node.errors import UNREADABLE, ExitCode, StartError
+from nodedb_node.host.pinplan import format_core_list
+from nodedb_node.mirror.texts import format_archive_status, mirror_lines
 from nodedb_node.transport.lane import LaneStatus
 
 WATCH_SECONDS = 2
@@ -55,37 +71,44 @@ def command(
     watch: bool,
 ) -> int:
     """Show what a running node is doing. Exits with 69 if no node answers."""
-    config = load_config(config_file, flags({"data_dir": data_dir}))
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
 
-    def look() -> list[str]:
-        """Asked anew each time: a node that was started again may have another port and another token."""
-        host, port = parse(address) if address else running(config, asked=data_dir is not None) or configured(config)
+    def fetch_lines() -> list[str]:
+        """Fetches the status. It looks up the port and token each time, since a restart may change them."""
+        host, port = (
+            parse_address(address)
+            if address
+            else running_node_address(config, asked=data_dir is not None) or configured_address(config)
+        )
         trusted = ca or (config.http.tls_cert if not address else "")
-        raw = ask(host, port, token_of(config, token_file), trusted)
-        return [raw.decode()] if as_json else shown(raw, f"{host}:{port}", groups)
+        raw = http_get(host, port, read_admin_token(config, token_file), trusted)
+        return [raw.decode()] if as_json else format_status(raw, f"{host}:{port}", groups)
 
-    found = look()
+    found = fetch_lines()
     if watch:
-        show_again(look, found, screen=sys.stdout.isatty() and not as_json)
+        watch_status(fetch_lines, found, screen=sys.stdout.isatty() and not as_json)
     for line in found:
         click.echo(line)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def shown(raw: bytes, who: str, groups: bool) -> list[str]:
-    """The lines that a document is for people; StartError when it is none."""
+def format_status(raw: bytes, who: str, groups: bool) -> list[str]:
+    """Decodes and formats a status document. Raises StartError if it is invalid."""
     try:
-        document = msgspec.json.decode(raw, type=Document)
+        document = msgspec.json.decode(raw, type=StatusDocument)
     except UNREADABLE as error:
         line = f"{who} answers, but not with a status this version knows ({error}); try --json"
-        raise StartError(Exit.UNAVAILABLE, line) from error
-    return [printable(line) for line in (*lines(document), *(group_lines(document) if groups else ()))]
+        raise StartError(ExitCode.UNAVAILABLE, line) from error
+    return [
+        replace_control_characters(line)
+        for line in (*status_lines(document), *(format_group_table(document) if groups else ()))
+    ]
 
 
-def show_again(look: Callable[[], list[str]], found: list[str], screen: bool) -> NoReturn:
-    """Every two seconds until Ctrl-C, which ends the program; a node that does not answer meanwhile is waited for. On a
-    screen each picture takes the place of the one before, cut to what there is room for."""
-    # Python's own way, an exception, is lost where one cannot be raised, as in a destructor. All output is flushed.
+def watch_status(look: Callable[[], list[str]], found: list[str], screen: bool) -> NoReturn:
+    """Prints the status every two seconds until Ctrl-C, also while the node is down. On a terminal, each output
+    replaces the previous one and is cut to the window's size."""
+    # KeyboardInterrupt is lost where an exception cannot be raised, as in a destructor. All output is flushed.
     signal.signal(signal.SIGINT, lambda *_: os._exit(130))
     while True:
         if screen:
@@ -105,58 +128,61 @@ def show_again(look: Callable[[], list[str]], found: list[str], screen: bool) ->
                 click.echo(line, err=True)
 
 
-def lines(document: Document) -> Iterator[str]:
-    """The document for people."""
+def status_lines(document: StatusDocument) -> Iterator[str]:
+    """Formats the status document for the terminal."""
     state = "ready" if document.ready else "NOT READY"
-    uptime = duration(document.uptime_seconds)
+    uptime = format_duration(document.uptime_seconds)
     yield f"nodedb-node {document.version}  {state}, up {uptime}, start {document.generation}, node {document.node_id}"
     yield (
         f"clients {document.clients_host}:{document.clients_port}  http {document.http_host}:{document.http_port}  "
         f"{document.groups} groups, {document.vshards} vShards"
     )
-    free, size = bytes_text(document.disk_free_bytes), bytes_text(document.disk_size_bytes)
-    yield f"data {document.data_dir}  {free} free of {size}, writes stop at {bytes_text(document.disk_floor_bytes)}"
-    yield security(document.peers)
+    free, size = format_bytes(document.disk_free_bytes), format_bytes(document.disk_size_bytes)
+    yield f"data {document.data_dir}  {free} free of {size}, writes stop at {format_bytes(document.disk_floor_bytes)}"
+    yield describe_peer_security(document.peers)
     yield from (f"not ready: {reason}" for reason in document.reasons)
+    yield from document.damage
     yield f"limited by: {document.limited_by.name}" + (
         f" ({document.limited_by.detail})" if document.limited_by.name != "none" else ""
     )
     if document.archive.state != "off":
-        yield archive_line(document.archive)
+        yield format_archive_status(document.archive)
     if document.mirror.state is not None:
         yield from mirror_lines(document.mirror)
     if document.subsystems:
         ailing = [f"{one.name} {one.state} ({one.detail})" for one in document.subsystems if one.state != "ok"]
         yield f"subsystems: {'; '.join(ailing) or 'all ok'}"
     yield ""
-    yield from table(PROCESS_COLUMNS, (process_row(process) for process in document.processes))
+    yield from format_table(PROCESS_COLUMNS, (process_table_row(process) for process in document.processes))
     yield ""
-    yield from table(WORKER_COLUMNS, (worker_row(worker) for worker in document.workers))
+    yield from format_table(WORKER_COLUMNS, (worker_table_row(worker) for worker in document.workers))
     if document.indexes:
         yield ""
-        yield from table(INDEX_COLUMNS, map(index_row, document.indexes))
+        yield from format_table(INDEX_COLUMNS, map(index_table_row, document.indexes))
     if document.tables:
         yield ""
-        yield from table(TABLE_COLUMNS, map(index_row, document.tables))
+        yield from format_table(TABLE_COLUMNS, map(index_table_row, document.tables))
     if document.graphs:
         yield ""
-        yield from table(GRAPH_COLUMNS, ((one.name, f"{one.nodes:,}", f"{one.edges:,}") for one in document.graphs))
+        yield from format_table(
+            GRAPH_COLUMNS, ((one.name, f"{one.nodes:,}", f"{one.edges:,}") for one in document.graphs)
+        )
     if arrays := document.arrays:
         yield ""
         yield (
             f"arrays: {arrays.running} processes, {arrays.tiles_read} tiles read, {arrays.tiles_written} written, "
-            f"{bytes_text(arrays.pruned_bytes)} pruned, {arrays.prune_errors} errors in pruning"
+            f"{format_bytes(arrays.pruned_bytes)} pruned, {arrays.prune_errors} errors in pruning"
         )
     if document.lanes:
         yield ""
-        yield from table(LANE_COLUMNS, (lane_row(lane) for lane in document.lanes))
+        yield from format_table(LANE_COLUMNS, (peer_endpoint_table_row(lane) for lane in document.lanes))
         peers = [(lane.process, peer) for lane in document.lanes for peer in lane.peers]
         if peers:
-            yield from table(PEER_COLUMNS, (peer_row(process, peer) for process, peer in peers))
+            yield from format_table(PEER_COLUMNS, (peer_table_row(process, peer) for process, peer in peers))
 
     if document.nodes:
         yield ""
-        yield from cluster_lines(document)
+        yield from format_cluster_section(document)
     led = sum(group.role == "leader" for group in document.replicas)
     term = max((group.term for group in document.replicas), default=0)
     yield ""
@@ -167,8 +193,8 @@ def lines(document: Document) -> Iterator[str]:
         yield f"rates and cmd p99 over {covered}; other quantiles since the process started"
 
 
-def security(facts: PeerFacts) -> str:
-    """How nodes know each other."""
+def describe_peer_security(facts: PeerFacts) -> str:
+    """Describes how peers are authenticated."""
     if facts.insecure:
         return "peers INSECURE: not authenticated, so anyone can act as a node"
     if not facts.certificate_not_after_s:
@@ -177,18 +203,18 @@ def security(facts: PeerFacts) -> str:
     return f"peers mtls, certificate expires {ends:%Y-%m-%d}, trust generation {facts.trust_generation}"
 
 
-def group_lines(document: Document) -> Iterator[str]:
-    """Each group."""
+def format_group_table(document: StatusDocument) -> Iterator[str]:
+    """Formats the table of groups."""
     yield ""
-    yield from table(GROUP_COLUMNS, (group_row(group) for group in document.replicas))
+    yield from format_table(GROUP_COLUMNS, (group_table_row(group) for group in document.replicas))
 
 
 GROUP_COLUMNS = ("group", "worker", "role", "term", "leader", "commit", "applied", "last", "cmd/s", "entries/s", "")
 
 
-def group_row(group: Group) -> tuple[str, ...]:
+def group_table_row(group: RaftGroupStatus) -> tuple[str, ...]:
     numbers = (group.term, group.leader, group.commit, group.applied, group.last)
-    rates = (per_second(group.commands_per_second), per_second(group.entries_per_second))
+    rates = (format_rate(group.commands_per_second), format_rate(group.entries_per_second))
     return (str(group.group), str(group.worker), group.role, *map(str, numbers), *rates, group.reason)
 
 
@@ -205,7 +231,7 @@ NODE_COLUMNS = (
 )
 
 
-def node_row(node: Node, workers: int) -> tuple[str, ...]:
+def node_table_row(node: NodeStatus, workers: int) -> tuple[str, ...]:
     told = node.report
     return (
         f"{node.number} (this)" if node.here else str(node.number),
@@ -215,17 +241,17 @@ def node_row(node: Node, workers: int) -> tuple[str, ...]:
         str(node.led),
         "-" if node.behind is None else str(node.behind),
         "-" if told is None or told.commands_per_second is None else f"{told.commands_per_second:.0f}",
-        bytes_text(told.disk_free_bytes if told else None),
+        format_bytes(told.disk_free_bytes if told else None),
         told.version if told else "-",
         node.node_id[:12],
-        f"{node.liveness} for {duration(node.liveness_seconds or 0)}" if node.liveness else "-",
+        f"{node.liveness} for {format_duration(node.liveness_seconds or 0)}" if node.liveness else "-",
     )
 
 
-def cluster_lines(document: Document) -> Iterator[str]:
-    """All nodes, how much more may go wrong, and why a node is not ready."""
-    rows = ((*node_row(node, node.workers or len(document.workers)), node.zone) for node in document.nodes)
-    yield from table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
+def format_cluster_section(document: StatusDocument) -> Iterator[str]:
+    """Formats the table of nodes, the remaining fault tolerance, and why any node is not ready."""
+    rows = ((*node_table_row(node, node.workers or len(document.workers)), node.zone) for node in document.nodes)
+    yield from format_table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
     for node in document.nodes:
         if node.indirect:
             yield f"node {node.number} is alive, but this node cannot reach it: check the network between the two"
@@ -244,7 +270,7 @@ def cluster_lines(document: Document) -> Iterator[str]:
         ahead_ms = node.report.clock_ahead_ms if node.report is not None else 0
         if abs(ahead_ms) > SKEW_MS_MAX:
             off_s, side = abs(ahead_ms) / 1000, "ahead of" if ahead_ms > 0 else "behind"
-            off = f"{off_s:.1f} s" if off_s < 60 else duration(off_s)
+            off = f"{off_s:.1f} s" if off_s < 60 else format_duration(off_s)
             yield f"node {node.number}'s clock is {off} {side} the other nodes': set it"
     for node in document.nodes:
         if node.report is not None and node.report.reason and not node.here:
@@ -255,21 +281,21 @@ LANE_COLUMNS = ("lane", "address", "carried by", "peers checked", "sessions", "d
 PEER_COLUMNS = ("peer of", "node", "its lane", "address", "state", "generation", "version", "queued", "why")
 
 
-def lane_row(lane: Lane) -> tuple[str, ...]:
+def peer_endpoint_table_row(lane: PeerEndpointStatus) -> tuple[str, ...]:
     return (
         lane.process,
         f"{lane.host}:{lane.port}",
         lane.carrier,
         "NO" if lane.insecure else "yes",
         str(lane.sessions),
-        bytes_text(lane.datagram_bytes or None),
-        bytes_text(lane.bytes_in),
-        bytes_text(lane.bytes_out),
+        format_bytes(lane.datagram_bytes or None),
+        format_bytes(lane.bytes_in),
+        format_bytes(lane.bytes_out),
         str(lane.refused_peers),
     )
 
 
-def peer_row(process: str, peer: LaneStatus) -> tuple[str, ...]:
+def peer_table_row(process: str, peer: LaneStatus) -> tuple[str, ...]:
     return (
         process,
         peer.peer[:12],
@@ -278,43 +304,43 @@ def peer_row(process: str, peer: LaneStatus) -> tuple[str, ...]:
         "up" if peer.up else "down",
         str(peer.generation),
         str(peer.version),
-        bytes_text(peer.queued_bytes),
+        format_bytes(peer.queued_bytes),
         "-" if peer.up else peer.last_failure or "-",
     )
 
 
-def process_row(process: Process) -> tuple[str, ...]:
+def process_table_row(process: ProcessStatus) -> tuple[str, ...]:
     return (
         process.name,
         process.state,
         str(process.pid or "-"),
         str(process.restarts),
-        core_list(process.cores) if process.cores else "-",
+        format_core_list(process.cores) if process.cores else "-",
         "-" if process.cpu_seconds is None else f"{process.cpu_seconds:.1f}",
-        bytes_text(process.resident_bytes),
-        bytes_text(process.pss_bytes),
+        format_bytes(process.resident_bytes),
+        format_bytes(process.pss_bytes),
         "-" if process.heartbeat_age_ms is None else f"{process.heartbeat_age_ms} ms ago",
     )
 
 
-def worker_row(worker: Worker) -> tuple[str, ...]:
+def worker_table_row(worker: WorkerStatus) -> tuple[str, ...]:
     return (
         str(worker.worker),
         str(worker.port or "-"),
         str(worker.groups),
         str(worker.connections),
-        per_second(worker.commands_per_second),
-        microseconds(worker.recent.command_us_p99 if worker.recent else 0),
+        format_rate(worker.commands_per_second),
+        format_latency_bound(worker.recent.command_us_p99 if worker.recent else 0),
         "-" if worker.batch_commands_mean is None else f"{worker.batch_commands_mean:.1f}",
         str(worker.rows),
         str(worker.resident_rows),
-        bytes_text(worker.memory_bytes),
-        bytes_text(worker.dirty_bytes),
+        format_bytes(worker.memory_bytes),
+        format_bytes(worker.dirty_bytes),
         worker.wal_backend,
-        f"{worker.wal_segments} ({bytes_text(worker.wal_bytes)})",
-        microseconds(worker.wal_sync_us_p50),
-        microseconds(worker.wal_sync_us_p99),
-        microseconds(worker.loop_stall_us_p99),
+        f"{worker.wal_segments} ({format_bytes(worker.wal_bytes)})",
+        format_latency_bound(worker.wal_sync_us_p50),
+        format_latency_bound(worker.wal_sync_us_p99),
+        format_latency_bound(worker.loop_stall_us_p99),
         str(worker.checkpoints),
         str(worker.ring_full),
     )
@@ -327,7 +353,7 @@ GRAPH_COLUMNS = ("graph", "nodes", "relationships")
 TABLE_COLUMNS = ("sql table", "state", "rows", "refused", "memory", "scanned", "")
 
 
-def index_row(index: Index | Table) -> tuple[str, ...]:
-    held = index.documents if isinstance(index, Index) else index.rows
-    figures = (str(held), str(index.refused), bytes_text(index.bytes), f"{index.scanned_percent:.0f} %")
+def index_table_row(index: SearchIndexStatus | SqlTableStatus) -> tuple[str, ...]:
+    held = index.documents if isinstance(index, SearchIndexStatus) else index.rows
+    figures = (str(held), str(index.refused), format_bytes(index.bytes), f"{index.scanned_percent:.0f} %")
     return (index.name, index.state, *figures, index.reason)

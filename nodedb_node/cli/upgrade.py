@@ -1,12 +1,12 @@
-"""nodedb-node upgrade: ends the upgrade of a cluster, which cannot go back then."""
+"""nodedb-node upgrade: finishes a rolling upgrade, after which the cluster cannot be rolled back."""
 
 from __future__ import annotations
 
 import click
 
-from nodedb_node.cli.ask import Asked, asks_a_node
-from nodedb_node.errors import Exit
-from nodedb_node.rpc.orders import Done, FinishUpgrade
+from nodedb_node.cli.ask import AdminClient, with_node_options
+from nodedb_node.errors import ExitCode
+from nodedb_node.rpc.orders import FinishUpgrade, SuccessReply
 
 
 @click.group("upgrade")
@@ -15,8 +15,8 @@ def command() -> None:
 
 
 @command.command("finish")
-@asks_a_node
-def finish(**asked: str | None) -> int:
+@with_node_options
+def finish_rolling_upgrade(**asked: str | None) -> int:
     """Enable the new version's features once every node runs it. After this, no node can be rolled back."""
-    Asked(**asked).order(FinishUpgrade(), Done)
-    return Exit.OK.value
+    AdminClient(**asked).send_request(FinishUpgrade(), SuccessReply)
+    return ExitCode.OK.value

@@ -10,15 +10,15 @@ from functools import partial
 import click
 from msgspec.structs import replace
 
-from nodedb_node.backup.members import BackupDamaged, Contents, Head
-from nodedb_node.backup.restore import check, restore
-from nodedb_node.cli.check import check_directory
-from nodedb_node.cli.format import bytes_text
+from nodedb_node.backup.members import BackupDamaged, BackupHeader, Manifest
+from nodedb_node.backup.restore import restore, verify_backup
+from nodedb_node.cli.check import check_offline_data_dir
+from nodedb_node.cli.format import format_bytes
 from nodedb_node.cli.load import load_config
-from nodedb_node.cli.restore import leave_others, opened
+from nodedb_node.cli.restore import detach_from_cluster, open_backup
 from nodedb_node.config import Config
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import cluster_of, identity_of, layout_dir, layout_of
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import read_cluster_file, read_current_layout, read_node_identity, workers_parent_dir
 from nodedb_node.storage.audit import audit
 
 
@@ -33,40 +33,41 @@ def command(source: str, scratch: str | None, checksums_only: bool) -> int:
     Exit code 65 when the backup or a key in it is damaged."""
     try:
         if checksums_only:
-            click.echo(f"ok: {_summary(*check(opened(source)))}")
-            return Exit.OK.value
+            click.echo(f"ok: {_describe_backup(*verify_backup(open_backup(source)))}")
+            return ExitCode.OK.value
         with tempfile.TemporaryDirectory(prefix="nodedb-verify-", dir=scratch) as directory:
             return _restore_and_walk(source, os.path.join(os.path.abspath(directory), "data"))
     except OSError as error:
         line = f"{error.filename or source} cannot be used: {error.strerror or error}"
-        raise StartError(Exit.IO, f"{line}; if space is short, see --scratch and --checksums-only") from error
+        raise StartError(ExitCode.IO, f"{line}; if space is short, see --scratch and --checksums-only") from error
 
 
 def _restore_and_walk(source: str, path: str) -> int:
     config = load_config(None, {})
     config = replace(config, log=replace(config.log, level="error"))
-    head, contents = restore(opened(source), path, partial(_prepare, config))
-    code = check_directory(config, path, is_copy=True)
-    if code == Exit.OK.value:
-        click.echo(f"ok: {_summary(head, contents)}")
-    elif code == Exit.DATA.value:
+    head, contents = restore(open_backup(source), path, partial(_audit_and_detach, config))
+    code = check_offline_data_dir(config, path, is_copy=True)
+    if code == ExitCode.OK.value:
+        click.echo(f"ok: {_describe_backup(head, contents)}")
+    elif code == ExitCode.DATA.value:
         click.echo(
-            f"the checksums are right ({_summary(head, contents)}), so the node had this damage before the backup"
+            f"the checksums are right ({_describe_backup(head, contents)}), "
+            f"so the node had this damage before the backup"
         )
     return code
 
 
-def _prepare(config: Config, directory: str, head: Head) -> None:
-    """A cluster's backup is rewritten before its keys are walked, so its stores are audited as they came."""
-    layout = layout_of(directory)
-    if cluster_of(directory, identity_of(directory), layout) is not None:
-        stored = audit(layout_dir(directory, layout), layout.workers)
+def _audit_and_detach(config: Config, directory: str, head: BackupHeader) -> None:
+    """Audits the stores of a cluster's backup before detaching the node rewrites them."""
+    layout = read_current_layout(directory)
+    if read_cluster_file(directory, read_node_identity(directory), layout) is not None:
+        stored = audit(workers_parent_dir(directory, layout), layout.workers)
         if stored.damage:
             raise BackupDamaged(f"its node's disk was damaged: {'; '.join(stored.damage)}")
-    leave_others(config, directory, head)
+    detach_from_cluster(config, directory, head)
 
 
-def _summary(head: Head, contents: Contents) -> str:
+def _describe_backup(head: BackupHeader, contents: Manifest) -> str:
     size = sum(part.size for file in contents.files for part in file.parts)
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(head.moment_ms / 1000))
-    return f"node {head.node_id[:16]} as of {moment}, {len(contents.files)} files, {bytes_text(size)}"
+    return f"node {head.node_id[:16]} as of {moment}, {len(contents.files)} files, {format_bytes(size)}"

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import click
 
-from nodedb_node.cli.ask import Asked, asks_a_node
-from nodedb_node.cli.format import bytes_text, table
+from nodedb_node.cli.ask import AdminClient, with_node_options
+from nodedb_node.cli.format import format_bytes, format_table
 from nodedb_node.cli.progress import wait_for_group, wait_for_move
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.partition import VSHARDS
-from nodedb_node.placement.overview import VShardRow, busiest
+from nodedb_node.placement.overview import VShardRow, busiest_vshards
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
-from nodedb_node.rpc.orders import MoveVShard, Splitting
+from nodedb_node.rpc.orders import MoveVShard, SplitStarted
 
 COLUMNS = ("vshard", "slots", "group", "leader", "size", "cmd/s", "cores")
 
@@ -23,37 +23,39 @@ def command() -> None:
 
 @command.command("list")
 @click.option("--top", type=click.IntRange(min=1), metavar="N", help="Show only the N busiest, in order.")
-@asks_a_node
-def list_(top: int | None, **asked: str | None) -> int:
+@with_node_options
+def list_vshards(top: int | None, **asked: str | None) -> int:
     """Show each vShard's group, size and load during the last few seconds. Size and cores are estimates."""
-    found = Asked(**asked).placement()
+    found = AdminClient(**asked).fetch_placement()
     if not found.copies:
-        raise StartError(Exit.UNAVAILABLE, "this node is alone and measures no vShards: nodedb-node status --groups")
-    for line in table(COLUMNS, map(_row, busiest(found.vshards, top) if top else found.vshards)):
+        raise StartError(
+            ExitCode.UNAVAILABLE, "this node is alone and measures no vShards: nodedb-node status --groups"
+        )
+    for line in format_table(COLUMNS, map(_format_row, busiest_vshards(found.vshards, top) if top else found.vshards)):
         click.echo(line)
     if missing := VSHARDS - len(found.vshards):
         click.echo(f"{missing} vShards are not shown because no leader reports them: see nodedb-node group list")
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
 @command.command("move")
 @click.argument("vshard", type=int)
 @click.option("--to", "target", type=int, required=True, metavar="NODE", help="The node that is to hold and lead it.")
 @click.option("--no-wait", is_flag=True, help="Return as soon as the move is recorded.")
-@asks_a_node
-def move(vshard: int, target: int, no_wait: bool, **asked: str | None) -> int:
+@with_node_options
+def move_vshard_to_node(vshard: int, target: int, no_wait: bool, **asked: str | None) -> int:
     """Make VSHARD a pinned group of its own, which NODE holds and leads."""
-    of = Asked(**asked)
-    moving = of.order(MoveVShard(vshard, target), Splitting)
+    of = AdminClient(**asked)
+    moving = of.send_request(MoveVShard(vshard, target), SplitStarted)
     if moving.epoch and not no_wait:
         wait_for_move(of, moving.group, target, moving.epoch)
     if not no_wait:
         wait_for_group(of, moving.group, target)
     click.echo(f"vShard {vshard} is group {moving.group}")
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
-def _row(row: VShardRow) -> tuple[str, ...]:
+def _format_row(row: VShardRow) -> tuple[str, ...]:
     slots = f"{row.vshard * SLOTS_PER_VSHARD}-{(row.vshard + 1) * SLOTS_PER_VSHARD - 1}"
     load = str(row.commands_per_second), f"{row.cores:.3f}"
-    return (str(row.vshard), slots, str(row.group), str(row.leader), bytes_text(row.bytes), *load)
+    return (str(row.vshard), slots, str(row.group), str(row.leader), format_bytes(row.bytes), *load)

@@ -12,7 +12,7 @@ It reads no clock (the caller passes `wall_ms`), persists nothing (a restart pas
 LOGICAL_BITS = 16
 LOGICAL_MASK = (1 << LOGICAL_BITS) - 1
 STAMP_MAX = (1 << 64) - 1
-SKEW_MS_MAX = 500  # by which clocks may differ
+SKEW_MS_MAX = 500  # the largest allowed difference between clocks
 
 
 def physical_ms(stamp: int) -> int:
@@ -20,7 +20,7 @@ def physical_ms(stamp: int) -> int:
     return stamp >> LOGICAL_BITS
 
 
-class Hlc:
+class HybridLogicalClock:
     """The clock of one process; not shared between threads."""
 
     __slots__ = ("_last", "_skew_ms_max")
@@ -43,9 +43,10 @@ class Hlc:
         return self._last
 
     def follow(self, stamp: int) -> None:
-        """The next stamp is greater than this one, which a committed entry has: it holds, whatever its clock was."""
+        """Makes later stamps greater than this one from a committed entry, even if its clock was wrong."""
         self._last = max(self._last, stamp)
 
-    def is_astray(self, wall_ms: int) -> bool:
-        """The stamps are further ahead of this wall clock than clocks may differ: they order, and tell no time."""
+    def is_ahead_of_wall(self, wall_ms: int) -> bool:
+        """Whether the stamps exceed the wall clock by more than the allowed skew. They then give only order,
+        not time."""
         return physical_ms(self._last) > wall_ms + self._skew_ms_max

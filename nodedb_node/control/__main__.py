@@ -11,27 +11,27 @@ from importlib import import_module
 from pathlib import Path
 
 from nodedb_node import log
-from nodedb_node.admin.facts import State
-from nodedb_node.control.memory import Memory
+from nodedb_node.admin.facts import ProcessState
+from nodedb_node.control.memory import SharedProcessTable
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.errors import StartError
 from nodedb_node.host import patience
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.child import enter
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.child import init_process
 from nodedb_node.ids import CONTROL, Process
-from nodedb_node.imports import without_collection
-from nodedb_node.metadata.catalog import Catalog, Identity
+from nodedb_node.imports import without_garbage_collection
+from nodedb_node.metadata.catalog import Catalog, NodeIdentity, require_readable
 
 PROCESS = "nodedb_node.control.process"
 WORKERS_FIRST_SECONDS = 1.0  # workers start first: importing the HTTP server costs as much as their start
 IMPORT_SECONDS = 60.0
 
 
-def claimed(boot: Boot) -> Catalog:
+def open_catalog(boot: BootParams) -> Catalog:
     """Opens the node's catalog, and initializes it or checks that it belongs to this data directory."""
     catalog = Catalog.open(Path(boot.data_dir) / "catalog")
     try:
-        identity = Identity(cluster_id=boot.cluster_id, node_id=boot.node_id, groups=boot.groups)
+        identity = NodeIdentity(cluster_id=boot.cluster_id, node_id=boot.node_id, groups=boot.groups)
         catalog.claim(identity, boot.node_generation)
     except StartError:
         catalog.close()
@@ -40,18 +40,18 @@ def claimed(boot: Boot) -> Catalog:
 
 
 def let_workers_start(
-    boot: Boot, memory: Memory, turn: Callable[[], None], seconds: float = WORKERS_FIRST_SECONDS
+    boot: BootParams, memory: SharedProcessTable, turn: Callable[[], None], seconds: float = WORKERS_FIRST_SECONDS
 ) -> bool:
     """Waits up to `seconds` until no worker is starting, and returns whether none is. Calls `turn` whenever control's
     wake-up eventfd fires, because workers need the ACL users from control before they can serve."""
 
     def starting() -> bool:
-        return any(memory.life(Process(worker + 1)).state is State.STARTING for worker in range(boot.workers))
+        return any(memory.life(Process(worker + 1)).state is ProcessState.STARTING for worker in range(boot.workers))
 
-    return answer_while(starting, boot, turn, seconds)
+    return serve_workers_while(starting, boot, turn, seconds)
 
 
-def answer_while(waits: Callable[[], bool], boot: Boot, turn: Callable[[], None], seconds: float) -> bool:
+def serve_workers_while(waits: Callable[[], bool], boot: BootParams, turn: Callable[[], None], seconds: float) -> bool:
     """Calls `turn` whenever control's eventfd fires, until waits() is false. Returns False on timeout."""
     bell = boot.bell_fds[CONTROL]
     poll = select.poll()
@@ -67,12 +67,12 @@ def answer_while(waits: Callable[[], bool], boot: Boot, turn: Callable[[], None]
     return True
 
 
-def import_process(boot: Boot, done: threading.Event) -> None:
+def import_control_modules(boot: BootParams, done: threading.Event) -> None:
     """Imports the rest of control. Runs in a thread, so that the main thread can still send workers the ACL users."""
-    if boot.joins:
-        patience.step_back()
+    if boot.is_first_start_of_member:
+        patience.lower_priority()
     try:
-        with without_collection():
+        with without_garbage_collection():
             import_module(PROCESS)
     finally:
         done.set()
@@ -81,21 +81,24 @@ def import_process(boot: Boot, done: threading.Event) -> None:
 
 def main() -> int:
     """Runs until the node stops. The exit code tells the supervisor whether a restart can help."""
-    boot = enter(sys.argv)
+    boot = init_process(sys.argv)
     try:
-        memory = Memory(boot.shm_fd, boot.bell_fds)
-        with claimed(boot) as catalog:
+        require_readable(Path(boot.data_dir) / "catalog")
+        memory = SharedProcessTable(boot.shm_fd, boot.bell_fds)
+        with open_catalog(boot) as catalog:
             users = UserSync(boot, memory, catalog)
             imported = threading.Event()
-            imports = threading.Thread(target=import_process, args=(boot, imported), daemon=True)
+            imports = threading.Thread(target=import_control_modules, args=(boot, imported), daemon=True)
             if boot.pins[CONTROL]:  # control has its own core, so the imports slow down no worker
                 imports.start()
-            let_workers_start(boot, memory, users.turn)
+            let_workers_start(boot, memory, users.process_worker_messages)
             if not boot.pins[CONTROL]:
                 imports.start()
-            if not answer_while(lambda: not imported.is_set(), boot, users.turn, patience.SECONDS):
-                patience.hurry(imports)
-                answer_while(lambda: not imported.is_set(), boot, users.turn, IMPORT_SECONDS)
+            if not serve_workers_while(
+                lambda: not imported.is_set(), boot, users.process_worker_messages, patience.SECONDS
+            ):
+                patience.restore_priority(imports)
+                serve_workers_while(lambda: not imported.is_set(), boot, users.process_worker_messages, IMPORT_SECONDS)
             from nodedb_node.control.process import run
 
             run(boot, memory, catalog, users)

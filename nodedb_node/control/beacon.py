@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
 from nodedb_node import log
-from nodedb_node.rpc.addresses import Place
+from nodedb_node.rpc.addresses import NodeAddresses
 from nodedb_node.transport.credentials.verify import ANYONE, PeerIdentity
 from nodedb_node.transport.quic import Credentials
 
@@ -31,7 +31,7 @@ READ_MAX = 64  # datagrams read per wake-up
 SIGNS = b"nodedb-node place 1 "
 
 
-class Said(Struct, frozen=True):
+class AddressAnnouncement(Struct, frozen=True):
     """An announcement datagram. `certificate` and `signature` are empty in insecure mode."""
 
     cluster_id: str
@@ -40,7 +40,7 @@ class Said(Struct, frozen=True):
     signature: bytes = b""
 
 
-class Beacon:
+class MulticastBeacon:
     """The multicast socket on which one control process sends and receives announcements."""
 
     def __init__(
@@ -49,12 +49,12 @@ class Beacon:
         own: str,
         cluster_id: str,
         credentials: Credentials,
-        heard: Callable[[Place], None],
+        heard: Callable[[NodeAddresses], None],
     ) -> None:
         """own: the address of the interface to use. Raises OSError if it has no multicast or the port is taken."""
         self._group, self._cluster_id, self._credentials, self._heard = group, cluster_id, credentials, heard
         # By node id: the last verified address, and until when repeated announcements of that address are ignored.
-        self._verified: dict[str, tuple[Place, float]] = {}
+        self._verified: dict[str, tuple[NodeAddresses, float]] = {}
         self._socket = sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # nodes on one machine share the port
@@ -66,16 +66,16 @@ class Beacon:
         except OSError:
             sock.close()
             raise
-        asyncio.get_running_loop().add_reader(sock, self._read)
+        asyncio.get_running_loop().add_reader(sock, self._receive_announcements)
 
-    def say(self, place: Place) -> None:
+    def announce_address(self, place: NodeAddresses) -> None:
         """Sends one announcement. A node that misses it gets the next."""
         body = msgspec.msgpack.encode(place)
-        said = Said(self._cluster_id, body)
+        said = AddressAnnouncement(self._cluster_id, body)
         if not self._credentials.insecure:
             own = self._credentials.own()
-            signature = own.key.sign(self._signed(body), ec.ECDSA(hashes.SHA256()))
-            said = Said(self._cluster_id, body, own.certificate.public_bytes(Encoding.DER), signature)
+            signature = own.key.sign(self._signed_payload(body), ec.ECDSA(hashes.SHA256()))
+            said = AddressAnnouncement(self._cluster_id, body, own.certificate.public_bytes(Encoding.DER), signature)
         try:
             self._socket.sendto(msgspec.msgpack.encode(said), self._group)
         except OSError as error:
@@ -85,24 +85,24 @@ class Beacon:
         asyncio.get_running_loop().remove_reader(self._socket)
         self._socket.close()
 
-    def _read(self) -> None:
+    def _receive_announcements(self) -> None:
         for _ in range(READ_MAX):
             try:
                 raw = self._socket.recv(DATAGRAM_MAX)
             except OSError:
                 return
-            place = self._believed(raw)
+            place = self._verify_announcement(raw)
             if place is not None:
                 self._heard(place)
 
-    def _believed(self, raw: bytes) -> Place | None:
+    def _verify_announcement(self, raw: bytes) -> NodeAddresses | None:
         """Returns the announced address. Returns None if the message is malformed, from another cluster, not signed by
         a member, or repeats one that was just verified."""
         try:
-            said = msgspec.msgpack.decode(raw, type=Said)
+            said = msgspec.msgpack.decode(raw, type=AddressAnnouncement)
             if said.cluster_id != self._cluster_id:
                 return None
-            place = msgspec.msgpack.decode(said.place, type=Place)
+            place = msgspec.msgpack.decode(said.place, type=NodeAddresses)
         except msgspec.DecodeError:
             return None
         known, until_s = self._verified.get(place.node_id, (None, 0.0))
@@ -115,22 +115,22 @@ class Beacon:
         self._verified[place.node_id] = place, time.monotonic() + REPEAT_S
         return place
 
-    def _is_signed(self, said: Said, place: Place) -> bool:
-        found = self._credentials.judge([said.certificate], ANYONE)
+    def _is_signed(self, said: AddressAnnouncement, place: NodeAddresses) -> bool:
+        found = self._credentials.verify_peer_chain([said.certificate], ANYONE)
         if not isinstance(found, PeerIdentity) or found.node_id != place.node_id:
             return False
-        key = x509_key(said.certificate)
+        key = certificate_public_key(said.certificate)
         try:
-            key.verify(said.signature, self._signed(said.place), ec.ECDSA(hashes.SHA256()))
+            key.verify(said.signature, self._signed_payload(said.place), ec.ECDSA(hashes.SHA256()))
         except InvalidSignature:
             return False
         return True
 
-    def _signed(self, place: bytes) -> bytes:
+    def _signed_payload(self, place: bytes) -> bytes:
         return SIGNS + self._cluster_id.encode() + place
 
 
-def x509_key(certificate: bytes) -> ec.EllipticCurvePublicKey:
+def certificate_public_key(certificate: bytes) -> ec.EllipticCurvePublicKey:
     """Returns the public key of a certificate that has passed verification, and is therefore P-256."""
     from cryptography import x509
 

@@ -20,44 +20,46 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.config import host_and_port
-from nodedb_node.control.beacon import Beacon
-from nodedb_node.host.boot import Boot
+from nodedb_node.control.beacon import MulticastBeacon
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import CONTROL, NodeId
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.rpc import addresses
-from nodedb_node.rpc.addresses import AddressExchange, Place
+from nodedb_node.rpc.addresses import AddressExchange, NodeAddresses
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus
-from nodedb_node.transport.addresses import Addresses, Search, own_host
-from nodedb_node.transport.interface import Address, Answer, Arrival, Message
-from nodedb_node.transport.nodelane import NodeLane
+from nodedb_node.transport.addresses import AddressBook, NodeSearch, choose_own_host
+from nodedb_node.transport.interface import Address, Answer, Message, ReceivedMessage
+from nodedb_node.transport.nodelane import ProcessTransport
 
 CALL_MS = 2_000
 ANYWHERE = ("0.0.0.0", "::")
 
 
-class Discovery:
-    """One control process's search for the other nodes. `tick` is called every second, and `ask` for each node whose
-    connection opens."""
+class NodeDiscovery:
+    """One control process's search for the other nodes. `tick` is called every second, and `exchange_addresses`
+    for each node whose connection opens."""
 
-    def __init__(self, boot: Boot, known: Addresses, lane: NodeLane, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, boot: BootParams, known: AddressBook, lane: ProcessTransport, changed: Callable[[], None]
+    ) -> None:
         """changed: called when new node addresses have been learned."""
         self._boot, self._known, self._lane, self._changed = boot, known, lane, changed
         self.replies_elsewhere: Callable[[str, str], bool] = lambda node_id, host: False  # see Liveness
-        self._search = Search()
+        self._search = NodeSearch()
         self._seeds = [Address(*host_and_port(seed)) for seed in boot.config.peers.seeds]
         self._seen_as: dict[str, str] = {}  # by node id, the address at which that node sees this one
         self._others: Sequence[NodeId] = ()
         self._cluster: Cluster | None = None
         self._told_removed = False
-        self._beacon: Beacon | None = None
+        self._beacon: MulticastBeacon | None = None
         self._deaf = (
             boot.ports.peers_host in ANYWHERE or ":" in boot.ports.peers_host or not boot.config.peers.multicast
         )
-        lane.answers[Type.PLACES] = self._answer
+        lane.answers[Type.PLACES] = self._answer_address_request
 
-    def follow(self, cluster: Cluster) -> None:
+    def on_members_changed(self, cluster: Cluster) -> None:
         """Updates the list of other nodes from the member list."""
         self._cluster = cluster
         self._others = [NodeId(node.node_id) for node in cluster.nodes if node.node_id != self._boot.node_id]
@@ -72,49 +74,49 @@ class Discovery:
     def host(self, known: str) -> str:
         """Returns this node's external host, for a node that listens on all addresses: `known` (the previous host) if
         some peer still sees the node there or none has reported, otherwise the host that most peers see."""
-        return own_host(known, [seen for node, seen in self._seen_as.items() if node in self._others])
+        return choose_own_host(known, [seen for node, seen in self._seen_as.items() if node in self._others])
 
     # ---- exchanging addresses with reachable nodes ----
 
-    def ask(self, node: NodeId) -> None:
+    def exchange_addresses(self, node: NodeId) -> None:
         """Sends the known addresses to the node and asks for the ones it knows."""
         endpoint = self._lane.endpoint
         if endpoint is not None:
-            number = self._cluster.number_of(self._boot.node_id) if self._cluster else 0
+            number = self._cluster.node_number_for_id(self._boot.node_id) if self._cluster else 0
             question = Message(Type.PLACES, addresses.encode(AddressExchange(places=self._known.all, number=number)))
-            endpoint.hub.call(node, CONTROL, Kind.QUERY, question, CALL_MS, partial(self._answered, node))
+            endpoint.hub.call(node, CONTROL, Kind.QUERY, question, CALL_MS, partial(self._on_address_reply, node))
 
-    def _answered(self, node: NodeId, end: Answer | AnyStatus) -> None:
+    def _on_address_reply(self, node: NodeId, end: Answer | AnyStatus) -> None:
         if not isinstance(end, Answer):
             return  # the node did not reply; its version may lack discovery
-        word = self._read(node, end.body)
+        word = self._merge_addresses(node, end.body)
         self._told_removed |= word.removed
         if word.seen_as:
             self._seen_as[node] = word.seen_as
 
-    def _answer(self, arrival: Arrival) -> bytes:
-        question = self._read(arrival.peer, arrival.body)
+    def _answer_address_request(self, arrival: ReceivedMessage) -> bytes:
+        question = self._merge_addresses(arrival.peer, arrival.body)
         removed = self._cluster is not None and self._cluster.has_removed(question.number)
         return addresses.encode(
-            AddressExchange(places=self._known.all, seen_as=self._seen_at(arrival.peer), removed=removed)
+            AddressExchange(places=self._known.all, seen_as=self._observed_host(arrival.peer), removed=removed)
         )
 
-    def _read(self, node: NodeId, body: bytes) -> AddressExchange:
+    def _merge_addresses(self, node: NodeId, body: bytes) -> AddressExchange:
         try:
             word = addresses.decode(body)
         except msgspec.DecodeError:
             return AddressExchange()
-        seen = self._seen_at(node)
+        seen = self._observed_host(node)
         found = [replace(one, host=seen) if one.node_id == node and not one.host else one for one in word.places]
-        self._hear(found, node)
+        self._learn_addresses(found, node)
         return word
 
-    def _seen_at(self, node: NodeId) -> str:
+    def _observed_host(self, node: NodeId) -> str:
         endpoint = self._lane.endpoint
         conn = None if endpoint is None else endpoint.connection(node, CONTROL)
         return "" if endpoint is None or conn is None else endpoint.path(conn).address[0]
 
-    def _hear(self, found: Sequence[Place], said_by: str) -> None:
+    def _learn_addresses(self, found: Sequence[NodeAddresses], said_by: str) -> None:
         if self._known.learn(found, said_by):
             self._changed()
 
@@ -127,35 +129,36 @@ class Discovery:
         if endpoint is None or not self._others or endpoint.hub.sessions.draining:
             return
         if self._beacon is None and not self._deaf:
-            self._listen()
+            self._open_multicast()
         if all(node in replying or endpoint.hub.link_of(node, CONTROL) is not None for node in self._others):
-            self._search.found()
+            self._search.reset()
             return
         reached = [endpoint.connection(node, CONTROL) for node in self._others]
         ours = Address(self._boot.ports.peers_host, self._boot.ports.peers[0])
         known = {Address(*endpoint.path(conn).address) for conn in reached if conn is not None}
         known |= {ours, *replying.values()}
-        place = self._search.next(time.monotonic(), [one for one in self._places() if one not in known])
+        place = self._search.next(time.monotonic(), [one for one in self._candidate_addresses() if one not in known])
         if place is not None:
-            endpoint.hub.dialler.seek(CONTROL, place)
+            endpoint.hub.dialler.dial_unknown_node(CONTROL, place)
             if self._beacon is not None:
-                self._beacon.say(self._known.own)
+                self._beacon.announce_address(self._known.own)
 
-    def _places(self) -> list[Address]:
+    def _candidate_addresses(self) -> list[Address]:
         return list(dict.fromkeys([*self._known.ever, *self._seeds]))
 
-    def _on_announcement(self, place: Place) -> None:
-        """Ignores a node that is running elsewhere: the announcement may be a copy's, and a true one is repeated."""
+    def _on_announcement(self, place: NodeAddresses) -> None:
+        """Learns an address from a multicast announcement, unless its node still replies at another address. The
+        announcement may then come from a copy, and a real one is repeated."""
         if not self.replies_elsewhere(place.node_id, place.host):
-            self._hear([place], "")
+            self._learn_addresses([place], "")
 
-    def _listen(self) -> None:
+    def _open_multicast(self) -> None:
         """Opens the multicast socket for address announcements. Tried only once, as a failure would repeat."""
         self._deaf = True
         group, credentials = host_and_port(self._boot.config.peers.multicast), self._lane.credentials
         assert credentials is not None, "the lane is open"
         try:
             own = self._boot.ports.peers_host
-            self._beacon = Beacon(group, own, self._boot.cluster_id, credentials, self._on_announcement)
+            self._beacon = MulticastBeacon(group, own, self._boot.cluster_id, credentials, self._on_announcement)
         except OSError as error:
             log.info("multicast discovery is unavailable", why=error)

@@ -17,16 +17,16 @@ from msgspec import Struct
 
 from nodedb_node.acl.messages import encode
 from nodedb_node.membership import documents
-from nodedb_node.membership.documents import Document, Places, Replace, Replaced
-from nodedb_node.rpc.orders import Check, Checked, Resume
+from nodedb_node.membership.documents import BackupIndexesReply, MetadataDocument, ReplaceDocument, ReplaceDocumentReply
+from nodedb_node.rpc.orders import CheckCollections, CheckReply, ResumeHaltedGroups, Scrub
 
 T = TypeVar("T", bound=Struct)
-Ended = Callable[[Replaced], None]
+Ended = Callable[[ReplaceDocumentReply], None]
 NOT_RUNNING = "worker 0 of this node is not running: try again in a moment"
-NOT_NOW = Replaced(False, NOT_RUNNING)
+NOT_NOW = ReplaceDocumentReply(False, NOT_RUNNING)
 
 
-class SharedDocuments:
+class ReplicatedMetadata:
     """One control process's cache of replicated cluster metadata (documents). `send` sends a message to worker 0, and
     returns False if it cannot."""
 
@@ -40,13 +40,13 @@ class SharedDocuments:
         """newest: each document's highest known version, including from before a restart. keep: stores these versions
         durably, or logs why it could not."""
         self._cluster_id, self._send, self._newest, self._keep = cluster_id, send, newest, keep
-        self._held: dict[int, Document] = {}
+        self._held: dict[int, MetadataDocument] = {}
         # The decoded member list: it is large, and read often.
-        self._members: tuple[Document | None, object] = None, None
+        self._members: tuple[MetadataDocument | None, object] = None, None
         self._watching: dict[int, Callable[[], None]] = {}
         self._asked: dict[int, Ended] = {}
-        self._finding: dict[int, Callable[[Places], None]] = {}
-        self._checking: dict[int, Callable[[Checked | str], None]] = {}
+        self._finding: dict[int, Callable[[BackupIndexesReply], None]] = {}
+        self._checking: dict[int, Callable[[CheckReply | str], None]] = {}
         self._next_request = 1
 
     def watch(self, number: int, changed: Callable[[], None]) -> None:
@@ -68,29 +68,31 @@ class SharedDocuments:
             return None
         if number == documents.MEMBERS and self._members[0] is held:
             return cast("T | None", self._members[1])
-        found = documents.unpack(held.data, self._cluster_id, kind)
+        found = documents.decode_if_same_cluster(held.data, self._cluster_id, kind)
         if number == documents.MEMBERS:
             self._members = held, found
         return found
 
     def replace(self, number: int, content: Struct, ended: Ended) -> None:
         """Replaces the document, provided that it still has the version that `read` returns now."""
-        held = self._held.get(number, Document(number, 0))
+        held = self._held.get(number, MetadataDocument(number, 0))
         request, self._next_request = self._next_request, self._next_request + 1
-        wanted = Replace(number, held.version, documents.pack(self._cluster_id, content))
+        wanted = ReplaceDocument(number, held.version, documents.encode_with_cluster_id(self._cluster_id, content))
         self._asked[request] = ended
         if not self._send(documents.REPLACE, request, encode(wanted)):
-            self._end(request, NOT_NOW)
+            self._complete_replacement(request, NOT_NOW)
 
-    def find_places(self, found: Callable[[Places], None]) -> None:
+    def find_backup_indexes(self, found: Callable[[BackupIndexesReply], None]) -> None:
         """Asks worker 0 for a consistent cut across the cluster (one log index per vShard), and calls `found` with
         it."""
         request, self._next_request = self._next_request, self._next_request + 1
         self._finding[request] = found
         if not self._send(documents.FIND_PLACES, request, b""):
-            self._finding.pop(request)(Places([], NOT_RUNNING))
+            self._finding.pop(request)(BackupIndexesReply([], NOT_RUNNING))
 
-    def check(self, order: Check | Resume, ended: Callable[[Checked | str], None]) -> None:
+    def run_data_check(
+        self, order: CheckCollections | ResumeHaltedGroups | Scrub, ended: Callable[[CheckReply | str], None]
+    ) -> None:
         """Has worker 0 carry out one request of the operator's data check and repair (`nodedb-node check`). `ended`
         gets the result, or an error text."""
         request, self._next_request = self._next_request, self._next_request + 1
@@ -98,10 +100,10 @@ class SharedDocuments:
         if not self._send(documents.CHECK, request, encode(order)):
             self._checking.pop(request)(NOT_RUNNING)
 
-    def take(self, kind: int, request: int, data: bytes) -> bool:
+    def handle_message(self, kind: int, request: int, data: bytes) -> bool:
         """Handles a message from worker 0. Returns False if this class does not handle its type."""
         if kind == documents.DOCUMENT:
-            told = msgspec.msgpack.decode(data, type=Document)
+            told = msgspec.msgpack.decode(data, type=MetadataDocument)
             newest = self._newest.get(told.number, 0)
             if told.version < newest:
                 return True
@@ -112,27 +114,27 @@ class SharedDocuments:
             if changed := self._watching.get(told.number):
                 changed()
         elif kind == documents.REPLACED:
-            self._end(request, msgspec.msgpack.decode(data, type=Replaced))
+            self._complete_replacement(request, msgspec.msgpack.decode(data, type=ReplaceDocumentReply))
         elif kind == documents.PLACES:
             if found := self._finding.pop(request, None):
-                found(msgspec.msgpack.decode(data, type=Places))
+                found(msgspec.msgpack.decode(data, type=BackupIndexesReply))
         elif kind == documents.CHECKED:
             if ended := self._checking.pop(request, None):
-                ended(msgspec.msgpack.decode(data, type=Checked | str))
+                ended(msgspec.msgpack.decode(data, type=CheckReply | str))
         else:
             return False
         return True
 
-    def lost(self) -> None:
+    def fail_pending_requests(self) -> None:
         """Fails all pending requests, because worker 0 has died."""
         for request in list(self._asked):
-            self._end(request, NOT_NOW)
+            self._complete_replacement(request, NOT_NOW)
         for request in list(self._finding):
-            self._finding.pop(request)(Places([], NOT_RUNNING))
+            self._finding.pop(request)(BackupIndexesReply([], NOT_RUNNING))
         for request in list(self._checking):
             self._checking.pop(request)(NOT_RUNNING)
 
-    def _end(self, request: int, how: Replaced) -> None:
+    def _complete_replacement(self, request: int, how: ReplaceDocumentReply) -> None:
         ended = self._asked.pop(request, None)
         if ended is not None:
             ended(how)

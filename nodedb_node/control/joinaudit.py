@@ -51,7 +51,14 @@ class RecordFile:
         record = replace(record, token=record.token[:TEXT_MAX], reason=record.reason[:TEXT_MAX])
         record = replace(record, node_id=record.node_id[:TEXT_MAX])
         records = [one for one in self.records if one is not replaces]
-        same = next((one for one in records if one.outcome != "unknown" and _kind(one) == _kind(record)), None)
+        same = next(
+            (
+                one
+                for one in records
+                if one.outcome != "unknown" and _deduplication_key(one) == _deduplication_key(record)
+            ),
+            None,
+        )
         if same is not None:
             records.remove(same)
             record = replace(record, first_s=same.first_s, count=same.count + 1)
@@ -61,7 +68,7 @@ class RecordFile:
         return record
 
 
-def _kind(record: JoinRecord) -> JoinRecord:
+def _deduplication_key(record: JoinRecord) -> JoinRecord:
     """Returns the record without the fields in which repetitions differ."""
     return replace(record, first_s=0, last_s=0, count=0)
 

@@ -7,22 +7,22 @@ see. A worker with a replica uses Raft's current state, whether or not control i
 
 from __future__ import annotations
 
-from nodedb_node.control.memory import Memory
-from nodedb_node.host.boot import Boot
+from nodedb_node.control.memory import SharedProcessTable
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import Group, Process
 from nodedb_node.membership.cluster import lane_number, node_of
 from nodedb_node.native import page, shm
-from nodedb_node.native.metrics import read_splits, routing_words
+from nodedb_node.native.metrics import read_group_splits, routing_fingerprint
 from nodedb_node.partition import groups_of_worker
-from nodedb_node.routing.table import Leader, after_splits, led
+from nodedb_node.routing.table import Leader, routes_after_splits, routes_with_leaders
 
 NOBODY = Leader(0, 0)
 
 
-class Leaders:
+class LeaderRoutePublisher:
     """Tracks the group leaders, and publishes them in the node's routing table."""
 
-    def __init__(self, boot: Boot, memory: Memory) -> None:
+    def __init__(self, boot: BootParams, memory: SharedProcessTable) -> None:
         self._shared = memory.shared
         self._node = boot.node_number
         self._groups = {
@@ -31,28 +31,28 @@ class Leaders:
         }
         self.splits = boot.bound_splits  # splits that workers know of: new group → its first vShard
         self._known: dict[int, Leader] = {}
-        self._seen: list[tuple[bytes, int]] = []  # each worker's routing data and state at the last look()
-        self._routes = page.Page(self._shared).routes()
+        self._seen: list[tuple[bytes, int]] = []  # each worker's routing data and state at the last refresh_routes()
+        self._routes = page.RoutingTableReader(self._shared).routes()
 
-    def look_at_splits(self) -> None:
+    def sync_splits(self) -> None:
         """Updates the routing table with the group splits that workers have learned of."""
         new = {}
         for process, groups in self._groups.items():
-            for child, first in read_splits(self._shared.metrics(process)).items():
+            for child, first in read_group_splits(self._shared.metrics(process)).items():
                 if child not in self.splits:
                     self.splits[child] = new[child] = first
                     groups.append(Group(child))
         if new:
-            self._routes = after_splits(self._routes, new)
-            page.write(self._shared, self._routes)
+            self._routes = routes_after_splits(self._routes, new)
+            page.publish_routing_table(self._shared, self._routes)
 
-    def look(self) -> None:
+    def refresh_routes(self) -> None:
         """Updates the routing table with changed leaders and group splits. It is cheap when nothing has changed."""
-        seen = [(routing_words(self._shared.metrics(one)), self._shared.info(one).state) for one in self._groups]
+        seen = [(routing_fingerprint(self._shared.metrics(one)), self._shared.info(one).state) for one in self._groups]
         if seen == self._seen:
             return
         self._seen = seen
-        self.look_at_splits()
+        self.sync_splits()
         changed = {}
         for process, groups in self._groups.items():
             if self._shared.info(process).state != shm.READY:
@@ -66,5 +66,5 @@ class Leaders:
                     changed[int(group)] = heard
         if changed:
             self._known |= changed
-            self._routes = led(self._routes, changed)
-            page.write(self._shared, self._routes)
+            self._routes = routes_with_leaders(self._routes, changed)
+            page.publish_routing_table(self._shared, self._routes)

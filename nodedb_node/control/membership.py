@@ -22,38 +22,38 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_s
 from nodedb_node.control.usersync import UserSync
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.datadir import note_removal, write_cluster
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.datadir import mark_node_removed, write_cluster_json
 from nodedb_node.membership import documents, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.membership.documents import Members, Replaced, Token
-from nodedb_node.membership.joinwire import BY_SECRET, Request
-from nodedb_node.membership.placement import holders
+from nodedb_node.membership.documents import JoinToken, MembersDocument, ReplaceDocumentReply
+from nodedb_node.membership.joinwire import BY_SECRET, JoinRequest
+from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.membership.rules import Refused
 from nodedb_node.placement import splits, table, workers
-from nodedb_node.rpc.orders import Check, Checked, Resume
-from nodedb_node.transport.addresses import Addresses, place_of
+from nodedb_node.rpc.orders import CheckCollections, CheckReply, ResumeHaltedGroups, Scrub
+from nodedb_node.transport.addresses import AddressBook, announced_addresses
 
 T = TypeVar("T")
-Decide = Callable[[Members], Members]
+Decide = Callable[[MembersDocument], MembersDocument]
 AGAIN_S = 0.05
 DECIDE_S = 10.0
 GATHER_S = 60.0
 
 
-class Behind(Refused):
+class StaleMemberList(Refused):
     """This node's copy of the member list is still older than the list that it received when it joined."""
 
 
-class Membership:
+class MembershipManager:
     """The member list as one control process knows it. `changed` is called with the cluster whenever it changes."""
 
-    def __init__(self, boot: Boot, users: UserSync, places: Addresses) -> None:
+    def __init__(self, boot: BootParams, users: UserSync, places: AddressBook) -> None:
         # The member list as replicated, without discovered addresses; None on a single node.
         self._listed = boot.cluster
         self.host: Callable[[str], str] = lambda known: known  # finds this node's host if it listens on all addresses
         # The member list, with each node's listed address replaced by the one discovered most recently.
-        self.cluster = None if boot.cluster is None else places.applied(boot.cluster)
+        self.cluster = None if boot.cluster is None else places.with_known_addresses(boot.cluster)
         self.left = False
         # If restarting with a new number of workers has failed: that number, otherwise 0. It is kept until the member
         # list no longer asks for it.
@@ -65,62 +65,67 @@ class Membership:
         # By backup id, until when that backup needs this node to keep a replica of every group.
         self._backups = {"": time.monotonic() + GATHER_S} if gathers else {}
         self._documents = users.documents
-        self._documents.watch(documents.MEMBERS, self._follow)
-        self._follow()
+        self._documents.watch(documents.MEMBERS, self._on_member_list)
+        self._on_member_list()
 
     @property
-    def members(self) -> Members:
-        """The newest member list that this node knows. Raises Behind while the local replica of the list is older than
-        the list received on joining."""
-        found = self._documents.read(documents.MEMBERS, Members)
+    def members(self) -> MembersDocument:
+        """The newest member list that this node knows. Raises StaleMemberList while the local replica of the list is
+        older than the list received on joining."""
+        found = self._documents.read(documents.MEMBERS, MembersDocument)
         if found and self.cluster and found.cluster.epoch < self.cluster.epoch:
             if len(self.cluster.nodes) == 1:
-                return Members(
-                    splits.including(self.cluster, self.splits)
+                return MembersDocument(
+                    splits.with_applied_splits(self.cluster, self.splits)
                 )  # this node was recovered as a one-node cluster, so no other node can know a newer list
-            raise Behind("this node has not caught up with the cluster yet: try again in a moment, or ask another one")
+            raise StaleMemberList(
+                "this node has not caught up with the cluster yet: try again in a moment, or ask another one"
+            )
         if found is None or len(found.cluster.nodes) == 1:
             alone = found is not None or self.cluster is None or len(self.cluster.nodes) == 1
-            cluster = self._alone() if alone else self.cluster
+            cluster = self._single_node_cluster() if alone else self.cluster
             assert cluster is not None
-            found = Members(splits.including(cluster, self.splits), found.tokens if found else ())
+            found = MembersDocument(splits.with_applied_splits(cluster, self.splits), found.tokens if found else ())
         return found
 
     @property
-    def tokens(self) -> tuple[Token, ...]:
-        found = self._documents.read(documents.MEMBERS, Members)
+    def tokens(self) -> tuple[JoinToken, ...]:
+        found = self._documents.read(documents.MEMBERS, MembersDocument)
         return found.tokens if found else ()
 
     @property
     def me(self) -> Node:
         """Returns this node's entry in the member list, or the entry that it will have once it is in a cluster."""
-        cluster = self.cluster or self._alone()
-        return cluster.node(cluster.number_of(self._boot.node_id))
+        cluster = self.cluster or self._single_node_cluster()
+        return cluster.node(cluster.node_number_for_id(self._boot.node_id))
 
-    def _alone(self) -> Cluster:
+    def _single_node_cluster(self) -> Cluster:
         """Returns a cluster of only this node, with its current address and settings."""
         boot = self._boot
         if self.cluster is None:
-            me = here(boot, 1, was_alone=True)
+            me = own_member_entry(boot, 1, was_alone=True)
             cluster = Cluster(boot.cluster_id, boot.groups, boot.workers, (me,), numbers=1, level=levels.OWN)
             return replace(cluster, folders=boot.node_folders, founding_level=levels.OWN)
         known = self.cluster.node(boot.node_number)
-        me = replace(here(boot, known.number, known.was_alone), worker_count=_own_count(self.cluster, boot.workers))
+        me = replace(
+            own_member_entry(boot, known.number, known.was_alone),
+            worker_count=_worker_count_override(self.cluster, boot.workers),
+        )
         return replace(self.cluster, nodes=(me,))
 
-    def _follow(self) -> None:
+    def _on_member_list(self) -> None:
         """Adopts the replicated member list if it is newer. Called at start-up and whenever that list changes."""
-        found = self._documents.read(documents.MEMBERS, Members)
+        found = self._documents.read(documents.MEMBERS, MembersDocument)
         if found is None or (self.cluster is None and len(found.cluster.nodes) == 1):
             return
         if self.cluster is not None and found.cluster.epoch <= self.cluster.epoch:
             return  # an outdated version, from a replica that is catching up
-        if not found.cluster.number_of(self._boot.node_id):
+        if not found.cluster.node_number_for_id(self._boot.node_id):
             self.leave()
             return
         before = {node.number for node in self.cluster.nodes} if self.cluster else {1}
         if self._listed is not None:
-            self._places.follow(self._listed, found.cluster)
+            self._places.drop_superseded(self._listed, found.cluster)
         self._listed = found.cluster
         if found.cluster.level > levels.OWN:
             log.error(
@@ -128,7 +133,7 @@ class Membership:
                 "that version"
             )
             os.kill(self._boot.supervisor_pid, signal.SIGTERM)
-        self._adopt(self._places.applied(found.cluster))
+        self._adopt_member_list(self._places.with_known_addresses(found.cluster))
         now = {node.number for node in found.cluster.nodes}
         if now != before:
             log.info("the cluster's nodes", nodes=sorted(now), new=sorted(now - before), gone=sorted(before - now))
@@ -136,47 +141,47 @@ class Membership:
     def leave(self) -> None:
         """Records that the cluster has removed this node, in memory and in the data directory."""
         if not self.left:
-            note_removal(self._boot.data_dir)
+            mark_node_removed(self._boot.data_dir)
             self.left = True
             log.warning("this node is no longer a member of the cluster, and its directory cannot be used again")
 
-    def _adopt(self, cluster: Cluster) -> None:
+    def _adopt_member_list(self, cluster: Cluster) -> None:
         """Makes `cluster` current: stores it for the next start, and tells the workers and the rest of control."""
         self.cluster = cluster
-        write_cluster(self._boot.data_dir, cluster)
-        self._users.tell_cluster(cluster)
+        write_cluster_json(self._boot.data_dir, cluster)
+        self._users.broadcast_cluster(cluster)
         self.changed(cluster)
 
-    def look_at_places(self) -> None:
+    def apply_discovered_addresses(self) -> None:
         """Applies newly discovered node addresses to the cluster."""
         if self.cluster is None or self.left:
             return
-        before, now = self.cluster, self._places.applied(self.cluster)
+        before, now = self.cluster, self._places.with_known_addresses(self.cluster)
         if now != before:
-            self._adopt(now)
+            self._adopt_member_list(now)
             moved = {node.number: node.host for node, old in zip(now.nodes, before.nodes, strict=True) if node != old}
             log.info("node addresses changed", hosts=" ".join(f"{node}={host}" for node, host in moved.items()))
 
-    async def change(self, decide: Decide) -> Members:
+    async def change(self, decide: Decide) -> MembersDocument:
         """Replaces the member list by `decide` applied to its newest version, retrying after a lost race. Raises
         Refused on failure. If an attempt's outcome is unknown, the list is checked for the change before the retry."""
         loop, end, why = asyncio.get_running_loop(), time.monotonic() + DECIDE_S, "others keep changing it"
         while time.monotonic() < end:
             try:
                 members = self.members
-            except Behind as error:
+            except StaleMemberList as error:
                 why = str(error)
                 await asyncio.sleep(AGAIN_S)
                 continue
-            wanted = decide(replace(members, cluster=splits.including(members.cluster, self.splits)))
+            wanted = decide(replace(members, cluster=splits.with_applied_splits(members.cluster, self.splits)))
             if wanted == members:
                 return members
-            fitted = table.fitted(wanted.cluster, wall_s())
+            fitted = table.reconcile_table_with_nodes(wanted.cluster, wall_s())
             wanted = replace(wanted, cluster=replace(fitted, epoch=members.cluster.epoch + 1))
-            ended: asyncio.Future[Replaced] = loop.create_future()
-            self._documents.replace(documents.MEMBERS, wanted, partial(resolve, ended))
+            ended: asyncio.Future[ReplaceDocumentReply] = loop.create_future()
+            self._documents.replace(documents.MEMBERS, wanted, partial(resolve_future, ended))
             how = await ended
-            if how.done or self._documents.read(documents.MEMBERS, Members) == wanted:
+            if how.done or self._documents.read(documents.MEMBERS, MembersDocument) == wanted:
                 return wanted
             why = how.why or why
             await asyncio.sleep(AGAIN_S)  # wait for the newer member list to arrive
@@ -186,32 +191,34 @@ class Membership:
         """Like `change`, but `decide` gets and returns only the cluster, without the join tokens."""
         return (await self.change(lambda members: replace(members, cluster=decide(members.cluster)))).cluster
 
-    async def look_at_splits(self) -> None:
+    async def sync_splits(self) -> None:
         """Adds this node's group splits to the member list. The list lacks them if another node joined before all local
         workers had recovered."""
         if self.cluster is not None and max(self.splits, default=0) >= self.cluster.count:
             await self.change(lambda members: members)
 
-    async def announce(self) -> None:
+    async def update_own_entry(self) -> None:
         """Updates this node's entry in the member list, if it started with another address, other ports or another
         number of workers."""
         try:
             listed = self.members.cluster
-        except Behind:
+        except StaleMemberList:
             return
-        number = listed.number_of(self._boot.node_id)
+        number = listed.node_number_for_id(self._boot.node_id)
         if not number or self.left:
             return
         known = listed.node(number)
-        now = here(self._boot, known.number, known.was_alone)
+        now = own_member_entry(self._boot, known.number, known.was_alone)
         now = replace(now, host=now.host or self.host(known.host), intent=known.intent)
-        now = replace(now, worker_count=_own_count(listed, self._boot.workers), wanted_workers=known.wanted_workers)
+        now = replace(
+            now, worker_count=_worker_count_override(listed, self._boot.workers), wanted_workers=known.wanted_workers
+        )
         if self._failed_workers and self._failed_workers == known.wanted_workers:
             now = replace(now, wanted_workers=self._boot.workers)
         if now == known:
             return
         try:
-            await self.change(lambda members: rules.moved(members, now))
+            await self.change(lambda members: rules.update_address(members, now))
         except Refused as error:
             log.warning(
                 "the member list does not have this node's new address yet; will retry", host=now.host, why=error
@@ -220,83 +227,87 @@ class Membership:
         self._failed_workers = 0
         log.info("announced this node's new address", host=now.host, port=now.clients, workers=self._boot.workers)
 
-    def look_at_workers(self) -> None:
+    def restart_if_workers_changed(self) -> None:
         """Asks the supervisor to restart the node if an operator has changed its number of workers."""
         if self.me.wanted_workers not in (0, self._boot.workers, self._failed_workers) and not self.left:
             os.kill(self._boot.supervisor_pid, signal.SIGUSR1)
 
     # ---- operator requests ----
 
-    async def create_token(self, uses: int, ttl_s: int) -> tuple[str, Token]:
-        written, token = rules.new_token(secrets.token_bytes(rules.TOKEN_BYTES), wall_s(), ttl_s, uses)
-        await self.change(lambda members: rules.with_token(members, token, wall_s()))
+    async def create_token(self, uses: int, ttl_s: int) -> tuple[str, JoinToken]:
+        written, token = rules.new_join_token(secrets.token_bytes(rules.TOKEN_BYTES), wall_s(), ttl_s, uses)
+        await self.change(lambda members: rules.add_join_token(members, token, wall_s()))
         log.info("a join token was created", token=token.id, uses=uses, seconds=ttl_s)
         return written, token
 
     async def revoke_token(self, token_id: str) -> None:
-        await self.change(lambda members: rules.without_token(members, token_id))
+        await self.change(lambda members: rules.remove_join_token(members, token_id))
         log.info("a token was revoked", token=token_id)
 
     async def drain(self, number: int) -> None:
-        await self.change(lambda members: rules.draining(members, number))
+        await self.change(lambda members: rules.start_drain(members, number))
         log.info("draining a node", node=number)
 
-    async def stay(self, number: int) -> None:
-        await self.change(lambda members: rules.staying(members, number))
+    async def cancel_drain(self, number: int) -> None:
+        await self.change(lambda members: rules.cancel_drain(members, number))
         log.info("a drain was cancelled", node=number)
 
     async def remove(self, number: int) -> None:
         await self.change(lambda members: rules.without_node(members, number))
         log.info("a node was removed from the cluster", node=number)
 
-    async def lead(self, group: int, number: int) -> None:
+    async def assign_leader(self, group: int, number: int) -> None:
         """Assigns the group's leadership to node `number`, or to its default leader if `number` is 0."""
         await self.change(
-            lambda members: rules.led_by(members, group, number) if number else rules.led_in_turn(members, group)
+            lambda members: (
+                rules.set_preferred_leader(members, group, number)
+                if number
+                else rules.clear_preferred_leader(members, group)
+            )
         )
         log.info("a group was assigned another leader", group=group, node=number or "in turn")
 
-    async def gather(self, backup: str, gathers: bool) -> None:
+    async def replicate_for_backup(self, backup: str, gathers: bool) -> None:
         """If `gathers` is set, makes this node keep a replica of every group for GATHER_S seconds, on behalf of
         `backup`, which renews that by calling again. Otherwise gives up the extra replicas, unless another backup needs
         them."""
         if gathers:
             self._backups[backup] = time.monotonic() + GATHER_S
-            await self._gather(True)
+            await self._set_backup_replication(True)
         else:
             self._backups.pop(backup, None)
-            await self.look_at_gathering()
+            await self.expire_backup_replication()
 
-    async def look_at_gathering(self) -> None:
+    async def expire_backup_replication(self) -> None:
         """Stops replicating all groups to this node once every backup that needed them has finished or timed out."""
         now = time.monotonic()
         self._backups = {backup: until for backup, until in self._backups.items() if until > now}
         if self.cluster and self.me.number in self.cluster.gathering and not self._backups:
-            await self._gather(False)
+            await self._set_backup_replication(False)
 
-    async def _gather(self, gathers: bool) -> None:
+    async def _set_backup_replication(self, gathers: bool) -> None:
         number = self.me.number
         if gathers != (number in self.members.cluster.gathering):
-            await self.change(lambda members: rules.gathering(members, number, gathers))
+            await self.change(lambda members: rules.set_backup_follower(members, number, gathers))
             log.info(
                 "this node follows all groups, for a backup"
                 if gathers
                 else "this node follows only its own groups again"
             )
 
-    async def find_places(self) -> list[int]:
+    async def find_backup_indexes(self) -> list[int]:
         """Returns a consistent cut across the cluster: each vShard's last log index as of one point in time."""
-        found: asyncio.Future[documents.Places] = asyncio.get_running_loop().create_future()
-        self._documents.find_places(partial(resolve, found))
+        found: asyncio.Future[documents.BackupIndexesReply] = asyncio.get_running_loop().create_future()
+        self._documents.find_backup_indexes(partial(resolve_future, found))
         places = await found
         if places.why:
             raise Refused(places.why)
         return places.indexes
 
-    async def check(self, order: Check | Resume) -> Checked:
+    async def run_data_check(self, order: CheckCollections | ResumeHaltedGroups | Scrub) -> CheckReply:
         """Carries out one request of the operator's data check and repair (`nodedb-node check`). Raises Refused."""
-        ended: asyncio.Future[Checked | str] = asyncio.get_running_loop().create_future()
-        self._documents.check(order, partial(resolve, ended))
+        ended: asyncio.Future[CheckReply | str] = asyncio.get_running_loop().create_future()
+        self._documents.run_data_check(order, partial(resolve_future, ended))
         checked = await ended
         if isinstance(checked, str):
             raise Refused(checked)
@@ -305,62 +316,66 @@ class Membership:
     async def take_over(self, groups: Sequence[int]) -> None:
         """Assigns this node the leadership of those of `groups` that it has a replica of."""
         number = self.me.number
-        held = [group for group in groups if number in holders(self.members.cluster, group)]
+        held = [group for group in groups if number in planned_replica_nodes(self.members.cluster, group)]
         if not held:
             raise Refused("this node has no replica of these keys")
-        await self.change(lambda members: reduce(lambda now, group: rules.led_by(now, group, number), held, members))
+        await self.change(
+            lambda members: reduce(lambda now, group: rules.set_preferred_leader(now, group, number), held, members)
+        )
         log.info("this node is taking over another node's groups", groups=held)
 
     async def finish_upgrade(self, told: Mapping[int, int]) -> None:
         """Raises the cluster's log format version (apply level) after an upgrade. told: the highest version that each
         responding node supports, by node number."""
-        members = await self.change(lambda members: rules.upgraded(members, told))
+        members = await self.change(lambda members: rules.finish_upgrade(members, told))
         log.info("the upgrade is finished", level=members.cluster.level)
 
     async def join(
-        self, token_id: str, request: Request, seen_as: str, here_as: str, vacate: Decide | None = None
-    ) -> tuple[Members, Node]:
+        self, token_id: str, request: JoinRequest, seen_as: str, here_as: str, vacate: Decide | None = None
+    ) -> tuple[MembersDocument, Node]:
         """Adds the node that presented this join token, or the cluster's secret. seen_as and here_as are its address
         and ours on the join connection, which are used for nodes that have no configured host. vacate: removes the
         node's former identity in the same change, so that no group is planned with fewer replicas in between."""
         node = joined = request.node
 
-        def decide(members: Members) -> Members:
+        def decide(members: MembersDocument) -> MembersDocument:
             nonlocal joined
             members = vacate(members) if vacate else members
             nodes = tuple(replace(one, host=one.host or here_as) for one in members.cluster.nodes)
             members = replace(members, cluster=replace(members.cluster, nodes=nodes))
-            count = workers.of_joiner(members.cluster, request.workers, request.host_workers)
-            asking = replace(node, host=node.host or seen_as, worker_count=_own_count(members.cluster, count))
+            count = workers.count_for_joining_node(members.cluster, request.workers, request.host_workers)
+            asking = replace(
+                node, host=node.host or seen_as, worker_count=_worker_count_override(members.cluster, count)
+            )
             if token_id == BY_SECRET:
-                wanted, joined = rules.admitted(members, asking)
+                wanted, joined = rules.admit_node(members, asking)
             else:
-                wanted, joined = rules.with_node(members, token_id, asking, wall_s())
-            return replace(wanted, cluster=workers.with_bounds(wanted.cluster, joined, count))
+                wanted, joined = rules.add_node_using_token(members, token_id, asking, wall_s())
+            return replace(wanted, cluster=workers.split_at_worker_bounds(wanted.cluster, joined, count))
 
         members = await self.change(decide)
         log.info("a node joins", node=joined.number, id=joined.node_id, host=joined.host, token=token_id)
         return members, joined
 
 
-def _own_count(cluster: Cluster, count: int) -> int:
+def _worker_count_override(cluster: Cluster, count: int) -> int:
     """Returns the worker count to store in a node's member list entry: 0 if `count` is the cluster's default. Older
     software versions drop that field, which is harmless as it is 0 in every cluster that they can be members of."""
     return 0 if count == cluster.workers else count
 
 
-def resolve(ended: asyncio.Future[T], how: T) -> None:
+def resolve_future(ended: asyncio.Future[T], how: T) -> None:
     """Sets the future's result, unless it is done or cancelled."""
     if not ended.done():
         ended.set_result(how)
 
 
-def places_of(boot: Boot) -> Addresses:
+def initial_addresses(boot: BootParams) -> AddressBook:
     """Returns the address table of a starting process, which has only this node's address."""
-    return Addresses(place_of(here(boot, 0, was_alone=False), boot.node_generation))
+    return AddressBook(announced_addresses(own_member_entry(boot, 0, was_alone=False), boot.node_generation))
 
 
-def here(boot: Boot, number: int, was_alone: bool) -> Node:
+def own_member_entry(boot: BootParams, number: int, was_alone: bool) -> Node:
     """Returns this node's entry for the member list. Its host is "" if its external address is not known."""
     ports = boot.ports
     return Node(

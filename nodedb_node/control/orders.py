@@ -12,68 +12,69 @@ from msgspec import Struct
 
 from nodedb_node.clocks.system import wall_s
 from nodedb_node.control.joinserver import JoinServer
-from nodedb_node.control.membership import Membership
-from nodedb_node.control.mirroring import Mirroring
-from nodedb_node.control.splitting import Splits
+from nodedb_node.control.membership import MembershipManager
+from nodedb_node.control.mirroring import MirrorProcessManager
+from nodedb_node.control.splitting import GroupSplitter
 from nodedb_node.membership.rules import USES_MAX, Refused
 from nodedb_node.placement import splits, table
-from nodedb_node.placement.quorum import AtStake
+from nodedb_node.placement.quorum import QuorumAtRisk
 from nodedb_node.rpc.orders import (
     AnyOrder,
-    Audit,
-    Bar,
+    AuditStoredRows,
+    BackupIndexes,
+    BarNode,
     CancelMove,
-    Check,
-    CheckStop,
+    CheckCollections,
+    CheckNodeCanStop,
     CreateToken,
-    Done,
-    Drain,
-    FindPlaces,
+    DrainNode,
+    FindBackupIndexes,
     FinishUpgrade,
-    Gather,
+    GatherReplicas,
+    JoinTokenInfo,
     ListJoins,
     ListTokens,
+    ListTokensReply,
     MirrorOrder,
     MoveGroup,
+    MoveStarted,
     MoveVShard,
-    Moving,
-    Pause,
-    Places,
-    Remove,
-    Resume,
+    PauseBalancing,
+    RemoveNode,
+    ResumeHaltedGroups,
     RevokeToken,
+    Scrub,
     SetWorkers,
     SplitGroup,
-    Splitting,
-    Token,
-    Tokens,
-    Transfer,
-    Unpin,
+    SplitStarted,
+    SuccessReply,
+    TransferLeadership,
+    UnpinGroup,
 )
-from nodedb_node.storage.audit import Audits
+from nodedb_node.storage.audit import StoreAuditRunner
 
 if TYPE_CHECKING:
-    from nodedb_node.control.balancer import Balancer
-    from nodedb_node.control.safety import Safety
+    from nodedb_node.control.balancer import PlacementBalancer
+    from nodedb_node.control.safety import QuorumGuard
 
 SECONDS_MAX = 7 * 86_400
 NOTICED_S = 3.0  # a node's death has been detected everywhere after this long
 LOOK_S = 0.1
 
 
-class Orders:
+class AdminRequestHandler:
     """Carries out operators' requests (orders) in one control process."""
 
     def __init__(
         self,
-        membership: Membership,
+        membership: MembershipManager,
         joining: JoinServer,
         levels: Callable[[], Awaitable[Mapping[int, int]]],
-        balancer: Callable[[], Balancer | None],
-        safety: Callable[[], Safety | None],
-        splitting: Splits,
-        mirroring: Mirroring,
-        audits: Audits,
+        balancer: Callable[[], PlacementBalancer | None],
+        safety: Callable[[], QuorumGuard | None],
+        splitting: GroupSplitter,
+        mirroring: MirrorProcessManager,
+        audits: StoreAuditRunner,
     ) -> None:
         """levels: returns each responding node's highest log format version, by node number. balancer and safety return
         None while the node has no peers."""
@@ -81,68 +82,68 @@ class Orders:
         self._balancer, self._splitting, self._mirroring = balancer, splitting, mirroring
         self._membership, self._joining, self._levels = membership, joining, levels
 
-    async def carry_out(self, order: AnyOrder) -> Struct:
+    async def handle_request(self, order: AnyOrder) -> Struct:
         """Executes an operator's request and returns its reply. Raises Refused."""
         if isinstance(order, MirrorOrder):
-            return await self._mirroring.carry_out(order)
+            return await self._mirroring.handle_admin_request(order)
         match order:
             case CreateToken():
-                return await self._create(order)
+                return await self._create_token(order)
             case ListTokens():
                 now_s = wall_s()
                 valid = [one for one in self._membership.tokens if one.uses and one.expires_s > now_s]
-                return Tokens([Token(one.id, one.uses, one.expires_s) for one in valid])
+                return ListTokensReply([JoinTokenInfo(one.id, one.uses, one.expires_s) for one in valid])
             case ListJoins():
                 return await self._joining.records()
             case RevokeToken():
                 await self._membership.revoke_token(order.id)
-            case Drain(stay=True):
-                await self._membership.stay(order.node)
-            case Drain():
+            case DrainNode(stay=True):
+                await self._membership.cancel_drain(order.node)
+            case DrainNode():
                 await self._membership.drain(order.node)
-            case Remove():
-                await self._remove(order)
-            case Bar(node):
-                await self._needs_safety().bar(node)
-            case CheckStop():
-                await self._needs_safety().check_stop(self._membership.me.number)
+            case RemoveNode():
+                await self._remove_node(order)
+            case BarNode(node):
+                await self._require_safety_checks().bar_node(node)
+            case CheckNodeCanStop():
+                await self._require_safety_checks().check_node_can_stop(self._membership.me.number)
             case SetWorkers(node, count):
                 await self._set_workers(node, count)
             case FinishUpgrade():
                 await self._membership.finish_upgrade(await self._levels())
-            case Gather():
-                await self._membership.gather(order.backup, not order.ends)
-            case FindPlaces():
-                return Places(await self._membership.find_places())
-            case Check():
-                return await self._membership.check(order)
-            case Audit(token):
+            case GatherReplicas():
+                await self._membership.replicate_for_backup(order.backup, not order.ends)
+            case FindBackupIndexes():
+                return BackupIndexes(await self._membership.find_backup_indexes())
+            case CheckCollections() | Scrub():
+                return await self._membership.run_data_check(order)
+            case AuditStoredRows(token):
                 return self._audits.poll(token)
-            case Resume():
-                await self._membership.check(order)
-            case Transfer():
-                await self._membership.lead(order.group, order.node)
+            case ResumeHaltedGroups():
+                await self._membership.run_data_check(order)
+            case TransferLeadership():
+                await self._membership.assign_leader(order.group, order.node)
             case MoveGroup():
-                return await self._move(order)
+                return await self._move_group(order)
             case SplitGroup(group, at):
-                return Splitting(await self._splitting.split(group, at))
+                return SplitStarted(await self._splitting.split(group, at))
             case MoveVShard():
                 return await self._move_vshard(order)
             case CancelMove(group):
-                await self._membership.change_cluster(lambda cluster: table.cancel(cluster, group, wall_s()))
-            case Unpin(group):
-                await self._membership.change_cluster(lambda cluster: table.unpin(cluster, group))
-            case Pause(paused):
-                await self._membership.change_cluster(lambda cluster: table.pause(cluster, paused))
-        return Done()
+                await self._membership.change_cluster(lambda cluster: table.cancel_move(cluster, group, wall_s()))
+            case UnpinGroup(group):
+                await self._membership.change_cluster(lambda cluster: table.unpin_group(cluster, group))
+            case PauseBalancing(paused):
+                await self._membership.change_cluster(lambda cluster: table.set_balancing_paused(cluster, paused))
+        return SuccessReply()
 
-    def _needs_balancer(self) -> Balancer:
+    def _require_balancer(self) -> PlacementBalancer:
         balancer = self._balancer()
         if balancer is None:
             raise Refused("this node is alone: join other nodes first (nodedb-node token create)")
         return balancer
 
-    def _needs_safety(self) -> Safety:
+    def _require_safety_checks(self) -> QuorumGuard:
         safety = self._safety()
         if safety is None:
             raise Refused("this node is alone, so no other one can serve its keys")
@@ -151,28 +152,30 @@ class Orders:
     async def _set_workers(self, node: int, count: int) -> None:
         if self._membership.cluster is None:
             raise Refused(f"this node is alone: stop it, and start it with --workers {count}")
-        await self._needs_balancer().set_workers(node, count, self._needs_safety().check_stop)
+        await self._require_balancer().set_workers(node, count, self._require_safety_checks().check_node_can_stop)
 
-    async def _move_vshard(self, order: MoveVShard) -> Splitting:
-        cluster = await self._needs_balancer().move_vshard(order.vshard, order.target)
-        group = splits.group_of(cluster, order.vshard)
-        move = cluster.move_of(group)
-        return Splitting(group, move.epoch if move else 0)
+    async def _move_vshard(self, order: MoveVShard) -> SplitStarted:
+        cluster = await self._require_balancer().move_vshard(order.vshard, order.target)
+        group = splits.group_owning_vshard(cluster, order.vshard)
+        move = cluster.find_group_move(group)
+        return SplitStarted(group, move.epoch if move else 0)
 
-    async def _move(self, order: MoveGroup) -> Moving:
-        move = (await self._needs_balancer().move(order.group, order.source, order.target)).move_of(order.group)
+    async def _move_group(self, order: MoveGroup) -> MoveStarted:
+        move = (await self._require_balancer().move(order.group, order.source, order.target)).find_group_move(
+            order.group
+        )
         assert move is not None
-        return Moving(move.epoch)
+        return MoveStarted(move.epoch)
 
-    async def _create(self, order: CreateToken) -> Token:
+    async def _create_token(self, order: CreateToken) -> JoinTokenInfo:
         if not (1 <= order.uses <= USES_MAX and 1 <= order.seconds <= SECONDS_MAX):
             raise Refused(f"a token admits 1 to {USES_MAX} nodes, and lasts at most {SECONDS_MAX // 86_400} days")
         written, token = await self._membership.create_token(order.uses, order.seconds)
-        await self._joining.look()  # listen before replying, so that the token can be used immediately
+        await self._joining.update_listener()  # listen before replying, so that the token can be used immediately
         me = self._membership.me
-        return Token(token.id, token.uses, token.expires_s, written, me.host, me.peers)
+        return JoinTokenInfo(token.id, token.uses, token.expires_s, written, me.host, me.peers)
 
-    async def _remove(self, order: Remove) -> None:
+    async def _remove_node(self, order: RemoveNode) -> None:
         number = order.node
         if number == self._membership.me.number:
             raise Refused(
@@ -180,7 +183,7 @@ class Orders:
             )
         noticed = time.monotonic() + NOTICED_S
         safety = self._safety()
-        while safety and await safety.runs(number):
+        while safety and await safety.is_node_running(number):
             if time.monotonic() > noticed:
                 drain = f"nodedb-node node drain {number}"
                 raise Refused(f"node {number} is running: stop it, or use {drain}, which hands its groups over first")
@@ -190,5 +193,5 @@ class Orders:
             return
         try:
             await safety.remove(number)
-        except AtStake as error:
+        except QuorumAtRisk as error:
             raise Refused(f"{error}; --force removes it anyway, and may lose those groups for good") from None

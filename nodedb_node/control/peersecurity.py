@@ -14,14 +14,14 @@ from nodedb_node import log
 from nodedb_node.admin.facts import PeerFacts
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.clocks.system import wall_s
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.boot import Boot
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.metadata.security import ChangeRefused, SecurityStore
 from nodedb_node.transport.credentials.authority import DAY_S
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.live import LiveCredentials
-from nodedb_node.transport.credentials.renewal import Renewal
+from nodedb_node.transport.credentials.renewal import CertificateRenewer
 from nodedb_node.transport.credentials.trust import TrustError
 
 WARNED_S = 60
@@ -32,13 +32,13 @@ INSECURE = "peers are NOT checked, so anyone can act as a node: [peers] security
 class PeerSecurity:
     """Keeps and renews the TLS certificates that nodes use with each other."""
 
-    def __init__(self, store: SecurityStore, boot: Boot, loop: LoopMetrics) -> None:
+    def __init__(self, store: SecurityStore, boot: BootParams, loop: LoopMetrics) -> None:
         self._store = store
         self._boot = boot
         self._loop = loop
         self._insecure = boot.config.peers.security == "insecure"
         self._files = CredentialFiles(boot.data_dir)
-        self._renewal: Renewal | None = None
+        self._renewal: CertificateRenewer | None = None
         self._written = LiveCredentials(self._files, wall_s)
         self._facts = PeerFacts(insecure=self._insecure)
         self._warned_s = 0
@@ -48,32 +48,34 @@ class PeerSecurity:
     def open(self, now_s: int) -> PeerFacts:
         """Creates or loads the credentials that peers will ask for. Raises StartError if that is impossible."""
         if self._insecure:
-            return self._warn(now_s)
+            return self._warn_if_insecure(now_s)
         boot = self._boot
         days = boot.config.peers.certificate_days
         try:
             ids = ClusterId(boot.cluster_id), NodeId(boot.node_id)
             together = boot.cluster is not None
-            renewal = Renewal(self._store, self._files, *ids, days * DAY_S, keeps_key=together)
-            if renewal.begin(now_s):
+            renewal = CertificateRenewer(self._store, self._files, *ids, days * DAY_S, keeps_key=together)
+            if renewal.ensure_authority(now_s):
                 log.info("the cluster's certificate authority was created", cluster=boot.cluster_id)
             self._renewal = renewal
             # Write the credential files before loading them. If the disk is full, the previous run's files are used.
-            self._keep_up(now_s)
+            self._renew_if_due(now_s)
             refusal = renewal.refusal(now_s)
-            self._reload()
+            self._reload_changed_credentials()
         except (ChangeRefused, TrustError, OSError) as error:
-            raise StartError(Exit.DATA, f"the node cannot get a certificate: {error}") from error
+            raise StartError(ExitCode.DATA, f"the node cannot get a certificate: {error}") from error
         if refusal:
-            raise StartError(Exit.DATA, f"peers would refuse this node, {refusal}; the log says why it is not renewed")
+            raise StartError(
+                ExitCode.DATA, f"peers would refuse this node, {refusal}; the log says why it is not renewed"
+            )
         return self._facts
 
-    def certify(self, node_id: str, request: bytes, sealing_key: bytes, now_s: int) -> bytes:
+    def issue_node_certificate(self, node_id: str, request: bytes, sealing_key: bytes, now_s: int) -> bytes:
         """Admits a joining node and returns its new certificate in DER. Raises ChangeRefused or RequestError."""
         assert self._renewal is not None, "opened before"
         row = self._renewal.authority.issue(request, NodeId(node_id), now_s)
         self._renewal.authority.admit(NodeId(node_id), sealing_key)
-        self._keep_up(now_s)
+        self._renew_if_due(now_s)
         return row.certificate
 
     def remove(self, node_id: str, now_s: int) -> None:
@@ -94,27 +96,27 @@ class PeerSecurity:
     def tick(self, now_s: int) -> PeerFacts:
         """Renews the certificate if that is due, and logs warnings. Called every second."""
         if self._insecure:
-            return self._warn(now_s)
+            return self._warn_if_insecure(now_s)
         if not 0 <= now_s - self._failed_s < RETRY_S:
-            self._keep_up(now_s)
-        self._warn_of_stale(now_s)
+            self._renew_if_due(now_s)
+        self._warn_of_expired_revocations(now_s)
         return self._facts
 
-    def _keep_up(self, now_s: int) -> None:
+    def _renew_if_due(self, now_s: int) -> None:
         assert self._renewal is not None, "opened before"
         began = time.perf_counter()
         try:
             reason = self._renewal.tick(now_s)
             if reason:
                 log.info("the node has a new certificate", why=reason)
-            self._reload()
+            self._reload_changed_credentials()
         except (ChangeRefused, TrustError, StartError, OSError) as error:
             self._failed_s = now_s
-            self._loop.failed(error)
+            self._loop.record_error(error)
             log.error("could not renew the node's certificate", why=error)
-        self._loop.ran(time.perf_counter() - began)
+        self._loop.record_run(time.perf_counter() - began)
 
-    def _reload(self) -> None:
+    def _reload_changed_credentials(self) -> None:
         """Reloads the credential files if they have changed, as every process of the node does."""
         if not self._written.reload():
             return
@@ -127,7 +129,7 @@ class PeerSecurity:
             trust_generation=trusted.generation,
         )
 
-    def _warn(self, now_s: int) -> PeerFacts:
+    def _warn_if_insecure(self, now_s: int) -> PeerFacts:
         if not 0 <= now_s - self._warned_s < WARNED_S:
             self._warned_s = now_s
             self._warnings += 1
@@ -135,7 +137,7 @@ class PeerSecurity:
             self._facts = PeerFacts(insecure=True, insecure_warnings=self._warnings)
         return self._facts
 
-    def _warn_of_stale(self, now_s: int) -> None:
+    def _warn_of_expired_revocations(self, now_s: int) -> None:
         """Warns of an expired revocation list. It is still used (trust.py), but lacks any later revocations."""
         late_s = now_s - self._facts.list_next_update_s
         if late_s > 0 and not 0 <= now_s - self._warned_s < WARNED_S:

@@ -22,56 +22,56 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.admin import events
-from nodedb_node.admin.app import Endpoints, application
-from nodedb_node.admin.door import Door
-from nodedb_node.admin.facts import NodeFacts, State
-from nodedb_node.admin.guard import Guard
+from nodedb_node.admin.app import HttpEndpoints, build_asgi_app
+from nodedb_node.admin.door import WorkerConnector
+from nodedb_node.admin.facts import NodeFacts, ProcessState
+from nodedb_node.admin.guard import RequestGuard
 from nodedb_node.admin.loops import LoopRegistry
-from nodedb_node.admin.sources import Sources
-from nodedb_node.admin.status import Document, document, own_report
+from nodedb_node.admin.sources import FactsCollector
+from nodedb_node.admin.status import StatusDocument, build_status_document, local_node_report
 from nodedb_node.admin.token import AdminToken
 from nodedb_node.clocks.system import now_us, wall_s
 from nodedb_node.control.joinserver import JoinServer
-from nodedb_node.control.leaders import Leaders
-from nodedb_node.control.membership import Membership, places_of
-from nodedb_node.control.memory import Memory
-from nodedb_node.control.mirroring import Mirroring
-from nodedb_node.control.orders import Orders
+from nodedb_node.control.leaders import LeaderRoutePublisher
+from nodedb_node.control.membership import MembershipManager, initial_addresses
+from nodedb_node.control.memory import SharedProcessTable
+from nodedb_node.control.mirroring import MirrorProcessManager
+from nodedb_node.control.orders import AdminRequestHandler
 from nodedb_node.control.peersecurity import PeerSecurity
 from nodedb_node.control.server import AdminServer
 from nodedb_node.control.sharedsecurity import SharedSecurity
-from nodedb_node.control.splitting import Splits
-from nodedb_node.control.subsystems import Subsystem, Subsystems
+from nodedb_node.control.splitting import GroupSplitter
+from nodedb_node.control.subsystems import Subsystem, SubsystemRunner
 from nodedb_node.control.usersync import UserSync
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import syscalls
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.child import ready
-from nodedb_node.host.ports import listener
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.child import report_ready
+from nodedb_node.host.ports import open_listening_socket
 from nodedb_node.ids import Process
-from nodedb_node.lograte import LineRate
-from nodedb_node.membership.cluster import Cluster, Intent, Node
-from nodedb_node.membership.documents import Lead
+from nodedb_node.lograte import LogRateLimiter
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
+from nodedb_node.membership.documents import LeadGroupsRequest
 from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.metadata.securitycatalog import rows
-from nodedb_node.multiraft.messages import Reason
-from nodedb_node.placement.overview import Overview, alone
-from nodedb_node.placement.quorum import AtStake
+from nodedb_node.metadata.securitycatalog import encode_state
+from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.placement.overview import Overview, single_node_overview
+from nodedb_node.placement.quorum import QuorumAtRisk
 from nodedb_node.raft.messages import Role
 from nodedb_node.rpc import reports
-from nodedb_node.rpc.reports import Holdings, Report
-from nodedb_node.storage.audit import Audits
-from nodedb_node.transport.nodelane import NodeLane
+from nodedb_node.rpc.reports import NodeReport, PlacementReport
+from nodedb_node.storage.audit import StoreAuditRunner
+from nodedb_node.transport.nodelane import ProcessTransport
 
 if TYPE_CHECKING:
-    from nodedb_node.control.balancer import Balancer
-    from nodedb_node.control.discovery import Discovery
-    from nodedb_node.control.liveness import Liveness
-    from nodedb_node.control.reports import Reports
-    from nodedb_node.control.safety import Safety
-    from nodedb_node.transport.interface import Arrival
+    from nodedb_node.control.balancer import PlacementBalancer
+    from nodedb_node.control.discovery import NodeDiscovery
+    from nodedb_node.control.liveness import LivenessMonitor
+    from nodedb_node.control.reports import PeerStatusCollector
+    from nodedb_node.control.safety import QuorumGuard
+    from nodedb_node.transport.interface import ReceivedMessage
 
 TICK_SECONDS = 1.0
 LANE_DRAIN_SECONDS = 1.0
@@ -82,74 +82,76 @@ CATCH_UP_SECONDS = 0.25
 NEW_NODE_US = 60_000_000
 
 
-def run(boot: Boot, memory: Memory, catalog: Catalog, users: UserSync) -> None:
+def run(boot: BootParams, memory: SharedProcessTable, catalog: Catalog, users: UserSync) -> None:
     """Runs control until it is told to stop. Raises StartError if the process cannot do its work."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(Control(boot, memory, catalog, users).main())
+        runner.run(ControlProcess(boot, memory, catalog, users).main())
 
 
-class Control:
+class ControlProcess:
     """Creates, connects and runs the subsystems of one control process."""
 
-    def __init__(self, boot: Boot, memory: Memory, catalog: Catalog, users: UserSync) -> None:
+    def __init__(self, boot: BootParams, memory: SharedProcessTable, catalog: Catalog, users: UserSync) -> None:
         self._boot = boot
         self._memory = memory
         self._catalog = catalog
         self._users = users
-        self._sources = Sources(boot, self._memory)
+        self._sources = FactsCollector(boot, self._memory)
         self._loops = LoopRegistry()
         self._sampling = self._loops.add("sample")
         self._following = self._loops.add("cluster")
         self._renewing = self._loops.add("credentials")
         self._placing = self._loops.add("placement")
-        self._mirroring = Mirroring(boot, users, lambda: self._sources.cluster, self._loops.add("mirror"))
+        self._mirroring = MirrorProcessManager(boot, users, lambda: self._sources.cluster, self._loops.add("mirror"))
         self._sources.mirroring = self._mirroring.facts
-        self._audits = Audits(boot.layout_dir, boot.workers)
+        self._audits = StoreAuditRunner(boot.layout_dir, boot.workers)
         self._has_peers = asyncio.Event()
         self._samples: list[NodeFacts] = []
-        self._events: tuple[events.Event, ...] = ()
-        self._lines = LineRate()
+        self._events: tuple[events.StatusEvent, ...] = ()
+        self._lines = LogRateLimiter()
         self._ticks = 0
         self._refused_as_copy = self._superseded = False
-        self._reports: Reports | None = None  # None on a single node, like the other cluster-only parts below
-        self._finder: Discovery | None = None
-        self._liveness: Liveness | None = None
-        self._balancer: Balancer | None = None
-        self._safety: Safety | None = None
+        self._reports: PeerStatusCollector | None = (
+            None  # None on a single node, like the other cluster-only parts below
+        )
+        self._finder: NodeDiscovery | None = None
+        self._liveness: LivenessMonitor | None = None
+        self._balancer: PlacementBalancer | None = None
+        self._safety: QuorumGuard | None = None
         self._stop = asyncio.Event()
         self._tasks = set[asyncio.Task[None]]()
 
     async def main(self) -> None:
         """Starts all subsystems, serves until SIGTERM, waits for the workers to exit, and stops."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._stop.set)
-        subsystems = Subsystems()
+        subsystems = SubsystemRunner()
         self._sources.subsystems = subsystems.health
         await subsystems.start(self._subsystems())
         self._memory.ready(self._boot.ports.http)
-        ready(self._boot)
+        report_ready(self._boot)
         log.info("control serves", http=self._boot.ports.http, catalog_engine=self._catalog.engine)
         await self._stop.wait()
         self._sources.draining = True
-        await self._workers_gone()
+        await self._wait_for_workers_to_exit()
         await subsystems.stop()
 
     def _subsystems(self) -> list[Subsystem]:
         return [
-            Subsystem("users", start=self._start_users),
+            Subsystem("users", start=self._start_user_sync),
             Subsystem("credentials", ("users",), start=self._start_credentials, loop=self._renewing),
-            Subsystem("lane", ("credentials",), start=self._start_lane, stop=self._lane_drained),
+            Subsystem("lane", ("credentials",), start=self._start_peer_transport, stop=self._drain_peer_connections),
             Subsystem("membership", ("users", "lane"), start=self._start_membership),
             Subsystem("http", ("membership",), start=self._start_http, stop=lambda: self._server.stop()),
             Subsystem("heartbeat", ("http",), run=self._tick, loop=self._sampling),
-            Subsystem("cluster", ("membership",), run=self._follow_cluster, loop=self._following),
+            Subsystem("cluster", ("membership",), run=self._run_cluster_maintenance, loop=self._following),
             Subsystem("mirror", ("membership",), run=self._mirroring.run, loop=self._mirroring.loop),
-            Subsystem("placement", ("membership",), run=self._place, loop=self._placing),
-            Subsystem("catch-up", ("membership",), run=self._catch_up),
+            Subsystem("placement", ("membership",), run=self._run_balancer, loop=self._placing),
+            Subsystem("catch-up", ("membership",), run=self._track_replica_catch_up),
         ]
 
-    async def _start_users(self) -> None:
-        asyncio.get_running_loop().add_reader(self._users.bell, self._on_bell)
-        self._on_bell()
+    async def _start_user_sync(self) -> None:
+        asyncio.get_running_loop().add_reader(self._users.bell, self._on_worker_messages)
+        self._on_worker_messages()
 
     async def _start_credentials(self) -> None:
         security = self._catalog.security()
@@ -157,75 +159,77 @@ class Control:
         self._sources.peers = self._peers.open(wall_s())
         self._security = SharedSecurity(security, self._users.documents)
 
-    async def _start_lane(self) -> None:
-        self._lane = NodeLane(self._boot, asyncio.get_running_loop(), self._memory.own_metrics())
+    async def _start_peer_transport(self) -> None:
+        self._lane = ProcessTransport(self._boot, asyncio.get_running_loop(), self._memory.own_metrics())
 
     async def _start_membership(self) -> None:
-        self._places = places_of(self._boot)
-        self._membership = Membership(self._boot, self._users, self._places)
+        self._places = initial_addresses(self._boot)
+        self._membership = MembershipManager(self._boot, self._users, self._places)
         self._membership.host = lambda known: known if self._finder is None else self._finder.host(known)
-        self._membership.changed = self._on_cluster
-        self._users.lead = self._lead
-        self._leaders = Leaders(self._boot, self._memory)
-        self._splitting = Splits(self._membership, self._leaders, self._users.tell_splits, self._serves)
-        self._splitting.look()
-        self._joining = JoinServer(self._boot, self._membership, self._certify, lambda: self._safety)
+        self._membership.changed = self._on_cluster_changed
+        self._users.lead = self._take_over_groups
+        self._leaders = LeaderRoutePublisher(self._boot, self._memory)
+        self._splitting = GroupSplitter(
+            self._membership, self._leaders, self._users.broadcast_splits, self._workers_are_ready
+        )
+        self._splitting.resend_pending()
+        self._joining = JoinServer(self._boot, self._membership, self._issue_node_certificate, lambda: self._safety)
         if self._membership.cluster is not None:
-            self._on_cluster(self._membership.cluster)
+            self._on_cluster_changed(self._membership.cluster)
 
     async def _start_http(self) -> None:
-        self._server = self._admin()
+        self._server = self._create_admin_server()
         await self._server.start()
 
-    async def _place(self) -> None:
+    async def _run_balancer(self) -> None:
         """Runs the balancer, which moves groups between nodes, once the node has peers."""
         await self._has_peers.wait()
         assert self._balancer is not None
         await self._balancer.run(self._placing)
 
-    async def _catch_up(self) -> None:
+    async def _track_replica_catch_up(self) -> None:
         """After each start of a worker, compares its replicas with their leaders until they have caught up."""
         await self._has_peers.wait()
         assert self._safety is not None
         while True:
-            if behind := self._safety.behind():
+            if behind := self._safety.lagging_groups():
                 await self._safety.catch_up(self._sources.facts(usage=False))
             await asyncio.sleep(CATCH_UP_SECONDS if behind else TICK_SECONDS)
 
-    def _on_bell(self) -> None:
+    def _on_worker_messages(self) -> None:
         """Handles the workers' messages. A failure leaves the shared-memory queues half read, so the process exits."""
         try:
-            self._users.turn()
+            self._users.process_worker_messages()
         except Exception as error:  # noqa: BLE001 - after any error, no worker may be left waiting for a reply
             log.exception("control stops", error=error)
-            os._exit(Exit.SOFTWARE.value)
+            os._exit(ExitCode.SOFTWARE.value)
 
     # ---- the cluster ----
 
-    def _on_cluster(self, cluster: Cluster) -> None:
+    def _on_cluster_changed(self, cluster: Cluster) -> None:
         """Passes a new member list to the parts that need it, and creates them when the node first has peers."""
         if self._reports is None:
-            self._look_at_leaders(asyncio.get_running_loop(), self._leaders)
-            self._reports = self._exchange_reports()
-            self._reports.follow(cluster)
-            self._liveness = self._detect_failures(cluster, self._reports)
-            self._balancer = self._balance(self._reports, self._liveness)
-            self._safety = self._guard(self._reports)
+            self._poll_leaders(asyncio.get_running_loop(), self._leaders)
+            self._reports = self._set_up_status_exchange()
+            self._reports.on_members_changed(cluster)
+            self._liveness = self._create_failure_detector(cluster, self._reports)
+            self._balancer = self._create_balancer(self._reports, self._liveness)
+            self._safety = self._create_safety_checks(self._reports)
             self._lane.join(self._reports)
         assert self._balancer is not None and self._liveness is not None
-        self._balancer.follow()
-        self._reports.follow(cluster)
-        self._liveness.follow(cluster)
+        self._balancer.on_members_changed()
+        self._reports.on_members_changed(cluster)
+        self._liveness.on_members_changed(cluster)
         assert self._finder is not None
-        self._finder.follow(cluster)
+        self._finder.on_members_changed(cluster)
         before, self._sources.cluster = self._sources.cluster, cluster
         for gone in before.nodes if before else ():
-            if not cluster.number_of(gone.node_id):
+            if not cluster.node_number_for_id(gone.node_id):
                 self._peers.remove(gone.node_id, wall_s())
         self._peers.in_cluster()
-        self._security.look()
+        self._security.synchronize()
 
-    def _lead(self, wanted: Lead, ended: Callable[[str], None]) -> None:
+    def _take_over_groups(self, wanted: LeadGroupsRequest, ended: Callable[[str], None]) -> None:
         """Handles a worker's request to take over groups that another node leads. `ended` gets the error, or ""."""
 
         async def lead() -> None:
@@ -239,81 +243,89 @@ class Control:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _exchange_reports(self) -> Reports:
+    def _set_up_status_exchange(self) -> PeerStatusCollector:
         """Sets up the exchange of status reports and addresses with the other nodes."""
-        from nodedb_node.control.discovery import Discovery
-        from nodedb_node.control.reports import Reports  # imported late: a single node never needs it
+        from nodedb_node.control.discovery import NodeDiscovery
+        from nodedb_node.control.reports import PeerStatusCollector  # imported late: a single node never needs it
         from nodedb_node.rpc.messages import Type
         from nodedb_node.transport.interface import Message
 
-        self._finder = Discovery(self._boot, self._places, self._lane, lambda: self._membership.look_at_places())
-        found = Reports(self._boot.node_id, self._finder.ask)
-        self._sources.reports = found.fresh
-        self._lane.answers[Type.NODE_REPORT] = self._report
-        self._lane.answers[Type.AUDIT] = self._audit
+        self._finder = NodeDiscovery(
+            self._boot, self._places, self._lane, lambda: self._membership.apply_discovered_addresses()
+        )
+        found = PeerStatusCollector(self._boot.node_id, self._finder.exchange_addresses)
+        self._sources.reports = found.recent_reports
+        self._lane.answers[Type.NODE_REPORT] = self._answer_report_request
+        self._lane.answers[Type.AUDIT] = self._answer_audit_request
         self._lane.answers[Type.JOINS] = lambda _: self._joining.own_records()
         self._joining.fetch_records = lambda: found.call_all(Message(Type.JOINS, b""))
-        self._lane.later[Type.RELAYED_REPORT] = found.relay
+        self._lane.later[Type.RELAYED_REPORT] = found.relay_report_request
         return found
 
-    def _detect_failures(self, cluster: Cluster, found: Reports) -> Liveness:
-        from nodedb_node.control.liveness import Liveness
+    def _create_failure_detector(self, cluster: Cluster, found: PeerStatusCollector) -> LivenessMonitor:
+        from nodedb_node.control.liveness import LivenessMonitor
 
-        liveness = Liveness(self._boot, cluster, self._catalog.security(), found.is_older)
-        self._lane.share, found.opening, found.members = liveness.open, liveness.check, liveness.members
+        liveness = LivenessMonitor(self._boot, cluster, self._catalog.security(), found.is_older)
+        self._lane.share, found.opening, found.members = liveness.open, liveness.probe_now, liveness.members
         assert self._finder is not None
         self._finder.replies_elsewhere = liveness.replies_elsewhere
         self._sources.members, self._sources.datagram_refusals = liveness.members, liveness.refusals
         return liveness
 
-    def _balance(self, found: Reports, liveness: Liveness) -> Balancer:
+    def _create_balancer(self, found: PeerStatusCollector, liveness: LivenessMonitor) -> PlacementBalancer:
         """Creates the balancer, and lets the tasks that wait for peers start."""
-        from nodedb_node.control.balancer import Balancer
+        from nodedb_node.control.balancer import PlacementBalancer
 
         limits = self._boot.config.placement
-        balancer = Balancer(limits, self._membership, found, liveness, self._holdings, self._own_report)
+        balancer = PlacementBalancer(limits, self._membership, found, liveness, self._replica_states, self._own_report)
         self._sources.placement = balancer.summary
         self._has_peers.set()
         return balancer
 
-    def _guard(self, found: Reports) -> Safety:
-        from nodedb_node.control.safety import Safety
+    def _create_safety_checks(self, found: PeerStatusCollector) -> QuorumGuard:
+        from nodedb_node.control.safety import QuorumGuard
 
-        def starts() -> tuple[int, ...]:
+        def worker_start_counts() -> tuple[int, ...]:
             return tuple(self._memory.life(Process(worker + 1)).generation for worker in range(self._boot.workers))
 
         was_alone = self._boot.cluster is None
-        safety = Safety(self._membership, found, self._own_report, starts, self._boot.board_fds, was_alone)
-        self._sources.catching_up = safety.behind
+        safety = QuorumGuard(
+            self._membership, found, self._own_report, worker_start_counts, self._boot.board_fds, was_alone
+        )
+        self._sources.catching_up = safety.lagging_groups
         return safety
 
-    def _holdings(self) -> Holdings:
+    def _replica_states(self) -> PlacementReport:
         blocks = (self._memory.shared.metrics(Process(worker + 1)) for worker in range(self._boot.workers))
-        found = self._sources.holdings(self._users.worker_states, sum(block.store_data_bytes for block in blocks))
-        return replace(found, unreached=self._liveness.unreached() if self._liveness else ())
+        found = self._sources.placement_report(
+            self._users.worker_states, sum(block.store_data_bytes for block in blocks)
+        )
+        return replace(found, unreached=self._liveness.indirectly_reachable_nodes() if self._liveness else ())
 
-    def _serves(self) -> bool:
-        return all(self._memory.life(Process(worker + 1)).state is State.READY for worker in range(self._boot.workers))
+    def _workers_are_ready(self) -> bool:
+        return all(
+            self._memory.life(Process(worker + 1)).state is ProcessState.READY for worker in range(self._boot.workers)
+        )
 
-    async def _overview(self) -> Overview:
+    async def _placement_overview(self) -> Overview:
         if self._balancer:
             return await self._balancer.overview()
-        self._splitting.look()
-        return alone(self._membership.members.cluster, self._leaders.splits)
+        self._splitting.resend_pending()
+        return single_node_overview(self._membership.members.cluster, self._leaders.splits)
 
-    def _own_report(self) -> Report:
-        own = own_report(self._sources.facts(usage=False), self._samples[0] if self._samples else None)
-        return replace(own, holdings=self._holdings())
+    def _own_report(self) -> NodeReport:
+        own = local_node_report(self._sources.facts(usage=False), self._samples[0] if self._samples else None)
+        return replace(own, holdings=self._replica_states())
 
-    def _report(self, request: Arrival) -> bytes:
+    def _answer_report_request(self, request: ReceivedMessage) -> bytes:
         """Answers another node's request for this node's status report."""
         assert self._reports is not None and self._balancer is not None
-        self._reports.asked_by(request.peer)
+        self._reports.note_request_from(request.peer)
         if request.body:
-            self._balancer.adopt(reports.decode_measured(request.body))
+            self._balancer.import_load_measurements(reports.decode_measured(request.body))
         return reports.encode(replace(self._own_report(), blocked=self._balancer.blocked))
 
-    def _audit(self, request: Arrival) -> bytes:
+    def _answer_audit_request(self, request: ReceivedMessage) -> bytes:
         return msgspec.msgpack.encode(self._audits.poll(bytes(request.body).decode(errors="replace")))
 
     async def _fetch_reports(self, only_moves: bool) -> None:
@@ -321,68 +333,70 @@ class Control:
         if self._reports and self._liveness and cluster and (cluster.moves or not only_moves):
             await self._reports.refresh_stale(self._liveness.dead())
 
-    async def _levels(self) -> dict[int, int]:
+    async def _supported_apply_levels(self) -> dict[int, int]:
         """Returns the highest log format version (apply level) that each responding node supports, by node number."""
-        return await self._safety.levels() if self._safety else {}
+        return await self._safety.fetch_apply_levels() if self._safety else {}
 
-    async def _certify(self, node: Node, request: bytes, sealing_key: bytes) -> tuple[bytes, dict[bytes, bytes]]:
+    async def _issue_node_certificate(
+        self, node: Node, request: bytes, sealing_key: bytes
+    ) -> tuple[bytes, dict[bytes, bytes]]:
         """Returns a joining node's certificate and the cluster's certificate data; both empty in insecure mode."""
         if not request:
             return b"", {}
-        certificate = self._peers.certify(node.node_id, request, sealing_key, wall_s())
-        self._security.look()
-        return certificate, rows(self._security.read())
+        certificate = self._peers.issue_node_certificate(node.node_id, request, sealing_key, wall_s())
+        self._security.synchronize()
+        return certificate, encode_state(self._security.read())
 
-    async def _follow_cluster(self) -> None:
+    async def _run_cluster_maintenance(self) -> None:
         """Does the cluster's periodic work every second, which also retries failures. It has its own task, because some
         of that work waits for other nodes."""
         while True:
             began = time.perf_counter()
             try:
-                await self._look_at_cluster()
+                await self._maintain_cluster()
             except Exception as error:  # noqa: BLE001 - the error is reported, and the next round tries again
-                self._following.failed(error)
+                self._following.record_error(error)
                 log.error("could not update the cluster's shared documents; will retry", why=error)
-            self._following.ran(time.perf_counter() - began)
+            self._following.record_run(time.perf_counter() - began)
             await asyncio.sleep(TICK_SECONDS)
 
-    async def _look_at_cluster(self) -> None:
+    async def _maintain_cluster(self) -> None:
         if self._finder is not None and self._finder.was_removed:
             self._membership.leave()
         if self._membership.left:
-            self._stop_removed()
+            self._stop_removed_node()
             return
         self._users.tick()
-        await self._joining.look()
-        await self._membership.look_at_splits()
+        await self._joining.update_listener()
+        await self._membership.sync_splits()
         if self._membership.cluster is None:
             return
-        self._security.look()
-        await self._membership.announce()
-        self._membership.look_at_workers()
-        await self._membership.look_at_gathering()
-        if self._membership.me.intent is Intent.DRAINING and self._holds_nothing() and not self._membership.left:
+        self._security.synchronize()
+        await self._membership.update_own_entry()
+        self._membership.restart_if_workers_changed()
+        await self._membership.expire_backup_replication()
+        if self._membership.me.intent is DesiredNodeState.DRAINING and self._is_drained() and not self._membership.left:
             assert self._safety is not None
             try:
-                # With a quorum check: it may still vote in group 0.
+                # The removal checks quorums, because this node may still vote in group 0.
                 await self._safety.remove(self._membership.me.number)
-            except AtStake as error:
+            except QuorumAtRisk as error:
                 log.warning("this node is drained, but cannot leave yet", why=error)
                 return
             self._membership.leave()
-            self._stop_removed()
+            self._stop_removed_node()
 
-    def _stop_removed(self) -> None:
+    def _stop_removed_node(self) -> None:
         """Stops this node after its removal from the cluster. A node that an operator drained shuts down normally. Any
         other node is restarted, so that its start-up fails with an error that reports the removal."""
         if self._stop.is_set():
             return
-        drained = self._membership.me.intent is Intent.DRAINING
+        drained = self._membership.me.intent is DesiredNodeState.DRAINING
         if drained:
             log.info("this node is drained and is stopping")
         os.kill(self._boot.supervisor_pid, signal.SIGTERM if drained else signal.SIGUSR1)
 
-    def _stop_if_copy(self) -> None:
+    def _stop_if_duplicate_node(self) -> None:
         """Stops a newly started node whose identity is in use. If it kept dialling, it would replace the original
         in the next network fault. A node that has run for longer may be the original itself, so it keeps trying."""
         reason = self._lane.endpoint.hub.sessions.in_use if self._lane.endpoint else ""
@@ -400,7 +414,7 @@ class Control:
             advice = "unless that peer is a clone, stop this node, and join again with an empty data directory"
             log.error("the cluster was recovered without this node: a peer has a later cluster epoch", advice=advice)
 
-    def _holds_nothing(self) -> bool:
+    def _is_drained(self) -> bool:
         """Whether this node is fully drained: it is assigned no replicas, and its workers hold none, except possibly a
         follower of group 0."""
         cluster, number = self._membership.cluster, self._membership.me.number
@@ -408,99 +422,101 @@ class Control:
         if any(number in place.holders for place in (*cluster.places, *(move.before for move in cluster.moves))):
             return False
         workers = [Process(worker + 1) for worker in range(self._boot.workers)]
-        if any(self._memory.life(worker).state is not State.READY for worker in workers):
+        if any(self._memory.life(worker).state is not ProcessState.READY for worker in workers):
             return False
         held = {group: row for worker in workers for group, row in self._memory.block(worker).groups.items()}
-        held = {group: row for group, row in held.items() if row.reason != Reason.ELSEWHERE}
+        held = {group: row for group, row in held.items() if row.reason != StallReason.ELSEWHERE}
         return held.keys() <= {SEQUENCER} and all(row.role != Role.LEADER for row in held.values())
 
-    def _admin(self) -> AdminServer:
+    def _create_admin_server(self) -> AdminServer:
         http = self._boot.config.http
         token = AdminToken(http.token_file, self._boot.data_dir)
         own = socket.gethostname()
-        names = [*http.hosts, self._boot.announced, own, own.partition(".")[0]]
-        guarded = Guard(application(self._endpoints()), token.matches, self._refused, names)
-        return AdminServer(guarded, self._listening(), http.tls_cert, http.tls_key)
+        names = [*http.hosts, self._boot.announced_host, own, own.partition(".")[0]]
+        guarded = RequestGuard(
+            build_asgi_app(self._build_http_endpoints()), token.matches, self._log_refused_admin_request, names
+        )
+        return AdminServer(guarded, self._open_http_socket(), http.tls_cert, http.tls_key)
 
-    def _refused(self, address: str) -> None:
+    def _log_refused_admin_request(self, address: str) -> None:
         self._sources.admin_refusals += 1
         suppressed = self._lines.take(0, now_us())
         if suppressed is not None:
             log.warning("admin request without the token refused", address=address, suppressed=suppressed)
 
-    def _listening(self) -> socket.socket:
+    def _open_http_socket(self) -> socket.socket:
         host, port = self._boot.ports.http_host, self._boot.ports.http
         try:
-            return listener(host, port)
+            return open_listening_socket(host, port)
         except OSError as error:
             reason = os.strerror(error.errno or 0)
             line = f"cannot serve HTTP on {host}:{port}: {reason}; choose another with --http-port"
-            raise StartError(Exit.UNAVAILABLE, line) from error
+            raise StartError(ExitCode.UNAVAILABLE, line) from error
 
-    def _endpoints(self) -> Endpoints:
+    def _build_http_endpoints(self) -> HttpEndpoints:
         sources = self._sources
-        door = Door(self._boot.door_fds[0])
-        return Endpoints(
+        door = WorkerConnector(self._boot.door_fds[0])
+        return HttpEndpoints(
             facts=lambda: sources.facts(usage=False),
             measured=lambda: sources.facts(usage=True),
-            document=self._document,
+            document=self._status_document,
             loops=self._loops.all,
-            order=Orders(
+            order=AdminRequestHandler(
                 self._membership,
                 self._joining,
-                self._levels,
+                self._supported_apply_levels,
                 lambda: self._balancer,
                 lambda: self._safety,
                 self._splitting,
                 self._mirroring,
                 self._audits,
-            ).carry_out,
-            enter=door.enter,
+            ).handle_request,
+            enter=door.open_client,
             connect=door.connect,
             only_tls=self._boot.config.clients.tls == "only",
-            placement=self._overview,
+            placement=self._placement_overview,
             fetch=self._fetch_reports,
         )
 
-    def _document(self, *, usage: bool = True) -> Document:
+    def _status_document(self, *, usage: bool = True) -> StatusDocument:
         earlier = self._samples[0] if self._samples else None
-        found = document(self._sources.facts(usage=usage), earlier, self._loops.all())
-        return replace(found, sidecars=self._sources.sidecars() if usage else (), events=self._events)
+        found = build_status_document(self._sources.facts(usage=usage), earlier, self._loops.all())
+        return replace(found, sidecars=self._sources.find_sidecar_processes() if usage else (), events=self._events)
 
-    def _look_at_leaders(self, loop: asyncio.AbstractEventLoop, leaders: Leaders) -> None:
-        leaders.look()
-        loop.call_later(LEADERS_SECONDS, self._look_at_leaders, loop, leaders)
+    def _poll_leaders(self, loop: asyncio.AbstractEventLoop, leaders: LeaderRoutePublisher) -> None:
+        leaders.refresh_routes()
+        loop.call_later(LEADERS_SECONDS, self._poll_leaders, loop, leaders)
 
     async def _tick(self) -> None:
         """Records control's heartbeat and does its periodic work every second. Samples the metrics every five seconds,
         so that reported rates average over 5 to 10 seconds."""
         while True:
-            self._memory.beat(now_us())
+            self._memory.record_heartbeat(now_us())
             self._sources.peers = self._peers.tick(wall_s())
             self._lane.tick()
-            self._stop_if_copy()
+            self._stop_if_duplicate_node()
             self._report_if_superseded()
             if self._reports and self._liveness and self._finder:
                 self._reports.tick()
                 self._liveness.tick()
-                self._finder.tick(self._liveness.replying())
-            self._server.look()
-            self._splitting.look()
+                self._finder.tick(self._liveness.responsive_node_addresses())
+            self._server.reload_certificate()
+            self._splitting.resend_pending()
             if self._ticks % SAMPLE_TICKS == 0:
-                self._sample()
+                self._sample_metrics()
             self._ticks += 1
             await asyncio.sleep(TICK_SECONDS)
 
-    def _sample(self) -> None:
+    def _sample_metrics(self) -> None:
         began = time.perf_counter()
         try:
             self._samples = [*self._samples[-1:], self._sources.facts(usage=False)]
-            self._events = events.noted(self._events, self._samples[0], self._samples[-1])
+            self._events = events.with_new_events(self._events, self._samples[0], self._samples[-1])
         except Exception as error:  # noqa: BLE001 - counted and shown; a report that fails must not end control
-            self._sampling.failed(error)
-        self._sampling.ran(time.perf_counter() - began)
+            self._sampling.record_error(error)
+        self._sampling.record_run(time.perf_counter() - began)
 
-    async def _lane_drained(self) -> None:
+    async def _drain_peer_connections(self) -> None:
         """Tells peers that the connections are closing, answers their pending requests for a limited time, and closes
         the connections."""
         self._lane.drain()
@@ -511,13 +527,15 @@ class Control:
             self._liveness.close()
         self._lane.close()
 
-    async def _workers_gone(self) -> None:
+    async def _wait_for_workers_to_exit(self) -> None:
         """Waits until every worker has exited. The supervisor kills any process that takes too long, even control."""
         lives = [self._memory.life(Process(worker + 1)) for worker in range(self._boot.workers)]
-        await asyncio.gather(*(_ended(life.pid) for life in lives if life.state is not State.DOWN and life.pid))
+        await asyncio.gather(
+            *(_wait_for_exit(life.pid) for life in lives if life.state is not ProcessState.DOWN and life.pid)
+        )
 
 
-async def _ended(pid: int) -> None:
+async def _wait_for_exit(pid: int) -> None:
     """Waits until the process has exited, using a pidfd."""
     try:
         descriptor = syscalls.pidfd_open(pid)

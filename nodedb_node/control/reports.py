@@ -17,18 +17,18 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from nodedb_node.admin.facts import Member
+from nodedb_node.admin.facts import MemberLiveness
 from nodedb_node.ids import CONTROL, NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.swim.messages import State
+from nodedb_node.membership.swim.messages import MemberState
 from nodedb_node.rpc import reports
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
-from nodedb_node.rpc.reports import Relay, Report
+from nodedb_node.rpc.reports import NodeReport, RelayReportRequest
 from nodedb_node.rpc.status import AnyStatus
-from nodedb_node.transport.hub import Hub
-from nodedb_node.transport.interface import Address, Answer, Arrival, Full, Message, PeerDown, PeerUp, Transport
+from nodedb_node.transport.hub import PeerTransport
+from nodedb_node.transport.interface import Address, Answer, Full, Message, PeerDown, PeerUp, ReceivedMessage, Transport
 
 CALL_MS = 2_000
 REFRESH_S = 1.0  # longest wait for a node's answer
@@ -55,27 +55,29 @@ class _Peer:
     introduce_until_s: float = NEVER
     asked_s: float = NEVER
     heard_s: float = NEVER
-    report: Report | None = None
+    report: NodeReport | None = None
     body: bytes = b""  # payload for the next request
     relay_failures: int = 0  # failed indirect requests; after each, another node is asked to relay
     waiting: list[asyncio.Future[None]] = field(default_factory=list)  # callers waiting for the next answer
 
 
-class Reports:
-    """Fetches and caches the other nodes' status reports. Implements transport.nodelane.Members for a control process.
-    `tick` is called every second."""
+class PeerStatusCollector:
+    """Fetches and caches the other nodes' status reports. Implements transport.nodelane.PeerEventHandler for a control
+    process. `tick` is called every second."""
 
     def __init__(self, node_id: str, reached: Callable[[NodeId], None]) -> None:
         """reached: called with each node whose connection opens, and regularly with nodes of older versions."""
         self._own, self._reached = node_id, reached
         self.opening: Callable[[NodeId], None] = lambda _: None  # called when a request must wait for a connection
-        self.members: Callable[[], Mapping[str, Member]] = dict  # returns the failure detector's view of the members
+        self.members: Callable[[], Mapping[str, MemberLiveness]] = (
+            dict  # returns the failure detector's view of the members
+        )
         self._relaying = set[asyncio.Task[None]]()
         self._peers: dict[NodeId, _Peer] = {}
         self._level = levels.UNTOLD
-        self._hub: Hub | None = None
+        self._hub: PeerTransport | None = None
 
-    def follow(self, cluster: Cluster) -> None:
+    def on_members_changed(self, cluster: Cluster) -> None:
         """Updates the peers and their addresses from the member list."""
         self._level = cluster.level
         listed = {NodeId(node.node_id): Address(node.host, node.peers) for node in cluster.nodes}
@@ -94,15 +96,15 @@ class Reports:
                     self.on_peer(PeerUp(node, CONTROL, 0))
             elif peer.address != address:
                 peer.address = address
-                self._introduce(peer)
+                self._connect_after_address_change(peer)
         self.tick()
 
     def opened(self, transport: Transport, defer: object) -> None:
         """Connects to every other node once, because this node may have a new address after its start."""
-        assert isinstance(transport, Hub)
+        assert isinstance(transport, PeerTransport)
         self._hub = transport
         for peer in self._peers.values():
-            self._introduce(peer)
+            self._connect_after_address_change(peer)
 
     def is_older(self, node: str) -> bool:
         """Whether the node may run a version without SWIM."""
@@ -121,10 +123,10 @@ class Reports:
                 peer.dialled = False
                 self._hub.release_peer(peer.node, CONTROL)
             if older and peer.up and now >= peer.asked_s + POLL_S:
-                self._ask(peer)
+                self._send_report_request(peer)
                 self._reached(peer.node)
 
-    def _introduce(self, peer: _Peer) -> None:
+    def _connect_after_address_change(self, peer: _Peer) -> None:
         if not peer.up:
             peer.introduce_until_s = time.monotonic() + INTRODUCE_S
         self._dial(peer)
@@ -134,7 +136,7 @@ class Reports:
             peer.dialled = True
             self._hub.add_peer(peer.node, CONTROL, peer.address)
 
-    def _want(self, peer: _Peer, now: float) -> None:
+    def _keep_connected(self, peer: _Peer, now: float) -> None:
         if not peer.dialled:
             peer.opened_s = now
             self._dial(peer)
@@ -142,7 +144,7 @@ class Reports:
             self.opening(peer.node)
         peer.wanted_s = now
 
-    def on_frame(self, arrival: Arrival) -> bool:
+    def on_frame(self, arrival: ReceivedMessage) -> bool:
         """Rejects the frame: this class expects no unsolicited messages."""
         return False
 
@@ -156,10 +158,10 @@ class Reports:
             # Request a report if a caller recently needed one, or if the cluster still allows older versions, as the
             # peer may have restarted with one.
             if self._level < levels.SWIM or peer.used_s < peer.wanted_s + LINGER_S:
-                self._ask(peer)
+                self._send_report_request(peer)
             self._reached(peer.node)
 
-    def asked_by(self, node: NodeId) -> None:
+    def note_request_from(self, node: NodeId) -> None:
         """Notes that the node has sent a request, which keeps its connection open."""
         if peer := self._peers.get(node):
             peer.used_s = time.monotonic()
@@ -174,11 +176,11 @@ class Reports:
         peers = [peer for peer in self._peers.values() if nodes is None or peer.node in nodes]
         for peer in peers:
             peer.body = body or peer.body
-        await self._gather(peers, absent)
+        await self._request_reports(peers, absent)
 
     async def call_all(self, request: Message) -> dict[str, bytes]:
         """Sends a request to every other node. Returns the replies of those that answer in time, by node id."""
-        await self._ask_directly(list(self._peers.values()), ())  # opens the connections
+        await self._request_directly(list(self._peers.values()), ())  # opens the connections
 
         async def call(node: NodeId) -> Answer | AnyStatus | Full:
             assert self._hub is not None, "a lane is up"
@@ -197,67 +199,72 @@ class Reports:
             if peer.report is None or now >= peer.heard_s + POLL_S:
                 lacking.append(peer)
             elif now >= peer.asked_s + AGAIN_S:
-                self._want(peer, now)
-                self._ask(peer)
-        await self._gather(lacking, absent)
+                self._keep_connected(peer, now)
+                self._send_report_request(peer)
+        await self._request_reports(lacking, absent)
 
-    async def _gather(self, peers: list[_Peer], absent: Collection[str]) -> None:
+    async def _request_reports(self, peers: list[_Peer], absent: Collection[str]) -> None:
         members = self.members()
-        alive = [peer for node, peer in self._peers.items() if node in members and members[node].state is State.ALIVE]
+        alive = [
+            peer for node, peer in self._peers.items() if node in members and members[node].state is MemberState.ALIVE
+        ]
         relays = [peer for peer in alive if not members[peer.node].indirect]
         far = {peer.node for peer in alive if members[peer.node].indirect} if relays else set()
         await asyncio.gather(
-            self._ask_directly([peer for peer in peers if peer.node not in far], absent),
-            *(self._ask_through(peer, relays) for peer in peers if peer.node in far),
+            self._request_directly([peer for peer in peers if peer.node not in far], absent),
+            *(self._request_through_relay(peer, relays) for peer in peers if peer.node in far),
         )
 
-    async def _ask_through(self, peer: _Peer, relays: list[_Peer]) -> None:
+    async def _request_through_relay(self, peer: _Peer, relays: list[_Peer]) -> None:
         relay, asked_s = relays[peer.relay_failures % len(relays)], time.monotonic()
-        self._want(relay, asked_s)
+        self._keep_connected(relay, asked_s)
         if not relay.up:
-            await self._ask_directly([relay], ())
+            await self._request_directly([relay], ())
         if relay.up:
-            request, peer.body = Message(Type.RELAYED_REPORT, reports.encode(Relay(peer.node, peer.body))), b""
+            request, peer.body = (
+                Message(Type.RELAYED_REPORT, reports.encode(RelayReportRequest(peer.node, peer.body))),
+                b"",
+            )
             done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._call(relay, request, int(RELAY_S * 1000), peer, [done])
             await asyncio.wait([done], timeout=RELAY_S)
         peer.relay_failures += peer.heard_s < asked_s
 
-    def relay(self, request: Arrival, answer: Callable[[bytes], None]) -> None:
+    def relay_report_request(self, request: ReceivedMessage, answer: Callable[[bytes], None]) -> None:
         """Fetches a node's status report for a requester that cannot reach it. The request is never relayed twice."""
-        self.asked_by(request.peer)
+        self.note_request_from(request.peer)
         wanted = reports.decode_relay(request.body)
 
         async def fetch() -> None:
             since_s = time.monotonic()
             if peer := self._peers.get(NodeId(wanted.node)):
                 peer.body = wanted.body or peer.body
-                await self._ask_directly([peer], ())
-            report = self.fresh(since_s).get(wanted.node)
+                await self._request_directly([peer], ())
+            report = self.recent_reports(since_s).get(wanted.node)
             answer(reports.encode(report) if report else b"")
 
         task = asyncio.get_running_loop().create_task(fetch())
         self._relaying.add(task)
         task.add_done_callback(self._relaying.discard)
 
-    async def _ask_directly(self, peers: list[_Peer], absent: Collection[str]) -> None:
+    async def _request_directly(self, peers: list[_Peer], absent: Collection[str]) -> None:
         loop, now = asyncio.get_running_loop(), time.monotonic()
         answers, wait_s = [], 0.0
         for peer in peers:
-            self._want(peer, now)
+            self._keep_connected(peer, now)
             left_s = REFRESH_S if peer.up else 0.0 if peer.node in absent else peer.opened_s + OPENING_S - now
             if left_s > 0:
                 answers.append(loop.create_future())
                 peer.waiting.append(answers[-1])
                 wait_s = max(wait_s, left_s)
             if peer.up:
-                self._ask(peer)
+                self._send_report_request(peer)
         if answers:
             await asyncio.wait(answers, timeout=wait_s)
         for peer in peers:
             peer.waiting = [one for one in peer.waiting if one not in answers]
 
-    def _ask(self, peer: _Peer) -> None:
+    def _send_report_request(self, peer: _Peer) -> None:
         waiting, request = peer.waiting, Message(Type.NODE_REPORT, peer.body)
         peer.waiting, peer.body, peer.asked_s = [], b"", time.monotonic()
         self._call(peer, request, CALL_MS, peer, waiting)
@@ -267,22 +274,24 @@ class Reports:
     ) -> None:
         assert self._hub is not None, "a lane has been up"
 
-        def ended(end: Answer | AnyStatus | Full) -> None:
+        def on_call_finished(end: Answer | AnyStatus | Full) -> None:
             if isinstance(end, Answer) and end.body:
-                _store(author, end.body)
+                _cache_report(author, end.body)
             for one in waiting:
                 one.set_result(None)
 
-        if isinstance(taken := self._hub.call(to.node, CONTROL, Kind.QUERY, request, deadline_ms, ended), Full):
-            ended(taken)
+        if isinstance(
+            taken := self._hub.call(to.node, CONTROL, Kind.QUERY, request, deadline_ms, on_call_finished), Full
+        ):
+            on_call_finished(taken)
 
-    def fresh(self, since_s: float = NEVER) -> Mapping[str, Report]:
+    def recent_reports(self, since_s: float = NEVER) -> Mapping[str, NodeReport]:
         """Returns the recent reports by node id, omitting those received before `since_s` on the monotonic clock."""
         since_s = max(since_s, time.monotonic() - FRESH_S)
         return {peer.node: peer.report for peer in self._peers.values() if peer.report and peer.heard_s >= since_s}
 
 
-def _store(peer: _Peer, body: bytes) -> None:
+def _cache_report(peer: _Peer, body: bytes) -> None:
     try:
         peer.report = reports.decode(body)
     except msgspec.DecodeError:

@@ -16,8 +16,8 @@ from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from nodedb_node import log
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.files import Watched
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.files import WatchedFiles
 
 CONNECTIONS_MAX = 128
 REQUEST_HEAD_BYTES_MAX = 16 << 10
@@ -26,7 +26,7 @@ SHUTDOWN_SECONDS = 1
 CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # for TLS 1.2; all TLS 1.3 ciphers are acceptable
 
 
-class Door(H11Protocol):
+class HttpConnection(H11Protocol):
     """One HTTP connection. When there are too many, the oldest idle one is closed, which may be the new one.
 
     uvicorn's own limit refuses requests, including health checks, and counts silent connections, which it never times
@@ -37,7 +37,7 @@ class Door(H11Protocol):
         super().connection_made(transport)
         self.made_ns = time.monotonic_ns()
         if len(self.connections) > CONNECTIONS_MAX:
-            idle = [one for one in self.connections if isinstance(one, Door) and one.idle]
+            idle = [one for one in self.connections if isinstance(one, HttpConnection) and one.idle]
             min(idle, key=lambda one: one.made_ns, default=self).shutdown()
 
     @property
@@ -50,12 +50,12 @@ class AdminServer:
 
     def __init__(self, application: ASGIApp, listening: socket.socket, cert: str = "", key: str = "") -> None:
         self._cert, self._key = cert, key
-        self._files = Watched([cert, key])
+        self._files = WatchedFiles([cert, key])
         self._listening = listening
         self._server = uvicorn.Server(
             uvicorn.Config(
                 application,
-                http=Door,
+                http=HttpConnection,
                 ws="none",
                 lifespan="off",
                 interface="asgi3",
@@ -77,34 +77,34 @@ class AdminServer:
         """Starts accepting connections."""
         config = self._server.config
         if self._cert:
-            self._try()
+            self._validate_certificate()
         config.load()
         if config.ssl is not None:
             config.ssl.minimum_version = ssl.TLSVersion.TLSv1_2
         self._server.lifespan = config.lifespan_class(config)
         await self._server.startup(sockets=[self._listening])
 
-    def look(self) -> None:
+    def reload_certificate(self) -> None:
         """Reloads the certificate if its files have changed. Open connections keep the old one."""
         context = self._server.config.ssl
         if context is None or not self._files.changed():
             return
         try:
-            self._try()
+            self._validate_certificate()
         except StartError as error:
             log.error("certificate cannot be used; keeping the previous one", reason=error)
             return
         context.load_cert_chain(self._cert, self._key)
         log.info("certificate read again", file=self._cert)
 
-    def _try(self) -> None:
+    def _validate_certificate(self) -> None:
         """Raises StartError unless the certificate and key load. Uses a scratch context, because a failed load would
         leave the live context with no usable certificate."""
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(self._cert, self._key, password=lambda: "")
         except (OSError, ssl.SSLError) as error:
             line = f"[http] TLS cannot be served with {self._cert} and {self._key}: {error}"
-            raise StartError(Exit.CONFIG, line) from error
+            raise StartError(ExitCode.CONFIG, line) from error
 
     async def stop(self) -> None:
         """Lets running requests finish, for a limited time, and closes all connections."""

@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable
 
 from nodedb_node import log
-from nodedb_node.control.leaders import Leaders
-from nodedb_node.control.membership import Membership
+from nodedb_node.control.leaders import LeaderRoutePublisher
+from nodedb_node.control.membership import MembershipManager
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.rules import Refused
 from nodedb_node.placement import splits
@@ -23,21 +23,21 @@ LOOK_S = 0.02
 WAIT_S = 8.0
 
 
-class Splits:
+class GroupSplitter:
     """Splits groups on request. `tell` sends the wanted splits to the workers; `serves` says if all are ready."""
 
     def __init__(
         self,
-        membership: Membership,
-        leaders: Leaders,
+        membership: MembershipManager,
+        leaders: LeaderRoutePublisher,
         tell: Callable[[dict[int, int]], None],
         serves: Callable[[], bool],
     ) -> None:
         self._membership, self._leaders, self._tell, self._serves = membership, leaders, tell, serves
 
-    def look(self) -> bool:
+    def resend_pending(self) -> bool:
         """Reads the group splits that workers know of, and resends the pending ones. Returns whether any is pending."""
-        self._leaders.look_at_splits()
+        self._leaders.sync_splits()
         self._membership.splits |= self._leaders.splits
         pending = self._membership.splits != self._leaders.splits
         if pending:
@@ -48,8 +48,8 @@ class Splits:
         """Splits the group at vShard `at`, or in the middle if None. Returns the new group's number. Raises Refused."""
         if not self._serves():
             raise Refused("a worker of this node is starting: try again in a moment")
-        self.look()
-        first = splits.middle(self._membership.members.cluster, group) if at is None else at
+        self.resend_pending()
+        first = splits.middle_vshard(self._membership.members.cluster, group) if at is None else at
 
         def decide(cluster: Cluster) -> Cluster:
             return splits.split(cluster, group, first)
@@ -60,7 +60,7 @@ class Splits:
             cluster = decide(self._membership.members.cluster)
             self._membership.splits |= cluster.children
             end = time.monotonic() + WAIT_S
-            while self.look() and time.monotonic() < end:
+            while self.resend_pending() and time.monotonic() < end:
                 await asyncio.sleep(LOOK_S)
         log.info("an operator splits a group", group=group, child=cluster.count - 1, first=first)
         return cluster.count - 1

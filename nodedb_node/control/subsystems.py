@@ -13,7 +13,7 @@ from graphlib import TopologicalSorter
 from typing import Any, NamedTuple
 
 from nodedb_node import log
-from nodedb_node.admin.facts import Health
+from nodedb_node.admin.facts import SubsystemHealth
 from nodedb_node.admin.loops import LoopMetrics
 
 OK, DEGRADED, FAILED = "ok", "degraded", "failed"
@@ -35,12 +35,12 @@ class Subsystem(NamedTuple):
     loop: LoopMetrics | None = None
 
 
-class Subsystems:
+class SubsystemRunner:
     """The started subsystems of one process, in start order."""
 
     def __init__(self, stop_s: float = STOP_S, restart_s: float = RESTART_S) -> None:
         self._stop_s, self._restart_s = stop_s, restart_s
-        self._crashes: dict[str, Health] = {}  # of the tasks that have ended lately
+        self._crashes: dict[str, SubsystemHealth] = {}  # the health of the subsystems whose task ended recently
         self._started: dict[str, Subsystem] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
@@ -68,9 +68,11 @@ class Subsystems:
             finally:
                 recovered.cancel()
             pause_s = min(2 * pause_s, longest_s) if name in self._crashes else self._restart_s
-            self._crashes[name] = Health(name, FAILED, f"its task has ended, and restarts after {pause_s:g} s: {why}")
+            self._crashes[name] = SubsystemHealth(
+                name, FAILED, f"its task has ended, and restarts after {pause_s:g} s: {why}"
+            )
             await asyncio.sleep(pause_s)
-            self._crashes[name] = Health(name, DEGRADED, f"it was restarted: {why}")
+            self._crashes[name] = SubsystemHealth(name, DEGRADED, f"it was restarted: {why}")
 
     async def stop(self) -> None:
         for part in reversed(self._started.values()):
@@ -82,20 +84,26 @@ class Subsystems:
             except Exception as error:  # noqa: BLE001 - the other subsystems must still be stopped
                 log.warning("a subsystem did not stop in order", name=part.name, why=repr(error))
 
-    def health(self) -> tuple[Health, ...]:
+    def health(self) -> tuple[SubsystemHealth, ...]:
         """Returns each subsystem's health. It has failed if its task has ended or its work keeps failing. It is
         degraded if it was restarted lately, if the last run of its work failed, or if one that it needs is not ok."""
-        found: dict[str, Health] = {}
+        found: dict[str, SubsystemHealth] = {}
         for name, part in self._started.items():
             task, failures = self._tasks.get(name), part.loop.failures_in_a_row if part.loop else 0
             ailing = [need for need in part.needs if found[need].state != OK]
             if task is not None and task.done():
                 why = "cancelled" if task.cancelled() else repr(task.exception())
-                found[name] = Health(name, FAILED, f"its task has ended: {why}")
+                found[name] = SubsystemHealth(name, FAILED, f"its task has ended: {why}")
             elif name in self._crashes and failures < FAILED_RUNS:
                 found[name] = self._crashes[name]
             elif failures and part.loop is not None:
-                found[name] = Health(name, FAILED if failures >= FAILED_RUNS else DEGRADED, part.loop.last_error)
+                found[name] = SubsystemHealth(
+                    name, FAILED if failures >= FAILED_RUNS else DEGRADED, part.loop.last_error
+                )
             else:
-                found[name] = Health(name, DEGRADED, f"it needs {', '.join(ailing)}") if ailing else Health(name, OK)
+                found[name] = (
+                    SubsystemHealth(name, DEGRADED, f"it needs {', '.join(ailing)}")
+                    if ailing
+                    else SubsystemHealth(name, OK)
+                )
         return tuple(found.values())

@@ -20,24 +20,24 @@ from nodedb_node.follow.stream import CannotFollow
 
 SILENT_S = 60.0  # Redis pings its replicas every ten seconds
 CONNECT_S = 5.0
-LOOK_S, ACK_S, RETRY_S = 0.05, 1.0, 0.5
+POLL_S, ACK_S, RETRY_S = 0.05, 1.0, 0.5
 RECEIVE_BYTES = 1 << 20
 LINE_BYTES_MAX = 1 << 16
-PASSING = ("LOADING", "NOMASTERLINK", "MASTERDOWN", "BUSY", "ERR max number of clients")
+TRANSIENT_ERRORS = ("LOADING", "NOMASTERLINK", "MASTERDOWN", "BUSY", "ERR max number of clients")
 NEW_HISTORY = "Redis cannot continue where the follower stopped: it restarted, or its repl-backlog-size is too small"
 
 
-class Login(NamedTuple):
+class RedisLogin(NamedTuple):
     host: str
     port: int
     user: str
     password: str
 
 
-class Link:
-    """One connection. Raises OSError, also for errors that pass, and Refused for the other errors of Redis."""
+class RedisConnection:
+    """A connection to Redis. Network and transient errors raise OSError; other error replies raise Refused."""
 
-    def __init__(self, login: Login) -> None:
+    def __init__(self, login: RedisLogin) -> None:
         self.socket = socket.create_connection((login.host, login.port), timeout=CONNECT_S)
         self.socket.settimeout(SILENT_S)
         self._pending = b""
@@ -51,13 +51,13 @@ class Link:
         self.socket.sendall(command(*(str(word).encode() for word in words)))
 
     def receive(self, count: int = RECEIVE_BYTES) -> bytes:
-        """At least one byte, and at most `count`."""
+        """Receives at least one byte, and at most `count`."""
         data, self._pending = self._pending[:count], self._pending[count:]
         if not (data := data or self.socket.recv(count)):
             raise ConnectionResetError("Redis closed the connection")
         return data
 
-    def line(self) -> str:
+    def read_line(self) -> str:
         """The next line that is not empty; Redis sends empty ones while it prepares a dump."""
         data = b""
         while b"\n" not in (data := (data + self.receive()).lstrip(b"\n")):
@@ -68,17 +68,18 @@ class Link:
         return line.rstrip(b"\r").decode(errors="replace")
 
     def call(self, *words: str | int) -> str:
-        """The first line of the reply, without its sign."""
+        """Sends a command, and returns the first line of the reply without its type byte."""
         self.send(*words)
-        line = self.line()
-        if line[1:].startswith(PASSING):
+        line = self.read_line()
+        if line[1:].startswith(TRANSIENT_ERRORS):
             raise ConnectionRefusedError(line[1:])
         if not line.startswith(("+", "$")):
             raise Refused(f"{words[0]}: {line.removeprefix('-')[:200]}")
         return line[1:]
 
     def psync(self, history: str, offset: int) -> tuple[str, int | None]:
-        """Asks for the stream after an offset. Returns its history, and its offset if a dump comes first."""
+        """Requests the stream after `offset`. Returns the replication id, and the start offset if a full resync
+        follows."""
         self.call("REPLCONF", "capa", "eof", "capa", "psync2")
         match self.call("PSYNC", history, offset + 1 if history != "?" else -1).split():
             case ["FULLRESYNC", new, start]:
@@ -89,9 +90,9 @@ class Link:
                 raise Refused(f"PSYNC: unexpected reply {' '.join(words)[:200]}")
 
     def receive_dump(self, file: IO[bytes], tell: Callable[[int], None]) -> None:
-        """Writes the dump, which has a length or, from a Redis without a disk, ends with a mark. After that mark Redis
-        sends nothing until it gets an acknowledgement."""
-        head, size, tail = self.line(), 0, b""
+        """Writes Redis's dump to `file`. The dump has a length prefix or, with diskless sync, ends with a marker. After
+        that marker Redis sends nothing until it gets an acknowledgement."""
+        head, size, tail = self.read_line(), 0, b""
         if not head.startswith("$"):
             raise Refused(f"PSYNC: {head[:200]}")
         mark = head.removeprefix("$EOF:").encode() if head.startswith("$EOF:") else b""
@@ -105,9 +106,9 @@ class Link:
         file.flush()
 
 
-def facts(login: Login) -> dict[str, str]:
-    """The fields of INFO."""
-    with closing(Link(login)) as link:
+def fetch_redis_info(login: RedisLogin) -> dict[str, str]:
+    """Returns the fields of Redis's INFO reply."""
+    with closing(RedisConnection(login)) as link:
         size, text = int(link.call("INFO")), b""
         while len(text) < size:
             text += link.receive()
@@ -115,10 +116,10 @@ def facts(login: Login) -> dict[str, str]:
     return {name: value for name, _, value in (line.partition(":") for line in lines)}
 
 
-class Spool:
+class StreamSpool:
     """Receives the stream after `offset`, connects again when need be, and acknowledges what the node has stored."""
 
-    def __init__(self, login: Login, link: Link, history: str, offset: int) -> None:
+    def __init__(self, login: RedisLogin, link: RedisConnection, history: str, offset: int) -> None:
         self.history, self.received, self.applied = history, offset, offset
         self.trouble = ""  # why Redis is not connected
         self._login, self._failure = login, list[Exception]()
@@ -127,11 +128,12 @@ class Spool:
         self._changed = threading.Condition()
         threading.Thread(target=self._run, args=(link,), daemon=True).start()
 
-    def take(self, count: int) -> bytes:
-        """The next bytes, if any arrive soon. After the last ones it raises what has ended the stream."""
+    def read_spooled(self, count: int) -> bytes:
+        """Returns up to `count` spooled bytes, waiting briefly. Once drained, it raises the error that ended the
+        stream."""
         with self._changed:
             if self._taken == self._written and not self._failure:
-                self._changed.wait(LOOK_S)
+                self._changed.wait(POLL_S)
             data = os.pread(self._file.fileno(), min(count, self._written - self._taken), self._taken)
             self._taken += len(data)
             if data and self._taken == self._written:
@@ -141,7 +143,7 @@ class Spool:
                 raise self._failure[0]
             return data
 
-    def _add(self, data: bytes) -> None:
+    def _append_to_file(self, data: bytes) -> None:
         with self._changed:
             try:
                 while data:
@@ -151,14 +153,14 @@ class Spool:
                 raise Refused(f"the stream cannot be kept in {tempfile.gettempdir()}: {error.strerror}") from error
             self._changed.notify()
 
-    def _run(self, first: Link) -> None:
-        link: Link | None = first
+    def _run(self, first: RedisConnection) -> None:
+        link: RedisConnection | None = first
         while True:
             try:
-                with closing(link or Link(self._login)) as current:
+                with closing(link or RedisConnection(self._login)) as current:
                     if link is None:
-                        self._continue(current)
-                    self._receive(current)
+                        self._resume_replication(current)
+                    self._receive_stream(current)
             except OSError as error:
                 link, self.trouble = None, error.strerror or str(error)
                 time.sleep(RETRY_S)
@@ -166,22 +168,22 @@ class Spool:
                 self._failure.append(error)
                 return
 
-    def _continue(self, link: Link) -> None:
+    def _resume_replication(self, link: RedisConnection) -> None:
         history, start = link.psync(self.history, self.received)
         if start is not None:
             raise CannotFollow(NEW_HISTORY)
         self.history, self.trouble = history, ""
 
-    def _receive(self, link: Link) -> None:
-        link.socket.settimeout(LOOK_S)
+    def _receive_stream(self, link: RedisConnection) -> None:
+        link.socket.settimeout(POLL_S)
         heard_s, told_s, told = time.monotonic(), 0.0, -1
         while True:
             now_s = time.monotonic()
-            if now_s - told_s > (ACK_S if told == self.applied else LOOK_S):
+            if now_s - told_s > (ACK_S if told == self.applied else POLL_S):
                 told_s, told = now_s, self.applied
                 link.send("REPLCONF", "ACK", told)
             try:
-                self._add(link.receive())
+                self._append_to_file(link.receive())
                 heard_s = now_s
             except TimeoutError:
                 if now_s - heard_s > SILENT_S:

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node.backup.dumpfile import DATABASES
-from nodedb_node.client import Busy, Connection, ErrorReply, Refused, retried
+from nodedb_node.client import Busy, Connection, ErrorReply, Refused, retry_while_busy
 from nodedb_node.errors import StartError
 from nodedb_node.follow.stream import (
     FIELD_TIMES,
@@ -22,15 +22,15 @@ from nodedb_node.follow.stream import (
     KEYS,
     PIECE_BYTES,
     POSTPONED_BEFORE_MS,
+    AtomicUnit,
     CannotFollow,
     Command,
-    Unit,
-    pieces,
+    batch_commands,
 )
 
 T = TypeVar("T")
 
-PREFIX = b"nodedb:follow:"  # of the key in database 0 that holds a follower's position
+PREFIX = b"nodedb:follow:"  # the prefix of the key in database 0 that holds a follower's position
 FIELDS_POSTPONED = b"nodedb:follow-fields"  # exists while hashes may have fields with postponed times
 SEVERAL = b"nodedb:follow-several"  # tells the first follower that others have written too
 OWN_KEYS = PREFIX, FIELDS_POSTPONED, SEVERAL
@@ -38,7 +38,7 @@ PATIENCE_S = 120.0
 SCAN_COUNT = b"1000"
 PERMANENT = (b"-ERR", b"-WRONGTYPE", b"-CROSSSLOT")  # the same command would be refused again
 ABOUT_DATA = (b"-ERR", b"-WRONGTYPE", b"-NOGROUP")
-LEFT_OUT = b"-ERR applied, but"  # in place of a reply that is too large
+LEFT_OUT = b"-ERR applied, but"  # the node sends this instead of a reply that is too large
 RESTORE_TIME = f"""
 local time = redis.call('PEXPIRETIME', KEYS[1]) - {KEYS.by_ms}
 if time >= 0 and time < {POSTPONED_BEFORE_MS} then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', time)) end
@@ -56,8 +56,8 @@ return count
 """.encode()
 
 
-class Position(Struct, frozen=True):
-    """How far the node has followed. shared: it also has keys that are not from this Redis."""
+class ReplicationPosition(Struct, frozen=True):
+    """How far the node has followed Redis. `shared` means that the node also has keys from another source."""
 
     phase: Literal["copying", "following", "finishing"]
     history: str
@@ -66,28 +66,28 @@ class Position(Struct, frozen=True):
     shared: bool
 
 
-class _Rejected(Exception):
+class _TransactionRejected(Exception):
     """The node has refused a whole transaction, and would do so again."""
 
 
-def named(command: Command) -> str:
+def describe_command(command: Command) -> str:
     return b" ".join(word[:60] for word in command[:2]).decode(errors="backslashreplace")
 
 
-def _checked(reply: Any) -> Any:
+def _raise_if_error(reply: Any) -> Any:
     if isinstance(reply, ErrorReply):
         raise Busy(str(reply)) if reply.not_applied or reply.unknown else Refused(f"the node replied: {reply}")
     return reply
 
 
-class Target:
-    """Raises Refused if the follower may go on later, and CannotFollow if it cannot."""
+class TargetNode:
+    """The node that receives Redis's writes. Methods raise Refused if following can resume later, else CannotFollow."""
 
     def __init__(self, connect: Callable[[], Connection], source: str) -> None:
         self._connect, self._key = connect, PREFIX + source.encode()
         self._connection: Connection | None = connect()
 
-    def _patiently(self, work: Callable[[Connection], T]) -> T:
+    def _with_retries(self, work: Callable[[Connection], T]) -> T:
         def attempt() -> T:
             try:
                 self._connection = self._connection or self._connect()
@@ -96,101 +96,109 @@ class Target:
                 self._connection = None
                 raise Busy(f"the node does not answer: {error}") from error
 
-        return retried(attempt, PATIENCE_S)
+        return retry_while_busy(attempt, PATIENCE_S)
 
-    def _ask(self, commands: Sequence[Command], db: int = 0) -> list[Any]:
-        """The replies to commands that may be repeated."""
+    def _run_idempotent(self, commands: Sequence[Command], db: int = 0) -> list[Any]:
+        """Runs commands that are safe to repeat, with retries, and returns their replies."""
         pipeline = [[b"SELECT", b"%d" % db], *commands]
-        return self._patiently(lambda connection: [*map(_checked, connection.values(pipeline))])[1:]
+        return self._with_retries(lambda connection: [*map(_raise_if_error, connection.values(pipeline))])[1:]
 
     def read(self, commands: Sequence[Command], db: int) -> list[Any]:
-        """As `_ask`, but errors that the data causes are replies."""
+        """Runs reads with retries. Errors that the data causes, such as WRONGTYPE, are returned instead of raised."""
 
-        def work(node: Connection) -> list[Any]:
+        def read_replies(node: Connection) -> list[Any]:
             return [
-                reply if isinstance(reply, ErrorReply) and reply.line.startswith(ABOUT_DATA) else _checked(reply)
+                reply if isinstance(reply, ErrorReply) and reply.line.startswith(ABOUT_DATA) else _raise_if_error(reply)
                 for reply in node.values([[b"SELECT", b"%d" % db], *commands])
             ]
 
-        return self._patiently(work)[1:]
+        return self._with_retries(read_replies)[1:]
 
     def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
         cursor = b""
         while cursor != b"0":
-            ((cursor, keys),) = self._ask([[b"SCAN", cursor or b"0", b"COUNT", SCAN_COUNT, *options]], db)
+            ((cursor, keys),) = self._run_idempotent([[b"SCAN", cursor or b"0", b"COUNT", SCAN_COUNT, *options]], db)
             yield keys
 
-    def size(self, db: int) -> int:
+    def count_keys(self, db: int) -> int:
         """The number of keys, without this follower's own."""
-        size, own = self._ask([[b"DBSIZE"], [b"EXISTS", self._key, FIELDS_POSTPONED]], db)
+        size, own = self._run_idempotent([[b"DBSIZE"], [b"EXISTS", self._key, FIELDS_POSTPONED]], db)
         return int(size - own)
 
     def has_library(self, code: bytes) -> bool:
-        return any(code in library for library in self._ask([[b"FUNCTION", b"LIST", b"WITHCODE"]])[0])
+        return any(code in library for library in self._run_idempotent([[b"FUNCTION", b"LIST", b"WITHCODE"]])[0])
 
-    def position(self, key: bytes | None = None) -> Position | None:
-        (stored,) = self._ask([[b"GET", key or self._key]])
+    def load_position(self, key: bytes | None = None) -> ReplicationPosition | None:
+        (stored,) = self._run_idempotent([[b"GET", key or self._key]])
         try:
-            return None if stored is None else msgspec.json.decode(stored, type=Position)
+            return None if stored is None else msgspec.json.decode(stored, type=ReplicationPosition)
         except msgspec.DecodeError:
-            raise Refused(f"the key {named([key or self._key])} holds no position: delete it") from None
+            raise Refused(f"the key {describe_command([key or self._key])} holds no position: delete it") from None
 
-    def store(self, position: Position) -> None:
-        self._ask([[b"SET", self._key, msgspec.json.encode(position)]])
+    def store_position(self, position: ReplicationPosition) -> None:
+        self._run_idempotent([[b"SET", self._key, msgspec.json.encode(position)]])
 
-    def begin_copy(self, position: Position) -> None:
+    def begin_copy(self, position: ReplicationPosition) -> None:
         if position.shared:
-            self._ask([[b"SET", SEVERAL, b""]])
-        self.store(position)
+            self._run_idempotent([[b"SET", SEVERAL, b""]])
+        self.store_position(position)
 
-    def is_shared(self, position: Position) -> bool:
-        return position.shared or self._ask([[b"EXISTS", SEVERAL]]) == [1]
+    def has_other_data(self, position: ReplicationPosition) -> bool:
+        return position.shared or self._run_idempotent([[b"EXISTS", SEVERAL]]) == [1]
 
     def is_empty(self) -> bool:
-        return not any(self._ask([[b"DBSIZE"]], db)[0] for db in range(DATABASES))
+        return not any(self._run_idempotent([[b"DBSIZE"]], db)[0] for db in range(DATABASES))
 
-    def discard(self) -> None:
-        self._ask([[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]])
+    def flush_all(self) -> None:
+        self._run_idempotent([[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]])
 
     def write_timed_hashes(self, db: int, commands: Iterable[Command]) -> None:
-        for piece, _ in pieces(commands, PIECE_BYTES // 8):
-            self._ask([[b"SET", FIELDS_POSTPONED, b""]])
-            self._ask(piece, db)
+        for piece, _ in batch_commands(commands, PIECE_BYTES // 8):
+            self._run_idempotent([[b"SET", FIELDS_POSTPONED, b""]])
+            self._run_idempotent(piece, db)
 
     # ---- following ----
 
-    def apply(self, old: Position, units: Sequence[Unit], history: str) -> Position:
+    def apply(self, old: ReplicationPosition, units: Sequence[AtomicUnit], history: str) -> ReplicationPosition:
         """Applies the units that follow the position, and returns the new one."""
         new = msgspec.structs.replace(old, history=history, offset=units[-1].offset, db=units[-1].db)
         try:
-            self._patiently(partial(self._transact, old, new, [one for unit in units for one in unit.commands]))
-        except _Rejected as rejected:
+            self._with_retries(
+                partial(self._apply_transaction, old, new, [one for unit in units for one in unit.commands])
+            )
+        except _TransactionRejected as rejected:
             if len(units) == 1:
                 raise CannotFollow(str(rejected)) from None
-            # Together they may exceed a limit. Otherwise this applies all units before the one at fault.
+            # The batch may exceed a limit, so it is halved. This also applies all units before a faulty one.
             half = len(units) // 2
             return self.apply(self.apply(old, units[:half], history), units[half:], history)
         return new
 
-    def _transact(self, old: Position, new: Position, commands: list[tuple[int, Command]], node: Connection) -> None:
-        *_, stored = map(_checked, node.values([[b"SELECT", b"0"], [b"WATCH", self._key], [b"GET", self._key]]))
+    def _apply_transaction(
+        self, old: ReplicationPosition, new: ReplicationPosition, commands: list[tuple[int, Command]], node: Connection
+    ) -> None:
+        *_, stored = map(_raise_if_error, node.values([[b"SELECT", b"0"], [b"WATCH", self._key], [b"GET", self._key]]))
         if stored != msgspec.json.encode(old):
             node.values([[b"UNWATCH"]])
-            if stored == msgspec.json.encode(new):  # an earlier attempt, whose reply was lost
+            if stored == msgspec.json.encode(new):  # an earlier attempt succeeded, but its reply was lost
                 return
             raise Refused("the position at the node has changed: another follower runs, or the node was emptied")
         queued, selected = list[Command](), 0
         if any(command[0] in FIELD_TIMES for _, command in commands):
             commands = [*commands, (0, [b"SET", FIELDS_POSTPONED, b""])]
         for db, command in [*commands, (0, [b"SET", self._key, msgspec.json.encode(new)])]:
-            if db >= DATABASES:  # the transaction would go on in the database before
-                raise _Rejected(f"Redis ran {named(command)} in database {db}; the node has 0 to {DATABASES - 1}")
+            if db >= DATABASES:  # after a failed SELECT, the transaction would use the previous database
+                raise _TransactionRejected(
+                    f"Redis ran {describe_command(command)} in database {db}; the node has 0 to {DATABASES - 1}"
+                )
             if command[0] in (b"FLUSHALL", b"FLUSHDB") and (old.shared or node.values([[b"EXISTS", SEVERAL]]) != [0]):
-                raise _Rejected(f"Redis ran {named(command)}, which would delete the node's other keys too")
+                raise _TransactionRejected(
+                    f"Redis ran {describe_command(command)}, which would delete the node's other keys too"
+                )
             if command[0] == b"SWAPDB":  # the node would refuse it only after the transaction's writes
-                raise _Rejected("Redis ran SWAPDB, which the node does not have")
+                raise _TransactionRejected("Redis ran SWAPDB, which the node does not have")
             if command[0] == b"FUNCTION":
-                self._change_functions(node, command)
+                self._apply_function_commands(node, command)
                 continue
             queued += [[b"SELECT", b"%d" % db], command] if db != selected else [command]
             selected = db
@@ -199,15 +207,15 @@ class Target:
             return  # only the reply failed, for example by its size
         for command, reply in zip([*queued, [b"EXEC"]], [*accepted, replies], strict=True):
             if isinstance(reply, ErrorReply) and reply.line.startswith((*PERMANENT, b"-EXECABORT")):
-                raise _Rejected(f"the node refuses Redis's {named(command)}: {reply}")
-            _checked(reply)
+                raise _TransactionRejected(f"the node refuses Redis's {describe_command(command)}: {reply}")
+            _raise_if_error(reply)
         if replies is None:
             raise Busy("the position was changed")
         for command, reply in zip(queued, replies, strict=True):
             if isinstance(reply, ErrorReply) and not reply.line.startswith(LEFT_OUT):
-                raise CannotFollow(f"Redis's {named(command)} failed at the node: {reply}")
+                raise CannotFollow(f"Redis's {describe_command(command)} failed at the node: {reply}")
 
-    def _change_functions(self, node: Connection, command: Command) -> None:
+    def _apply_function_commands(self, node: Connection, command: Command) -> None:
         """Functions are not part of a transaction, so they change before it, in a way that may be repeated."""
         action, rest = command[1].upper(), command[2:]
         if action == b"LOAD":
@@ -217,45 +225,45 @@ class Target:
         (reply,) = node.values([[b"FUNCTION", action, *rest]])
         if isinstance(reply, ErrorReply) and reply.line.startswith(PERMANENT):
             if action != b"DELETE":
-                raise _Rejected(f"the node refuses Redis's {named(command)}: {reply}")
+                raise _TransactionRejected(f"the node refuses Redis's {describe_command(command)}: {reply}")
         else:
-            _checked(reply)
+            _raise_if_error(reply)
 
-    # ---- the end ----
+    # ---- finishing ----
 
-    def unfinished(self) -> list[str]:
+    def unfinished_sources(self) -> list[str]:
         """The sources whose followers run, or have ended without finishing."""
-        found = {key: self.position(key) for keys in self.scan(0, b"MATCH", PREFIX + b"*") for key in keys}
+        found = {key: self.load_position(key) for keys in self.scan(0, b"MATCH", PREFIX + b"*") for key in keys}
         keys = sorted(key for key, position in found.items() if position and position.phase != "finishing")
         return [key.removeprefix(PREFIX).decode(errors="backslashreplace") for key in keys]
 
-    def finish(self, position: Position) -> int | None:
-        """Restores the expiry times and forgets the position. Returns how many there were; None if another follower
+    def finish(self, position: ReplicationPosition) -> int | None:
+        """Restores the expiry times and forgets the position. Returns how many were restored; None if another follower
         still runs, which then does that for all keys."""
-        self.store(msgspec.structs.replace(position, phase="finishing"))
+        self.store_position(msgspec.structs.replace(position, phase="finishing"))
         count = None
-        if not self.unfinished():
-            count = sum(self._restore_times(db, keys) for db in range(DATABASES) for keys in self.scan(db))
-            if self._ask([[b"EXISTS", FIELDS_POSTPONED]]) == [1]:
+        if not self.unfinished_sources():
+            count = sum(self._restore_key_expiries(db, keys) for db in range(DATABASES) for keys in self.scan(db))
+            if self._run_idempotent([[b"EXISTS", FIELDS_POSTPONED]]) == [1]:
                 for db in range(DATABASES):
-                    count += sum(self._restore_field_times(db, keys) for keys in self.scan(db, b"TYPE", b"hash"))
-            self._ask([[b"DEL", FIELDS_POSTPONED], [b"DEL", SEVERAL]])
-        self._ask([[b"DEL", self._key]])
+                    count += sum(self._restore_field_expiries(db, keys) for keys in self.scan(db, b"TYPE", b"hash"))
+            self._run_idempotent([[b"DEL", FIELDS_POSTPONED], [b"DEL", SEVERAL]])
+        self._run_idempotent([[b"DEL", self._key]])
         return count
 
-    def _restore_times(self, db: int, keys: list[bytes]) -> int:
-        """A script changes each key, because applications may be writing it already."""
-        times = self._ask([[b"PEXPIRETIME", key] for key in keys], db)
-        postponed = [key for key, time_ms in zip(keys, times, strict=True) if KEYS.covers(time_ms)]
-        self._ask([[b"EVAL", RESTORE_TIME, b"1", key] for key in postponed], db)
+    def _restore_key_expiries(self, db: int, keys: list[bytes]) -> int:
+        """Restores the keys' expiry times. A script does so atomically, as applications may already be writing."""
+        times = self._run_idempotent([[b"PEXPIRETIME", key] for key in keys], db)
+        postponed = [key for key, time_ms in zip(keys, times, strict=True) if KEYS.is_postponed(time_ms)]
+        self._run_idempotent([[b"EVAL", RESTORE_TIME, b"1", key] for key in postponed], db)
         return len(postponed)
 
-    def _restore_field_times(self, db: int, keys: list[bytes]) -> int:
+    def _restore_field_expiries(self, db: int, keys: list[bytes]) -> int:
         count, cursors = 0, dict.fromkeys(keys, b"0")
         while cursors:
             scans = [[b"HSCAN", key, cursor, b"COUNT", b"100", b"NOVALUES"] for key, cursor in cursors.items()]
-            pages = dict(zip(cursors, self._ask(scans, db), strict=True))
+            pages = dict(zip(cursors, self._run_idempotent(scans, db), strict=True))
             scripts = [[b"EVAL", RESTORE_FIELD_TIMES, b"1", key, *fields] for key, (_, fields) in pages.items()]
-            count += sum(self._ask(scripts, db))
+            count += sum(self._run_idempotent(scripts, db))
             cursors = {key: cursor for key, (cursor, _) in pages.items() if cursor != b"0"}
         return count

@@ -1,1 +1,1 @@
-"""This machine and its limits, the data directory, and how a process of the node begins; for every process."""
+"""The machine and its limits, the data directory, and process startup, for all of a node's processes."""

@@ -2,8 +2,8 @@
 its command line.
 
 Invariant: everything a child needs to know about the node it belongs to is here, decided once by the supervisor, so
-that no two processes of a node read configuration, ports or layout differently. A restarted child gets the same Boot
-with the next generation. Nothing secret is on the command line. Reading the descriptor is child.py's part.
+that no two processes of a node read configuration, ports or layout differently. A restarted child gets the same
+BootParams with the next generation. Nothing secret is on the command line. Reading the descriptor is child.py's part.
 """
 
 from typing import Literal
@@ -15,67 +15,67 @@ from nodedb_node.config import Config
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.partition import vshards_of_worker
 
-LIVES_BITS = 20  # lives of a process within one start of the node
-STARTS_BITS = 32  # together they are exact also where a number is a double
+LIVES_BITS = 20  # bits for a process's generation within one start of the node
+STARTS_BITS = 32  # bits for the node's generation; both together fit exactly into a double
 
 
-class Ports(Struct, frozen=True):
-    """Resolved ports, none is 0. The supervisor keeps each TCP port reserved, so a listener needs SO_REUSEPORT; the UDP
-    sockets are its own and handed down (`Boot.lane_fd`): two sockets on one UDP port would share its datagrams."""
+class NodePorts(Struct, frozen=True):
+    """The node's resolved ports. The supervisor keeps each TCP port reserved, so a listener needs SO_REUSEPORT. UDP
+    sockets are inherited instead (`BootParams.lane_fd`), since two sockets on one port would divide its datagrams."""
 
     clients_host: str
-    clients: int  # shared by all workers
-    workers: list[int]  # by worker
+    clients: int  # the client port that all workers share
+    workers: list[int]  # each worker's own client port
     http_host: str
     http: int
     peers_host: str = ""
-    peers: list[int] = []  # UDP, by process: control first
-    tls: int = 0  # shared by all workers; 0 = no port of its own for TLS
-    tls_workers: list[int] = []  # by worker
+    peers: list[int] = []  # each process's UDP port, control first
+    tls: int = 0  # the TLS port that all workers share; 0 = no separate one
+    tls_workers: list[int] = []  # each worker's own TLS port
     sql_host: str = ""
     sql: int = 0  # for the PostgreSQL protocol, served by worker 0; 0 = none
     sentinel: int = 0  # for Sentinel's discovery protocol, on clients_host and served by worker 0; 0 = none
 
 
-class Boot(Struct, frozen=True, kw_only=True):
-    """Shared memory and descriptors are valid in the child for its whole life; it must not close them."""
+class BootParams(Struct, frozen=True, kw_only=True):
+    """A child process's startup parameters. The child must never close the shared memory and descriptors in it."""
 
     role: Literal["control", "worker"]
-    process: int  # number in shared memory: 0 = control, 1..workers = worker process - 1
-    generation: int  # of this process: 1 at the node's start, + 1 with each restart
+    process: int  # the index in shared memory: 0 is control, and worker N has N + 1
+    generation: int  # 1 at the node's start, and incremented at each restart of this process
     workers: int
     supervisor_pid: int
     started_us: int  # CLOCK_BOOTTIME when the node was started
-    spawned_us: int = 0  # and when this process was: the one before it had ended by then
+    spawned_us: int = 0  # when this process was started; its predecessor had exited by then
     node_id: str  # 40 hex digits
     cluster_id: str  # 32 hex digits
     node_generation: int  # number of starts of this data directory
     groups: int
     data_dir: str  # absolute, as all paths here
     layout_dir: str
-    ports: Ports
+    ports: NodePorts
     pins: list[list[int]]  # by process: the cores it runs on; empty = not pinned
     spares: list[list[int]]  # by process: cores that no worker is pinned to and this one may use for a while
     memory_nodes: list[int]  # by process: the NUMA node its memory is bound to; -1 = not bound
     shm_fd: int
     bell_fds: list[int]  # by process: eventfd doorbells
-    status_fd: int  # to the supervisor: child.py writes it
+    status_fd: int  # the pipe on which child.py reports readiness to the supervisor
     config: Config
     board_fds: list[int] = []  # by process: memory files where each shows its lanes (transport/board.py)
-    door_fds: list[int] = []  # control gives sockets of clients into the first, any worker takes them from the second
+    door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none
     cluster: Cluster | None = None  # None: this node is alone
-    to_workers: int = 0  # of workers.redistribute alone: the layout to fill
+    to_workers: int = 0  # only for workers.redistribute: the new layout's number of workers
     to_layout_dir: str = ""
-    places: list[int] = []  # there: by vShard the last log entry that counts; [] = all do
+    places: list[int] = []  # for workers.redistribute: each vShard's last log index to apply; [] = all
     failed_workers: int = 0  # the number of workers that operators want, if the node could not start with it
-    repairs: bool = False  # of workers.check alone
-    forsakes_others: bool = False  # there: what is durable here is all there is, and no other node has a say any more
-    survivors: list[str] = []  # with that: the data directories of other nodes, whose copies of groups count too
-    commands_fd: int = -1  # of workers.fill alone
-    link_fd: int = -1  # of the mirror process alone: its stream to control
-    node_folders: tuple[str, ...] = ()  # as node.json has them
-    families: tuple[str, ...] = ()  # likewise: the table of key families
+    repairs: bool = False  # makes workers.check and workers.redistribute repair the damage that they find
+    forsakes_others: bool = False  # for workers.redistribute: make this node the only voter, with its durable data
+    survivors: list[str] = []  # with forsakes_others: other nodes' data directories, whose replicas are used too
+    commands_fd: int = -1  # the descriptor from which workers.fill reads its commands
+    link_fd: int = -1  # only for the mirror process: its stream to control
+    node_folders: tuple[str, ...] = ()  # the object storage folders listed in node.json
+    families: tuple[str, ...] = ()  # the table of key families, from node.json
 
     @property
     def folders(self) -> tuple[str, ...]:
@@ -85,14 +85,14 @@ class Boot(Struct, frozen=True, kw_only=True):
 
     @property
     def life(self) -> int:
-        """The life of this process, over all starts of the node: the one number by which peers tell its lives apart.
-        The next one's is always higher."""
+        """This process's incarnation number, by which peers detect restarts. It rises with every restart of the process
+        or the node."""
         assert 0 < self.generation < 1 << LIVES_BITS and self.node_generation < 1 << STARTS_BITS
         return (self.node_generation << LIVES_BITS) + self.generation
 
     @property
-    def joins(self) -> bool:
-        """This is the node's first start, as a member of a cluster: nobody waits for it."""
+    def is_first_start_of_member(self) -> bool:
+        """Whether this is the first start of a new cluster member, on which nothing depends yet."""
         return self.cluster is not None and self.node_generation == self.generation == 1
 
     @property
@@ -104,7 +104,7 @@ class Boot(Struct, frozen=True, kw_only=True):
     @property
     def node_number(self) -> int:
         """The number of this node in its cluster; 1 when it is alone."""
-        return 1 if self.cluster is None else self.cluster.number_of(self.node_id)
+        return 1 if self.cluster is None else self.cluster.node_number_for_id(self.node_id)
 
     @property
     def member(self) -> int:
@@ -113,7 +113,7 @@ class Boot(Struct, frozen=True, kw_only=True):
 
     @property
     def vshards(self) -> range:
-        """This worker's."""
+        """The vShards that this worker owns."""
         return vshards_of_worker(self.worker, self.groups, self.workers)
 
     @property
@@ -128,31 +128,31 @@ class Boot(Struct, frozen=True, kw_only=True):
 
     @property
     def host(self) -> str:
-        """By which other nodes reach this one; empty = it listens on all addresses, and was told no name."""
+        """The host by which other nodes reach this one; empty if it listens on all addresses and announces no name."""
         bound = self.ports.peers_host
         return self.config.node.announce or (bound if bound not in ("0.0.0.0", "::") else "")
 
     @property
-    def announced(self) -> str:
+    def announced_host(self) -> str:
         """The host that clients are told for this node; empty = the address by which they reached it."""
         if self.cluster is None:
             return self.config.node.announce
         return self.host or self.cluster.node(self.node_number).host
 
     def background_cores(self, own: int | None) -> list[int]:
-        """Where threads of a pinned process that runs on `own` belong, so as not to take its core; empty = anywhere."""
+        """Returns the cores for the background threads of a process that is pinned to `own`; empty = any."""
         known = {core for cores in [*self.pins, self.spares[self.process]] for core in cores}
         return [] if own is None else sorted(known - {own})
 
     @property
     def worker_dir(self) -> str:
-        """Holds wal/ and store/ of this worker; it exists."""
+        """This worker's directory, which exists and holds wal/ and store/."""
         return f"{self.layout_dir}/worker-{self.worker}"
 
 
-def encode(boot: Boot) -> bytes:
+def encode(boot: BootParams) -> bytes:
     return msgspec.msgpack.encode(boot)
 
 
-def decode(raw: bytes) -> Boot:
-    return msgspec.msgpack.decode(raw, type=Boot)
+def decode(raw: bytes) -> BootParams:
+    return msgspec.msgpack.decode(raw, type=BootParams)

@@ -10,32 +10,32 @@ from typing import NamedTuple
 
 from nodedb_node.config import ENTRY_BYTES_MAX, MIB, IndexSection, StoreSection
 
-NODE_BYTES = 56 * MIB  # supervisor and control, and what the processes share
-WORKER_BYTES = 48 * MIB  # a worker without rows and clients
+NODE_BYTES = 56 * MIB  # the memory of the supervisor and control, and shared memory
+WORKER_BYTES = 48 * MIB  # the memory of a worker without rows and clients
 ROWS_BYTES_MIN = 16 * MIB
 CLIENTS_BYTES_MIN = 2 * ENTRY_BYTES_MAX  # the largest command, and its answer
 GATHER_BYTES_MIN = 2 * MIB
 GATHER_BYTES_MAX = 32 * MIB
 
 
-class Budget(NamedTuple):
-    """Bytes of one worker."""
+class WorkerMemoryBudget(NamedTuple):
+    """One worker's memory limits, in bytes."""
 
-    rows: int  # kept in memory
-    dirty: int  # changed rows that begin a checkpoint
-    transaction: int  # of a checkpoint: the store holds its pages until it is written
+    rows: int  # rows cached in memory
+    dirty: int  # the amount of dirty rows that starts a checkpoint
+    transaction: int  # one checkpoint transaction, whose pages stay in memory until it commits
     gather: int  # writes on their way to the log
     clients: int  # commands half read, replies not sent
-    spare: int  # what the shares above leave
+    spare: int  # memory that none of the limits above claims
     sidecars: int | None  # all sidecar processes together: the spare bytes and half of the rows'; None = no limit
     sidecar_data: int  # the indexes, tables or other data that one sidecar may hold
 
 
-def budget(
+def compute_worker_limits(
     allowed: int | None, process: int | None, workers: int, store: StoreSection, index: IndexSection | None = None
-) -> Budget:
-    """allowed: what machine and cgroup let the node have, None = not known; process: what one process may have, None =
-    any."""
+) -> WorkerMemoryBudget:
+    """Computes each worker's limits. allowed: the node's memory under the machine's and cgroup's limits, or None if
+    unknown; process: the limit per process, or None."""
     share = max(0, (allowed or 0) - NODE_BYTES) // workers
     free = max(0, (share if process is None else min(share, process)) - WORKER_BYTES)
     clients = max(free // 4, CLIENTS_BYTES_MIN)
@@ -48,10 +48,12 @@ def budget(
     spare = max(0, share - WORKER_BYTES - rows - clients - 2 * gather - 2 * transaction)
     data = "auto" if index is None else index.memory_bytes_max
     sidecars = spare + rows // 2 if data == "auto" and allowed is not None else None
-    return Budget(rows, dirty, transaction, gather, clients, spare, sidecars, rows // 4 if data == "auto" else data)
+    return WorkerMemoryBudget(
+        rows, dirty, transaction, gather, clients, spare, sidecars, rows // 4 if data == "auto" else data
+    )
 
 
-def least_bytes(workers: int) -> int:
-    """With less the node may be killed by the system."""
+def min_node_bytes(workers: int) -> int:
+    """Returns the memory that a node needs to be safe from the OOM killer."""
     each = WORKER_BYTES + ROWS_BYTES_MIN + CLIENTS_BYTES_MIN + 2 * ENTRY_BYTES_MAX
     return NODE_BYTES + workers * each

@@ -1,8 +1,8 @@
-"""The child's side of the supervisor: enter() first thing in main, ready() once it serves.
+"""The child's side of the supervisor: call init_process() first in main, and report_ready() once the child serves.
 
-Invariant: a process that returned from enter() dies with its supervisor (the kernel kills it, so even a hung one
-goes; what it acknowledged is on disk), logs under its name and runs where the pin plan says. Does I/O: it touches
-the system for the child and for nothing else.
+Invariant: a process that returned from init_process() dies with its supervisor (the kernel kills it, so even a hung one
+goes; what it acknowledged is on disk), logs under its name and runs where the pin plan says. Does I/O: it touches the
+system for the child and for nothing else.
 """
 
 import os
@@ -11,45 +11,46 @@ from contextlib import suppress
 import msgspec
 
 from nodedb_node import log
-from nodedb_node.host.aside import Aside
-from nodedb_node.host.boot import Boot, decode
-from nodedb_node.host.datadir import current_cluster
+from nodedb_node.host.aside import CoreChooser
+from nodedb_node.host.boot import BootParams, decode
+from nodedb_node.host.datadir import read_member_list
 from nodedb_node.ids import Process, process_name
 from nodedb_node.native import pin
-from nodedb_node.native.kernels import use_families
+from nodedb_node.native.kernels import set_key_family_table
 
 BOOT_BYTES_MAX = 1 << 20
-LOWEST = 19  # niceness
+LOWEST = 19  # the niceness of the lowest priority
 
 
-def enter(argv: list[str], name: str = "") -> Boot:
-    """Read the Boot of `python -m MODULE --boot-fd N`, tie this process to the supervisor, set up its log, pin it."""
+def init_process(argv: list[str], name: str = "") -> BootParams:
+    """Read the BootParams of `python -m MODULE --boot-fd N`, tie this process to the supervisor, set up its log, pin
+    it."""
     if len(argv) != 3 or argv[1] != "--boot-fd" or not argv[2].isdecimal():
         raise SystemExit("this module is started by nodedb-node, not by hand")
     fd = int(argv[2])
     boot = decode(os.pread(fd, BOOT_BYTES_MAX, 0))
     os.close(fd)
-    if boot.shm_fd >= 0:  # nodes may have come and gone since the supervisor looked
-        boot = msgspec.structs.replace(boot, cluster=current_cluster(boot.data_dir))
-    use_families(boot.families)
+    if boot.shm_fd >= 0:  # the member list may have changed since the supervisor read it
+        boot = msgspec.structs.replace(boot, cluster=read_member_list(boot.data_dir))
+    set_key_family_table(boot.families)
     pin.die_with_parent(boot.supervisor_pid)
     name = name or process_name(Process(boot.process))
-    pin.set_name(f"nodedb-{name}")
+    pin.set_process_name(f"nodedb-{name}")
     log.setup(name, boot.config.log.level, boot.config.log.format)
-    for fd in inherited(boot):
+    for fd in inherited_fds(boot):
         os.set_inheritable(fd, False)
-    _pin(boot)
+    _pin_process_to_cores(boot)
     return boot
 
 
-def inherited(boot: Boot) -> list[int]:
-    """Descriptors that the Boot names; a process that runs before the others has none."""
+def inherited_fds(boot: BootParams) -> list[int]:
+    """Descriptors that the BootParams names; a process that runs before the others has none."""
     several = (boot.commands_fd, boot.link_fd, *boot.bell_fds, *boot.board_fds, *boot.door_fds)
     return [fd for fd in (boot.shm_fd, boot.status_fd, boot.lane_fd, *several) if fd >= 0]
 
 
-def _pin(boot: Boot) -> None:
-    """Best effort: an unpinned worker is slower, not wrong, and the cores allowed may have changed since the plan."""
+def _pin_process_to_cores(boot: BootParams) -> None:
+    """Pins the process to its cores and NUMA node. A failure is only logged, since it costs only speed."""
     cores, node = boot.pins[boot.process], boot.memory_nodes[boot.process]
     if cores:
         try:
@@ -57,41 +58,43 @@ def _pin(boot: Boot) -> None:
         except OSError as error:
             log.warning("not pinned", cores=cores, error=error)
     if node >= 0:
-        error_number = pin.prefer_memory(node)
+        error_number = pin.prefer_numa_node(node)
         if error_number:
             log.warning("memory not bound", node=node, error=os.strerror(error_number))
 
 
-class Place:
-    """Where a process's first thread and its background threads run, after enter() has put them all on its core."""
+class CpuAffinity:
+    """Chooses the cores of a process's main and background threads, after init_process() has pinned them all."""
 
-    def __init__(self, boot: Boot) -> None:
+    def __init__(self, boot: BootParams) -> None:
         self._boot = boot
         pins = boot.pins[boot.process]
-        self._aside = Aside(pins[0], boot.spares[boot.process], os.sysconf("SC_CLK_TCK")) if pins else None
+        self._aside = CoreChooser(pins[0], boot.spares[boot.process], os.sysconf("SC_CLK_TCK")) if pins else None
 
     @property
-    def away(self) -> bool:
-        """Stepped aside."""
+    def is_off_own_core(self) -> bool:
+        """Whether the process has moved off its own core."""
         return self._aside is not None and self._aside.core != self._aside.home
 
-    def look(self, now_us: int) -> bool:
-        """Step aside or home if it is time; True = on another core now.
+    def move_if_contended(self, now_us: int) -> bool:
+        """Moves the process to a spare core or back if that is due. Returns whether it moved.
 
-        From the first thread, some times a second while there is work, or while away.
+        Call it from the main thread several times a second, while the process is busy or away.
         """
         aside = self._aside
-        if aside is None or not aside.look(now_us, _read("/proc/self/schedstat"), lambda: _read("/proc/stat")):
+        if aside is None or not aside.update_core(
+            now_us, _read_proc_file("/proc/self/schedstat"), lambda: _read_proc_file("/proc/stat")
+        ):
             return False
-        with suppress(OSError):  # as in _pin
+        with suppress(OSError):  # an unpinned process is only slower
             os.sched_setaffinity(0, [aside.core])
         return True
 
-    def put_thread(self, thread_id: int, own_core: bool) -> None:
-        """Keep a background thread of a pinned process on the other cores, where there are any, or let it come home.
+    def pin_background_thread(self, thread_id: int, own_core: bool) -> None:
+        """Keeps a pinned process's background thread on the other cores, if any. `own_core` also allows its own.
 
-        At the lowest priority on its own core such a thread still holds a busy loop up for a scheduler's tick, 4 ms
-        with 250 Hz, several times a second. Where the other cores are full it gets nowhere: then own_core, for a while.
+        On the same core, even a thread of the lowest priority stalls a busy loop for a scheduler tick (4 ms at 250 Hz)
+        several times a second. But it starves if the other cores are busy, and then needs `own_core` for a while.
         """
         own = self._aside.core if self._aside else None
         cores = self._boot.background_cores(own)
@@ -100,15 +103,15 @@ class Place:
                 os.sched_setaffinity(thread_id, [*cores, own] if own_core and own is not None else cores)
 
 
-def hurry_thread(thread_id: int, hurry: bool) -> None:
-    """The usual priority, where the system allows it (RLIMIT_NICE), or the lowest again: where all cores are busy a
-    thread of the lowest gets a hundredth of one."""
+def set_thread_priority(thread_id: int, hurry: bool) -> None:
+    """Raises a thread to normal priority, if RLIMIT_NICE allows, or returns it to the lowest. When all cores are busy,
+    the lowest priority gets about 1% of a core."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, thread_id, 0 if hurry else LOWEST)
 
 
-def _read(path: str) -> str:
-    """Empty where the kernel was built without it."""
+def _read_proc_file(path: str) -> str:
+    """Returns a /proc file's text, or "" if the kernel lacks the file."""
     try:
         with open(path) as file:
             return file.read()
@@ -116,6 +119,6 @@ def _read(path: str) -> str:
         return ""
 
 
-def ready(boot: Boot) -> None:
-    """Tell the supervisor that this process serves; a short line is written whole."""
+def report_ready(boot: BootParams) -> None:
+    """Tells the supervisor that this process is serving. The short write to the pipe is atomic."""
     os.write(boot.status_fd, f"ready {boot.process} {boot.generation}\n".encode())

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from nodedb_node.config import Config
 
 
-class Extra(NamedTuple):
+class OptionalDependency(NamedTuple):
     """An extra of pyproject.toml."""
 
     name: str
@@ -20,27 +20,29 @@ class Extra(NamedTuple):
         return f"run pip install '.[{self.name}]' in the source directory"
 
 
-SHAPES = Extra("shapes", "search", ("shapely",))
-SQL = Extra("sql", "SQL", ("duckdb", "numpy", "pyarrow", "sqlglot"))
-STORAGE = Extra("storage", "object storage", ("obstore",))
-GRAPH = Extra("graph", "Cypher", ("hiredis", "numpy", "re2", "scipy"))
-ARRAYS = Extra("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
-XLSX = Extra("xlsx", "the import of workbooks", ("openpyxl",))
+SHAPES = OptionalDependency("shapes", "search", ("shapely",))
+SQL = OptionalDependency("sql", "SQL", ("duckdb", "hiredis", "numpy", "postgast", "pyarrow"))
+STORAGE = OptionalDependency("storage", "object storage", ("obstore",))
+GRAPH = OptionalDependency("graph", "Cypher", ("hiredis", "numpy", "re2", "scipy"))
+ARRAYS = OptionalDependency("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
+XLSX = OptionalDependency("xlsx", "the import of workbooks", ("openpyxl",))
 EXTRAS = (GRAPH, SHAPES, SQL, STORAGE, ARRAYS, XLSX)
 
 
-class Missing(NamedTuple):
+class MissingPackages(NamedTuple):
     """A setting that cannot work on this machine."""
 
     problem: str
     advice: str
 
 
-def missing(config: Config) -> Missing | None:
+def find_missing_dependency(config: Config) -> MissingPackages | None:
     """The first setting whose packages are not all installed."""
     wanted = {"[sql] port": SQL} if config.sql.port else {}
     wanted |= {"[series] cold_url": STORAGE} if config.series.cold_url else {}
     for setting, extra in wanted.items():
         if absent := [module for module in extra.modules if find_spec(module) is None]:
-            return Missing(f"{setting} needs packages that are not installed: {', '.join(absent)}", extra.advice)
+            return MissingPackages(
+                f"{setting} needs packages that are not installed: {', '.join(absent)}", extra.advice
+            )
     return None

@@ -1,6 +1,6 @@
 """The file system that a path lies on, a pure function of /proc/self/mountinfo.
 
-Invariant: a file system that cannot be told counts as local: nobody is refused for a kernel that hides it.
+Invariant: an unknown file system counts as local, so a kernel that hides the type never prevents a start.
 """
 
 NETWORK = frozenset({"afs", "beegfs", "ceph", "cifs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "smb2", "smb3"})
@@ -8,11 +8,11 @@ NETWORK |= {f"fuse.{name}" for name in ("ceph", "glusterfs", "s3fs", "sshfs")}
 
 
 def is_network(kind: str) -> bool:
-    """Other machines may have the files too, or the connection to them may end: LMDB's map and locks need more."""
+    """Whether this is a network file system, which is unsafe for LMDB's memory map and locks."""
     return kind in NETWORK
 
 
-def file_system(mountinfo: str, path: str) -> str:
+def file_system_type(mountinfo: str, path: str) -> str:
     """The type of the file system that holds `path`, from /proc/self/mountinfo; empty when it cannot be told."""
     best, kind = -1, ""
     for line in mountinfo.splitlines():

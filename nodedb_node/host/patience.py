@@ -1,8 +1,8 @@
-"""Imports that let others on the same cores go first. Does I/O: a thread and its priority.
+"""Imports modules at a low CPU priority. Does I/O: a thread and its priority.
 
-A node that joins has nobody to serve yet, and most of what its processes do at first is to import, for a tenth of a
-second or more without a pause: whoever serves on these cores would wait for it again and again. Only a thread steps
-back: a process that did may not return to the usual priority by itself.
+A joining node has no clients yet, and its processes start by importing for 100 ms or more without a pause. That would
+repeatedly delay other servers on the same cores. Only a temporary thread lowers its priority, because a process may not
+be allowed to raise its own again.
 """
 
 import os
@@ -11,35 +11,35 @@ from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 
-NICENESS = 10  # a tenth of the time where others want all of it
-SECONDS = 2.0  # then it takes its share again, where the system allows that (RLIMIT_NICE)
+NICENESS = 10  # gives about a tenth of a contended core
+SECONDS = 2.0  # after this time the normal priority returns, if RLIMIT_NICE allows
 
 
-def step_back() -> None:
-    """This thread lets others go first."""
+def lower_priority() -> None:
+    """Lowers the calling thread's priority."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
 
 
-def hurry(thread: threading.Thread) -> None:
-    """It has stepped back for long enough: it gets this thread's priority."""
+def restore_priority(thread: threading.Thread) -> None:
+    """Gives `thread` the calling thread's priority, if the system allows it."""
     if thread.native_id is not None:
         with suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, thread.native_id, os.getpriority(os.PRIO_PROCESS, 0))
 
 
-def imported(name: str) -> ModuleType:
-    """The module, after this thread has waited for another one to import it."""
-    thread = threading.Thread(target=_import, args=(name,), daemon=True)
+def import_at_low_priority(name: str) -> ModuleType:
+    """Imports a module in a low-priority thread, waits, and returns the module."""
+    thread = threading.Thread(target=_import_in_thread, args=(name,), daemon=True)
     thread.start()
     thread.join(SECONDS)
-    hurry(thread)
+    restore_priority(thread)
     thread.join()
     return import_module(name)
 
 
-def _import(name: str) -> None:
-    """Imports the module and ignores a failure: it comes again in imported(), where it is told."""
-    step_back()
+def _import_in_thread(name: str) -> None:
+    """Imports the module and ignores any error, which `import_at_low_priority` raises when it imports again."""
+    lower_priority()
     with suppress(Exception):
         import_module(name)

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from nodedb_node.config import Config
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.boot import Ports
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.boot import NodePorts
 
 BACKLOG = 1024
 # The kernel may still be closing the sockets of a node that was killed a moment ago.
@@ -24,29 +24,29 @@ RETRY_S = 0.02
 KEEPALIVE_PROBES = 3
 
 
-class Reservation:
+class PortReservation:
     """The node's ports; close() gives them back."""
 
     def __init__(self, config: Config, workers: int, killed: bool = False) -> None:
-        """killed: the directory's node was, so that its processes may still have the ports."""
-        self.lanes: list[socket.socket] = []  # UDP, by process
+        """killed: the previous run was killed, so its processes may still hold the ports."""
+        self.lanes: list[socket.socket] = []  # each process's UDP socket
         self._sockets: list[socket.socket] = []
         self._patience = time.monotonic() + (KILLED_PATIENCE_S if killed else PATIENCE_S)
-        take = self._take
+        take = self._reserve_port
         try:
             clients = take(config.clients_bind, config.clients.port, "clients", "--port or [clients] port")
             host, knob = config.clients_bind, "--worker-port or [clients] worker_port"
-            of_workers = self._take_in_row(host, config.clients.worker_port, workers, knob)
-            tls, tls_workers = self._take_tls(config, workers)
+            of_workers = self._reserve_consecutive(host, config.clients.worker_port, workers, knob)
+            tls, tls_workers = self._reserve_tls_ports(config, workers)
             http = take(config.http_bind, config.http.port, "http", "--http-port or [http] port")
             sql = take(config.sql_bind, config.sql.port, "SQL", "[sql] port") if config.sql.port else 0
             if sentinel := config.clients.sentinel_port:
                 take(config.clients_bind, sentinel, "Sentinel", "[clients] sentinel_port")
-            lanes = self._lanes(config, workers)
+            lanes = self._bind_peer_udp_sockets(config, workers)
         except StartError:
             self.close()
             raise
-        self.ports = Ports(
+        self.ports = NodePorts(
             clients_host=config.clients_bind,
             clients=clients,
             workers=of_workers,
@@ -61,45 +61,45 @@ class Reservation:
             sentinel=sentinel,
         )
 
-    def _lanes(self, config: Config, workers: int) -> list[int]:
-        """The UDP sockets of all processes."""
+    def _bind_peer_udp_sockets(self, config: Config, workers: int) -> list[int]:
+        """Binds a UDP socket for each process, and returns the ports."""
         peers = config.peers
-        self._lane(config.peers_bind, peers.port, "control's lane", "--peer-port or [peers] port")
+        self._bind_lane(config.peers_bind, peers.port, "control's lane", "--peer-port or [peers] port")
         for i in range(workers):
             port = peers.worker_port + i if peers.worker_port else 0
-            self._lane(config.peers_bind, port, f"lane of worker {i}", "--peer-worker-port or [peers] worker_port")
+            self._bind_lane(config.peers_bind, port, f"lane of worker {i}", "--peer-worker-port or [peers] worker_port")
         return [int(lane.getsockname()[1]) for lane in self.lanes]
 
-    def _lane(self, host: str, port: int, what: str, knob: str) -> None:
-        self.lanes.append(self._when_free(_bind_datagrams, host, port, what, knob))
+    def _bind_lane(self, host: str, port: int, what: str, knob: str) -> None:
+        self.lanes.append(self._bind_when_free(_bind_udp_socket, host, port, what, knob))
 
-    def _take_in_row(self, host: str, first: int, workers: int, knob: str) -> list[int]:
-        """A port for each worker, from `first` on; any free ones when that is 0."""
-        return [self._take(host, first + i if first else 0, f"worker {i}", knob) for i in range(workers)]
+    def _reserve_consecutive(self, host: str, first: int, workers: int, knob: str) -> list[int]:
+        """Reserves a port for each worker, from `first` on, or any free ports if `first` is 0."""
+        return [self._reserve_port(host, first + i if first else 0, f"worker {i}", knob) for i in range(workers)]
 
-    def _take_tls(self, config: Config, workers: int) -> tuple[int, list[int]]:
-        """The shared port and those of workers that TLS has beside the plain ones."""
+    def _reserve_tls_ports(self, config: Config, workers: int) -> tuple[int, list[int]]:
+        """Reserves the shared and per-worker TLS ports, if TLS is offered beside the plain ports."""
         clients = config.clients
         if clients.tls != "both":
             return 0, []
-        shared = self._take(config.clients_bind, clients.tls_port, "clients, TLS", "[clients] tls_port")
-        return shared, self._take_in_row(
+        shared = self._reserve_port(config.clients_bind, clients.tls_port, "clients, TLS", "[clients] tls_port")
+        return shared, self._reserve_consecutive(
             config.clients_bind, clients.tls_worker_port, workers, "[clients] tls_worker_port"
         )
 
-    def _take(self, host: str, port: int, what: str, knob: str) -> int:
-        held = self._when_free(_bind, host, port, what, knob)
+    def _reserve_port(self, host: str, port: int, what: str, knob: str) -> int:
+        held = self._bind_when_free(_bind, host, port, what, knob)
         self._sockets.append(held)
         return int(held.getsockname()[1])
 
-    def _when_free(
+    def _bind_when_free(
         self, bind: Callable[[str, int], socket.socket | None], host: str, port: int, what: str, knob: str
     ) -> socket.socket:
         if port > 65535:
-            raise StartError(Exit.CONFIG, f"port {port} ({what}) does not exist; choose a lower one with {knob}")
+            raise StartError(ExitCode.CONFIG, f"port {port} ({what}) does not exist; choose a lower one with {knob}")
         while (held := bind(host, port)) is None:
             if time.monotonic() > self._patience:
-                raise _in_use(host, port, what, knob)
+                raise _port_in_use_error(host, port, what, knob)
             time.sleep(RETRY_S)
         return held
 
@@ -111,10 +111,10 @@ class Reservation:
 
 
 def _bind(host: str, port: int) -> socket.socket | None:
-    """A socket that only those with SO_REUSEPORT may bind beside, None when the port is in use.
+    """Returns a socket that shares its port only with SO_REUSEPORT sockets, or None if the port is in use.
 
-    SO_REUSEADDR at first: connections of an earlier run in TIME_WAIT are no reason to refuse. It also lets us in beside
-    a socket that does not listen, such as a client's; we are not alone then, and the second bind says so.
+    It starts with SO_REUSEADDR, so that an earlier run's connections in TIME_WAIT are no obstacle. That also lets it
+    share the port with a non-listening socket, such as a client's, which the second bind detects.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     held = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
@@ -123,18 +123,18 @@ def _bind(host: str, port: int) -> socket.socket | None:
         held.bind((host, port))
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        _close_to_others(family, host, held.getsockname()[1])
+        _make_port_exclusive(family, host, held.getsockname()[1])
     except OSError as error:
         held.close()
         if error.errno == errno.EADDRINUSE:
             return None
-        raise _refusal(error, host, port) from error
+        raise _bind_error(error, host, port) from error
     return held
 
 
-def _close_to_others(family: int, host: str, port: int) -> None:
-    """The kernel remembers of a port that its first socket had SO_REUSEADDR, and lets others with it in, until somebody
-    binds without, or listens. Only the second works beside the closed connections of another server, such as Redis."""
+def _make_port_exclusive(family: int, host: str, port: int) -> None:
+    """Keeps other SO_REUSEADDR sockets off the port. The kernel admits them until a socket binds without that option,
+    or listens. Only listening works while closed connections of another server, such as Redis, remain."""
     with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as second:
         second.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         try:
@@ -142,7 +142,7 @@ def _close_to_others(family: int, host: str, port: int) -> None:
         except OSError as error:
             if error.errno != errno.EADDRINUSE or not _has_closed_connections(port):
                 raise
-            listener(host, port).close()
+            open_listening_socket(host, port).close()
 
 
 def _has_closed_connections(port: int) -> bool:
@@ -154,7 +154,7 @@ def _has_closed_connections(port: int) -> bool:
     return False
 
 
-def _bind_datagrams(host: str, port: int) -> socket.socket | None:
+def _bind_udp_socket(host: str, port: int) -> socket.socket | None:
     """A bound UDP socket, None when the port is in use; a child of a killed node may still have it."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     lane = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
@@ -164,23 +164,25 @@ def _bind_datagrams(host: str, port: int) -> socket.socket | None:
         lane.close()
         if error.errno == errno.EADDRINUSE:
             return None
-        raise _refusal(error, host, port) from error
+        raise _bind_error(error, host, port) from error
     return lane
 
 
-def _in_use(host: str, port: int, what: str, knob: str) -> StartError:
+def _port_in_use_error(host: str, port: int, what: str, knob: str) -> StartError:
     line = f"port {port} ({what}) on {host} is in use; stop the program that uses it, or choose another with {knob}"
-    return StartError(Exit.UNAVAILABLE, line)
+    return StartError(ExitCode.UNAVAILABLE, line)
 
 
-def _refusal(error: OSError, host: str, port: int) -> StartError:
+def _bind_error(error: OSError, host: str, port: int) -> StartError:
     if error.errno == errno.EACCES:
-        return StartError(Exit.CONFIG, f"port {port} on {host} needs privileges; choose one above 1023")
+        return StartError(ExitCode.CONFIG, f"port {port} on {host} needs privileges; choose one above 1023")
     reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-    return StartError(Exit.UNAVAILABLE, f"cannot listen on {host}: {reason}; give an address of this host with --bind")
+    return StartError(
+        ExitCode.UNAVAILABLE, f"cannot listen on {host}: {reason}; give an address of this host with --bind"
+    )
 
 
-def listener(host: str, port: int) -> socket.socket:
+def open_listening_socket(host: str, port: int) -> socket.socket:
     """A listening socket on one of the node's ports, for the process that serves it."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listening = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
@@ -191,9 +193,9 @@ def listener(host: str, port: int) -> socket.socket:
     return listening
 
 
-def keep_alive(listening: socket.socket, idle_s: int) -> None:
-    """Connections accepted from now on are probed after so much silence, and end a second such time later without an
-    answer; 0 = they are not."""
+def enable_tcp_keepalive(listening: socket.socket, idle_s: int) -> None:
+    """Enables TCP keepalive for new connections, unless `idle_s` is 0. They are probed after `idle_s` of silence, and
+    closed after as long again without a reply."""
     if idle_s:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)

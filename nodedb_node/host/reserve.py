@@ -1,9 +1,9 @@
-"""Disk space that nobody but this node can use: a file in the data directory, given up on a full disk. Does I/O.
+"""Reserved disk space: a file in the data directory that is deleted when the disk is full. Does I/O.
 
-A start writes before it can serve reads, and deleted rows give their space back only after a checkpoint has written
-that they are gone. Both would be impossible where other programs took the last byte. Invariant: the file holds nothing;
-whoever finds the disk full removes it, and only the supervisor makes it again, as soon as there is room. Segments that
-were made ready for the log, which a full disk holds without need, are given up at a start too.
+Startup must write before it can serve reads, and deleted rows free their space only after a checkpoint. Neither would
+be possible if other programs filled the disk. Invariant: the file holds no data. Any process that finds the disk full
+deletes it, and only the supervisor recreates it, once there is space. A start on a full disk also deletes the log's
+preallocated segments.
 """
 
 import glob
@@ -16,15 +16,15 @@ from nodedb_node.storage.directory import LogDirectory
 
 NAME = "reserve"
 NODE_BYTES = 4 * MIB
-WORKER_BYTES = 12 * MIB  # the first segment of its log, and some pages of its rows' file
+WORKER_BYTES = 12 * MIB  # space per worker for its first log segment and some pages of its store
 
 
-def reserve_bytes(workers: int) -> int:
+def reserve_file_size(workers: int) -> int:
     return NODE_BYTES + workers * WORKER_BYTES
 
 
-def give_up(data_dir: str) -> bool:
-    """False: it was given up already."""
+def delete_reserve_file(data_dir: str) -> bool:
+    """Deletes the reserve file. Returns False if it was already gone."""
     try:
         os.unlink(os.path.join(data_dir, NAME))
     except FileNotFoundError:
@@ -33,21 +33,21 @@ def give_up(data_dir: str) -> bool:
     return True
 
 
-def make_room(data_dir: str, workers: int) -> None:
-    """For a start: on a full disk everything that can be done without goes."""
-    wanted = reserve_bytes(workers)
+def free_space_if_disk_full(data_dir: str, workers: int) -> None:
+    """Frees all dispensable space before a start, if the disk is full."""
+    wanted = reserve_file_size(workers)
     if free_bytes(data_dir) >= wanted:
         return
-    give_up(data_dir)
+    delete_reserve_file(data_dir)
     for directory in glob.glob(os.path.join(glob.escape(data_dir), "layout-*", "worker-*", "wal")):
         if free_bytes(data_dir) < wanted:
             with closing(LogDirectory(directory)) as log_directory:
                 log_directory.remove_unused()
 
 
-def keep(data_dir: str, workers: int) -> None:
-    """Make it if it is not there and the disk has room."""
-    path, size = os.path.join(data_dir, NAME), reserve_bytes(workers)
+def ensure_reserve_file(data_dir: str, workers: int) -> None:
+    """Creates the reserve file if it is missing and the disk has space."""
+    path, size = os.path.join(data_dir, NAME), reserve_file_size(workers)
     if os.path.exists(path) or free_bytes(data_dir) < size + MIB:
         return
     with suppress(OSError):

@@ -1,21 +1,21 @@
 """The file with the cluster's secret. Does I/O. It is read at each use, so a new secret needs no restart."""
 
 from nodedb_node import spelling
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.membership import forming
 
 FILE_BYTES_MAX = 4096
 
 
-def read_key(path: str) -> bytes:
+def derive_key_from_secret_file(path: str) -> bytes:
     """Returns the key that follows from the secret. Raises StartError if the file holds none."""
     try:
         with open(path, "rb") as file:
             raw = file.read(FILE_BYTES_MAX + 1)
         if len(raw) > FILE_BYTES_MAX:
             raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
-        return forming.key_of(spelling.as_utf8(raw))
+        return forming.derive_key_from_secret(spelling.as_utf8(raw))
     except OSError as error:
-        raise StartError(Exit.NO_INPUT, f"[peers] secret_file {path} cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.NO_INPUT, f"[peers] secret_file {path} cannot be read: {error.strerror}") from error
     except ValueError as error:
-        raise StartError(Exit.CONFIG, f"[peers] secret_file {path}: {error}") from error
+        raise StartError(ExitCode.CONFIG, f"[peers] secret_file {path}: {error}") from error

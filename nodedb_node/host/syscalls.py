@@ -11,15 +11,15 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def memfd_create(name: str, inheritable: bool = False) -> int:
     """Returns the descriptor of a new, empty file in memory."""
-    return _checked(_libc.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
+    return _check_result(_libc.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
 
 
 def pidfd_open(pid: int) -> int:
     """Returns a descriptor that becomes readable when the process ends. Raises ProcessLookupError if it is gone."""
-    return _checked(_libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0))))
+    return _check_result(_libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0))))
 
 
-def _checked(result: int) -> int:
+def _check_result(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))

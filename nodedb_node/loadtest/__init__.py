@@ -1,4 +1,4 @@
 """nodedb-bench: a load test for any server that speaks the Redis protocol, and the report of it.
 
-`run` of run.py is the way in for other programs: a Plan in, a Result out.
+Other programs call `run` in run.py, which takes a Plan and returns a Result.
 """

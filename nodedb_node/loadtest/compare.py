@@ -1,43 +1,44 @@
-"""Two results beside each other: what is quicker, and by how much. Pure."""
+"""Compares the throughput and latencies of two load test results. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodedb_node.loadtest.charts import milliseconds, number
-from nodedb_node.loadtest.result import Result, Step
+from nodedb_node.loadtest.charts import format_duration, format_number
+from nodedb_node.loadtest.result import RateStepResult, Result
 
 ASKED = ("mix", "commands", "clients", "pipeline", "keys", "data", "order", "cluster")
 SHOWN = ("50", "99", "99.9")
 
 
-def lines(a: Result, b: Result) -> Iterator[str]:
-    """B against A: for each rate that both have, throughput and latencies with their ratio."""
+def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
+    """Compares result B with result A: for each rate that both have, throughput and latencies with their ratio."""
     yield f"A  {a.target}  {a.made}"
     yield f"B  {b.target}  {b.made}"
     for name in ASKED:
         if a.plan.get(name) != b.plan.get(name):
             yield f"NOT ALIKE: {name} is {a.plan.get(name, 'the default')} in A, {b.plan.get(name, 'the default')} in B"
-    pairs = list(matched(a, b))
+    pairs = list(steps_at_same_rate(a, b))
     if not pairs:
         yield "they have no rate in common"
     for one, two in pairs:
         yield ""
         yield f"{f'{one.offered:,.0f}/s offered' if one.offered else 'closed loop':<22}{'A':>10} {'B':>10}   B ÷ A"
-        yield _line("requests/s", one.per_second, two.per_second, number)
+        yield _format_comparison("requests/s", one.per_second, two.per_second, format_number)
         yield from (
-            _line(f"p{name}", one.percentiles_ms[name], two.percentiles_ms[name], milliseconds) for name in SHOWN
+            _format_comparison(f"p{name}", one.percentiles_ms[name], two.percentiles_ms[name], format_duration)
+            for name in SHOWN
         )
         others = {op.name: op for op in two.ops}
         for op in one.ops:
             if op.name in others:
                 values = (op.percentiles_ms["99"], others[op.name].percentiles_ms["99"])
-                yield _line(f"p99 of {op.name}", *values, milliseconds)
-        yield _line("errors, no answer", _trouble(one), _trouble(two), number)
+                yield _format_comparison(f"p99 of {op.name}", *values, format_duration)
+        yield _format_comparison("errors, no answer", _count_failures(one), _count_failures(two), format_number)
 
 
-def matched(a: Result, b: Result) -> Iterator[tuple[Step, Step]]:
-    """Steps at the same rate, in A's order; closed loops match."""
+def steps_at_same_rate(a: Result, b: Result) -> Iterator[tuple[RateStepResult, RateStepResult]]:
+    """Yields the pairs of steps that have the same offered rate, in A's order. Closed-loop steps match each other."""
     rest = list(b.steps)
     for one in a.steps:
         two = next((step for step in rest if step.offered == one.offered), None)
@@ -46,10 +47,10 @@ def matched(a: Result, b: Result) -> Iterator[tuple[Step, Step]]:
             yield one, two
 
 
-def _trouble(step: Step) -> int:
+def _count_failures(step: RateStepResult) -> int:
     return step.totals.failed + step.totals.lost + step.totals.unsent
 
 
-def _line(name: str, a: float, b: float, text: object) -> str:
+def _format_comparison(name: str, a: float, b: float, text: object) -> str:
     assert callable(text)
     return f"  {name:<20}{text(a):>10} {text(b):>10}   {f'{b / a:.2f}' if a else '-'}"

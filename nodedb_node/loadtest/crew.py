@@ -1,7 +1,7 @@
-"""The processes that make the load, each with its share of the clients. Does I/O: it starts processes.
+"""The processes that generate the load, each with a share of the clients. Does I/O: it starts processes.
 
-Invariant: they die with this process; a phase ends for all of them or raises LoadError. While it runs, whoever called
-is told of each slice that every process has completed.
+Invariant: the generators die with this process, and a phase either ends in all of them or raises LoadError. During a
+phase, the caller receives each time slice that all processes have completed.
 """
 
 from __future__ import annotations
@@ -17,32 +17,40 @@ from multiprocessing.connection import Connection, wait
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.loadtest.latency import added
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.loadtest.latency import sum_histograms
 from nodedb_node.native import pin
-from nodedb_node.native.load import Common, Counts, Generator, Outcome, Phase, Share, Slice
+from nodedb_node.native.load import (
+    IntervalCounts,
+    LoadGenerator,
+    LoadPhase,
+    PhaseOutcome,
+    RequestCounts,
+    SharedControl,
+    SharedResults,
+)
 
 DESCRIPTORS_SPARE = 64
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
 class LoadError(StartError):
-    """The load cannot be made: one line that says why."""
+    """The load cannot be generated. The message is one line."""
 
-    def __init__(self, line: str, code: Exit = Exit.UNAVAILABLE) -> None:
+    def __init__(self, line: str, code: ExitCode = ExitCode.UNAVAILABLE) -> None:
         super().__init__(code, line)
 
 
-class Target(Struct, frozen=True):
-    """A server process by its numeric address, and its ranges of slots; none = all."""
+class TargetServer(Struct, frozen=True):
+    """A server's numeric address and slot ranges. Empty `slots` means all slots."""
 
     address: str
     port: int
     slots: tuple[tuple[int, int], ...] = ()
 
 
-class Tls(Struct, frozen=True):
-    """PEM files, and whose the server's certificate must be; an empty name is not compared."""
+class TlsOptions(Struct, frozen=True):
+    """The PEM files, and the name that the server's certificate must have; an empty name is not checked."""
 
     ca: str
     cert: str
@@ -50,11 +58,11 @@ class Tls(Struct, frozen=True):
     name: str
 
 
-class Clients(Struct, frozen=True, kw_only=True):
+class ClientOptions(Struct, frozen=True, kw_only=True):
     """The load's connections and their targets. `preamble` is sent first on each connection, `greetings` is the number
     of its replies."""
 
-    targets: tuple[Target, ...]
+    targets: tuple[TargetServer, ...]
     count: int
     pipeline: int
     processes: int
@@ -62,31 +70,31 @@ class Clients(Struct, frozen=True, kw_only=True):
     preamble: bytes = b""
     greetings: int = 0
     connect_seconds: float = 5.0
-    tls: Tls | None = None
+    tls: TlsOptions | None = None
 
 
-class Done(Struct, frozen=True):
-    """A phase of all processes. `cpu_seconds` is what making the load took."""
+class PhaseResult(Struct, frozen=True):
+    """The combined result of a phase. `cpu_seconds` is the load generators' CPU time."""
 
     seconds: float
     broken: int
     late_seconds_max: float
     cpu_seconds: float
-    counts: tuple[Counts, ...]
+    counts: tuple[RequestCounts, ...]
     latency: tuple[list[int], ...]
     errors: dict[str, int]
     wrong: int
     wrong_keys: tuple[tuple[int, int, int], ...]
 
 
-class Crew:
-    """Started and connected when made; close() ends it."""
+class GeneratorPool:
+    """The load processes. The constructor starts and connects them, and `close` stops them."""
 
-    def __init__(self, clients: Clients) -> None:
-        self.common = Common()
+    def __init__(self, clients: ClientOptions) -> None:
+        self.common = SharedControl()
         count = max(1, min(clients.processes, clients.count))
-        self._allow_descriptors(clients, count)
-        self._shares = [Share() for _ in range(count)]
+        self._raise_descriptor_limit(clients, count)
+        self._shares = [SharedResults() for _ in range(count)]
         self._pipes: list[Connection] = []
         self._processes = []
         context = multiprocessing.get_context("fork")
@@ -94,66 +102,70 @@ class Crew:
             part = clients.count * (index + 1) // count - clients.count * index // count
             own = replace(clients, count=part, seed=clients.seed * 1_000_003 + index)
             here, there = context.Pipe()
-            process = context.Process(target=_child, args=(own, self.common, share, there, os.getpid()), daemon=True)
+            process = context.Process(
+                target=_run_generator_process, args=(own, self.common, share, there, os.getpid()), daemon=True
+            )
             process.start()
             there.close()
             self._pipes.append(here)
             self._processes.append(process)
         try:
-            self._gather(lambda: None)
+            self._wait_for_processes(lambda: None)
         except LoadError:
             self.close()
             raise
 
-    def _allow_descriptors(self, clients: Clients, processes: int) -> None:
+    def _raise_descriptor_limit(self, clients: ClientOptions, processes: int) -> None:
         wanted = clients.count * len(clients.targets) // processes + DESCRIPTORS_SPARE
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         if hard != resource.RLIM_INFINITY and wanted > hard:
             line = (
                 f"{clients.count} clients need {wanted} descriptors, {hard} are allowed: see ulimit -Hn, or --processes"
             )
-            raise LoadError(line, Exit.OS)
+            raise LoadError(line, ExitCode.OS)
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
 
-    def run(self, phase: Phase, slices: Callable[[Slice], None] = lambda _: None) -> Done:
-        """The phase, whose requests and rate are those of all processes together."""
+    def run(self, phase: LoadPhase, slices: Callable[[IntervalCounts], None] = lambda _: None) -> PhaseResult:
+        """Runs a phase, dividing its requests and rate among the processes."""
         count = len(self._pipes)
         for index, pipe in enumerate(self._pipes):
             self._shares[index].reset()
-            pipe.send(_part(phase, index, count))
+            pipe.send(_phase_for_process(phase, index, count))
         seen = 0
 
-        def look() -> None:
+        def emit_new_slices() -> None:
             nonlocal seen
-            parts = [list(share.slices(seen)) for share in self._shares]
+            parts = [list(share.completed_time_slices(seen)) for share in self._shares]
             for row in zip(*parts, strict=False):
                 seen += 1
-                slices(_together(row))
+                slices(_merge_interval_counts(row))
 
-        cpu = sum(self._gather(look))
+        cpu = sum(self._wait_for_processes(emit_new_slices))
         found = [share.outcome(len(phase.ops)) for share in self._shares]
-        look()
-        return _sum(found, cpu)
+        emit_new_slices()
+        return _merge_phase_results(found, cpu)
 
-    def _gather(self, look: Callable[[], None]) -> list[float]:
-        """One answer of each process; their CPU seconds."""
+    def _wait_for_processes(self, look: Callable[[], None]) -> list[float]:
+        """Waits for a reply from each process, and returns their CPU seconds."""
         answers: dict[int, float] = {}
         while len(answers) < len(self._pipes):
-            ready = wait([pipe for index, pipe in enumerate(self._pipes) if index not in answers], LOOK_SECONDS)
+            ready = wait([pipe for index, pipe in enumerate(self._pipes) if index not in answers], POLL_SECONDS)
             for index, pipe in enumerate(self._pipes):
                 if pipe not in ready:
                     continue
                 try:
                     why, cpu = pipe.recv()
                 except EOFError as error:
-                    raise LoadError(f"a load process died (exit code {self._end_of(index)})", Exit.OS) from error
+                    raise LoadError(
+                        f"a load process died (exit code {self._exit_code_of(index)})", ExitCode.OS
+                    ) from error
                 if why:
                     raise LoadError(why)
                 answers[index] = cpu
             look()
         return list(answers.values())
 
-    def _end_of(self, index: int) -> int | None:
+    def _exit_code_of(self, index: int) -> int | None:
         self._processes[index].join(1)
         code: int | None = self._processes[index].exitcode
         return code
@@ -169,8 +181,8 @@ class Crew:
                 process.join()
 
 
-def _part(phase: Phase, index: int, count: int) -> Phase:
-    """One process's share: of the requests, of the rate, and of the keys when each is taken once."""
+def _phase_for_process(phase: LoadPhase, index: int, count: int) -> LoadPhase:
+    """Returns one process's share of a phase's requests and rate, and of its keys if those are partitioned."""
     first, last = phase.requests * index // count, phase.requests * (index + 1) // count
     own = replace(phase, requests=last - first, rate=phase.rate / count)
     if phase.requests and last == first:
@@ -183,48 +195,50 @@ def _part(phase: Phase, index: int, count: int) -> Phase:
     return own
 
 
-def _together(row: tuple[Slice, ...]) -> Slice:
-    counts = Counts(*(sum(column) for column in zip(*(one.counts for one in row), strict=True)))
-    return Slice(counts, sum(one.broken for one in row), added([one.latency for one in row]))
+def _merge_interval_counts(row: tuple[IntervalCounts, ...]) -> IntervalCounts:
+    counts = RequestCounts(*(sum(column) for column in zip(*(one.counts for one in row), strict=True)))
+    return IntervalCounts(counts, sum(one.broken for one in row), sum_histograms([one.latency for one in row]))
 
 
-def _sum(found: list[Outcome], cpu: float) -> Done:
+def _merge_phase_results(found: list[PhaseOutcome], cpu: float) -> PhaseResult:
     errors: dict[str, int] = {}
     for one in found:
         for text, count in one.errors.items():
             errors[text] = errors.get(text, 0) + count
     ops = range(len(found[0].counts))
-    return Done(
+    return PhaseResult(
         max(one.seconds for one in found),
         sum(one.broken for one in found),
         max(one.late_seconds_max for one in found),
         cpu,
-        tuple(Counts(*map(sum, zip(*(one.counts[op] for one in found), strict=True))) for op in ops),
-        tuple(added([one.latency[op] for one in found]) for op in ops),
+        tuple(RequestCounts(*map(sum, zip(*(one.counts[op] for one in found), strict=True))) for op in ops),
+        tuple(sum_histograms([one.latency[op] for one in found]) for op in ops),
         errors,
         sum(one.wrong for one in found),
         tuple(key for one in found for key in one.wrong_keys),
     )
 
 
-def _child(clients: Clients, common: Common, share: Share, pipe: Connection, parent: int) -> None:
-    """The life of one process: connects, answers, and runs the phases it is sent until the pipe closes."""
+def _run_generator_process(
+    clients: ClientOptions, common: SharedControl, share: SharedResults, pipe: Connection, parent: int
+) -> None:
+    """Runs one generator process: connects, reports the result, and runs phases until the pipe closes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent stops the phase
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     pin.die_with_parent(parent)
-    pin.set_name("nodedb-bench")
-    made = Generator(
+    pin.set_process_name("nodedb-bench")
+    made = LoadGenerator(
         clients.count, clients.pipeline, clients.seed, (clients.preamble, clients.greetings), common, share
     )
     for target in clients.targets:
-        made.target(target.address, target.port, list(target.slots))
+        made.add_server(target.address, target.port, list(target.slots))
     tls = clients.tls
-    why = made.tls(tls.ca, tls.cert, tls.key, tls.name) if tls else ""
+    why = made.enable_tls(tls.ca, tls.cert, tls.key, tls.name) if tls else ""
     why = why or made.connect(clients.connect_seconds)
     pipe.send((why, 0.0))
     while not why:
         try:
-            phase: Phase = pipe.recv()
+            phase: LoadPhase = pipe.recv()
         except EOFError:
             break
         before = time.process_time()

@@ -1,10 +1,10 @@
-"""Events at the server during a load test, seen from two looks at it. Pure."""
+"""Detects server events during a load test, by comparing two samples of its status. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from nodedb_node.admin.status import Document
+from nodedb_node.admin.status import StatusDocument
 
 BUSY = {
     "rdb_bgsave_in_progress": "snapshot begins",
@@ -12,12 +12,12 @@ BUSY = {
     "loading": "loading begins",
 }
 
-Happening = tuple[str, str]
-"""Its kind (restart, checkpoint, leader) and what to say of it."""
+ServerEvent = tuple[str, str]
+"""An event's kind (restart, checkpoint or leader) and its description."""
 
 
-def of_node(before: Document, now: Document) -> Iterator[Happening]:
-    """Between two status documents of a node."""
+def events_from_status(before: StatusDocument, now: StatusDocument) -> Iterator[ServerEvent]:
+    """Yields the events between two status documents of a node."""
     if now.generation != before.generation:
         yield "restart", "the node was started again"
         return
@@ -35,8 +35,8 @@ def of_node(before: Document, now: Document) -> Iterator[Happening]:
         yield "leader", f"{len(moved)} groups have another leader or term"
 
 
-def of_info(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[Happening]:
-    """Between two answers to INFO, of any server."""
+def events_from_info(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[ServerEvent]:
+    """Yields the events between two INFO replies of any server."""
     if (before.get("run_id"), before.get("process_id")) != (now.get("run_id"), now.get("process_id")):
         yield "restart", "the server was started again"
     if before.get("role") != now.get("role"):

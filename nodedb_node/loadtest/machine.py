@@ -5,7 +5,7 @@ import platform
 from pathlib import Path
 
 
-def facts() -> dict[str, str]:
+def describe_machine() -> dict[str, str]:
     lines = Path("/proc/cpuinfo").read_text().splitlines()
     model = next(
         (line.partition(":")[2].strip() for line in lines if line.startswith("model name")), platform.machine()

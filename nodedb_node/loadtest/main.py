@@ -14,10 +14,10 @@ import click
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.loadtest import compare, mixes, text
-from nodedb_node.loadtest.latency import decoded
-from nodedb_node.loadtest.report import page
+from nodedb_node.loadtest.latency import decode_histogram
+from nodedb_node.loadtest.report import render_page
 from nodedb_node.loadtest.result import Result, decode
 from nodedb_node.loadtest.run import Plan, Progress, run
 from nodedb_node.loadtest.server import Door
@@ -28,8 +28,8 @@ OUTPUT = click.Path(path_type=Path, dir_okay=False)
 Command = Callable[..., Any]
 
 
-class Verbs(click.Group):
-    """Where no verb stands, `run` is meant: nodedb-bench HOST:PORT."""
+class DefaultRunGroup(click.Group):
+    """A command group whose default subcommand is `run`, as in nodedb-bench HOST:PORT."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if args and args[0] != "--help" and args[0] not in self.commands:
@@ -37,14 +37,14 @@ class Verbs(click.Group):
         return super().parse_args(ctx, args)
 
 
-@click.group("nodedb-bench", cls=Verbs)
+@click.group("nodedb-bench", cls=DefaultRunGroup)
 def cli() -> None:
     """Load tests for servers that speak the Redis protocol.
 
     Start with `nodedb-bench HOST:PORT`. `nodedb-bench run --help` lists the options."""
 
 
-def options(*made: Callable[[Command], Command]) -> Callable[[Command], Command]:
+def combine_click_options(*made: Callable[[Command], Command]) -> Callable[[Command], Command]:
     """Several options as one decorator, in the order of the help."""
 
     def decorate(command: Command) -> Command:
@@ -55,7 +55,7 @@ def options(*made: Callable[[Command], Command]) -> Callable[[Command], Command]
     return decorate
 
 
-what = options(
+workload_options = combine_click_options(
     click.option(
         "-m",
         "--mix",
@@ -78,7 +78,7 @@ what = options(
     click.option("-d", "--data", metavar="BYTES", help="Value size: 100, a range 64-1024, or weights 64:90,4096:10."),
     click.option("--seed", type=click.IntRange(1), help="Random seed, to repeat the same keys and data."),
 )
-how = options(
+load_options = combine_click_options(
     click.option("-c", "--clients", type=click.IntRange(1, 100_000), default=50, show_default=True),
     click.option(
         "-P",
@@ -108,7 +108,7 @@ how = options(
     click.option("--verify", is_flag=True, help="Check at the end that no acknowledged write was lost."),
     click.option("--keep", is_flag=True, help="Do not delete the keys afterwards."),
 )
-where = options(
+connection_options = combine_click_options(
     click.option("--cluster", is_flag=True, help="Send each command to the owner of its key."),
     click.option("-u", "--user", default="", help="User name. The password is read from $REDISCLI_AUTH."),
     click.option("--tls", is_flag=True),
@@ -117,15 +117,15 @@ where = options(
     click.option("--key", metavar="FILE", default="", help="Private key of the client certificate."),
     click.option("--insecure", is_flag=True, help="Do not verify the server's certificate."),
 )
-output = options(
+output_options = combine_click_options(
     click.option("--json", "json_path", type=OUTPUT, help="Save the full result as JSON."),
     click.option("--report", "report_path", type=OUTPUT, help="Write an HTML report."),
     click.option("--hgrm", "hgrm_path", type=OUTPUT, help="Write the percentiles in HdrHistogram's format."),
 )
 
 
-class Files(Struct, frozen=True):
-    """Where the result goes."""
+class OutputPaths(Struct, frozen=True):
+    """The files to which the result is written."""
 
     json: Path | None
     report: Path | None
@@ -134,95 +134,99 @@ class Files(Struct, frozen=True):
 
 @cli.command("run")
 @click.argument("address", metavar="[HOST:]PORT", default="127.0.0.1:6379")
-@what
-@how
-@where
-@output
-def load(address: str, json_path: Path | None, report_path: Path | None, hgrm_path: Path | None, **given: Any) -> int:
+@workload_options
+@load_options
+@connection_options
+@output_options
+def run_load_test(
+    address: str, json_path: Path | None, report_path: Path | None, hgrm_path: Path | None, **given: Any
+) -> int:
     """Put load on the server at PORT and report the results.
 
     Its keys have their own prefix and are deleted afterwards. Exits with 1 if acknowledged writes are missing."""
-    host, port = parse(address)
+    host, port = parse_address(address)
     entry = {name: given.pop(name) for name in ("user", "tls", "ca", "cert", "key")}
     verify, password = not given.pop("insecure"), os.environ.get("REDISCLI_AUTH", "")
     door = Door(host=host, port=port, password=password, verify=verify, **entry)
-    rates = rates_of(given.pop("rates"))
-    result = run(Plan(door=door, rates=rates, **{k: v for k, v in given.items() if v is not None}), progress)
+    rates = parse_rates(given.pop("rates"))
+    result = run(Plan(door=door, rates=rates, **{k: v for k, v in given.items() if v is not None}), show_progress)
     if sys.stderr.isatty():
         click.echo("\r\x1b[K", err=True, nl=False)
-    for line in text.lines(result):
+    for line in text.format_text_report(result):
         click.echo(line)
-    save(result, Files(json_path, report_path, hgrm_path))
-    return 1 if result.verified and result.verified.wrong else Exit.OK.value
+    save_result(result, OutputPaths(json_path, report_path, hgrm_path))
+    return 1 if result.verified and result.verified.wrong else ExitCode.OK.value
 
 
 @cli.command("report")
 @click.argument("saved", type=click.Path(path_type=Path))
 @click.argument("page_path", metavar="HTML", type=OUTPUT)
-def report(saved: Path, page_path: Path) -> int:
+def render_html_report(saved: Path, page_path: Path) -> int:
     """Render the HTML report of a result saved with --json."""
-    save(load_result(saved), Files(None, page_path, None))
-    return Exit.OK.value
+    save_result(load_result(saved), OutputPaths(None, page_path, None))
+    return ExitCode.OK.value
 
 
 @cli.command("compare")
 @click.argument("a", type=click.Path(path_type=Path))
 @click.argument("b", type=click.Path(path_type=Path))
-def compared(a: Path, b: Path) -> int:
+def compare_results(a: Path, b: Path) -> int:
     """Compare two results saved with --json: B against A."""
-    for line in compare.lines(load_result(a), load_result(b)):
+    for line in compare.format_result_comparison(load_result(a), load_result(b)):
         click.echo(line)
-    return Exit.OK.value
+    return ExitCode.OK.value
 
 
 def load_result(path: Path) -> Result:
     try:
         return decode(path.read_bytes(), str(path))
     except OSError as error:
-        raise StartError(Exit.NO_INPUT, f"{path} cannot be read: {error.strerror}") from error
+        raise StartError(ExitCode.NO_INPUT, f"{path} cannot be read: {error.strerror}") from error
 
 
-def save(result: Result, to: Files) -> None:
-    """Each file whole, or a line that says why not."""
+def save_result(result: Result, to: OutputPaths) -> None:
+    """Writes each requested file completely, or fails with a one-line error."""
     if to.json:
-        write(to.json, msgspec.json.format(msgspec.json.encode(result), indent=1))
+        write_file(to.json, msgspec.json.format(msgspec.json.encode(result), indent=1))
     if to.report:
-        write(to.report, page(result, files("nodedb_node.loadtest").joinpath("report.css").read_text()).encode())
+        write_file(
+            to.report, render_page(result, files("nodedb_node.loadtest").joinpath("report.css").read_text()).encode()
+        )
     if to.hgrm and result.steps:
-        merged, *others = (decoded(step.histogram) for step in result.steps)
+        merged, *others = (decode_histogram(step.histogram) for step in result.steps)
         for other in others:
             merged.add(other)
         buffer = io.BytesIO()
         merged.output_percentile_distribution(buffer, 1e6)  # in ms
-        write(to.hgrm, buffer.getvalue())
+        write_file(to.hgrm, buffer.getvalue())
 
 
-def write(path: Path, data: bytes) -> None:
+def write_file(path: Path, data: bytes) -> None:
     try:
         path.write_bytes(data)
     except OSError as error:
-        raise StartError(Exit.CANT_CREATE, f"{path} cannot be written: {error.strerror}") from error
+        raise StartError(ExitCode.CANT_CREATE, f"{path} cannot be written: {error.strerror}") from error
 
 
-def parse(address: str) -> tuple[str, int]:
-    """HOST:PORT, [V6]:PORT, :PORT or PORT."""
+def parse_address(address: str) -> tuple[str, int]:
+    """Parses HOST:PORT, [V6]:PORT, :PORT or PORT."""
     host, _, port = address.rpartition(":")
     if not port.isdecimal() or not 0 < int(port) < 65536:
-        raise StartError(Exit.USAGE, f"{address}: expected HOST:PORT, as in 127.0.0.1:6379")
+        raise StartError(ExitCode.USAGE, f"{address}: expected HOST:PORT, as in 127.0.0.1:6379")
     return host.removeprefix("[").removesuffix("]") or "127.0.0.1", int(port)
 
 
-def rates_of(given: str | None) -> tuple[float, ...]:
+def parse_rates(given: str | None) -> tuple[float, ...]:
     words = given.split(",") if given else []
     if not all(word.strip().isdecimal() and int(word) > 0 for word in words):
-        raise StartError(Exit.USAGE, f"--rate {given}: expected positive integers, separated by commas")
+        raise StartError(ExitCode.USAGE, f"--rate {given}: expected positive integers, separated by commas")
     return tuple(float(word) for word in words)
 
 
-def progress(now: Progress) -> None:
-    """One line that is written again and again; nothing where nobody looks."""
+def show_progress(now: Progress) -> None:
+    """Redraws the progress line, if stderr is a terminal."""
     if sys.stderr.isatty():
-        click.echo(f"\r\x1b[K{text.progress(now)}", err=True, nl=False)
+        click.echo(f"\r\x1b[K{text.format_progress(now)}", err=True, nl=False)
 
 
 def main() -> int:
@@ -230,10 +234,10 @@ def main() -> int:
         result = cli.main(prog_name="nodedb-bench", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.ctx.get_help() if error.ctx else str(error))
-        return Exit.USAGE.value
+        return ExitCode.USAGE.value
     except click.UsageError as error:
         click.echo(f"nodedb-bench: {error.format_message()} (see nodedb-bench run --help)", err=True)
-        return Exit.USAGE.value
+        return ExitCode.USAGE.value
     except click.Abort:
         return 130
     except StartError as error:

@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.native.load import DATA, INT, KEY, OPS_MAX, TEXT, Op, Piece
+from nodedb_node.native.load import DATA, INT, KEY, OPS_MAX, TEXT, RequestPart, WeightedCommand
 
 KEY_DIGITS = 12
-END = Piece(TEXT, b"\r\n")
+END = RequestPart(TEXT, b"\r\n")
 MARKS = re.compile(r"__(?:key|data|int|rand_int)__")
 
 
@@ -24,7 +24,7 @@ class MixError(ValueError):
     """A mix or command that cannot be sent; the text says why."""
 
 
-class Template(Struct, frozen=True):
+class CommandTemplate(Struct, frozen=True):
     """A command as text: `family` is the letter of its keys' type."""
 
     text: str
@@ -33,8 +33,9 @@ class Template(Struct, frozen=True):
     inserts: bool = False
 
 
-class Mix(Struct, frozen=True):
-    """Shares by the names of COMMANDS. `keys` and `data` are defaults; `each`: elements that a key is filled with."""
+class WorkloadMix(Struct, frozen=True):
+    """A workload, as weights by the names in COMMANDS. `keys` and `data` are defaults; `each`: initial elements per
+    key."""
 
     shares: Mapping[str, int]
     order: str = "uniform"
@@ -45,27 +46,27 @@ class Mix(Struct, frozen=True):
 
 
 COMMANDS = {
-    "get": Template("GET __key__", reads=True),
-    "set": Template("SET __key__ __data__"),
-    "insert": Template("SET __key__ __data__", inserts=True),
-    "swap": Template("SET __key__ __data__ GET"),
-    "setex": Template("SET __key__ __data__ EX 1800"),
-    "expire": Template("EXPIRE __key__ 1800"),
-    "append": Template("APPEND __key__ __data__"),
-    "del": Template("DEL __key__"),
-    "exists": Template("EXISTS __key__"),
-    "incr": Template("INCR __key__", "n"),
-    "hset": Template("HSET __key__ field:__int__ __data__", "h"),
-    "hget": Template("HGET __key__ field:__int__", "h", reads=True),
-    "sadd": Template("SADD __key__ member:__int__", "u"),
-    "zadd": Template("ZADD __key__ __int__ member:__int__", "z"),
-    "zincrby": Template("ZINCRBY __key__ 1 member:__int__", "z"),
-    "top": Template("ZREVRANGE __key__ 0 9 WITHSCORES", "z"),
-    "rank": Template("ZREVRANK __key__ member:__int__", "z", reads=True),
-    "scan": Template("ZRANGEBYSCORE __key__ __int__ +inf LIMIT 0 50", "z"),
-    "lpush": Template("LPUSH __key__ __data__", "l"),
-    "rpop": Template("RPOP __key__", "l", reads=True),
-    "ping": Template("PING"),
+    "get": CommandTemplate("GET __key__", reads=True),
+    "set": CommandTemplate("SET __key__ __data__"),
+    "insert": CommandTemplate("SET __key__ __data__", inserts=True),
+    "swap": CommandTemplate("SET __key__ __data__ GET"),
+    "setex": CommandTemplate("SET __key__ __data__ EX 1800"),
+    "expire": CommandTemplate("EXPIRE __key__ 1800"),
+    "append": CommandTemplate("APPEND __key__ __data__"),
+    "del": CommandTemplate("DEL __key__"),
+    "exists": CommandTemplate("EXISTS __key__"),
+    "incr": CommandTemplate("INCR __key__", "n"),
+    "hset": CommandTemplate("HSET __key__ field:__int__ __data__", "h"),
+    "hget": CommandTemplate("HGET __key__ field:__int__", "h", reads=True),
+    "sadd": CommandTemplate("SADD __key__ member:__int__", "u"),
+    "zadd": CommandTemplate("ZADD __key__ __int__ member:__int__", "z"),
+    "zincrby": CommandTemplate("ZINCRBY __key__ 1 member:__int__", "z"),
+    "top": CommandTemplate("ZREVRANGE __key__ 0 9 WITHSCORES", "z"),
+    "rank": CommandTemplate("ZREVRANK __key__ member:__int__", "z", reads=True),
+    "scan": CommandTemplate("ZRANGEBYSCORE __key__ __int__ +inf LIMIT 0 50", "z"),
+    "lpush": CommandTemplate("LPUSH __key__ __data__", "l"),
+    "rpop": CommandTemplate("RPOP __key__", "l", reads=True),
+    "ping": CommandTemplate("PING"),
 }
 VERIFIABLE = frozenset({"get", "set", "exists", "ping"})
 FILLS = {"s": "set", "h": "hset", "z": "zadd", "l": "lpush"}
@@ -73,24 +74,26 @@ FILLS = {"s": "set", "h": "hset", "z": "zadd", "l": "lpush"}
 
 YCSB = "1000"
 MIXES = {
-    "cache": Mix({"get": 90, "set": 10}, "zipf", data="64-1024", about="mostly reads, few keys often"),
-    "write-heavy": Mix({"get": 20, "set": 80}, data="256", about="mostly writes"),
-    "session": Mix({"get": 75, "setex": 15, "expire": 10}, "zipf", data="200-2000", about="values that expire"),
-    "leaderboard": Mix({"zincrby": 60, "top": 25, "rank": 15}, keys=1000, each=100, about="sorted sets"),
-    "queue": Mix(
+    "cache": WorkloadMix({"get": 90, "set": 10}, "zipf", data="64-1024", about="mostly reads, few keys often"),
+    "write-heavy": WorkloadMix({"get": 20, "set": 80}, data="256", about="mostly writes"),
+    "session": WorkloadMix({"get": 75, "setex": 15, "expire": 10}, "zipf", data="200-2000", about="values that expire"),
+    "leaderboard": WorkloadMix({"zincrby": 60, "top": 25, "rank": 15}, keys=1000, each=100, about="sorted sets"),
+    "queue": WorkloadMix(
         {"lpush": 50, "rpop": 50}, keys=100, each=100, data="100", about="lists, written at one end, read at the other"
     ),
-    "ycsb-a": Mix({"get": 50, "set": 50}, "zipf", data=YCSB, about="half reads, half updates"),
-    "ycsb-b": Mix({"get": 95, "set": 5}, "zipf", data=YCSB, about="mostly reads"),
-    "ycsb-c": Mix({"get": 100}, "zipf", data=YCSB, about="only reads"),
-    "ycsb-d": Mix({"get": 95, "insert": 5}, "latest", data=YCSB, about="reads of what was inserted last"),
-    "ycsb-e": Mix({"scan": 95, "zadd": 5}, "zipf", keys=1000, each=100, data=YCSB, about="short scans, of sorted sets"),
-    "ycsb-f": Mix({"get": 50, "swap": 50}, "zipf", data=YCSB, about="reads, and reads that write"),
+    "ycsb-a": WorkloadMix({"get": 50, "set": 50}, "zipf", data=YCSB, about="half reads, half updates"),
+    "ycsb-b": WorkloadMix({"get": 95, "set": 5}, "zipf", data=YCSB, about="mostly reads"),
+    "ycsb-c": WorkloadMix({"get": 100}, "zipf", data=YCSB, about="only reads"),
+    "ycsb-d": WorkloadMix({"get": 95, "insert": 5}, "latest", data=YCSB, about="reads of what was inserted last"),
+    "ycsb-e": WorkloadMix(
+        {"scan": 95, "zadd": 5}, "zipf", keys=1000, each=100, data=YCSB, about="short scans, of sorted sets"
+    ),
+    "ycsb-f": WorkloadMix({"get": 50, "swap": 50}, "zipf", data=YCSB, about="reads, and reads that write"),
 }
 
 
-def mix_of(text: str) -> Mix:
-    """A named mix (of YCSB the letter is enough), or shares like get=90,set=10."""
+def parse_mix(text: str) -> WorkloadMix:
+    """Parses a mix's name (for YCSB, the letter is enough), or weights such as get=90,set=10."""
     name = f"ycsb-{text.lower()}" if re.fullmatch("[a-fA-F]", text) else text.lower()
     if name in MIXES:
         return MIXES[name]
@@ -103,83 +106,91 @@ def mix_of(text: str) -> Mix:
         if not share.isdecimal() or not 0 < int(share) <= 1_000_000:
             raise MixError(f"{text}: a share is a whole number above 0, as in get=90,set=10")
         shares[command] = int(share)
-    return Mix(shares)
+    return WorkloadMix(shares)
 
 
-def ops_of(mix: Mix, prefix: str) -> tuple[Op, ...]:
+def compile_mix(mix: WorkloadMix, prefix: str) -> tuple[WeightedCommand, ...]:
     """The mix's commands as the generator sends them."""
-    return tuple(op_of(name, COMMANDS[name], share, prefix) for name, share in mix.shares.items())
+    return tuple(compile_template(name, COMMANDS[name], share, prefix) for name, share in mix.shares.items())
 
 
-def fills_of(mix: Mix, prefix: str) -> tuple[Op, ...]:
+def prefill_ops(mix: WorkloadMix, prefix: str) -> tuple[WeightedCommand, ...]:
     """The ops that fill each key before the test: one for each type of which the mix reads."""
     families = {COMMANDS[name].family for name in mix.shares if COMMANDS[name].text != "PING"}
     names = [FILLS[family] for family in sorted(families) if family in FILLS]
-    return tuple(op_of(f"fill {name}", COMMANDS[name], 1, prefix) for name in names)
+    return tuple(compile_template(f"fill {name}", COMMANDS[name], 1, prefix) for name in names)
 
 
-def remembered(ops: tuple[Op, ...]) -> tuple[Op, ...]:
-    """The ops, with the sets among them remembered, so that they can be verified."""
+def mark_for_verification(ops: tuple[WeightedCommand, ...]) -> tuple[WeightedCommand, ...]:
+    """Returns the ops with their SETs marked for later verification."""
     for op in ops:
         if op.name.removeprefix("fill ") not in VERIFIABLE:
             raise MixError(f"what {op.name} writes cannot be verified: only {', '.join(sorted(VERIFIABLE))}")
     return tuple(replace(op, writes=op.name.endswith("set")) for op in ops)
 
 
-def checks_of(prefix: str) -> Op:
-    """Reads a value and compares it with what is remembered."""
-    return replace(op_of("verify", COMMANDS["get"], 1, prefix), checks=True)
+def read_back_operation(prefix: str) -> WeightedCommand:
+    """Returns the op that reads a key and compares it with the last acknowledged write."""
+    return replace(compile_template("verify", COMMANDS["get"], 1, prefix), checks=True)
 
 
-def removals_of(ops: tuple[Op, ...]) -> tuple[Op, ...]:
+def cleanup_ops(ops: tuple[WeightedCommand, ...]) -> tuple[WeightedCommand, ...]:
     """The ops that remove the keys of these ops again."""
     prefixes = {piece.text for op in ops for piece in op.pieces if piece.kind == KEY}
     return tuple(
-        Op("remove", 1, (Piece(TEXT, b"*2\r\n$3\r\nDEL\r\n$%d\r\n" % (len(text) + KEY_DIGITS)), Piece(KEY, text), END))
+        WeightedCommand(
+            "remove",
+            1,
+            (RequestPart(TEXT, b"*2\r\n$3\r\nDEL\r\n$%d\r\n" % (len(text) + KEY_DIGITS)), RequestPart(KEY, text), END),
+        )
         for text in sorted(prefixes)
     )
 
 
-def commands_of(texts: tuple[str, ...], prefix: str) -> tuple[Op, ...]:
-    """The user's own commands, each as often as the others."""
+def compile_commands(texts: tuple[str, ...], prefix: str) -> tuple[WeightedCommand, ...]:
+    """Compiles the user's own commands, with equal weights."""
     if len(texts) > OPS_MAX:
         raise MixError(f"at most {OPS_MAX} commands")
-    return tuple(op_of(shlex.split(text)[0].lower(), Template(text, "k"), 1, prefix) for text in texts if text.strip())
+    return tuple(
+        compile_template(shlex.split(text)[0].lower(), CommandTemplate(text, "k"), 1, prefix)
+        for text in texts
+        if text.strip()
+    )
 
 
-def op_of(name: str, template: Template, weight: int, prefix: str) -> Op:
-    """Compiles a command: all of its lengths but that of data are known."""
+def compile_template(name: str, template: CommandTemplate, weight: int, prefix: str) -> WeightedCommand:
+    """Compiles a command template. All lengths except that of the data are fixed in advance."""
     try:
         words = shlex.split(template.text)
     except ValueError as error:
         raise MixError(f"{template.text}: {error}") from error
-    pieces = [Piece(TEXT, b"*%d\r\n" % len(words))]
+    pieces = [RequestPart(TEXT, b"*%d\r\n" % len(words))]
     for word in words:
-        pieces += _argument(word, f"{prefix}{template.family}:".encode())
-    return Op(name, weight, _joined(pieces), template.reads, template.inserts)
+        pieces += _compile_argument(word, f"{prefix}{template.family}:".encode())
+    return WeightedCommand(name, weight, _merge_adjacent_request_parts(pieces), template.reads, template.inserts)
 
 
-def _argument(word: str, prefix: bytes) -> list[Piece]:
+def _compile_argument(word: str, prefix: bytes) -> list[RequestPart]:
     marks = MARKS.findall(word)
     if word == "__data__":
-        return [Piece(DATA)]
+        return [RequestPart(DATA)]
     if word == "__key__":
-        return [Piece(TEXT, b"$%d\r\n" % (len(prefix) + KEY_DIGITS)), Piece(KEY, prefix), END]
+        return [RequestPart(TEXT, b"$%d\r\n" % (len(prefix) + KEY_DIGITS)), RequestPart(KEY, prefix), END]
     if "__key__" in marks or "__data__" in marks:
         raise MixError(f"{word}: __key__ and __data__ are whole arguments; __int__ may have text around it")
     texts = [text.encode() for text in MARKS.split(word)]
     length = sum(map(len, texts)) + KEY_DIGITS * len(marks)
-    pieces = [Piece(TEXT, b"$%d\r\n" % length)]
-    pieces += [Piece(INT, text) for text in texts[:-1]]
-    return [*pieces, Piece(TEXT, texts[-1] + b"\r\n")]
+    pieces = [RequestPart(TEXT, b"$%d\r\n" % length)]
+    pieces += [RequestPart(INT, text) for text in texts[:-1]]
+    return [*pieces, RequestPart(TEXT, texts[-1] + b"\r\n")]
 
 
-def _joined(pieces: list[Piece]) -> tuple[Piece, ...]:
-    """Neighbours of plain text as one; text before a number goes with it."""
-    made: list[Piece] = []
+def _merge_adjacent_request_parts(pieces: list[RequestPart]) -> tuple[RequestPart, ...]:
+    """Merges adjacent text pieces, and attaches text to a following number."""
+    made: list[RequestPart] = []
     for piece in pieces:
         if made and made[-1].kind == TEXT and piece.kind in (TEXT, INT):
-            made[-1] = Piece(piece.kind, made[-1].text + piece.text)
+            made[-1] = RequestPart(piece.kind, made[-1].text + piece.text)
         else:
             made.append(piece)
     return tuple(made)

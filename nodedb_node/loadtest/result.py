@@ -11,16 +11,16 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.errors import UNREADABLE, Exit, StartError
-from nodedb_node.loadtest.crew import Done
-from nodedb_node.loadtest.latency import added, encoded, percentiles_ms
-from nodedb_node.native.load import Counts, Op
+from nodedb_node.errors import UNREADABLE, ExitCode, StartError
+from nodedb_node.loadtest.crew import PhaseResult
+from nodedb_node.loadtest.latency import encode_histogram, percentiles_ms, sum_histograms
+from nodedb_node.native.load import RequestCounts, WeightedCommand
 
 SCHEMA = 1
 
 
-class Totals(Struct, frozen=True, kw_only=True):
-    """Replies, errors among them, reads that found nothing, requests never answered, requests never sent."""
+class RequestTotals(Struct, frozen=True, kw_only=True):
+    """Counts of replies, errors among them, reads that found nothing, requests never answered, requests never sent."""
 
     done: int
     failed: int
@@ -29,28 +29,28 @@ class Totals(Struct, frozen=True, kw_only=True):
     unsent: int
 
     @staticmethod
-    def of(counts: Counts) -> Totals:
-        return Totals(**counts._asdict())
+    def of(counts: RequestCounts) -> RequestTotals:
+        return RequestTotals(**counts._asdict())
 
 
 class OpResult(Struct, frozen=True, kw_only=True):
-    """One command of the mix."""
+    """The measurements for one command of the mix."""
 
     name: str
     reads: bool
-    totals: Totals
+    totals: RequestTotals
     percentiles_ms: dict[str, float]
     histogram: str
 
 
-class Step(Struct, frozen=True, kw_only=True):
-    """The mix at one rate; `offered` is None in a closed loop."""
+class RateStepResult(Struct, frozen=True, kw_only=True):
+    """The measurements for the mix at one rate; `offered` is None in a closed loop."""
 
     at: float
     seconds: float
     offered: float | None
     per_second: float
-    totals: Totals
+    totals: RequestTotals
     percentiles_ms: dict[str, float]
     histogram: str
     ops: tuple[OpResult, ...]
@@ -60,8 +60,8 @@ class Step(Struct, frozen=True, kw_only=True):
     cpu_us_per_request: float
 
 
-class Point(Struct, frozen=True, kw_only=True):
-    """A moment of the timeline."""
+class TimelinePoint(Struct, frozen=True, kw_only=True):
+    """Throughput, errors and latency during one time slice."""
 
     at: float
     per_second: float
@@ -73,7 +73,7 @@ class Point(Struct, frozen=True, kw_only=True):
     max_ms: float
 
 
-class Mark(Struct, frozen=True):
+class ServerEvent(Struct, frozen=True):
     """Something that happened to the server; `kind` has a colour in the report."""
 
     at: float
@@ -81,8 +81,8 @@ class Mark(Struct, frozen=True):
     text: str
 
 
-class Verified(Struct, frozen=True, kw_only=True):
-    """Whether acknowledged writes are there. `unread` keys gave no answer; `missing`: the first wrong ones."""
+class WriteVerification(Struct, frozen=True, kw_only=True):
+    """The result of verifying acknowledged writes. `unread` keys got no reply; `missing` lists the first wrong ones."""
 
     keys: int
     wrong: int
@@ -91,7 +91,7 @@ class Verified(Struct, frozen=True, kw_only=True):
 
 
 class Result(Struct, frozen=True, kw_only=True):
-    """A whole test. `knee`: the highest rate that was kept up without waiting; `notes` are for who reads it."""
+    """The result of a whole test. `knee` is the highest rate sustained without queueing; `notes` are for the reader."""
 
     schema: int = SCHEMA
     made: str
@@ -100,34 +100,36 @@ class Result(Struct, frozen=True, kw_only=True):
     server: dict[str, str]
     machine: dict[str, str]
     pins: tuple[tuple[str, str], ...] = ()
-    steps: tuple[Step, ...]
-    timeline: tuple[Point, ...]
-    marks: tuple[Mark, ...]
+    steps: tuple[RateStepResult, ...]
+    timeline: tuple[TimelinePoint, ...]
+    marks: tuple[ServerEvent, ...]
     knee: float | None = None
-    verified: Verified | None = None
+    verified: WriteVerification | None = None
     notes: tuple[str, ...] = ()
 
 
-def step_of(done: Done, ops: Sequence[Op], at: float, offered: float | None) -> Step:
-    """A phase of all processes as a step."""
-    totals = Counts(*map(sum, zip(*done.counts, strict=True)))
-    latency = added(done.latency)
+def step_from_phase_result(
+    done: PhaseResult, ops: Sequence[WeightedCommand], at: float, offered: float | None
+) -> RateStepResult:
+    """Converts a phase's combined result to a RateStepResult."""
+    totals = RequestCounts(*map(sum, zip(*done.counts, strict=True)))
+    latency = sum_histograms(done.latency)
     rows = zip(ops, done.counts, done.latency, strict=True)
-    return Step(
+    return RateStepResult(
         at=at,
         seconds=done.seconds,
         offered=offered,
         per_second=totals.done / done.seconds if done.seconds else 0.0,
-        totals=Totals.of(totals),
+        totals=RequestTotals.of(totals),
         percentiles_ms=percentiles_ms(latency),
-        histogram=encoded(latency),
+        histogram=encode_histogram(latency),
         ops=tuple(
             OpResult(
                 name=op.name,
                 reads=op.reads,
-                totals=Totals.of(counts),
+                totals=RequestTotals.of(counts),
                 percentiles_ms=percentiles_ms(buckets),
-                histogram=encoded(buckets),
+                histogram=encode_histogram(buckets),
             )
             for op, counts, buckets in rows
         ),
@@ -139,12 +141,12 @@ def step_of(done: Done, ops: Sequence[Op], at: float, offered: float | None) -> 
 
 
 def decode(raw: bytes, name: str) -> Result:
-    """A saved result; StartError in one line when it is none."""
+    """Decodes a saved result. Raises StartError if it is invalid."""
     try:
         schema = msgspec.json.decode(raw, type=dict[str, msgspec.Raw]).get("schema", b"")
         if bytes(schema) != str(SCHEMA).encode():
             line = f"{name} is a result of schema {bytes(schema).decode() or 'none'}, this version reads {SCHEMA}"
-            raise StartError(Exit.DATA, line)
+            raise StartError(ExitCode.DATA, line)
         return msgspec.json.decode(raw, type=Result)
     except UNREADABLE as error:
-        raise StartError(Exit.DATA, f"{name} is no result of a load test: {error}") from error
+        raise StartError(ExitCode.DATA, f"{name} is no result of a load test: {error}") from error

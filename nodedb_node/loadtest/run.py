@@ -19,13 +19,20 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from nodedb_node.client import Connection
-from nodedb_node.errors import Exit
+from nodedb_node.errors import ExitCode
 from nodedb_node.loadtest import machine, mixes, server, sizes
-from nodedb_node.loadtest.crew import Clients, Crew, Done, LoadError, Target
+from nodedb_node.loadtest.crew import ClientOptions, GeneratorPool, LoadError, PhaseResult, TargetServer
 from nodedb_node.loadtest.latency import quantile_ms
-from nodedb_node.loadtest.result import Mark, Point, Result, Step, Verified, step_of
-from nodedb_node.loadtest.watch import Watch
-from nodedb_node.native.load import CHECKED_BYTES_MIN, Op, Phase, Slice
+from nodedb_node.loadtest.result import (
+    RateStepResult,
+    Result,
+    ServerEvent,
+    TimelinePoint,
+    WriteVerification,
+    step_from_phase_result,
+)
+from nodedb_node.loadtest.watch import ServerMonitor
+from nodedb_node.native.load import CHECKED_BYTES_MIN, IntervalCounts, LoadPhase, WeightedCommand
 
 SLICE_SECONDS = 0.25
 REMOVE_PIPELINE = 64
@@ -37,7 +44,7 @@ KNEE_SLOWER = 10.0
 
 
 class Plan(Struct, frozen=True, kw_only=True):
-    """The test that is asked for. Empty texts and zeros leave the choice to the mix, or to the machine."""
+    """The parameters of a load test. Empty strings and zeros select defaults that suit the mix or the machine."""
 
     door: server.Door
     clients: int = 50
@@ -62,82 +69,86 @@ class Plan(Struct, frozen=True, kw_only=True):
 
 
 class Progress(Struct, frozen=True):
-    """The stage that a test is in, and how it goes."""
+    """A running test's stage and latest measurements."""
 
     stage: str
     at: float
-    point: Point
+    point: TimelinePoint
 
 
 Listener = Callable[[Progress], None]
 
 
 def run(plan: Plan, listener: Listener = lambda _: None) -> Result:
-    """The whole test. LoadError says in one line why there is no result."""
+    """Runs a load test. Raises LoadError, with a one-line message, if there is no result."""
     with plan.door.open() as link:
-        return _Test(plan, link, listener).run()
+        return _LoadTest(plan, link, listener).run()
 
 
-class _Test:
-    """One test while it lasts."""
+class _LoadTest:
+    """The state of a running load test."""
 
     def __init__(self, plan: Plan, link: Connection, listener: Listener) -> None:
         self._plan, self._link, self._listener = plan, link, listener
         self._seed = plan.seed or secrets.randbelow(1 << 32) + 1
         self._prefix = f"loadtest:{secrets.token_hex(4)}:"
         try:
-            self._prepare(mixes.Mix({}) if plan.commands else mixes.mix_of(plan.mix))
+            self._prepare_workload(mixes.WorkloadMix({}) if plan.commands else mixes.parse_mix(plan.mix))
         except (mixes.MixError, sizes.SizeError) as error:
-            raise LoadError(str(error), Exit.USAGE) from error
+            raise LoadError(str(error), ExitCode.USAGE) from error
         server.check_commands(link, (*self._ops, *self._fills), self._prefix)
-        self._timeline: list[Point] = []
-        self._marks: list[Mark] = []
+        self._timeline: list[TimelinePoint] = []
+        self._marks: list[ServerEvent] = []
         self._notes: list[str] = []
         self._at = 0.0
         self._began = 0.0
         self._measuring = False
 
-    def _prepare(self, mix: mixes.Mix) -> None:
+    def _prepare_workload(self, mix: mixes.WorkloadMix) -> None:
         plan = self._plan
-        self._ops = mixes.commands_of(plan.commands, self._prefix) or mixes.ops_of(mix, self._prefix)
-        self._fills = mixes.fills_of(mix, self._prefix)
-        self._sizes = sizes.table(plan.data or mix.data)
+        self._ops = mixes.compile_commands(plan.commands, self._prefix) or mixes.compile_mix(mix, self._prefix)
+        self._fills = mixes.prefill_ops(mix, self._prefix)
+        self._sizes = sizes.parse_distribution(plan.data or mix.data)
         self._keys, self._order = plan.keys or mix.keys, plan.order or mix.order
         self._each = mix.each
         if plan.verify:
-            self._ops, self._fills = mixes.remembered(self._ops), mixes.remembered(self._fills)
+            self._ops, self._fills = mixes.mark_for_verification(self._ops), mixes.mark_for_verification(self._fills)
             self._sizes = tuple(max(size, CHECKED_BYTES_MIN) for size in self._sizes)
             if self._keys < 4 * plan.clients * plan.pipeline:
                 raise mixes.MixError("--verify needs four times as many keys as requests in flight")
 
     def run(self) -> Result:
-        plan, verified, steps = self._plan, None, list[Step]()
-        facts, around = server.info(self._link), machine.facts()
+        plan, verified, steps = self._plan, None, list[RateStepResult]()
+        facts, around = server.fetch_info(self._link), machine.describe_machine()
         http = facts.get("nodedb_http_port", "")
-        watch = Watch(self._ask, (plan.door.host, int(http)) if http.isdecimal() else None)
-        crew = self._crew(plan.clients, plan.pipeline)
+        watch = ServerMonitor(self._fetch_server_info, (plan.door.host, int(http)) if http.isdecimal() else None)
+        crew = self._start_generators(plan.clients, plan.pipeline)
         try:
-            with interruptible(crew):
+            with stop_on_interrupt(crew):
                 watch.start()
-                self._fill(crew)
-                steps = list(self._knee(crew) if plan.knee else self._steps(crew, plan.rates or (0.0,)))
+                self._prefill_and_warm_up(crew)
+                steps = list(
+                    self._find_saturation_rate(crew)
+                    if plan.knee
+                    else self._measure_each_request_rate(crew, plan.rates or (0.0,))
+                )
                 self._measuring, happened = False, watch.stop()
                 crew.common.resume()
-                verified = self._verify(crew) if plan.verify else None
+                verified = self._verify_writes(crew) if plan.verify else None
         finally:
             used = crew.common.next_key
             crew.close()
             if plan.keep:
                 self._notes.append(f"the keys {self._prefix}* were left there")
             else:
-                self._remove(used)
+                self._delete_keys(used)
         for when, (kind, text) in happened:
             if 0 <= when - self._began <= self._at + 1:
-                self._marks.append(Mark(round(when - self._began, 2), kind, text))
+                self._marks.append(ServerEvent(round(when - self._began, 2), kind, text))
         return Result(
             made=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
             target=f"{plan.door.host}:{plan.door.port}",
-            plan=self._described(),
+            plan=self._describe_plan(),
             server={name: facts[name] for name in server.FACTS if name in facts},
             machine=around,
             pins=tuple(
@@ -147,25 +158,25 @@ class _Test:
             steps=tuple(steps),
             timeline=tuple(self._timeline),
             marks=tuple(sorted(self._marks, key=lambda mark: mark.at)),
-            knee=kept_up(steps) if plan.knee else None,
+            knee=highest_sustained_rate(steps) if plan.knee else None,
             verified=verified,
             notes=tuple(self._notes),
         )
 
-    def _ask(self) -> dict[str, str]:
-        """INFO over a connection of its own: the first one may be dead."""
+    def _fetch_server_info(self) -> dict[str, str]:
+        """Runs INFO on a new connection, since the first one may have been lost."""
         with self._plan.door.open() as link:
-            return server.info(link)
+            return server.fetch_info(link)
 
-    def _crew(self, clients: int, pipeline: int) -> Crew:
+    def _start_generators(self, clients: int, pipeline: int) -> GeneratorPool:
         plan, door = self._plan, self._plan.door
-        targets: tuple[Target, ...] = (server.resolve(door.host, door.port),)
+        targets: tuple[TargetServer, ...] = (server.resolve_server_address(door.host, door.port),)
         if plan.cluster:
             with door.open() as link:
-                targets = server.cluster(link, door.host)
+                targets = server.cluster_servers_with_slots(link, door.host)
         preamble, greetings = door.preamble()
-        return Crew(
-            Clients(
+        return GeneratorPool(
+            ClientOptions(
                 targets=targets,
                 count=clients,
                 pipeline=pipeline,
@@ -177,17 +188,21 @@ class _Test:
             )
         )
 
-    def _fill(self, crew: Crew) -> None:
-        """Every key once, and the warm-up."""
+    def _prefill_and_warm_up(self, crew: GeneratorPool) -> None:
+        """Writes every key once, then runs the warm-up."""
         plan = self._plan
         crew.common.next_key = self._keys
         for op in self._fills:
-            self._phase(crew, "fill", (op,), self._bounds(requests=self._keys * self._each, order="sequential"))
+            self._run_phase(
+                crew, "fill", (op,), self._phase_template(requests=self._keys * self._each, order="sequential")
+            )
         if plan.warm_up:
-            self._phase(crew, "warm up", self._ops, self._bounds(seconds=plan.warm_up, rate=min(plan.rates, default=0)))
+            self._run_phase(
+                crew, "warm up", self._ops, self._phase_template(seconds=plan.warm_up, rate=min(plan.rates, default=0))
+            )
         self._at, self._began, self._measuring = 0.0, time.monotonic(), True
 
-    def _steps(self, crew: Crew, rates: tuple[float, ...]) -> Iterator[Step]:
+    def _measure_each_request_rate(self, crew: GeneratorPool, rates: tuple[float, ...]) -> Iterator[RateStepResult]:
         """Measures each rate; 0 is a closed loop."""
         plan = self._plan
         for rate in rates:
@@ -195,24 +210,28 @@ class _Test:
                 return
             at, stage = self._at, f"{rate:,.0f}/s" if rate else "load"
             seconds = 0.0 if plan.requests else plan.seconds
-            done = self._phase(crew, stage, self._ops, self._bounds(requests=plan.requests, seconds=seconds, rate=rate))
-            yield step_of(done, self._ops, at, rate or None)
+            done = self._run_phase(
+                crew, stage, self._ops, self._phase_template(requests=plan.requests, seconds=seconds, rate=rate)
+            )
+            yield step_from_phase_result(done, self._ops, at, rate or None)
 
-    def _knee(self, crew: Crew) -> Iterator[Step]:
-        """Rates up to where the server does not keep up, as shares of what it does in a closed loop."""
-        steps: list[Step] = []
-        for most in self._steps(crew, (0.0,)):
+    def _find_saturation_rate(self, crew: GeneratorPool) -> Iterator[RateStepResult]:
+        """Measures rising fractions of the closed-loop throughput, until the server falls behind."""
+        steps: list[RateStepResult] = []
+        for most in self._measure_each_request_rate(crew, (0.0,)):
             yield most
             for share in KNEE_SHARES:
-                for step in self._steps(crew, (float(round(most.per_second * share) or 1),)):
+                for step in self._measure_each_request_rate(crew, (float(round(most.per_second * share) or 1),)):
                     steps.append(step)
                     yield step
-                if crew.common.stopped or not keeps_up(steps[-1], steps[0]):
+                if crew.common.stopped or not server_sustains_rate(steps[-1], steps[0]):
                     return
 
-    def _bounds(self, *, requests: int = 0, seconds: float = 0.0, rate: float = 0.0, order: str = "") -> Phase:
+    def _phase_template(
+        self, *, requests: int = 0, seconds: float = 0.0, rate: float = 0.0, order: str = ""
+    ) -> LoadPhase:
         """A phase without its ops."""
-        return Phase(
+        return LoadPhase(
             ops=(),
             order=order or self._order,
             keys=self._keys,
@@ -226,35 +245,39 @@ class _Test:
             slice_seconds=SLICE_SECONDS,
         )
 
-    def _phase(self, crew: Crew, stage: str, ops: tuple[Op, ...], bounds: Phase) -> Done:
+    def _run_phase(
+        self, crew: GeneratorPool, stage: str, ops: tuple[WeightedCommand, ...], bounds: LoadPhase
+    ) -> PhaseResult:
         begun = at = self._at
         silent = 0.0
 
-        def look(found: Slice) -> None:
+        def record_slice(found: IntervalCounts) -> None:
             nonlocal at, silent
-            point = point_of(found, at)
+            point = timeline_point(found, at)
             at += SLICE_SECONDS
             if self._measuring:
                 self._timeline.append(point)
-                self._marks += [Mark(point.at, "broken", f"{point.broken} connections lost")] * bool(point.broken)
+                self._marks += [ServerEvent(point.at, "broken", f"{point.broken} connections lost")] * bool(
+                    point.broken
+                )
             silent = 0.0 if found.counts.done else silent + SLICE_SECONDS
             if silent >= PATIENCE_SECONDS and not crew.common.stopped:
                 self._notes.append(f"stopped at “{stage}”: no answer for {PATIENCE_SECONDS:.0f} s")
                 crew.common.stop()
             self._listener(Progress(stage, point.at - begun, point))
 
-        done = crew.run(replace(bounds, ops=ops), look)
+        done = crew.run(replace(bounds, ops=ops), record_slice)
         if self._measuring:
             self._at = begun + done.seconds
             if len(self._timeline) > 1 and self._at - self._timeline[-1].at < SLICE_SECONDS * 0.9:
-                self._timeline.pop()  # cut short by the end: its rate would mislead
+                self._timeline.pop()  # the last slice is incomplete, so its rate would mislead
         return done
 
-    def _verify(self, crew: Crew) -> Verified:
-        """Reads every key, again while some give no answer: the server may have to come back first."""
-        op = mixes.checks_of(self._prefix)
+    def _verify_writes(self, crew: GeneratorPool) -> WriteVerification:
+        """Reads back every key. It retries while keys get no reply, as the server may be restarting."""
+        op = mixes.read_back_operation(self._prefix)
         for _ in range(VERIFY_TRIES):
-            done = self._phase(crew, "verify", (op,), self._bounds(requests=self._keys, order="sequential"))
+            done = self._run_phase(crew, "verify", (op,), self._phase_template(requests=self._keys, order="sequential"))
             unread = max(0, self._keys - done.counts[0].done) + done.counts[0].failed
             if unread == 0 or crew.common.stopped:
                 break
@@ -264,50 +287,50 @@ class _Test:
             + (f"write {found} is there" if found else "no value of this test is there")
             for key, acknowledged, found in done.wrong_keys
         )
-        return Verified(keys=self._keys, wrong=done.wrong, unread=unread, missing=tuple(missing))
+        return WriteVerification(keys=self._keys, wrong=done.wrong, unread=unread, missing=tuple(missing))
 
-    def _remove(self, used: int) -> None:
+    def _delete_keys(self, used: int) -> None:
         """Deletes every key that may have been written."""
-        ops = mixes.removals_of((*self._ops, *self._fills))
+        ops = mixes.cleanup_ops((*self._ops, *self._fills))
         if not ops:
             return
         try:
-            crew = self._crew(min(self._plan.clients, 16), REMOVE_PIPELINE)
+            crew = self._start_generators(min(self._plan.clients, 16), REMOVE_PIPELINE)
         except LoadError as error:
             self._notes.append(f"the keys {self._prefix}* may still be there: {error}")
             return
         try:
             for op in ops:
-                bounds = replace(self._bounds(requests=used, order="sequential"), keys=used)
-                done = self._phase(crew, "remove", (op,), bounds)
+                bounds = replace(self._phase_template(requests=used, order="sequential"), keys=used)
+                done = self._run_phase(crew, "remove", (op,), bounds)
                 if done.counts[0].failed or done.counts[0].lost:
                     self._notes.append(f"some of the keys {self._prefix}* may still be there")
         finally:
             crew.close()
 
-    def _described(self) -> dict[str, str]:
+    def _describe_plan(self) -> dict[str, str]:
         plan = {name: value for name, value in asdict(self._plan).items() if name != "door" and value}
         return {
             name: ", ".join(map(str, value)) if isinstance(value, tuple) else str(value) for name, value in plan.items()
         }
 
 
-def keeps_up(step: Step, first: Step) -> bool:
-    """Whether the server does what is offered, and nobody waits much longer than at the lowest rate."""
+def server_sustains_rate(step: RateStepResult, first: RateStepResult) -> bool:
+    """Whether the server sustains the offered rate, with a p99 not far above that at the lowest rate."""
     slower = step.percentiles_ms["99"] > KNEE_SLOWER * max(first.percentiles_ms["99"], 1.0)
     return step.offered is not None and step.per_second >= KNEE_KEPT * step.offered and not slower
 
 
-def kept_up(steps: list[Step]) -> float | None:
-    """The highest rate that was kept up."""
+def highest_sustained_rate(steps: list[RateStepResult]) -> float | None:
+    """Returns the highest request rate that the server sustained."""
     open_loop = [step for step in steps if step.offered]
-    return max((step.per_second for step in open_loop if keeps_up(step, open_loop[0])), default=None)
+    return max((step.per_second for step in open_loop if server_sustains_rate(step, open_loop[0])), default=None)
 
 
-def point_of(found: Slice, at: float) -> Point:
-    """A slice as a moment of the timeline."""
+def timeline_point(found: IntervalCounts, at: float) -> TimelinePoint:
+    """Converts a time slice's counts and latencies to a point of the timeline."""
     low, high, most = (quantile_ms(found.latency, share) for share in (0.5, 0.99, 1.0))
-    return Point(
+    return TimelinePoint(
         at=at,
         per_second=found.counts.done / SLICE_SECONDS,
         failed=found.counts.failed,
@@ -320,8 +343,8 @@ def point_of(found: Slice, at: float) -> Point:
 
 
 @contextmanager
-def interruptible(crew: Crew) -> Iterator[None]:
-    """Ctrl-C ends the phases, not the test: what was measured is told, what was written is removed."""
+def stop_on_interrupt(crew: GeneratorPool) -> Iterator[None]:
+    """Makes Ctrl-C stop only the phases, so that results are still reported and keys removed."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

@@ -1,4 +1,4 @@
-"""Questions to the server before the load: who it is, what it knows, where slots are. Does I/O: it connects."""
+"""Queries the server before a load test: its identity, its commands and its slot map. Does I/O: it connects."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ import ssl
 from msgspec import Struct
 
 from nodedb_node.client import Connection, Refused, command, tls_context
-from nodedb_node.errors import Exit
-from nodedb_node.loadtest.crew import LoadError, Target, Tls
-from nodedb_node.native.load import DATA, INT, KEY, SLOTS, Op
+from nodedb_node.errors import ExitCode
+from nodedb_node.loadtest.crew import LoadError, TargetServer, TlsOptions
+from nodedb_node.native.load import DATA, INT, KEY, SLOTS, WeightedCommand
 
 ANSWER_SECONDS = 5.0
 FACTS = ("redis_version", "valkey_version", "nodedb_version", "redis_mode", "os", "nodedb_workers", "process_id")
 
 
 class Door(Struct, frozen=True, kw_only=True):
-    """Where the server is, and how it is entered. Without `verify` any certificate will do."""
+    """The server's address and credentials. Without `verify`, any certificate is accepted."""
 
     host: str
     port: int
@@ -31,11 +31,11 @@ class Door(Struct, frozen=True, kw_only=True):
     verify: bool = True
 
     def open(self) -> Connection:
-        """A greeted connection; LoadError in one line when there is none."""
+        """Returns an authenticated connection. Raises LoadError."""
         try:
-            link = Connection.to(self.host, self.port, self._context() if self.tls else None, ANSWER_SECONDS)
+            link = Connection.to(self.host, self.port, self._tls_context() if self.tls else None, ANSWER_SECONDS)
             if self.password:
-                link.call(*greeting(self.user, self.password))
+                link.call(*auth_command(self.user, self.password))
             link.call(b"PING")
             return link
         except Refused as error:
@@ -45,30 +45,30 @@ class Door(Struct, frozen=True, kw_only=True):
             hint = "is it started, is this its port?" if not self.tls else "does this port speak TLS? see --cacert"
             raise LoadError(f"no server answers on {self.host}:{self.port} ({reason}); {hint}") from error
 
-    def _context(self) -> ssl.SSLContext:
+    def _tls_context(self) -> ssl.SSLContext:
         try:
             context = tls_context(self.ca, self.cert, self.key)
         except OSError as error:
-            raise LoadError(f"{self.ca} {self.cert} {self.key}: cannot be used: {error}", Exit.USAGE) from error
+            raise LoadError(f"{self.ca} {self.cert} {self.key}: cannot be used: {error}", ExitCode.USAGE) from error
         if not self.verify:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
 
     def preamble(self) -> tuple[bytes, int]:
         """The bytes that each connection of the load sends first, and the number of their replies."""
-        return (command(*greeting(self.user, self.password)), 1) if self.password else (b"", 0)
+        return (command(*auth_command(self.user, self.password)), 1) if self.password else (b"", 0)
 
-    def load_tls(self) -> Tls | None:
+    def load_tls(self) -> TlsOptions | None:
         """TLS for the load's connections."""
-        return Tls(self.ca, self.cert, self.key, self.host if self.verify else "") if self.tls else None
+        return TlsOptions(self.ca, self.cert, self.key, self.host if self.verify else "") if self.tls else None
 
 
-def greeting(user: str, password: str) -> tuple[bytes, ...]:
+def auth_command(user: str, password: str) -> tuple[bytes, ...]:
     return (b"AUTH", user.encode(), password.encode()) if user else (b"AUTH", password.encode())
 
 
-def info(link: Connection) -> dict[str, str]:
-    """INFO's facts by name; none where the user may not ask."""
+def fetch_info(link: Connection) -> dict[str, str]:
+    """Returns INFO's fields by name, or none if the user lacks permission."""
     try:
         text = link.call(b"INFO").decode(errors="replace")
     except Refused:
@@ -76,18 +76,18 @@ def info(link: Connection) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
 
 
-def check_commands(link: Connection, ops: tuple[Op, ...], prefix: str) -> None:
-    """That the server knows them and that they write nowhere but below the prefix; LoadError otherwise."""
+def check_commands(link: Connection, ops: tuple[WeightedCommand, ...], prefix: str) -> None:
+    """Raises LoadError unless the server knows the commands, and they write only keys with the prefix."""
     for op in ops:
-        words = _example(op)
+        words = _example_command_for_op(op)
         name = words[0].decode(errors="replace").upper()
         try:
             found = link.call(b"COMMAND", b"INFO", words[0])
             if isinstance(found, list) and found[:1] == [None]:
-                raise LoadError(f"{name}: the server does not know this command", Exit.USAGE)
+                raise LoadError(f"{name}: the server does not know this command", ExitCode.USAGE)
             row = found[0] if isinstance(found, list) else None
             flags = row[2] if isinstance(row, list) and isinstance(row[2], list) else []
-            keys = _keys(link, words)
+            keys = _command_keys(link, words)
         except Refused as error:
             raise LoadError(f"{name}: the server cannot say what it writes ({error}), so it is not sent") from error
         foreign = [key for key in keys if not key.startswith(prefix.encode())]
@@ -95,12 +95,12 @@ def check_commands(link: Connection, ops: tuple[Op, ...], prefix: str) -> None:
             line = (
                 f"{name} uses the key {foreign[0].decode(errors='replace')}: a load test has keys of its own, __key__"
             )
-            raise LoadError(line, Exit.USAGE)
+            raise LoadError(line, ExitCode.USAGE)
         if not keys and (b"fast" not in flags or b"write" in flags or b"admin" in flags):
-            raise LoadError(f"{name} is about the whole server, not about keys of the load test", Exit.USAGE)
+            raise LoadError(f"{name} is about the whole server, not about keys of the load test", ExitCode.USAGE)
 
 
-def _keys(link: Connection, words: list[bytes]) -> list[bytes]:
+def _command_keys(link: Connection, words: list[bytes]) -> list[bytes]:
     if len(words) == 1:
         return []
     try:
@@ -112,38 +112,41 @@ def _keys(link: Connection, words: list[bytes]) -> list[bytes]:
     return [key for key in found if isinstance(key, bytes)] if isinstance(found, list) else []
 
 
-def _example(op: Op) -> list[bytes]:
-    """The words of one such command."""
+def _example_command_for_op(op: WeightedCommand) -> list[bytes]:
+    """Returns the arguments of a sample command of this op."""
     digits = {KEY: b"0" * 12, INT: b"0" * 12, DATA: b"$1\r\nx\r\n"}
     raw = b"".join(piece.text + digits.get(piece.kind, b"") for piece in op.pieces)
     return re.findall(rb"\$\d+\r\n(.*?)\r\n", raw, re.DOTALL)
 
 
-def resolve(host: str, port: int) -> Target:
-    """By its numeric address."""
+def resolve_server_address(host: str, port: int) -> TargetServer:
+    """Resolves a host name to a TargetServer with a numeric address."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise LoadError(f"{host}: {error.strerror}", Exit.USAGE) from error
-    return Target(str(found[0][4][0]), port)
+        raise LoadError(f"{host}: {error.strerror}", ExitCode.USAGE) from error
+    return TargetServer(str(found[0][4][0]), port)
 
 
-def cluster(link: Connection, host: str) -> tuple[Target, ...]:
+def cluster_servers_with_slots(link: Connection, host: str) -> tuple[TargetServer, ...]:
     """The cluster's servers with their slots."""
     try:
         ranges = link.call(b"CLUSTER", b"SLOTS")
     except Refused as error:
-        raise LoadError(f"this server is no cluster ({error}): leave --cluster away", Exit.USAGE) from error
+        raise LoadError(f"this server is no cluster ({error}): leave --cluster away", ExitCode.USAGE) from error
     owned: dict[tuple[str, int], list[tuple[int, int]]] = {}
     for row in ranges if isinstance(ranges, list) else []:
         match row:
             case [int(first), int(last), [address, int(port), *_], *_]:
                 name = address.decode() if isinstance(address, bytes) and address else host
                 owned.setdefault((name, port), []).append((first, last))
-                for other in row[3:]:  # may own them later
+                for other in row[3:]:  # replicas, which may take over the slots
                     match other:
                         case [bytes(address), int(port), *_]:
                             owned.setdefault((address.decode() or host, port), [])
     if sum(last - first + 1 for slots in owned.values() for first, last in slots) != SLOTS:
         raise LoadError("not all slots of the cluster are served: see CLUSTER SLOTS")
-    return tuple(Target(resolve(name, port).address, port, tuple(slots)) for (name, port), slots in owned.items())
+    return tuple(
+        TargetServer(resolve_server_address(name, port).address, port, tuple(slots))
+        for (name, port), slots in owned.items()
+    )

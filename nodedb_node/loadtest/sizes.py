@@ -1,4 +1,4 @@
-"""Lengths of data as a distribution: text for people, a table of equally likely lengths for the generator. Pure."""
+"""Parses a distribution of value sizes into a table of equally likely sizes for the generator. Pure."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ BYTES_MAX = 64 << 20
 
 
 class SizeError(ValueError):
-    """A text that says no distribution."""
+    """The text is not a valid size distribution."""
 
 
-def table(text: str) -> tuple[int, ...]:
-    """100 = always that; 64-1024 = each between them as likely; 64:90,4096:10 = with shares, and ranges in them too."""
+def parse_distribution(text: str) -> tuple[int, ...]:
+    """Parses a size distribution: 100 (fixed), 64-1024 (uniform), or 64:90,4096:10 (weighted sizes or ranges)."""
     parts = [part.partition(":") for part in text.split(",")]
     shares = [int(share) if share.isdecimal() else -1 for _, _, share in parts] if len(parts) > 1 else [1]
     if min(shares) < 0 or sum(shares) == 0:
         raise SizeError(f"{text}: each length of a list has a share, as in 64:90,4096:10")
     if len(parts) == 1 and "-" not in text:
-        return (_length(text, text),)
+        return (_parse_length(text, text),)
     rows: list[int] = []
     for (lengths, _, _), share in zip(parts, shares, strict=True):
         first, dash, last = lengths.partition("-")
-        low = _length(first, text)
-        high = _length(last, text) if dash else low
+        low = _parse_length(first, text)
+        high = _parse_length(last, text) if dash else low
         if high < low:
             raise SizeError(f"{text}: {lengths} ends before it begins")
         count = max(1, round(ROWS * share / sum(shares))) if share else 0
@@ -30,7 +30,7 @@ def table(text: str) -> tuple[int, ...]:
     return tuple(rows)
 
 
-def _length(word: str, text: str) -> int:
+def _parse_length(word: str, text: str) -> int:
     if not word.strip().isdecimal() or int(word) > BYTES_MAX:
         raise SizeError(f"{text}: lengths are whole numbers up to {BYTES_MAX}, as in 100, 64-1024 or 64:90,4096:10")
     return int(word)

@@ -1,28 +1,28 @@
-"""A load test's progress and result as lines for people. Pure."""
+"""Formats a load test's progress and result for the terminal. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodedb_node.loadtest.charts import milliseconds
-from nodedb_node.loadtest.result import Result, Step
+from nodedb_node.loadtest.charts import format_duration
+from nodedb_node.loadtest.result import RateStepResult, Result
 from nodedb_node.loadtest.run import Progress
 
 SHOWN = ("50", "99", "99.9", "100")
 
 
-def progress(now: Progress) -> str:
+def format_progress(now: Progress) -> str:
     point = now.point
     words = [f"{now.stage} {now.at:5.1f} s", f"{point.per_second:>9,.0f}/s"]
-    words += [f"p50 {milliseconds(point.p50_ms)}", f"p99 {milliseconds(point.p99_ms)}"]
+    words += [f"p50 {format_duration(point.p50_ms)}", f"p99 {format_duration(point.p99_ms)}"]
     words += [f"{point.failed} errors"] * bool(point.failed) + [f"{point.broken} connections lost"] * bool(point.broken)
     return "  ".join(words)
 
 
-def lines(result: Result) -> Iterator[str]:
-    """Each step and what happened meanwhile."""
+def format_text_report(result: Result) -> Iterator[str]:
+    """Yields the text report: each step's measurements, then the server's events."""
     for step in result.steps:
-        yield from _step(step)
+        yield from _format_step_measurements(step)
     for mark in result.marks:
         yield f"at {mark.at:.1f} s: {mark.text}"
     if result.knee is not None:
@@ -35,13 +35,13 @@ def lines(result: Result) -> Iterator[str]:
     yield from result.notes
 
 
-def _step(step: Step) -> Iterator[str]:
+def _format_step_measurements(step: RateStepResult) -> Iterator[str]:
     offered = f" of {step.offered:,.0f} offered" if step.offered else ""
     yield f"{step.per_second:,.0f} requests/s{offered} over {step.seconds:.1f} s"
     width = max(len(op.name) for op in step.ops)
     for op in step.ops:
         shown = "  ".join(
-            f"{'longest' if name == '100' else f'p{name}'} {milliseconds(op.percentiles_ms[name])}" for name in SHOWN
+            f"{'longest' if name == '100' else f'p{name}'} {format_duration(op.percentiles_ms[name])}" for name in SHOWN
         )
         hits = f"  {1 - op.totals.missed / op.totals.done:.1%} hits" if op.reads and op.totals.done else ""
         yield f"  {op.name:<{width}} {op.totals.done:>10,}  {shown}{hits}"

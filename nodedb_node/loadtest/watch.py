@@ -1,6 +1,6 @@
-"""Looks at the server while it is under load, once a second, and notes what happens to it. Does I/O: a thread.
+"""Polls the server once a second during a load test, and records its events. Does I/O: a thread.
 
-A node is asked for its status document, any other server for INFO. That it does not answer is no news: the load tells.
+It reads a node's status document, or any other server's INFO. A missing reply is ignored, since the load shows it.
 """
 
 from __future__ import annotations
@@ -12,56 +12,56 @@ from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
-from nodedb_node.admin.status import Document
-from nodedb_node.cli.http import ask
+from nodedb_node.admin.status import StatusDocument
+from nodedb_node.cli.http import http_get
 from nodedb_node.errors import UNREADABLE, StartError
-from nodedb_node.loadtest.happenings import Happening, of_info, of_node
+from nodedb_node.loadtest.happenings import ServerEvent, events_from_info, events_from_status
 
 PERIOD_SECONDS = 1.0
 
 
-class Watch:
-    """From start() to stop(). `info` asks the server anew; `node` is where it serves a status document, if it does."""
+class ServerMonitor:
+    """Polls from `start` to `stop`. `info` fetches INFO; `node` is the address of the status document, if any."""
 
     def __init__(self, info: Callable[[], Mapping[str, str]], node: tuple[str, int] | None) -> None:
         self._info, self._node = info, node
-        self._found: list[tuple[float, Happening]] = []
+        self._found: list[tuple[float, ServerEvent]] = []
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.document = self._document()
+        self.document = self._fetch_status()
 
     def start(self) -> None:
         self._thread.start()
 
-    def stop(self) -> list[tuple[float, Happening]]:
+    def stop(self) -> list[tuple[float, ServerEvent]]:
         """Ends the watch and returns the events, with the times of time.monotonic()."""
         self._stop.set()
         self._thread.join(PERIOD_SECONDS * 3)
         return self._found
 
     def _run(self) -> None:
-        document, info = self.document, {} if self.document else self._facts()
+        document, info = self.document, {} if self.document else self._fetch_info()
         while not self._stop.wait(PERIOD_SECONDS):
             if document:
-                now = self._document()
-                self._note(of_node(document, now) if now else ())
+                now = self._fetch_status()
+                self._record_events(events_from_status(document, now) if now else ())
                 document = now or document
             elif info:
-                facts = self._facts()
-                self._note(of_info(info, facts) if facts else ())
+                facts = self._fetch_info()
+                self._record_events(events_from_info(info, facts) if facts else ())
                 info = facts or info
 
-    def _note(self, found: Iterator[Happening] | tuple[()]) -> None:
+    def _record_events(self, found: Iterator[ServerEvent] | tuple[()]) -> None:
         self._found += [(time.monotonic(), one) for one in found]
 
-    def _facts(self) -> Mapping[str, str]:
-        with contextlib.suppress(StartError, OSError):  # it may be dead: that is what is looked for
+    def _fetch_info(self) -> Mapping[str, str]:
+        with contextlib.suppress(StartError, OSError):  # the server may be down, which a later sample shows
             return self._info()
         return {}
 
-    def _document(self) -> Document | None:
+    def _fetch_status(self) -> StatusDocument | None:
         if self._node is None:
             return None
-        with contextlib.suppress(StartError, *UNREADABLE):  # as above, or not for us
-            return msgspec.json.decode(ask(*self._node), type=Document)
+        with contextlib.suppress(StartError, *UNREADABLE):  # the node is down, or refuses access
+            return msgspec.json.decode(http_get(*self._node), type=StatusDocument)
         return None

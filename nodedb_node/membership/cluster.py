@@ -17,18 +17,18 @@ from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
 from nodedb_node.partition import bounds, ranges, worker_of_vshard
 
-WORKERS_MAX = 64  # of one node
+WORKERS_MAX = 64  # the most workers of a node
 REPLACE_AFTER_S = 600
 FIRST_EPOCH = 1
-REPLICAS = 3  # of each group, where the cluster has as many nodes
+REPLICAS = 3  # replicas per group, if the cluster has that many nodes
 LARGE = 5  # from so many nodes on, group 0 has this many voters, and other nodes have no replica of it
 
 
-class Intent(StrEnum):
+class DesiredNodeState(StrEnum):
     """The role that operators want a node to have."""
 
     MEMBER = "member"
-    DRAINING = "draining"  # it hands over what it has; then it may go
+    DRAINING = "draining"  # the node is handing over its groups, so that it can be removed
 
 
 class Node(Struct, frozen=True):
@@ -37,20 +37,20 @@ class Node(Struct, frozen=True):
     number: int  # ≥ 1
     node_id: str  # 40 hex digits
     host: str
-    clients: int  # shared by its workers
+    clients: int  # the client port that its workers share
     workers: int  # worker 0's own port for clients
-    peers: int  # UDP, the control process's lane; TCP, for who joins
+    peers: int  # UDP port of control's lane, and TCP port for join requests
     peer_workers: int  # UDP, worker 0's lane
-    tls_workers: int = 0  # as `workers`, for TLS where plain ports exist too
-    was_alone: bool = False  # every worker of it is member 1
-    intent: Intent = Intent.MEMBER
+    tls_workers: int = 0  # worker 0's TLS port, if there are plain ports too
+    was_alone: bool = False  # the node started as a single node, so all its workers are member 1
+    intent: DesiredNodeState = DesiredNodeState.MEMBER
     zone: str = ""  # nodes of one zone may fail together
-    worker_count: int = 0  # 0 = Cluster.workers
+    worker_count: int = 0  # 0 means the cluster's default, Cluster.workers
     wanted_workers: int = 0  # set by `node workers`; the node restarts if it has another number
 
     @property
     def failure_zone(self) -> str:
-        """A node without a zone is a zone of its own. Names of zones have no spaces."""
+        """The node's zone. A node without one gets a unique name, with a space that no configured zone can have."""
         return self.zone or f"node {self.number}"
 
     def member(self, worker: int) -> NodeNumber:
@@ -58,7 +58,7 @@ class Node(Struct, frozen=True):
         return lane_number(self.number, 0 if self.was_alone else worker)
 
 
-class Place(Struct, frozen=True, omit_defaults=True):
+class GroupPlacement(Struct, frozen=True, omit_defaults=True):
     """The nodes that should hold a group, in ascending order, and the one that should lead it."""
 
     holders: tuple[int, ...]
@@ -66,7 +66,7 @@ class Place(Struct, frozen=True, omit_defaults=True):
     rests_until_s: int = 0  # seconds since 1970; until then only a repair or an operator changes the place
 
 
-class Cause(StrEnum):
+class MoveCause(StrEnum):
     """Why a copy or a leadership moves."""
 
     REPAIR = "repair"
@@ -78,55 +78,55 @@ class Cause(StrEnum):
     OPERATOR = "operator"
 
 
-class Move(Struct, frozen=True):
+class ReplicaMove(Struct, frozen=True):
     """A copy of a group on its way from one node to another. The group's place already names the target."""
 
     group: int
     source: int
     target: int
-    cause: Cause
+    cause: MoveCause
     reason: str
-    before: Place  # restored if the move is undone
-    epoch: int  # of the list that began it
+    before: GroupPlacement  # restored if the move is undone
+    epoch: int  # the epoch of the member list that started the move
     was_pinned: bool = False
 
 
-class Undone(Struct, frozen=True):
+class UndoneMove(Struct, frozen=True):
     """A move that was undone. If it had stalled, the planner avoids this target for this group for a while."""
 
     group: int
     target: int
-    epoch: int  # that of the move
+    epoch: int  # the epoch of the move
     why: str
     at_s: int  # seconds since 1970
     stalled: bool = False
 
 
 class Cluster(Struct, frozen=True):
-    """The facts that all nodes agree on."""
+    """The member list: the cluster's nodes, groups and placement, on which all nodes agree."""
 
     cluster_id: str  # 32 hex digits
-    groups: int  # that it was founded with
-    workers: int  # that the founder had
+    groups: int  # the number of groups at the cluster's founding
+    workers: int  # the number of workers that the founding node had
     nodes: tuple[Node, ...]
-    numbers: int = 0  # the highest that a node was ever given
-    epoch: int = 0  # rises with each change of any of this
+    numbers: int = 0  # the highest node number ever assigned
+    epoch: int = 0  # incremented by every change to this struct
     replicas: int = REPLICAS
-    replace_after_s: int = REPLACE_AFTER_S  # a node that is silent for so long holds nothing that another one could
-    level: int = levels.UNTOLD  # of what versions understand, that which is in use
-    leaders: dict[int, int] = {}  # group → node that operators want to lead it; the others are led in turn
+    replace_after_s: int = REPLACE_AFTER_S  # a node that is unreachable this long has its replicas moved, if possible
+    level: int = levels.UNTOLD  # the apply level in use
+    leaders: dict[int, int] = {}  # group → node that operators want to lead it; other leaders are balanced
     gathering: tuple[int, ...] = ()  # nodes that follow every group, for as long as a backup needs that
     # The table of nodedb_node/placement/table.py. It is empty below levels.PLACES.
-    places: tuple[Place, ...] = ()  # by group number
-    moves: tuple[Move, ...] = ()
-    undone: tuple[Undone, ...] = ()  # the latest ones
+    places: tuple[GroupPlacement, ...] = ()  # the planned nodes of each group, by group number
+    moves: tuple[ReplicaMove, ...] = ()
+    undone: tuple[UndoneMove, ...] = ()  # the moves that were undone most recently
     pinned: tuple[int, ...] = ()  # groups that the planner moves only for a repair
-    paused: bool = False  # the planner begins no steps for count and load
+    paused: bool = False  # balancing by count and load is paused
     splits: tuple[int, ...] = ()  # the first vShard of each group from number `groups` on; some may be pending
-    folders: tuple[str, ...] = ()  # see Boot.folders
-    recoveries: int = 0  # how often one node went on alone, which may have cut the logs
-    barred: dict[int, int] = {}  # nodes that are being cut off, and until when no order counts on them
-    founding_level: int = 0  # its level at the beginning, for defaults that only new clusters get; 0 = below 10
+    folders: tuple[str, ...] = ()  # folders in object storage; see BootParams.folders
+    recoveries: int = 0  # the number of recoveries to a single node, each of which may have truncated logs
+    barred: dict[int, int] = {}  # nodes being cut off → the time until which operators' requests ignore them
+    founding_level: int = 0  # the apply level at the founding, for defaults that only new clusters get; 0 = below 10
 
     @property
     def count(self) -> int:
@@ -151,13 +151,13 @@ class Cluster(Struct, frozen=True):
 
     def ranges(self) -> list[tuple[int, int]]:
         """The first and the last vShard of each group, by group number."""
-        return list(_ranges(self.groups, self.splits))
+        return list(_vshard_ranges_by_group(self.groups, self.splits))
 
     def workers_of(self, node: Node) -> int:
         return node.worker_count or self.workers
 
     def member(self, node: Node, vshard: int) -> NodeNumber:
-        """The node's number as a member of the group that has this vShard. A child's is that of its parent."""
+        """The node's number as a member of the group that has this vShard. Splits do not change it."""
         return node.member(worker_of_vshard(vshard, self.groups, self.workers))
 
     def splits_at_bounds(self, workers: int) -> dict[int, int]:
@@ -168,11 +168,11 @@ class Cluster(Struct, frozen=True):
         """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""
         return bounds(self.groups, self.workers_of(node))
 
-    def move_of(self, group: int) -> Move | None:
+    def find_group_move(self, group: int) -> ReplicaMove | None:
         return next((move for move in self.moves if move.group == group), None)
 
     def node(self, number: int) -> Node:
-        """KeyError: there is no node of that number."""
+        """Returns the node with this number. Raises KeyError."""
         for node in self.nodes:
             if node.number == number:
                 return node
@@ -182,13 +182,13 @@ class Cluster(Struct, frozen=True):
         """Whether a node had this number, and is no longer listed."""
         return 0 < number <= self.numbers and all(node.number != number for node in self.nodes)
 
-    def number_of(self, node_id: str) -> int:
+    def node_number_for_id(self, node_id: str) -> int:
         """The number of the node with this id; 0 = it is not one of the cluster's."""
         return next((node.number for node in self.nodes if node.node_id == node_id), 0)
 
 
 @lru_cache(maxsize=8)
-def _ranges(groups: int, splits: tuple[int, ...]) -> tuple[tuple[int, int], ...]:
+def _vshard_ranges_by_group(groups: int, splits: tuple[int, ...]) -> tuple[tuple[int, int], ...]:
     return tuple((run[0], run[-1]) for run in ranges(groups, dict(enumerate(splits, groups))).values())
 
 
@@ -197,7 +197,7 @@ def lane_number(node: int, worker: int) -> NodeNumber:
     return NodeNumber((node - 1) * WORKERS_MAX + worker + 1)
 
 
-def worker_of(lane: int) -> int:
+def worker_number_of_lane(lane: int) -> int:
     """The number of the worker at the end of a lane."""
     return (lane - 1) % WORKERS_MAX
 

@@ -1,8 +1,8 @@
-"""Documents that all nodes of a cluster share, and what control and worker 0 tell each other about them. Data only.
+"""Documents that all nodes of a cluster share, and the messages about them between control and worker 0. Data only.
 
-Invariant: a document lives in the rows of vShard 0 (csrc/commands/state.h), and every node has a replica or a copy of
-it; it is replaced whole, by whoever knows its newest version. Worker 0 tells control what it has, and takes control's
-replacements to the group's leader. Each document names its cluster: rows that came from another one say nothing.
+Invariant: a document is stored in vShard 0 (csrc/commands/state.h), and every node has a replica or a copy. It is
+replaced as a whole, by compare-and-set on its version. Worker 0 sends its documents to control, and forwards control's
+updates to the group's leader. Each document names its cluster, and one from another cluster is ignored.
 """
 
 from __future__ import annotations
@@ -17,31 +17,31 @@ from nodedb_node.membership.cluster import Cluster
 MEMBERS: Final = 0
 USERS: Final = 1
 SECURITY: Final = 2
-# Worker 0 keeps these from control: workers/frontend/shared_documents.py.
+# Worker 0 does not send these to control: workers/frontend/shared_documents.py.
 FUNCTIONS: Final = 3
-SCHEMAS: Final = 4  # of search
-MIRRORS: Final = 5  # a State of membership/mirrors.py
-BOOKMARK: Final = 6  # of a mirror, which only its rounds write: a Saved of mirror/replica/fence.py
+SCHEMAS: Final = 4  # the definitions of search indexes
+MIRRORS: Final = 5  # the archive and mirrors: `State` in membership/mirrors.py
+BOOKMARK: Final = 6  # a mirror's position, which only its rounds write: `Saved` in mirror/replica/fence.py
 
-# On the rings, beside those of acl/messages.py. Worker to control.
+# Ring message types, in addition to those of acl/messages.py. Worker to control.
 DOCUMENT: Final = 5
 REPLACED: Final = 6
-LEAD: Final = 7  # answered by a Result of acl/messages.py
+LEAD: Final = 7  # the reply is a `Result` (acl/messages.py)
 PLACES: Final = 8
-CHECKED: Final = 9  # a Checked of rpc/orders.py, or a text that says why there is none
-WORKER_STATE: Final = 10  # a WorkerState of rpc/reports.py
-MIRROR_REPLY: Final = 15  # a WorkerReply of mirror/wire.py
+CHECKED: Final = 9  # the body is a `Checked` (rpc/orders.py), or an error text
+WORKER_STATE: Final = 10  # the body is a `WorkerState` (rpc/reports.py)
+MIRROR_REPLY: Final = 15  # the body is a `WorkerReply` (mirror/wire.py)
 # Control to worker.
-MIRROR_REQUEST: Final = 29  # a ToWorker of mirror/wire.py
+MIRROR_REQUEST: Final = 29  # the body is a `ToWorker` (mirror/wire.py)
 REPLACE: Final = 20
 CLUSTER: Final = 21
 FIND_PLACES: Final = 22
-CHECK: Final = 23  # a Check or a Resume of rpc/orders.py
-SPLITS: Final = 24  # those that a node without a cluster is to make: {child: first vShard}
-SOURCE: Final = 25  # a SourceLink of membership/mirrors.py; nil if the cluster is no mirror
+CHECK: Final = 23  # the body is a `Check`, `Resume` or `Scrub` (rpc/orders.py)
+SPLITS: Final = 24  # the splits that a single node must perform: {child: first vShard}
+SOURCE: Final = 25  # the body is a `SourceLink` (membership/mirrors.py), or nil if the cluster is no mirror
 
 
-class Document(Struct, frozen=True, array_like=True):
+class MetadataDocument(Struct, frozen=True, array_like=True):
     """A document as the replica here has it; version 0 = there is none."""
 
     number: int
@@ -49,69 +49,68 @@ class Document(Struct, frozen=True, array_like=True):
     data: bytes = b""
 
 
-class Replace(Struct, frozen=True, array_like=True):
-    """Put `data` in the place of a document that is of version `expected`."""
+class ReplaceDocument(Struct, frozen=True, array_like=True):
+    """Replaces a document by `data` if its version is `expected`."""
 
     number: int
     expected: int
     data: bytes
 
 
-class Replaced(Struct, frozen=True, array_like=True):
-    """The answer to a Replace: it is done, or another one came first. `why` is set when it cannot be done now, or when
-    nobody knows whether it was."""
+class ReplaceDocumentReply(Struct, frozen=True, array_like=True):
+    """The reply to ReplaceDocument: it succeeded, or another update won. `why` is set if it is impossible now, or if
+    the outcome is unknown."""
 
     done: bool
     why: str = ""
 
 
-class Places(Struct, frozen=True, array_like=True):
-    """The answer to FIND_PLACES: by vShard the last log entry that counts at one moment of all keys, at which no
-    transaction is under way; or why there is none."""
+class BackupIndexesReply(Struct, frozen=True, array_like=True):
+    """The reply to FIND_PLACES: each vShard's log index at one consistent point between transactions, or an error."""
 
     indexes: list[int]
     why: str = ""
 
 
-class Lead(Struct, frozen=True, array_like=True):
-    """This node is to lead these groups."""
+class LeadGroupsRequest(Struct, frozen=True, array_like=True):
+    """Requests that this node lead these groups."""
 
     groups: list[int]
 
 
-# ---- what is in them ----
+# ---- the documents' contents ----
 
 
-class Token(Struct, frozen=True):
-    """Permission to join, for who shows that they have its secret."""
+class JoinToken(Struct, frozen=True):
+    """A join token. A node that proves knowledge of its secret may join."""
 
     id: str
-    key: bytes  # follows from the secret
+    key: bytes  # derived from the secret
     expires_s: int
-    uses: int  # left
-    joined: tuple[str, ...] = ()  # node ids that used it: asking again is no other use
+    uses: int  # remaining uses
+    joined: tuple[str, ...] = ()  # ids of the nodes that used it; their retries cost no further use
 
 
-class Members(Struct, frozen=True):
-    """MEMBERS: the nodes, and who may become one."""
+class MembersDocument(Struct, frozen=True):
+    """The MEMBERS document: the nodes, and the join tokens."""
 
     cluster: Cluster
-    tokens: tuple[Token, ...] = ()
+    tokens: tuple[JoinToken, ...] = ()
 
 
-class Users(Struct, frozen=True, array_like=True):
+class UsersDocument(Struct, frozen=True, array_like=True):
     """USERS: each user's record by name."""
 
     users: dict[bytes, bytes]
 
 
-class Security(Struct, frozen=True, array_like=True):
+class SecurityDocument(Struct, frozen=True, array_like=True):
     """SECURITY: the rows of metadata/securitycatalog.py."""
 
     rows: dict[bytes, bytes]
 
 
-class _Owned(Struct, frozen=True, array_like=True):
+class _ClusterIdEnvelope(Struct, frozen=True, array_like=True):
     cluster_id: str
     content: msgspec.Raw
 
@@ -119,13 +118,13 @@ class _Owned(Struct, frozen=True, array_like=True):
 T = TypeVar("T", bound=Struct)
 
 
-def pack(cluster_id: str, content: Struct) -> bytes:
-    return msgspec.msgpack.encode(_Owned(cluster_id, msgspec.Raw(msgspec.msgpack.encode(content))))
+def encode_with_cluster_id(cluster_id: str, content: Struct) -> bytes:
+    return msgspec.msgpack.encode(_ClusterIdEnvelope(cluster_id, msgspec.Raw(msgspec.msgpack.encode(content))))
 
 
-def unpack(data: bytes, cluster_id: str, kind: type[T]) -> T | None:
-    """None: there is nothing, or it is another cluster's."""
+def decode_if_same_cluster(data: bytes, cluster_id: str, kind: type[T]) -> T | None:
+    """Decodes a document. Returns None if it is empty or belongs to another cluster."""
     if not data:
         return None
-    owned = msgspec.msgpack.decode(data, type=_Owned)
+    owned = msgspec.msgpack.decode(data, type=_ClusterIdEnvelope)
     return msgspec.msgpack.decode(owned.content, type=kind) if owned.cluster_id == cluster_id else None

@@ -18,42 +18,42 @@ OTHER_SECRET = "the secrets differ: give every node the same [peers] secret_file
 NO_SECRET = "it has no [peers] secret_file, and admits nodes only with a token"
 
 
-class Presence(Struct, frozen=True):
+class NodePresence(Struct, frozen=True):
     """What a node says about itself to those who have the secret."""
 
-    name: str  # see name_of
-    cluster_id: str = ""  # "": its directory is empty
-    founders: tuple[str, ...] = ()  # by its configuration
-    has_seen_cluster: bool = False  # it has found a member at some time, and has not been admitted yet
+    name: str  # the node's canonical HOST:PORT
+    cluster_id: str = ""  # empty while the node belongs to no cluster
+    founders: tuple[str, ...] = ()  # the founders in the node's configuration
+    has_seen_cluster: bool = False  # the node has found a member at some time, and has not been admitted yet
 
 
-class Reply(NamedTuple):
+class ProbeReply(NamedTuple):
     """The result of asking one address of a founder or seed."""
 
     name: str
     address: str = ""  # "": the name could not be resolved
-    presence: Presence | None = None
-    why: str = ""  # there is no presence
-    is_silent: bool = False  # otherwise something answered there, even if it could not be verified
+    presence: NodePresence | None = None
+    why: str = ""  # the reason if `presence` is None
+    is_silent: bool = False  # nothing replied at the address, not even with a wrong secret
 
 
-class Found(NamedTuple):
-    """Start a new cluster."""
+class CreateCluster(NamedTuple):
+    """The decision to start a new cluster."""
 
 
-class Join(NamedTuple):
-    """Ask one of these members for admission."""
+class JoinCluster(NamedTuple):
+    """The decision to request admission from one of these members."""
 
-    members: tuple[Reply, ...]
+    members: tuple[ProbeReply, ...]
 
 
-class Wait(NamedTuple):
-    """Ask again. `why` is one line for the operator."""
+class RetryLater(NamedTuple):
+    """The decision to try again later. `why` is one line for the operator."""
 
     why: str
 
 
-def key_of(secret: bytes) -> bytes:
+def derive_key_from_secret(secret: bytes) -> bytes:
     """The key that seals the messages; the secret itself is never sent. Raises ValueError if it is too short."""
     secret = secret.strip()
     if len(secret) < SECRET_BYTES_MIN:
@@ -62,31 +62,33 @@ def key_of(secret: bytes) -> bytes:
     return hashlib.blake2b(secret, digest_size=32, person=b"nodedb-node form").digest()
 
 
-def name_of(host: str, port: int) -> str:
-    """HOST:PORT in the one spelling by which nodes are compared."""
+def canonical_host_port(host: str, port: int) -> str:
+    """Returns HOST:PORT in the canonical form by which nodes are compared."""
     return f"{host.lower().removesuffix('.')}:{port}"
 
 
-def decide(own: Presence, replies: Sequence[Reply]) -> Found | Join | Wait:
+def decide_next_step(own: NodePresence, replies: Sequence[ProbeReply]) -> CreateCluster | JoinCluster | RetryLater:
     """The next step after one round of asking all founders and seeds."""
     members = {reply: reply.presence.cluster_id for reply in replies if reply.presence and reply.presence.cluster_id}
     clusters = {cluster_id: reply.address for reply, cluster_id in members.items()}
     if len(clusters) > 1:
         places = " and ".join(sorted(clusters.values()))
-        return Wait(f"the nodes at {places} have this secret but belong to different clusters: stop the wrong ones")
+        return RetryLater(
+            f"the nodes at {places} have this secret but belong to different clusters: stop the wrong ones"
+        )
     if members:
-        return Join(tuple(members))
-    why = _objection(own, replies) or _unconfirmed(own, replies)
+        return JoinCluster(tuple(members))
+    why = _evidence_of_cluster(own, replies) or _describe_unconfirmed_founders(own, replies)
     if why:
-        return Wait(why)
+        return RetryLater(why)
     if not own.founders:
-        return Wait("no seed is a member of a cluster, and this node has no [peers] founders")
+        return RetryLater("no seed is a member of a cluster, and this node has no [peers] founders")
     if own.name != own.founders[0]:
-        return Wait(f"there is no cluster yet: {own.founders[0]} founds it once it reaches the other founders")
-    return Found()
+        return RetryLater(f"there is no cluster yet: {own.founders[0]} founds it once it reaches the other founders")
+    return CreateCluster()
 
 
-def _objection(own: Presence, replies: Sequence[Reply]) -> str:
+def _evidence_of_cluster(own: NodePresence, replies: Sequence[ProbeReply]) -> str:
     """A sign that a cluster may exist although no member has answered; "" if there is none."""
     for reply in replies:
         if reply.presence is None and not reply.is_silent:
@@ -98,7 +100,7 @@ def _objection(own: Presence, replies: Sequence[Reply]) -> str:
     return ""
 
 
-def _unconfirmed(own: Presence, replies: Sequence[Reply]) -> str:
+def _describe_unconfirmed_founders(own: NodePresence, replies: Sequence[ProbeReply]) -> str:
     """Why some other founder does not count as empty; "" if all do."""
     silent = []
     for name in (name for name in own.founders if name != own.name):

@@ -17,53 +17,56 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster, Intent
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState
 
 
-class Plan(NamedTuple):
+class HashPlacement(NamedTuple):
     """The holders and the leader of each group, by its number."""
 
     holders: tuple[tuple[int, ...], ...]
     leaders: tuple[int, ...]
 
 
-def plan(cluster: Cluster, lost: frozenset[int]) -> Plan:
-    """lost: nodes that have been silent for long; they are left out if enough others remain."""
-    staying = [node for node in cluster.nodes if node.intent is Intent.MEMBER]
+def place_groups_by_hash(cluster: Cluster, lost: frozenset[int]) -> HashPlacement:
+    """Places all groups by hash. The `lost` nodes are left out if enough others remain."""
+    staying = [node for node in cluster.nodes if node.intent is DesiredNodeState.MEMBER]
     whole = [node for node in staying if node.number not in lost]
     chosen = whole if len(whole) >= cluster.replicas else staying
     ids = tuple(sorted((node.number, node.node_id) for node in chosen))
-    return _plan(ids, cluster.count, cluster.replicas, cluster.level >= levels.BALANCED)
+    return _compute_placement_cached(ids, cluster.count, cluster.replicas, cluster.level >= levels.BALANCED)
 
 
 @lru_cache(maxsize=8)
-def _plan(ids: tuple[tuple[int, str], ...], groups: int, replicas: int, balanced: bool) -> Plan:
-    """balanced: no node has two more than another; nodes of older versions would bring them back."""
+def _compute_placement_cached(
+    ids: tuple[tuple[int, str], ...], groups: int, replicas: int, balanced: bool
+) -> HashPlacement:
+    """Computes the placement. balanced: even out the nodes' counts to within one. Nodes of older versions would undo
+    that."""
     if not ids:
-        return Plan(((),) * groups, (0,) * groups)
-    orders = [_order(group, ids) for group in range(groups)]
+        return HashPlacement(((),) * groups, (0,) * groups)
+    orders = [_nodes_by_hash(group, ids) for group in range(groups)]
     held = [order[:replicas] for order in orders]
     if balanced:
         numbers = [number for number, _ in ids]
-        _level_holders(held, orders, numbers)
+        _balance_replica_counts(held, orders, numbers)
         leaders = [min(nodes, key=order.index) for nodes, order in zip(held, orders, strict=True)]
-        while way := _way_down(leaders, held, numbers):
+        while way := _find_leader_transfer_chain(leaders, held, numbers):
             for group, to in way:
                 leaders[group] = to
     else:
         leaders = [sorted(nodes)[group % len(nodes)] for group, nodes in enumerate(held)]
-    return Plan(tuple(map(tuple, held)), tuple(leaders))
+    return HashPlacement(tuple(map(tuple, held)), tuple(leaders))
 
 
-def _order(group: int, ids: Sequence[tuple[int, str]]) -> list[int]:
-    def rank(row: tuple[int, str]) -> bytes:
+def _nodes_by_hash(group: int, ids: Sequence[tuple[int, str]]) -> list[int]:
+    def hash_rank(row: tuple[int, str]) -> bytes:
         return blake2b(f"{group}/{row[1]}".encode(), digest_size=8).digest()
 
-    return [number for number, _ in sorted(ids, key=rank)]
+    return [number for number, _ in sorted(ids, key=hash_rank)]
 
 
-def _level_holders(held: list[list[int]], orders: list[list[int]], numbers: list[int]) -> None:
-    """From who holds most groups to who holds least, each time the one in whose order that node comes first."""
+def _balance_replica_counts(held: list[list[int]], orders: list[list[int]], numbers: list[int]) -> None:
+    """Moves replicas from the fullest node to the emptiest, choosing the group that ranks the latter highest."""
     while True:
         count = Counter(node for nodes in held for node in nodes)
         most, least = max(numbers, key=count.__getitem__), min(numbers, key=count.__getitem__)
@@ -74,9 +77,9 @@ def _level_holders(held: list[list[int]], orders: list[list[int]], numbers: list
         held[group][held[group].index(most)] = least
 
 
-def _way_down(leaders: list[int], held: list[list[int]], numbers: list[int]) -> list[tuple[int, int]]:
-    """Groups and who shall lead them instead, so that one who leads most leads one less and somebody with two less one
-    more; between them others may pass a group on. Nothing: nobody leads two more than another who could lead."""
+def _find_leader_transfer_chain(leaders: list[int], held: list[list[int]], numbers: list[int]) -> list[tuple[int, int]]:
+    """Returns a chain of (group, new leader) that shifts one leadership from a busiest node to a node with at least two
+    fewer, possibly through other nodes. It is empty if there is no such chain."""
     count = Counter(leaders)
     most = max(count.values())
     for start in numbers:

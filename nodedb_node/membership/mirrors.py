@@ -14,16 +14,18 @@ SILENT_S = 5.0
 UNREACHED = "the node that leads group 0 does not answer on its mirror port"
 
 
-class Identity(Struct, frozen=True):
-    """What all nodes of a cluster show on the mirror port, in PEM, and the secret by which they know each other."""
+class MirrorTlsIdentity(Struct, frozen=True):
+    """The PEM certificate and key of all nodes' mirror ports, and the secret by which the nodes authenticate each
+    other."""
 
     certificate: bytes
     key: bytes
     secret: bytes
 
 
-class Archive(Struct, frozen=True):
-    """`owner` is the cluster that started it: a restored backup has the same document, and must not write there."""
+class ArchiveSettings(Struct, frozen=True):
+    """The archive's settings. `owner` is the cluster that started it: a restored backup has the same document, and must
+    not write there."""
 
     url: str
     keep_s: int
@@ -31,58 +33,59 @@ class Archive(Struct, frozen=True):
     started_ms: int
     history: str = ""  # the folder that is being written
     of_history: str = ""  # the history of the cluster's logs that this folder follows
-    damage: str = ""  # what the writer's own check has found last
-    damaged_ms: int = 0  # and when
+    damage: str = ""  # the latest damage that the archiver's own check found
+    damaged_ms: int = 0  # when the damage was found
 
 
-class Mirror(Struct, frozen=True):
+class RegisteredMirror(Struct, frozen=True):
     """A mirror of this cluster, or an unused token for one. `of` and `owner` name the source and the mirror, each by
-    the last of its Boot.folders."""
+    the last of its BootParams.folders."""
 
     id: int
-    digest: bytes  # of its secret
+    digest: bytes  # the hash of its secret
     of: str
     owner: str = ""
-    expires_s: int = 0  # while it has no owner
+    expires_s: int = 0  # the token's expiry, while it is unused
 
     @property
     def name(self) -> str:
         return f"{self.id:08x}"
 
 
-class Access(Struct, frozen=True):
-    """What a mirror shows its source, and the fingerprint of the certificate that the source must show."""
+class SourceCredentials(Struct, frozen=True):
+    """A mirror's credentials for its source, and the expected fingerprint of the source's certificate."""
 
     id: int
     secret: bytes
     fingerprint: bytes
 
 
-class Phase(StrEnum):
+class MirrorPhase(StrEnum):
     """What the leader of group 0 has to do in a cluster that has a source."""
 
     CLOSING = "closing"  # fence the cluster, which then takes a copy
-    SWITCHING = "switching"  # fence it, and follow from where the mirror has taken over
+    SWITCHING = "switching"  # fence the cluster, and follow from where the mirror has taken over
     FOLLOWING = "following"
     PROMOTING = "promoting"  # lift the fence
 
 
-class Upstream(Struct, frozen=True, kw_only=True):
-    """The source of this cluster. `epoch` is new whenever the rows stop being a copy of what they were a copy of."""
+class UpstreamCluster(Struct, frozen=True, kw_only=True):
+    """The source that this cluster mirrors. `epoch` changes whenever the rows stop being a copy of the
+    previous source."""
 
     epoch: str
-    phase: Phase
-    access: Access
-    back_secret: bytes  # by which the source is admitted here
+    phase: MirrorPhase
+    access: SourceCredentials
+    back_secret: bytes  # the secret with which the source authenticates to this cluster
     owner: str = ""
     history: str = ""
-    seed: Address | None = None  # as the operator gave it
+    seed: Address | None = None  # the source's address, as the operator gave it
     seed_node: str = ""
-    addresses: dict[str, Address] = {}  # by node id
-    admitted: str = ""  # the cluster that the source has served; a restored backup of it is another one
+    addresses: dict[str, Address] = {}  # the addresses of the source's nodes, by node id
+    admitted: str = ""  # the mirror cluster that the source has accepted; a restored copy does not count as it
 
 
-class Handover(Struct, frozen=True):
+class SwitchoverPoint(Struct, frozen=True):
     """Where the logs of a mirror stood when it held all of its source's history, and nothing else. `groups` has the
     first vShard, the end and the index of each; `versions` has those of the mirrored documents."""
 
@@ -91,27 +94,30 @@ class Handover(Struct, frozen=True):
     versions: dict[int, int]
 
 
-class State(Struct, frozen=True):
-    """MIRRORS of membership/documents.py."""
+class MirroringState(Struct, frozen=True):
+    """The shared document MIRRORS: the cluster's archive, its mirrors and its source."""
 
-    identity: Identity | None = None
-    ports: dict[str, int] = {}  # by node id
-    history: str = ""  # each promotion renews it
-    archive: Archive | None = None
-    mirrors: tuple[Mirror, ...] = ()
-    upstream: Upstream | None = None
-    handover: Handover | None = None
+    identity: MirrorTlsIdentity | None = None
+    ports: dict[str, int] = {}  # each node's mirror port, by node id
+    history: str = ""  # identifies the logs' history; each promotion generates a new one
+    archive: ArchiveSettings | None = None
+    mirrors: tuple[RegisteredMirror, ...] = ()
+    upstream: UpstreamCluster | None = None
+    handover: SwitchoverPoint | None = None
 
-    def archive_of(self, owner: str) -> Archive | None:
+    def archive_of(self, owner: str) -> ArchiveSettings | None:
         return self.archive if self.archive is not None and self.archive.owner == owner else None
 
-    def mirrors_of(self, owner: str) -> list[Mirror]:
-        """A restored backup answers the mirrors of its original, but only to tell them that it has diverged."""
+    def mirrors_of(self, owner: str) -> list[RegisteredMirror]:
+        """Returns this cluster's own mirrors. A restored backup only tells its original's mirrors that it has
+        diverged."""
         return [mirror for mirror in self.mirrors if mirror.owner and mirror.of == owner]
 
     def receivers(self, owner: str) -> list[int]:
-        """Those for which the nodes keep log segments. The archive is 0."""
-        archives = self.archive_of(owner) and (self.upstream is None or self.upstream.phase is not Phase.FOLLOWING)
+        """Returns the ids of the receivers for which the nodes keep log segments. The archive is 0."""
+        archives = self.archive_of(owner) and (
+            self.upstream is None or self.upstream.phase is not MirrorPhase.FOLLOWING
+        )
         return [0] * bool(archives) + [mirror.id for mirror in self.mirrors_of(owner)]
 
     def is_active(self, owner: str) -> bool:
@@ -120,9 +126,10 @@ class State(Struct, frozen=True):
 
 
 class ArchiveStatus(Struct, frozen=True, kw_only=True):
-    """`state` is off, copying, following, failing or paused. A restore can reach any time from `from_ms` to `until_ms`;
-    both are 0 until a base is complete. `lag_ms` is the age of `until_ms`, or of the archive while it has none.
-    `damage` is what the writer has found in storage within `keep_s`: moments before `from_ms` may be lost."""
+    """The archive's status. `state` is off, copying, following, failing or paused. A restore can reach any time from
+    `from_ms` to `until_ms`; both are 0 until a base is complete. `lag_ms` is the age of `until_ms`, or of the archive
+    while it has none. `damage` is what the writer has found in storage within `keep_s`: moments before `from_ms` may be
+    lost."""
 
     state: str = "off"
     url: str = ""
@@ -136,26 +143,29 @@ class ArchiveStatus(Struct, frozen=True, kw_only=True):
 
 
 class MirrorRow(Struct, frozen=True):
-    """A mirror, as its source has heard of it."""
+    """A mirror's state, as last reported to its source."""
 
     name: str
     state: str
     lag_ms: int | None
+    transport: str = ""
 
 
 class MirrorStatus(Struct, frozen=True, kw_only=True):
-    """`state` is one of WORST_FIRST. A source has the worst state and lag of its mirrors, and None without any. A
-    mirror has no lag before its first copy is complete; then it holds every write from before `moment_ms`."""
+    """The status of mirroring. `state` is one of WORST_FIRST. A source has the worst state and lag of its mirrors, and
+    None without any. A mirror has no lag before its first copy is complete; then it holds every write from before
+    `moment_ms`."""
 
     role: str = "source"
     state: str | None = None
     lag_ms: int | None = None
     moment_ms: int = 0
     copied_vshards: int = 0
-    switching: bool = False  # its role is being changed
-    handed_over: bool = False  # its mirror has taken over, but it cannot follow yet
+    switching: bool = False  # the cluster's role is being changed
+    handed_over: bool = False  # the mirror has taken over, but this cluster cannot follow it yet
     problem: str = ""
     mirrors: tuple[MirrorRow, ...] = ()
+    transport: str = ""  # the transport of a mirror's open connections: "quic", "tcp" or "quic+tcp"
 
 
 def source_status(rows: Sequence[MirrorRow]) -> MirrorStatus:
@@ -164,8 +174,8 @@ def source_status(rows: Sequence[MirrorRow]) -> MirrorStatus:
     return MirrorStatus(state=state, lag_ms=lag_ms, mirrors=tuple(rows))
 
 
-class Status(Struct, frozen=True):
-    """The whole cluster's, as the node that leads group 0 reports it."""
+class MirroringStatus(Struct, frozen=True):
+    """The cluster's archive and mirror status, as the leader of group 0 reports it."""
 
     archive: ArchiveStatus = ArchiveStatus()
     mirror: MirrorStatus = MirrorStatus()
@@ -179,8 +189,8 @@ class SourceLink(Struct, frozen=True):
     state: str
 
 
-def source_link(state: State, status: MirrorStatus) -> SourceLink | None:
-    """None: the cluster is no mirror."""
+def source_link_for_role_reply(state: MirroringState, status: MirrorStatus) -> SourceLink | None:
+    """Returns the link to the source for ROLE, or None if the cluster is no mirror."""
     if state.upstream is None:
         return None
     host, port = state.upstream.seed or min(state.upstream.addresses.values(), default=("", 0))
@@ -188,30 +198,35 @@ def source_link(state: State, status: MirrorStatus) -> SourceLink | None:
     return SourceLink(host, port, states.get(status.state or "", "connect"))
 
 
-def aged(state: State, owner: str, told: Status, age_s: float, now_ms: int) -> Status:
-    """The status now, from the document and from what the leader said some time ago."""
-    archive = _aged_archive(state.archive_of(owner), told.archive, age_s, now_ms)
+def estimate_mirror_status(
+    state: MirroringState, owner: str, told: MirroringStatus, age_s: float, now_ms: int
+) -> MirroringStatus:
+    """Estimates the current status from the shared document and the leader's report, which is `age_s` old."""
+    archive = _estimate_archive_status(state.archive_of(owner), told.archive, age_s, now_ms)
     if state.upstream is not None and archive.url:
         archive = replace(archive, state="paused", lag_ms=0, problem="this cluster is a mirror")
-    return Status(archive, _aged_mirror(state, owner, told.mirror, age_s))
+    return MirroringStatus(archive, _estimate_mirror_status(state, owner, told.mirror, age_s))
 
 
-def _aged_mirror(state: State, owner: str, told: MirrorStatus, age_s: float) -> MirrorStatus:
-    def lag(lag_ms: int | None) -> int | None:
+def _estimate_mirror_status(state: MirroringState, owner: str, told: MirrorStatus, age_s: float) -> MirrorStatus:
+    def current_lag(lag_ms: int | None) -> int | None:
         return lag_ms if age_s <= SILENT_S else (lag_ms or 0) + int(age_s * 1000)
 
     problem = UNREACHED if age_s > SILENT_S else ""
     if state.upstream is None:
         known = {row.name: row for row in told.mirrors}
         rows = [known.get(one.name, MirrorRow(one.name, "disconnected", None)) for one in state.mirrors_of(owner)]
-        rows = [MirrorRow(row.name, "disconnected" if problem else row.state, lag(row.lag_ms)) for row in rows]
+        rows = [MirrorRow(row.name, "disconnected", current_lag(row.lag_ms)) if problem else row for row in rows]
         return replace(source_status(rows), problem=problem if rows else "")
     if told.role != "mirror" or problem:
-        told = replace(told, role="mirror", state="disconnected", mirrors=(), problem=problem or "it is starting")
-    return replace(told, lag_ms=lag(told.lag_ms), switching=state.upstream.phase is not Phase.FOLLOWING)
+        problem = problem or "it is starting"
+        told = replace(told, role="mirror", state="disconnected", mirrors=(), problem=problem, transport="")
+    return replace(told, lag_ms=current_lag(told.lag_ms), switching=state.upstream.phase is not MirrorPhase.FOLLOWING)
 
 
-def _aged_archive(archive: Archive | None, told: ArchiveStatus, age_s: float, now_ms: int) -> ArchiveStatus:
+def _estimate_archive_status(
+    archive: ArchiveSettings | None, told: ArchiveStatus, age_s: float, now_ms: int
+) -> ArchiveStatus:
     if archive is None:
         return ArchiveStatus()
     if told.url != archive.url:

@@ -1,8 +1,8 @@
-"""The next step that brings a group to its place; nodedb_node/placement/ decides the places. Pure.
+"""Chooses the next membership change that brings a group to its planned nodes (nodedb_node/placement/). Pure.
 
-Every leader runs `step` for its own groups on the same description of the cluster, again and again; nothing is
-remembered between two calls, so a leader that dies in the middle is followed by one that goes on. Raft keeps each step
-safe: it refuses what would leave a group without a majority.
+Every leader runs `next_placement_step` for its own groups on the same description of the cluster, again and again;
+nothing is remembered between two calls, so a leader that dies in the middle is followed by one that goes on. Raft keeps
+each step safe: it refuses what would leave a group without a majority.
 
 Voters are an odd number, so two nodes have one voter and one learner that follows it. All nodes of a small cluster
 follow the group of vShard 0, whose rows hold the shared documents. A node that is being backed up follows all groups.
@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from nodedb_node.membership import hashed
-from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, Place
+from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, GroupPlacement
 
 SEQUENCER = 0  # the group of vShard 0
 
 
-class View(NamedTuple):
+class GroupView(NamedTuple):
     """A group as its leader sees it; all by node number."""
 
     group: int
@@ -31,11 +31,12 @@ class View(NamedTuple):
     absent: frozenset[int] = frozenset()  # nodes that cannot be reached now
     behind: frozenset[int] = frozenset()  # learners that could not vote yet
     declining: frozenset[int] = frozenset()  # members that ask not to lead
+    damaged: frozenset[int] = frozenset()  # members whose stored rows are damaged
 
 
-class Change(NamedTuple):
-    """A change of the group's members; voters come and go together. An empty one: the wanted members cannot be had
-    yet."""
+class MembershipChange(NamedTuple):
+    """A change of the group's members, in which all voter changes apply together. An empty one means that the wanted
+    members are not available yet."""
 
     add: tuple[int, ...] = ()
     promote: tuple[int, ...] = ()
@@ -43,24 +44,25 @@ class Change(NamedTuple):
     remove: tuple[int, ...] = ()
 
 
-class HandOver(NamedTuple):
-    """The group's leadership; asked: operators want it, so it need not wait for a calm moment."""
+class LeaderHandover(NamedTuple):
+    """A leadership transfer. asked: an operator requested it, so it is not rate-limited."""
 
     to: int
     asked: bool = False
 
 
-def place_of(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> Place:
-    """`lost` matters only in a cluster without a table; with one, the planner replaces lost nodes."""
+def planned_group_placement(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> GroupPlacement:
+    """Returns the group's planned nodes. `lost` matters only in a cluster without a table; with one, the planner
+    replaces lost nodes."""
     if cluster.places:
         return cluster.places[group]
-    plan = hashed.plan(cluster, lost)
-    return Place(plan.holders[group], plan.leaders[group])
+    plan = hashed.place_groups_by_hash(cluster, lost)
+    return GroupPlacement(plan.holders[group], plan.leaders[group])
 
 
-def holders(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> tuple[int, ...]:
+def planned_replica_nodes(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) -> tuple[int, ...]:
     """The nodes that should hold the group."""
-    return place_of(cluster, group, lost).holders
+    return planned_group_placement(cluster, group, lost).holders
 
 
 def followers(cluster: Cluster, group: int) -> set[int]:
@@ -78,70 +80,91 @@ def has_five_voters(cluster: Cluster, group: int) -> bool:
 
 def leaders(cluster: Cluster) -> list[int]:
     """The node that leads each group while every node is there."""
-    places = [place_of(cluster, group) for group in range(cluster.count)]
+    places = [planned_group_placement(cluster, group) for group in range(cluster.count)]
     asked = [cluster.leaders.get(group, 0) for group in range(cluster.count)]
     return [named if named in place.holders else place.leader for named, place in zip(asked, places, strict=True)]
 
 
-def step(view: View, cluster: Cluster) -> Change | HandOver | None:
+def next_replica_repair_step(view: GroupView) -> MembershipChange | LeaderHandover | None:
+    """Returns the next step against damaged replicas, or None if there is none now. It goes before
+    `next_placement_step`, which adds a removed node again, as an empty learner.
+
+    Only a leader with intact rows removes a replica, so the last copy is never deleted. Voters go one at a time, and
+    only if those that remain have a responsive majority.
+    """
+    if view.leader in view.damaged:
+        heirs = (view.voters & view.reached) - view.damaged
+        return LeaderHandover(min(heirs - view.declining or heirs)) if heirs else None
+    if learners := view.damaged & view.learners:
+        return MembershipChange(remove=(min(learners),))
+    for node in sorted(view.damaged & view.voters) if len(view.voters) % 2 else ():
+        others = view.voters - {node}
+        if 2 * len(others & (view.reached | {view.leader})) > len(others):
+            return MembershipChange(remove=(node,))
+    return None
+
+
+def next_placement_step(view: GroupView, cluster: Cluster) -> MembershipChange | LeaderHandover | None:
     """The next step towards the plan; None: the group is as it should be.
 
     A replica is added when its node can be reached, and a leader goes when its successor can vote: until then the
     group works as usual.
     """
     if max(view.voters | view.learners) > max([cluster.numbers, *(node.number for node in cluster.nodes)]):
-        return Change()  # a member joined after this list was written, and must not be taken for a removed one
-    wanted = holders(cluster, view.group, view.lost)
+        return (
+            MembershipChange()
+        )  # a member joined after this list was written, and must not be taken for a removed one
+    wanted = planned_replica_nodes(cluster, view.group, view.lost)
     if not wanted:
-        return None  # every node is to go: there is nowhere to go to
+        return None  # all nodes are draining, so the group has no target
     following = set(wanted) | followers(cluster, view.group)
     removed = set(wanted) - {node.number for node in cluster.nodes}  # until the planner has replaced them
-    view = view._replace(absent=view.absent | removed)
+    view = view._replace(absent=view.absent | removed, reached=view.reached - view.damaged)
     present = view.voters | view.learners
     if missing := following - present - view.absent:
-        return Change(add=tuple(sorted(missing)))
-    voters = _voters(view, wanted)
+        return MembershipChange(add=tuple(sorted(missing)))
+    voters = _choose_voters(view, wanted)
     if (voters - view.voters) & (view.behind | view.absent):
-        return Change()
+        return MembershipChange()
     heirs = voters & view.voters & view.reached
-    if view.leader not in voters and heirs:  # before it goes: an election would take longer
+    if view.leader not in voters and heirs:  # transfer first: an election would take longer
         heirs = heirs - view.declining or heirs
-        asked, turn = cluster.leaders.get(view.group), _in_turn(view, cluster, voters)
-        return HandOver(next((node for node in (asked, turn) if node in heirs), min(heirs)))
-    change = Change(
+        asked, turn = cluster.leaders.get(view.group), _planned_leader(view, cluster, voters)
+        return LeaderHandover(next((node for node in (asked, turn) if node in heirs), min(heirs)))
+    change = MembershipChange(
         promote=tuple(sorted(voters - view.voters)),
         demote=tuple(sorted((view.voters - voters) & following)),
         remove=tuple(sorted(present - following)),
     )
-    if change != Change():
+    if change != MembershipChange():
         return change
-    return _handed_over(view, cluster) or (Change() if following - present else None)
+    return _due_leader_transfer(view, cluster) or (MembershipChange() if following - present else None)
 
 
-def _voters(view: View, wanted: Sequence[int]) -> frozenset[int]:
-    """An odd number of those wanted: who votes already goes on where it can. Five voters of which two are lost could
-    lose no other, so they become three until all five are there again."""
+def _choose_voters(view: GroupView, wanted: Sequence[int]) -> frozenset[int]:
+    """Chooses an odd number of voters among `wanted`, preferring current voters. Five voters of which two are lost
+    could survive no further failure, so they shrink to three until all five are back."""
     count, lost = len(wanted) - (len(wanted) + 1) % 2, view.lost & set(wanted)
     if count == LARGE and (len(lost) > 1 or lost - view.voters):
         count = REPLICAS
-    answering = view.reached | {view.leader}
+    answering = view.reached | ({view.leader} - view.damaged)
     order = sorted(wanted, key=lambda node: (node not in answering, node not in view.voters, wanted.index(node)))
     return frozenset(order[:count])
 
 
-def _handed_over(view: View, cluster: Cluster) -> HandOver | None:
-    """The hand-over that is due, or None. A node that operators asked for leads, if it votes. Else each voter leads the
-    same share of the groups, if all are there."""
+def _due_leader_transfer(view: GroupView, cluster: Cluster) -> LeaderHandover | None:
+    """Returns the leader transfer that is due, or None. The operator's preferred node leads if it is a voter. Otherwise
+    the planned leader does, once all voters are reachable."""
     asked = cluster.leaders.get(view.group)
     if asked in view.voters:
-        return HandOver(asked, asked=True) if asked in view.reached and asked != view.leader else None
+        return LeaderHandover(asked, asked=True) if asked in view.reached and asked != view.leader else None
     if view.voters - view.reached - {view.leader}:
         return None
-    turn = _in_turn(view, cluster, view.voters)
-    return HandOver(turn) if turn != view.leader else None
+    turn = _planned_leader(view, cluster, view.voters)
+    return LeaderHandover(turn) if turn != view.leader else None
 
 
-def _in_turn(view: View, cluster: Cluster, voters: frozenset[int]) -> int:
-    """The node that the plan lets lead; where that one has no vote, another."""
-    leader = place_of(cluster, view.group, view.lost).leader
+def _planned_leader(view: GroupView, cluster: Cluster, voters: frozenset[int]) -> int:
+    """Returns the planned leader, or another voter if that node has no vote."""
+    leader = planned_group_placement(cluster, view.group, view.lost).leader
     return leader if leader in voters else sorted(voters)[view.group % len(voters)]

@@ -1,7 +1,7 @@
-"""The changes that the list of members allows: tokens, nodes that join, drain and go. Pure.
+"""The allowed changes to the member list: tokens, and nodes that join, drain and leave. Pure.
 
-Invariant: every function gives the next list or raises Refused with one line that says what to do; a node number is
-never given twice; the same node asking again gets the number that it has. Times are seconds since 1970.
+Invariant: every function returns the next list, or raises Refused with one line of advice. A node number is never
+reused, and a node that repeats its request gets the same number. Times are seconds since 1970.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster, Intent, Node
-from nodedb_node.membership.documents import Members, Token
-from nodedb_node.membership.placement import holders
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
+from nodedb_node.membership.documents import JoinToken, MembersDocument
+from nodedb_node.membership.placement import planned_replica_nodes
 
 NODES_MAX = 128
-OLD_NODES_MAX = 16  # below levels.MANY_NODES
-PAIR = 2  # replicas of a group, of which one votes
+OLD_NODES_MAX = 16  # the node limit below levels.MANY_NODES
+PAIR = 2  # a group with this many replicas has only one voter
 TOKENS_MAX = 64
 USES_MAX = NODES_MAX
 ID_BYTES, SECRET_BYTES = 4, 24
@@ -28,31 +28,32 @@ WRITTEN = re.compile(rf"([0-9a-f]{{{2 * ID_BYTES}}})\.([0-9a-f]{{{2 * SECRET_BYT
 
 
 class Refused(Exception):
-    """One line for who asked."""
+    """A membership change was rejected. The message is one line for the requester."""
 
 
-def new_token(drawn: bytes, now_s: int, ttl_s: int, uses: int) -> tuple[str, Token]:
-    """Returns the text that joining hosts are given, and the token that the cluster keeps. drawn: TOKEN_BYTES that
-    nobody can guess."""
+def new_join_token(drawn: bytes, now_s: int, ttl_s: int, uses: int) -> tuple[str, JoinToken]:
+    """Returns the token's text for joining nodes, and the record that the cluster keeps. drawn: TOKEN_BYTES secure
+    random bytes."""
     number, secret = drawn[:ID_BYTES].hex(), drawn[ID_BYTES:].hex()
     written = f"{number}.{secret}"
-    return written, Token(number, key_of(written), now_s + ttl_s, uses)
+    return written, JoinToken(number, derive_join_key(written), now_s + ttl_s, uses)
 
 
-def key_of(written: str) -> bytes:
-    """The key by which the two sides of a join know each other; the token itself is never sent."""
+def derive_join_key(written: str) -> bytes:
+    """Derives the key that authenticates both sides of a join. The token itself is never sent."""
     return hashlib.blake2b(written.encode(), digest_size=32, person=b"nodedb-node join").digest()
 
 
-def id_of(written: str) -> str:
+def parse_token_id(written: str) -> str:
     match = WRITTEN.fullmatch(written.strip())
     if match is None:
         raise Refused("this is not a whole token: copy all of what nodedb-node token create has printed")
     return match[1]
 
 
-def with_token(members: Members, token: Token, now_s: int) -> Members:
-    """Used-up tokens stay while there is room, because a node that lost the reply to its join asks again."""
+def add_join_token(members: MembersDocument, token: JoinToken, now_s: int) -> MembersDocument:
+    """Adds a token. Used-up tokens stay while there is room, because a node that lost the reply to its join asks
+    again."""
     kept = tuple(known for known in members.tokens if known.expires_s > now_s)
     if len(kept) >= TOKENS_MAX:
         kept = tuple(known for known in kept if known.uses > 0)
@@ -61,15 +62,15 @@ def with_token(members: Members, token: Token, now_s: int) -> Members:
     return replace(members, tokens=(*kept, token))
 
 
-def without_token(members: Members, token_id: str) -> Members:
+def remove_join_token(members: MembersDocument, token_id: str) -> MembersDocument:
     left = tuple(token for token in members.tokens if token.id != token_id)
     if len(left) == len(members.tokens):
         raise Refused(f"no token {token_id} is known: nodedb-node token list shows them")
     return replace(members, tokens=left)
 
 
-def token_for(members: Members, token_id: str, node_id: str, now_s: int) -> Token:
-    """The token that a joining node shows, if it may use it."""
+def find_valid_token(members: MembersDocument, token_id: str, node_id: str, now_s: int) -> JoinToken:
+    """Returns the token that a joining node presents. Raises Refused if it is unknown, expired or used up."""
     token = next((token for token in members.tokens if token.id == token_id), None)
     if token is None:
         raise Refused("this token is not known, or was revoked: create another with nodedb-node token create")
@@ -80,20 +81,22 @@ def token_for(members: Members, token_id: str, node_id: str, now_s: int) -> Toke
     return token
 
 
-def with_node(members: Members, token_id: str, node: Node, now_s: int) -> tuple[Members, Node]:
-    """As `admitted`, for a node that shows a token."""
-    token = token_for(members, token_id, node.node_id, now_s)
+def add_node_using_token(
+    members: MembersDocument, token_id: str, node: Node, now_s: int
+) -> tuple[MembersDocument, Node]:
+    """Adds a node that presents a token, and counts the token's use."""
+    token = find_valid_token(members, token_id, node.node_id, now_s)
     if node.node_id not in token.joined:
         used = replace(token, uses=token.uses - 1, joined=(*token.joined, node.node_id))
         members = replace(members, tokens=tuple(used if each is token else each for each in members.tokens))
-    return admitted(members, node)
+    return admit_node(members, node)
 
 
-def admitted(members: Members, node: Node) -> tuple[Members, Node]:
-    """`node` joins, whatever number it says; the node as it is now."""
+def admit_node(members: MembersDocument, node: Node) -> tuple[MembersDocument, Node]:
+    """Adds `node`, ignoring the number that it claims. Returns the new list, and the node with its assigned number."""
     cluster = members.cluster
-    check_ports(cluster, node)
-    known = cluster.number_of(node.node_id)
+    refuse_port_conflict(cluster, node)
+    known = cluster.node_number_for_id(node.node_id)
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise Refused(f"the cluster has {NODES_MAX} nodes, which is the limit: remove one, or use larger hosts")
     if not known and len(cluster.nodes) >= OLD_NODES_MAX and cluster.level < levels.MANY_NODES:
@@ -106,14 +109,14 @@ def admitted(members: Members, node: Node) -> tuple[Members, Node]:
     return replace(members, cluster=replace(cluster, nodes=nodes, numbers=max(number, cluster.numbers))), node
 
 
-def predecessor(cluster: Cluster, node: Node) -> int:
+def node_at_same_address(cluster: Cluster, node: Node) -> int:
     """The number of another node that is listed with this one's host and peer port; 0 if there is none."""
     same = (other for other in cluster.nodes if (other.host, other.peers) == (node.host, node.peers))
     return next((other.number for other in same if other.node_id != node.node_id), 0)
 
 
-def check_ports(cluster: Cluster, node: Node) -> None:
-    """No other node at the same address may have one of its ports."""
+def refuse_port_conflict(cluster: Cluster, node: Node) -> None:
+    """Raises Refused if another node on the same host has one of this node's ports."""
     for other in cluster.nodes:
         overlap = -cluster.workers_of(node) < node.workers - other.workers < cluster.workers_of(other)
         clash = overlap or node.clients == other.clients or node.peers == other.peers
@@ -124,10 +127,10 @@ def check_ports(cluster: Cluster, node: Node) -> None:
             )
 
 
-def draining(members: Members, number: int) -> Members:
-    """The node hands its groups over to the others."""
-    cluster, node = members.cluster, node_numbered(members.cluster, number)
-    staying = [other for other in cluster.nodes if other.number != number and other.intent is Intent.MEMBER]
+def start_drain(members: MembersDocument, number: int) -> MembersDocument:
+    """Marks a node as draining, so that its groups move to the others."""
+    cluster, node = members.cluster, node_by_number(members.cluster, number)
+    staying = [other for other in cluster.nodes if other.number != number and other.intent is DesiredNodeState.MEMBER]
     if len(staying) < min(cluster.replicas, len(cluster.nodes)) and len(cluster.nodes) > 1:
         raise Refused(
             f"without node {number} groups would have fewer than {min(cluster.replicas, len(cluster.nodes))} replicas: "
@@ -135,19 +138,19 @@ def draining(members: Members, number: int) -> Members:
         )
     if not staying:
         raise Refused(f"node {number} is the only one: stop it instead")
-    return replace(members, cluster=with_changed(cluster, replace(node, intent=Intent.DRAINING)))
+    return replace(members, cluster=with_updated_node(cluster, replace(node, intent=DesiredNodeState.DRAINING)))
 
 
-def staying(members: Members, number: int) -> Members:
-    """The node is not to go after all."""
-    node = replace(node_numbered(members.cluster, number), intent=Intent.MEMBER)
-    return replace(members, cluster=with_changed(members.cluster, node))
+def cancel_drain(members: MembersDocument, number: int) -> MembersDocument:
+    """Cancels a node's drain."""
+    node = replace(node_by_number(members.cluster, number), intent=DesiredNodeState.MEMBER)
+    return replace(members, cluster=with_updated_node(members.cluster, node))
 
 
-def without_node(members: Members, number: int) -> Members:
-    """The node is gone; its number is not given again."""
+def without_node(members: MembersDocument, number: int) -> MembersDocument:
+    """Removes a node. Its number is never reused."""
     cluster = members.cluster
-    node_numbered(cluster, number)
+    node_by_number(cluster, number)
     if len(cluster.nodes) == 1:
         raise Refused(f"node {number} is the only one")
     left = tuple(node for node in cluster.nodes if node.number != number)
@@ -158,30 +161,30 @@ def without_node(members: Members, number: int) -> Members:
     return replace(members, cluster=cluster)
 
 
-def led_by(members: Members, group: int, number: int) -> Members:
-    """The node is to lead the group from now on, whenever it can."""
+def set_preferred_leader(members: MembersDocument, group: int, number: int) -> MembersDocument:
+    """Makes the node the group's preferred leader."""
     cluster = members.cluster
     if cluster.level < levels.NAMED_LEADERS:
         raise Refused("nodes of an older version would ignore it: upgrade all, then run nodedb-node upgrade finish")
-    check_group(cluster, group)
-    node_numbered(cluster, number)
-    able = sorted(holders(cluster, group))
+    require_group_exists(cluster, group)
+    node_by_number(cluster, number)
+    able = sorted(planned_replica_nodes(cluster, group))
     if number not in able:
-        raise Refused(f"node {number} has no replica of group {group}: {levels.names(able)} can lead it")
+        raise Refused(f"node {number} has no replica of group {group}: {levels.format_nodes(able)} can lead it")
     if len(able) == PAIR:
         raise Refused("of two nodes only one votes, and it leads: join a third one (nodedb-node token create)")
     return replace(members, cluster=replace(cluster, leaders=cluster.leaders | {group: number}))
 
 
-def led_in_turn(members: Members, group: int) -> Members:
-    """The group is led by whose turn it is, as those that nobody spoke of."""
-    check_group(members.cluster, group)
+def clear_preferred_leader(members: MembersDocument, group: int) -> MembersDocument:
+    """Clears the group's preferred leader, so that balancing chooses it again."""
+    require_group_exists(members.cluster, group)
     leaders = {other: node for other, node in members.cluster.leaders.items() if other != group}
     return replace(members, cluster=replace(members.cluster, leaders=leaders))
 
 
-def gathering(members: Members, number: int, gathers: bool) -> Members:
-    """The node is to follow every group, or no more than those that it holds."""
+def set_backup_follower(members: MembersDocument, number: int, gathers: bool) -> MembersDocument:
+    """Makes a node follow every group for a backup, or stop doing so."""
     cluster = members.cluster
     if gathers and cluster.level < levels.GATHERING:
         raise Refused("a backup needs all nodes to have this version: upgrade them, then nodedb-node upgrade finish")
@@ -189,33 +192,35 @@ def gathering(members: Members, number: int, gathers: bool) -> Members:
     return replace(members, cluster=replace(cluster, gathering=(*others, number) if gathers else others))
 
 
-def upgraded(members: Members, told: Mapping[int, int]) -> Members:
-    """The cluster uses from now on what every node can do. told: the level of each node that answers."""
+def finish_upgrade(members: MembersDocument, told: Mapping[int, int]) -> MembersDocument:
+    """Raises the cluster's apply level to the highest that all nodes support. told: each replying node's level."""
     cluster = members.cluster
     if silent := [node.number for node in cluster.nodes if node.number not in told]:
-        raise Refused(f"finishing an upgrade needs every node to answer: start {levels.names(silent)}, or remove it")
+        raise Refused(
+            f"finishing an upgrade needs every node to answer: start {levels.format_nodes(silent)}, or remove it"
+        )
     common = min(told[node.number] for node in cluster.nodes)
     if common <= cluster.level:
-        left = levels.upgrade(cluster.level, told)
+        left = levels.describe_next_upgrade_step(cluster.level, told)
         raise Refused(left or "no upgrade is under way: the cluster uses all features of its version")
     return replace(members, cluster=replace(cluster, level=common))
 
 
-def check_group(cluster: Cluster, group: int) -> None:
+def require_group_exists(cluster: Cluster, group: int) -> None:
     if not 0 <= group < cluster.count:
         raise Refused(f"there is no group {group}: they are 0 to {cluster.count - 1} (nodedb-node group list)")
 
 
-def moved(members: Members, node: Node) -> Members:
-    """The node started at another address."""
-    return replace(members, cluster=with_changed(members.cluster, node))
+def update_address(members: MembersDocument, node: Node) -> MembersDocument:
+    """Records a node's new address."""
+    return replace(members, cluster=with_updated_node(members.cluster, node))
 
 
-def with_changed(cluster: Cluster, node: Node) -> Cluster:
+def with_updated_node(cluster: Cluster, node: Node) -> Cluster:
     return replace(cluster, nodes=tuple(node if other.number == node.number else other for other in cluster.nodes))
 
 
-def node_numbered(cluster: Cluster, number: int) -> Node:
+def node_by_number(cluster: Cluster, number: int) -> Node:
     try:
         return cluster.node(number)
     except KeyError:

@@ -16,6 +16,9 @@ Does I/O.
 from __future__ import annotations
 
 import os
+import resource
+import signal
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -23,7 +26,8 @@ from typing import Any, Self
 import lmdb
 import msgspec
 
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.metadata.checksum import checksummed_transaction, is_intact
 from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX
 from nodedb_node.metadata.securitycatalog import CatalogSecurity
 
@@ -49,14 +53,14 @@ class CatalogError(StartError):
     """The catalog cannot be used as it is; the text says what to do."""
 
     def __init__(self, line: str) -> None:
-        super().__init__(Exit.DATA, line)
+        super().__init__(ExitCode.DATA, line)
 
 
 class CannotStore(Exception):
     """A change was refused by the disk or for lack of room; nothing of it is there."""
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
+class NodeIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster and the node that the data directory belongs to."""
 
     cluster_id: str
@@ -112,10 +116,10 @@ class Catalog:
     ) -> None:
         self.close()
 
-    def _change(self, table: Any = None) -> lmdb.Transaction:
-        """A transaction that writes. Pages that a process read when it was killed can be used again from then on."""
+    def _write_transaction(self, table: Any = None) -> AbstractContextManager[lmdb.Transaction]:
+        """Begins a write transaction, after releasing the pages that killed readers still pin."""
         self._environment.reader_check()
-        return self._environment.begin(db=table, write=True)
+        return checksummed_transaction(self._environment, table)
 
     @property
     def bootstrapped(self) -> bool:
@@ -127,23 +131,24 @@ class Catalog:
         """The version of the LMDB engine that holds the file, such as 0.9.36."""
         return ".".join(str(part) for part in self._environment.lib_version())
 
-    def claim(self, identity: Identity, generation: int) -> None:
-        """Make the catalog that of `identity` at start number `generation`: fills it once, checks it ever after."""
+    def claim(self, identity: NodeIdentity, generation: int) -> None:
+        """Initializes the catalog for `identity` on first use, and verifies it later. Records the start's
+        `generation`."""
         if self.bootstrapped:
-            self._check(identity, generation)
+            self._verify_identity(identity, generation)
             self._put_generation(generation)
             return
-        with self._change(self._node) as change:
+        with self._write_transaction(self._node) as change:
             change.put(_FORMAT, msgspec.msgpack.encode(FORMAT))
             change.put(_IDENTITY, msgspec.msgpack.encode(identity))
             change.put(_GENERATION, msgspec.msgpack.encode(generation))
-        with self._change(self._node) as change:
+        with self._write_transaction(self._node) as change:
             change.put(_BOOTSTRAPPED, b"1")
 
-    def identity(self) -> Identity | None:
+    def identity(self) -> NodeIdentity | None:
         """The owner of this catalog; None before the bootstrap."""
         found = self._get(self._node, _IDENTITY)
-        return None if found is None else msgspec.msgpack.decode(found, type=Identity)
+        return None if found is None else msgspec.msgpack.decode(found, type=NodeIdentity)
 
     def generation(self) -> int:
         """The generation of the last claim; 0 before the bootstrap."""
@@ -162,7 +167,7 @@ class Catalog:
             raise ValueError(
                 f"setting {name[:40]!r}: name takes 1..{NAME_BYTES_MAX} B, value at most {VALUE_BYTES_MAX} B"
             )
-        with self._change(self._settings) as change:
+        with self._write_transaction(self._settings) as change:
             change.put(key, data)
 
     def security(self) -> CatalogSecurity:
@@ -177,12 +182,12 @@ class Catalog:
         return found, 0 if version is None else msgspec.msgpack.decode(version, type=int)
 
     def put_users(self, puts: list[tuple[bytes, bytes]], drops: list[bytes], version: int) -> None:
-        """Store and forget users, and the version that the set has then, durably in one change; raises CannotStore."""
+        """Stores and deletes users and sets their version, in one durable transaction. Raises CannotStore."""
         for name, record in puts:
             if len(name) > USER_NAME_BYTES_MAX or len(record) > USER_BYTES_MAX:
                 raise ValueError(f"user {name[:40]!r}: name takes {USER_NAME_BYTES_MAX} B, record {USER_BYTES_MAX} B")
         try:
-            with self._change() as change:
+            with self._write_transaction() as change:
                 for name, record in puts:
                     change.put(b"u" + name, record, db=self._users)  # LMDB takes no empty key, Redis has an empty name
                 for name in drops:
@@ -197,9 +202,9 @@ class Catalog:
         return {} if found is None else msgspec.msgpack.decode(found, type=dict[int, int])
 
     def put_documents(self, versions: dict[int, int]) -> None:
-        """Durably; raises CannotStore."""
+        """Durably stores the newest known version of each shared document. Raises CannotStore."""
         try:
-            with self._change(self._node) as change:
+            with self._write_transaction(self._node) as change:
                 change.put(_DOCUMENTS, msgspec.msgpack.encode(versions))
         except (lmdb.Error, OSError) as error:
             raise CannotStore(f"versions of documents cannot be stored: {error}") from error
@@ -212,8 +217,11 @@ class Catalog:
     def _put_generation(self, generation: int) -> None:
         if generation == self.generation():
             return
-        with self._change(self._node) as change:
-            change.put(_GENERATION, msgspec.msgpack.encode(generation))
+        try:
+            with self._write_transaction(self._node) as change:
+                change.put(_GENERATION, msgspec.msgpack.encode(generation))
+        except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:  # only a write reads LMDB's list of free pages
+            raise CatalogError(f"catalog {self._path} is damaged; restore the directory from a backup") from error
 
     def _check_format(self) -> None:
         found = self._get(self._node, _FORMAT)
@@ -223,7 +231,7 @@ class Catalog:
                 f"catalog {self._path} has format {written}, this version reads {FORMAT}: use the version that wrote it"
             )
 
-    def _check(self, identity: Identity, generation: int) -> None:
+    def _verify_identity(self, identity: NodeIdentity, generation: int) -> None:
         known = self.identity()
         if known != identity:
             raise CatalogError(
@@ -235,6 +243,33 @@ class Catalog:
                 f"catalog {self._path} has seen generation {self.generation()}, the data directory says {generation}: "
                 "it was rolled back; restore the whole directory, not parts of it"
             )
+
+
+def require_readable(path: Path) -> None:
+    """Raises CatalogError if the catalog is damaged. LMDB may crash on a damaged page, so a child process reads it.
+    Call it before the catalog is opened, and before any thread starts."""
+    if (child := os.fork()) == 0:
+        code = ExitCode.DATA
+        try:
+            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+            code = ExitCode.OK if _is_readable(path) else code
+        finally:
+            os._exit(code.value)
+    ended = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    if ended > 0 or -ended in (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE):
+        raise CatalogError(f"catalog {path} is damaged; restore the directory from a backup")
+
+
+def _is_readable(path: Path) -> bool:
+    try:
+        environment = lmdb.open(
+            str(path), max_dbs=TABLES_MAX, max_readers=16, readonly=True, create=False, lib_version=ENGINE_MAJOR
+        )
+    except (lmdb.Error, OSError):
+        return True  # the catalog is new, or Catalog.open will report the problem
+    with environment, suppress(lmdb.LockError, lmdb.ReadersFullError):  # other readers are no sign of damage
+        return is_intact(environment)
+    return True
 
 
 def _sync_directory(path: Path) -> None:

@@ -5,8 +5,7 @@ higher, or raises ChangeRefused and changes nothing. It reads no clock (changes 
 certificate: rows are plain values, and what a certificate says was read before it was recorded. Generations only rise,
 numbers of revocation lists only rise, a removed node never returns, and an authority leaves only when nobody uses it.
 
-The state is kept by a SecurityStore: the catalog of one node (securitycatalog.py) now, the metadata group later; both
-run these same changes, and tests/conformance/test_security_store.py judges both.
+The state is kept by a SecurityStore, which is the node's catalog (securitycatalog.py).
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from msgspec.structs import replace
 
 from nodedb_node.metadata.limits import PIN_OVERLAP_S
 
-AUTHORITIES_MAX = 4  # two while one is rotated; more only when rotations were left unfinished
-PINS_MAX = 4  # of one node: one, or two while it renews
-NODES_MAX = 4096  # removed ones too: their tombstones stay
+AUTHORITIES_MAX = 4  # two CAs during a rotation; more only if rotations were left unfinished
+PINS_MAX = 4  # pinned keys per node: normally one, or two during a renewal
+NODES_MAX = 4096  # includes removed nodes, whose tombstones stay
 LEAVES_KEPT_S = 86_400  # an expired leaf is forgotten a day later
 
 
 class AuthorityRow(Struct, frozen=True, kw_only=True):
-    """An authority: certificate and list are DER; `added` is the generation that brought it; `wrapped` holds its
-    private key, by node id encrypted for that node alone, for each node that may sign."""
+    """A certificate authority. The certificate and CRL are DER. `added` is the generation that added it. `wrapped` has
+    its private key, encrypted separately for each node that may sign."""
 
     fingerprint: bytes
     certificate: bytes
@@ -46,7 +45,7 @@ class LeafRow(Struct, frozen=True, kw_only=True):
     `recorded` is the generation that brought it: the order of a node's certificates, whatever its clock did."""
 
     serial: str
-    issuer: bytes  # fingerprint
+    issuer: bytes  # the issuing CA's fingerprint
     node_id: str
     not_after_s: int
     issued_s: int
@@ -61,13 +60,13 @@ class NodeRow(Struct, frozen=True, kw_only=True):
 
     node_id: str
     pins: tuple[bytes, ...] = ()
-    sealing_key: bytes = b""  # X25519, public
-    acknowledged: int = 0  # the generation that this node has told to use
+    sealing_key: bytes = b""  # the node's public X25519 key
+    acknowledged: int = 0  # the generation that this node has confirmed
     removed_s: int = 0
 
 
 class SecurityState(Struct, frozen=True, kw_only=True):
-    """Everything at one generation."""
+    """All CAs, certificates and nodes at one generation."""
 
     generation: int
     authorities: Mapping[bytes, AuthorityRow]  # by fingerprint
@@ -82,25 +81,25 @@ class SecurityState(Struct, frozen=True, kw_only=True):
         node = self.nodes[leaf.node_id]
         return not leaf.revoked_s and leaf.not_after_s >= now_s and leaf.spki_sha256 in node.pins
 
-    def issuing(self) -> AuthorityRow | None:
-        """The newest authority that every node trusts by its own word; the oldest one when there is none such. A leaf
-        of an authority that one node does not know yet would be refused by that node."""
+    def issuing_authority(self) -> AuthorityRow | None:
+        """Returns the newest CA that every node has acknowledged, or else the oldest. A node would reject a certificate
+        from a CA that it does not know yet."""
         rows = sorted(self.authorities.values(), key=lambda row: row.added)
         known = [row for row in rows if all(node.acknowledged >= row.added for node in self.live_nodes())]
         if known:
             return known[-1]
         return rows[0] if rows else None
 
-    def unaware(self, row: AuthorityRow) -> list[str]:
-        """Ids of nodes that have not told that they trust this authority."""
+    def nodes_unaware_of_authority(self, row: AuthorityRow) -> list[str]:
+        """Returns the ids of the nodes that have not acknowledged this CA."""
         return sorted(node.node_id for node in self.live_nodes() if node.acknowledged < row.added)
 
     def users(self, fingerprint: bytes, now_s: int) -> list[LeafRow]:
-        """Leaves of an authority that their nodes show, or showed a moment ago."""
-        shown = [leaf for node in self.live_nodes() for leaf in self.shown(node, now_s)]
+        """Returns the CA's certificates that nodes use now, or used recently."""
+        shown = [leaf for node in self.live_nodes() for leaf in self.current_leaves(node, now_s)]
         return [leaf for leaf in shown if leaf.issuer == fingerprint]
 
-    def shown(self, node: NodeRow, now_s: int) -> list[LeafRow]:
+    def current_leaves(self, node: NodeRow, now_s: int) -> list[LeafRow]:
         """A node's newest leaf, and those that it replaced less than `PIN_OVERLAP_S` ago."""
         good = [leaf for leaf in self.leaves.values() if leaf.node_id == node.node_id and self.in_use(leaf, now_s)]
         newest = max(good, key=lambda leaf: leaf.recorded, default=None)
@@ -119,7 +118,7 @@ class ChangeRefused(Exception):
 
 
 class Conflict(ChangeRefused):
-    """The state moved on since it was read: read it again and decide anew."""
+    """The state has changed since it was read. Read it again and retry."""
 
     def __init__(self, expected: int, found: int) -> None:
         super().__init__(f"the certificates changed meanwhile (generation {found}, not {expected}); try again")
@@ -145,14 +144,14 @@ class RetireAuthority(Struct, frozen=True, tag=True):
     now_s: int
 
 
-class RecordLeaf(Struct, frozen=True, tag=True):
-    """A leaf was made: pin its key, know its node; `row.recorded` is filled in."""
+class RecordNodeCertificate(Struct, frozen=True, tag="RecordLeaf"):
+    """Records an issued certificate, pins its key and registers its node. `row.recorded` is filled in."""
 
     row: LeafRow
 
 
-class Revoke(Struct, frozen=True, tag=True):
-    """A leaf is good no more; its authority's list says so."""
+class RevokeCertificate(Struct, frozen=True, tag="Revoke"):
+    """Revokes a certificate, with its CA's updated CRL."""
 
     serial: str
     crl: bytes
@@ -160,8 +159,8 @@ class Revoke(Struct, frozen=True, tag=True):
     now_s: int
 
 
-class ReplaceList(Struct, frozen=True, tag=True):
-    """A newer revocation list, because time passed."""
+class ReplaceCrl(Struct, frozen=True, tag="ReplaceList"):
+    """Replaces a CA's revocation list as it ages."""
 
     fingerprint: bytes
     crl: bytes
@@ -169,21 +168,21 @@ class ReplaceList(Struct, frozen=True, tag=True):
 
 
 class DropPin(Struct, frozen=True, tag=True):
-    """A key that a node may no longer show."""
+    """Removes a node's pinned key."""
 
     node_id: str
     spki_sha256: bytes
 
 
 class RemoveNode(Struct, frozen=True, tag=True):
-    """A node is out for good."""
+    """Removes a node permanently."""
 
     node_id: str
     now_s: int
 
 
-class Acknowledge(Struct, frozen=True, tag=True):
-    """A node uses this generation."""
+class AcknowledgeGeneration(Struct, frozen=True, tag="Acknowledge"):
+    """Records that a node uses this generation."""
 
     node_id: str
     generation: int
@@ -196,15 +195,15 @@ class RegisterSealingKey(Struct, frozen=True, tag=True):
     public: bytes
 
 
-class Rewrap(Struct, frozen=True, tag=True):
+class ReencryptCaKey(Struct, frozen=True, tag="Rewrap"):
     """An authority's private key, encrypted for another set of nodes."""
 
     fingerprint: bytes
     wrapped: dict[str, bytes]
 
 
-class Tidy(Struct, frozen=True, tag=True):
-    """Forget leaves that are long over, and pins of keys that were replaced `PIN_OVERLAP_S` ago."""
+class PruneExpired(Struct, frozen=True, tag="Tidy"):
+    """Deletes long-expired certificates, and the pins of keys that were replaced `PIN_OVERLAP_S` ago."""
 
     now_s: int
 
@@ -212,33 +211,33 @@ class Tidy(Struct, frozen=True, tag=True):
 Change = (
     AddAuthority
     | RetireAuthority
-    | RecordLeaf
-    | Revoke
-    | ReplaceList
+    | RecordNodeCertificate
+    | RevokeCertificate
+    | ReplaceCrl
     | DropPin
     | RemoveNode
-    | Acknowledge
+    | AcknowledgeGeneration
     | RegisterSealingKey
-    | Rewrap
-    | Tidy
+    | ReencryptCaKey
+    | PruneExpired
 )
 
 
 class SecurityStore(Protocol):
-    """The keeper of the state. Every change is durable when `change` returns."""
+    """Stores the certificate state. Every change is durable when `change` returns."""
 
     def read(self) -> SecurityState:
-        """The state now; EMPTY when nothing was ever recorded."""
+        """Returns the current state, or EMPTY if nothing was ever recorded."""
 
     def generation(self) -> int:
-        """The generation of the state now: cheap, to ask often whether something changed."""
+        """Returns the current generation. It is cheap enough to poll."""
 
     def change(self, expected: int, changes: Sequence[Change]) -> SecurityState:
-        """All of them or none, if the generation is the expected one: Conflict when not, ChangeRefused when one of
-        them is not allowed. Returns the new state."""
+        """Applies the changes atomically and returns the new state. Raises Conflict if the generation is not
+        `expected`, or ChangeRefused if a change is not allowed."""
 
 
-def apply_all(state: SecurityState, expected: int, changes: Sequence[Change]) -> SecurityState:
+def apply_changes(state: SecurityState, expected: int, changes: Sequence[Change]) -> SecurityState:
     """Applies the changes as every store's `change` does."""
     if state.generation != expected:
         raise Conflict(expected, state.generation)
@@ -248,7 +247,7 @@ def apply_all(state: SecurityState, expected: int, changes: Sequence[Change]) ->
 
 
 def apply(state: SecurityState, change: Change) -> SecurityState:
-    """The next state."""
+    """Returns the state after one change, with the next generation."""
     following = _HANDLERS[type(change)](state, change)
     return replace(following, generation=state.generation + 1)
 
@@ -259,15 +258,15 @@ def _add_authority(state: SecurityState, change: AddAuthority) -> SecurityState:
         raise ChangeRefused("this authority is trusted already")
     if len(state.authorities) >= AUTHORITIES_MAX:
         raise ChangeRefused(f"{AUTHORITIES_MAX} authorities are trusted already: finish a rotation first")
-    _check_holders(state, row.wrapped)
-    return _with_authority(state, row)
+    _check_ca_key_holders(state, row.wrapped)
+    return _state_with_authority(state, row)
 
 
 def _retire_authority(state: SecurityState, change: RetireAuthority) -> SecurityState:
-    _authority(state, change.fingerprint)
+    _require_authority(state, change.fingerprint)
     if len(state.authorities) == 1:
         raise ChangeRefused("the only authority cannot be retired: begin a rotation first")
-    issuing = state.issuing()
+    issuing = state.issuing_authority()
     if issuing is not None and issuing.fingerprint == change.fingerprint:
         raise ChangeRefused("this authority still issues: not every node trusts the next one yet")
     users = state.users(change.fingerprint, change.now_s)
@@ -283,10 +282,10 @@ def _retire_authority(state: SecurityState, change: RetireAuthority) -> Security
     return replace(state, authorities=left, leaves=leaves)
 
 
-def _record_leaf(state: SecurityState, change: RecordLeaf) -> SecurityState:
+def _record_leaf_certificate(state: SecurityState, change: RecordNodeCertificate) -> SecurityState:
     row = replace(change.row, recorded=state.generation + 1)
-    _authority(state, row.issuer)
-    node = state.nodes.get(row.node_id) or _new_node(state, row.node_id)
+    _require_authority(state, row.issuer)
+    node = state.nodes.get(row.node_id) or _joining_node_row(state, row.node_id)
     if node.removed_s:
         raise ChangeRefused(f"node {row.node_id} was removed: it needs a new identity to return")
     if row.serial in state.leaves:
@@ -300,137 +299,137 @@ def _record_leaf(state: SecurityState, change: RecordLeaf) -> SecurityState:
     pins = node.pins if row.spki_sha256 in node.pins else (*node.pins, row.spki_sha256)
     if len(pins) > PINS_MAX:
         raise ChangeRefused(f"node {row.node_id} has {PINS_MAX} keys already: drop one first (nodedb-node cert pins)")
-    state = _with_node(state, replace(node, pins=pins))
+    state = _state_with_node(state, replace(node, pins=pins))
     return replace(state, leaves={**state.leaves, row.serial: row})
 
 
-def _revoke(state: SecurityState, change: Revoke) -> SecurityState:
+def _revoke_certificate(state: SecurityState, change: RevokeCertificate) -> SecurityState:
     leaf = state.leaves.get(change.serial)
     if leaf is None:
         raise ChangeRefused(f"no certificate with serial {change.serial} is known; nodedb-node cert pins shows all")
     if leaf.revoked_s:
         raise ChangeRefused(f"the certificate with serial {change.serial} is revoked already")
-    state = _with_list(state, leaf.issuer, change.crl, change.crl_number)
+    state = _state_with_crl(state, leaf.issuer, change.crl, change.crl_number)
     leaves = {**state.leaves, leaf.serial: replace(leaf, revoked_s=change.now_s)}
     state = replace(state, leaves=leaves)
     others = [other for other in leaves.values() if other.spki_sha256 == leaf.spki_sha256 and not other.revoked_s]
-    return state if others else _without_pin(state, leaf.node_id, leaf.spki_sha256)
+    return state if others else _state_without_key_pin(state, leaf.node_id, leaf.spki_sha256)
 
 
-def _replace_list(state: SecurityState, change: ReplaceList) -> SecurityState:
-    return _with_list(state, change.fingerprint, change.crl, change.crl_number)
+def _replace_crl(state: SecurityState, change: ReplaceCrl) -> SecurityState:
+    return _state_with_crl(state, change.fingerprint, change.crl, change.crl_number)
 
 
-def _drop_pin(state: SecurityState, change: DropPin) -> SecurityState:
-    if change.spki_sha256 not in _node(state, change.node_id).pins:
+def _unpin_node_key(state: SecurityState, change: DropPin) -> SecurityState:
+    if change.spki_sha256 not in _require_node(state, change.node_id).pins:
         raise ChangeRefused(f"node {change.node_id} has no such pin")
-    return _without_pin(state, change.node_id, change.spki_sha256)
+    return _state_without_key_pin(state, change.node_id, change.spki_sha256)
 
 
 def _remove_node(state: SecurityState, change: RemoveNode) -> SecurityState:
-    node = _node(state, change.node_id)
-    state = _with_node(state, replace(node, pins=(), removed_s=change.now_s))
+    node = _require_node(state, change.node_id)
+    state = _state_with_node(state, replace(node, pins=(), removed_s=change.now_s))
     for row in state.authorities.values():
         left = {node_id: key for node_id, key in row.wrapped.items() if node_id != change.node_id}
         if not left:
             raise ChangeRefused("this node alone holds an authority's key: wrap it for another node first")
-        state = _with_authority(state, replace(row, wrapped=left))
+        state = _state_with_authority(state, replace(row, wrapped=left))
     return state
 
 
-def _acknowledge(state: SecurityState, change: Acknowledge) -> SecurityState:
-    node = _node(state, change.node_id)
+def _record_acknowledged_generation(state: SecurityState, change: AcknowledgeGeneration) -> SecurityState:
+    node = _require_node(state, change.node_id)
     if not node.acknowledged <= change.generation <= state.generation:
         raise ChangeRefused(f"generation {change.generation} is not one that node {change.node_id} can have reached")
-    return _with_node(state, replace(node, acknowledged=change.generation))
+    return _state_with_node(state, replace(node, acknowledged=change.generation))
 
 
-def _register(state: SecurityState, change: RegisterSealingKey) -> SecurityState:
+def _register_sealing_key(state: SecurityState, change: RegisterSealingKey) -> SecurityState:
     if len(change.public) != 32:
         raise ChangeRefused("a sealing key has 32 bytes")
-    node = state.nodes.get(change.node_id) or _new_node(state, change.node_id)
+    node = state.nodes.get(change.node_id) or _joining_node_row(state, change.node_id)
     if node.removed_s:
         raise ChangeRefused(f"node {change.node_id} was removed")
-    return _with_node(state, replace(node, sealing_key=change.public))
+    return _state_with_node(state, replace(node, sealing_key=change.public))
 
 
-def _rewrap(state: SecurityState, change: Rewrap) -> SecurityState:
-    row = _authority(state, change.fingerprint)
-    _check_holders(state, change.wrapped)
-    return _with_authority(state, replace(row, wrapped=change.wrapped))
+def _replace_sealed_ca_keys(state: SecurityState, change: ReencryptCaKey) -> SecurityState:
+    row = _require_authority(state, change.fingerprint)
+    _check_ca_key_holders(state, change.wrapped)
+    return _state_with_authority(state, replace(row, wrapped=change.wrapped))
 
 
-def _tidy(state: SecurityState, change: Tidy) -> SecurityState:
+def _prune_expired(state: SecurityState, change: PruneExpired) -> SecurityState:
     kept = {key: leaf for key, leaf in state.leaves.items() if leaf.not_after_s + LEAVES_KEPT_S >= change.now_s}
     state = replace(state, leaves=kept)
     for node in list(state.live_nodes()):
-        state = _with_node(state, replace(node, pins=_pins_kept(state, node, change.now_s)))
+        state = _state_with_node(state, replace(node, pins=_key_pins_to_keep(state, node, change.now_s)))
     return state
 
 
-def _pins_kept(state: SecurityState, node: NodeRow, now_s: int) -> tuple[bytes, ...]:
+def _key_pins_to_keep(state: SecurityState, node: NodeRow, now_s: int) -> tuple[bytes, ...]:
     """The pins of the leaves that the node shows; all of its pins while it shows none."""
-    keys = {leaf.spki_sha256 for leaf in state.shown(node, now_s)}
+    keys = {leaf.spki_sha256 for leaf in state.current_leaves(node, now_s)}
     return tuple(pin for pin in node.pins if pin in keys) if keys else node.pins
 
 
-def _check_holders(state: SecurityState, wrapped: Mapping[str, bytes]) -> None:
+def _check_ca_key_holders(state: SecurityState, wrapped: Mapping[str, bytes]) -> None:
     if not wrapped:
         raise ChangeRefused("an authority's key that nobody holds is lost")
     for node_id in wrapped:
-        if not _node(state, node_id).sealing_key or state.nodes[node_id].removed_s:
+        if not _require_node(state, node_id).sealing_key or state.nodes[node_id].removed_s:
             raise ChangeRefused(f"node {node_id} has no sealing key, or was removed")
 
 
-def _new_node(state: SecurityState, node_id: str) -> NodeRow:
-    """The row of a node that joins. It is handed the trust of now: it does not hold up a rotation, nor turn it back."""
+def _joining_node_row(state: SecurityState, node_id: str) -> NodeRow:
+    """Returns a joining node's row. It receives the current CAs, so it neither delays nor reverses a rotation."""
     return NodeRow(node_id=node_id, acknowledged=state.generation)
 
 
-def _authority(state: SecurityState, fingerprint: bytes) -> AuthorityRow:
+def _require_authority(state: SecurityState, fingerprint: bytes) -> AuthorityRow:
     row = state.authorities.get(fingerprint)
     if row is None:
         raise ChangeRefused(f"no authority {fingerprint.hex()[:16]} is trusted")
     return row
 
 
-def _node(state: SecurityState, node_id: str) -> NodeRow:
+def _require_node(state: SecurityState, node_id: str) -> NodeRow:
     node = state.nodes.get(node_id)
     if node is None:
         raise ChangeRefused(f"no node {node_id} is known; nodedb-node cert pins shows whole ids")
     return node
 
 
-def _with_list(state: SecurityState, fingerprint: bytes, crl: bytes, number: int) -> SecurityState:
-    row = _authority(state, fingerprint)
+def _state_with_crl(state: SecurityState, fingerprint: bytes, crl: bytes, number: int) -> SecurityState:
+    row = _require_authority(state, fingerprint)
     if number <= row.crl_number:
         raise ChangeRefused(f"list {number} is not newer than list {row.crl_number}")
-    return _with_authority(state, replace(row, crl=crl, crl_number=number))
+    return _state_with_authority(state, replace(row, crl=crl, crl_number=number))
 
 
-def _with_authority(state: SecurityState, row: AuthorityRow) -> SecurityState:
+def _state_with_authority(state: SecurityState, row: AuthorityRow) -> SecurityState:
     return replace(state, authorities={**state.authorities, row.fingerprint: row})
 
 
-def _with_node(state: SecurityState, node: NodeRow) -> SecurityState:
+def _state_with_node(state: SecurityState, node: NodeRow) -> SecurityState:
     return replace(state, nodes={**state.nodes, node.node_id: node})
 
 
-def _without_pin(state: SecurityState, node_id: str, pin: bytes) -> SecurityState:
-    node = _node(state, node_id)
-    return _with_node(state, replace(node, pins=tuple(other for other in node.pins if other != pin)))
+def _state_without_key_pin(state: SecurityState, node_id: str, pin: bytes) -> SecurityState:
+    node = _require_node(state, node_id)
+    return _state_with_node(state, replace(node, pins=tuple(other for other in node.pins if other != pin)))
 
 
 _HANDLERS: dict[type[Any], Callable[[SecurityState, Any], SecurityState]] = {
     AddAuthority: _add_authority,
     RetireAuthority: _retire_authority,
-    RecordLeaf: _record_leaf,
-    Revoke: _revoke,
-    ReplaceList: _replace_list,
-    DropPin: _drop_pin,
+    RecordNodeCertificate: _record_leaf_certificate,
+    RevokeCertificate: _revoke_certificate,
+    ReplaceCrl: _replace_crl,
+    DropPin: _unpin_node_key,
     RemoveNode: _remove_node,
-    Acknowledge: _acknowledge,
-    RegisterSealingKey: _register,
-    Rewrap: _rewrap,
-    Tidy: _tidy,
+    AcknowledgeGeneration: _record_acknowledged_generation,
+    RegisterSealingKey: _register_sealing_key,
+    ReencryptCaKey: _replace_sealed_ca_keys,
+    PruneExpired: _prune_expired,
 }

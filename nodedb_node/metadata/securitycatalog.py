@@ -22,7 +22,8 @@ import lmdb
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.errors import UNREADABLE, Exit, StartError
+from nodedb_node.errors import UNREADABLE, ExitCode, StartError
+from nodedb_node.metadata.checksum import checksummed_transaction
 from nodedb_node.metadata.security import (
     EMPTY,
     AuthorityRow,
@@ -30,7 +31,7 @@ from nodedb_node.metadata.security import (
     LeafRow,
     NodeRow,
     SecurityState,
-    apply_all,
+    apply_changes,
 )
 
 _TABLE = b"security"
@@ -40,14 +41,14 @@ _KINDS: dict[bytes, type[Struct]] = {_AUTHORITY: AuthorityRow, _LEAF: LeafRow, _
 
 
 class CatalogSecurity:
-    """See SecurityStore. One thread at a time; several processes may share the file."""
+    """A SecurityStore in the node's catalog. One thread at a time; several processes may share the file."""
 
     def __init__(self, environment: lmdb.Environment) -> None:
         self._environment = environment
         self._table = environment.open_db(_TABLE)
         self._read = EMPTY
         self._hint = os.path.join(environment.path(), "security-generation")
-        self._write_hint(self._stored().generation)
+        self._write_hint(self._load_state().generation)
 
     def generation(self) -> int:
         with open(self._hint, "rb") as file:
@@ -61,35 +62,35 @@ class CatalogSecurity:
             os.close(descriptor)
 
     def read(self) -> SecurityState:
-        return self._read if self.generation() == self._read.generation else self._stored()
+        return self._read if self.generation() == self._read.generation else self._load_state()
 
-    def _stored(self) -> SecurityState:
+    def _load_state(self) -> SecurityState:
         with self._environment.begin(db=self._table) as view:
-            return self._state(view)
+            return self._read_state(view)
 
     def change(self, expected: int, changes: Sequence[Change]) -> SecurityState:
         try:
-            return self._change(expected, changes)
+            return self._commit_changes(expected, changes)
         except (lmdb.Error, OSError) as error:
-            self._correct_hint()
+            self._reset_generation_hint_file()
             line = f"the catalog cannot be written: {error}; is the disk full?"
-            raise StartError(Exit.IO, line) from error
+            raise StartError(ExitCode.IO, line) from error
 
     def adopt(self, expected: int, state: SecurityState) -> bool:
-        """Put what the cluster shares in the place of the state at generation `expected`; False: that one is gone."""
+        """Replaces the local state by the cluster's. Returns False if the generation is no longer `expected`."""
         try:
-            with self._environment.begin(db=self._table, write=True) as transaction:
-                if _generation(transaction) != expected:
+            with checksummed_transaction(self._environment, self._table) as transaction:
+                if _read_stored_generation(transaction) != expected:
                     return False
-                self._write(transaction, self._state(transaction), state)
+                self._write(transaction, self._read_state(transaction), state)
         except (lmdb.Error, OSError) as error:
-            self._correct_hint()
-            raise StartError(Exit.IO, f"the catalog cannot be written: {error}; is the disk full?") from error
+            self._reset_generation_hint_file()
+            raise StartError(ExitCode.IO, f"the catalog cannot be written: {error}; is the disk full?") from error
         self._read = state
         return True
 
     def _write(self, transaction: lmdb.Transaction, before: SecurityState, after: SecurityState) -> None:
-        old, new = rows(before), rows(after)
+        old, new = encode_state(before), encode_state(after)
         for key in old.keys() - new.keys():
             transaction.delete(key)
         for key, row in new.items():
@@ -97,39 +98,39 @@ class CatalogSecurity:
                 transaction.put(key, row)
         self._write_hint(after.generation)
 
-    def _change(self, expected: int, changes: Sequence[Change]) -> SecurityState:
-        with self._environment.begin(db=self._table, write=True) as transaction:
-            before = self._state(transaction)
-            after = apply_all(before, expected, changes)
+    def _commit_changes(self, expected: int, changes: Sequence[Change]) -> SecurityState:
+        with checksummed_transaction(self._environment, self._table) as transaction:
+            before = self._read_state(transaction)
+            after = apply_changes(before, expected, changes)
             self._write(transaction, before, after)
         self._read = after
         return after
 
-    def _correct_hint(self) -> None:
-        """Name no state that never was; under the lock of writers, so that what another process wrote stays named."""
-        # Where this fails too, what failed first is told, and readers look once too often.
+    def _reset_generation_hint_file(self) -> None:
+        """Resets the hint file to the committed generation, under the write lock, so that no other commit is hidden."""
+        # If this fails too, the first error is reported, and readers merely reload needlessly.
         with contextlib.suppress(lmdb.Error, OSError), self._environment.begin(db=self._table, write=True) as view:
-            self._write_hint(_generation(view))
+            self._write_hint(_read_stored_generation(view))
 
-    def _state(self, view: lmdb.Transaction) -> SecurityState:
-        if _generation(view) != self._read.generation:
+    def _read_state(self, view: lmdb.Transaction) -> SecurityState:
+        if _read_stored_generation(view) != self._read.generation:
             with view.cursor() as cursor:
                 found = {bytes(key): bytes(row) for key, row in cursor}
             try:
-                self._read = state(found)
+                self._read = decode_state(found)
             except UNREADABLE as error:
                 line = f"the catalog's certificates are damaged ({error}); restore the whole directory from a backup"
-                raise StartError(Exit.DATA, line) from error
+                raise StartError(ExitCode.DATA, line) from error
         return self._read
 
 
-def _generation(view: lmdb.Transaction) -> int:
+def _read_stored_generation(view: lmdb.Transaction) -> int:
     found = view.get(GENERATION)
     return 0 if found is None else msgspec.msgpack.decode(bytes(found), type=int)
 
 
-def rows(of: SecurityState) -> dict[bytes, bytes]:
-    """A state as keys and values."""
+def encode_state(of: SecurityState) -> dict[bytes, bytes]:
+    """Encodes a state as the catalog's keys and values."""
     encode = msgspec.msgpack.encode
     found = {_AUTHORITY + key: encode(row) for key, row in of.authorities.items()}
     found |= {_LEAF + serial.encode(): encode(row) for serial, row in of.leaves.items()}
@@ -137,24 +138,24 @@ def rows(of: SecurityState) -> dict[bytes, bytes]:
     return found | {GENERATION: encode(of.generation)}
 
 
-def joined(key: bytes, before: bytes | None, ours: bytes, theirs: bytes) -> bytes:
-    """A row that two nodes have changed at the same time, as both wanted it. before: None, there was none."""
+def three_way_merge_row(key: bytes, before: bytes | None, ours: bytes, theirs: bytes) -> bytes:
+    """Merges two nodes' concurrent changes to a row. `before` is their common ancestor, or None."""
     kind = next((kind for prefix, kind in _KINDS.items() if key.startswith(prefix)), None)
     if kind is None:
         return ours
     row, other = msgspec.msgpack.decode(ours, type=kind), msgspec.msgpack.decode(theirs, type=kind)
     old = msgspec.msgpack.decode(before, type=kind) if before else None
     values = {
-        name: _joined_value(getattr(old, name, None), getattr(row, name), getattr(other, name))
+        name: _three_way_merge_value(getattr(old, name, None), getattr(row, name), getattr(other, name))
         for name in kind.__struct_fields__
     }
     if isinstance(row, AuthorityRow) and isinstance(other, AuthorityRow):
         newest = row if row.crl_number >= other.crl_number else other
-        values |= {"crl": newest.crl, "crl_number": newest.crl_number}  # they belong together
+        values |= {"crl": newest.crl, "crl_number": newest.crl_number}  # a CRL and its number must match
     return msgspec.msgpack.encode(kind(**values))
 
 
-def _joined_value(before: Any, ours: Any, theirs: Any) -> Any:
+def _three_way_merge_value(before: Any, ours: Any, theirs: Any) -> Any:
     if theirs in (before, ours):
         return ours
     if ours == before:
@@ -174,8 +175,8 @@ def _joined_value(before: Any, ours: Any, theirs: Any) -> Any:
     return ours
 
 
-def state(found: dict[bytes, bytes]) -> SecurityState:
-    """The state from which `rows` made these rows."""
+def decode_state(found: dict[bytes, bytes]) -> SecurityState:
+    """Decodes a state from the catalog's keys and values."""
     decode = msgspec.msgpack.decode
     authorities = [decode(row, type=AuthorityRow) for key, row in found.items() if key.startswith(_AUTHORITY)]
     leaves = [decode(row, type=LeafRow) for key, row in found.items() if key.startswith(_LEAF)]

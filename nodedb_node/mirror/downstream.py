@@ -13,13 +13,21 @@ import time
 import msgspec
 from msgspec.structs import replace
 
-from nodedb_node.membership.mirrors import SILENT_S, Access, Mirror, MirrorRow, MirrorStatus, State, source_status
+from nodedb_node.membership.mirrors import (
+    SILENT_S,
+    MirroringState,
+    MirrorRow,
+    MirrorStatus,
+    RegisteredMirror,
+    SourceCredentials,
+    source_status,
+)
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import secure, tokens, transitions, wire
-from nodedb_node.mirror.stream.source import Source
+from nodedb_node.mirror.stream.source import LogServer
 
 TOKEN_S = 86_400
-ID_MIN = 1 << 28  # so that every name has eight digits
+ID_MIN = 1 << 28  # the lowest mirror id, so that every mirror's name has eight hex digits
 UNKNOWN = "this token is not known, has expired or was removed: make another with nodedb-node mirror token"
 TAKEN = (
     "this token belongs to another mirror: make another with nodedb-node mirror token; "
@@ -27,60 +35,65 @@ TAKEN = (
 )
 
 
-class Downstream:
-    """The mirrors, as one node serves them."""
+class MirrorServer:
+    """Authenticates this cluster's mirrors on one node, serves their requests and tracks their status."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: LogServer) -> None:
         self._source, self._node = source, source.node
-        self._heard: dict[int, tuple[float, wire.Report]] = {}
+        self._heard: dict[int, tuple[float, wire.MirrorReport]] = {}
         self._began_s = time.monotonic()
 
     async def create_token(self) -> str:
         number, secret = ID_MIN + secrets.randbelow((1 << 32) - ID_MIN), secrets.token_bytes(secure.SECRET_BYTES)
-        mirror = Mirror(number, tokens.digest(secret), self._node.owner, expires_s=int(time.time()) + TOKEN_S)
-        identity = (await self._node.change(lambda state: transitions.with_token(state, mirror))).identity
+        mirror = RegisteredMirror(
+            number, tokens.hash_secret(secret), self._node.owner, expires_s=int(time.time()) + TOKEN_S
+        )
+        identity = (await self._node.update_state(lambda state: transitions.add_mirror_token(state, mirror))).identity
         assert identity is not None
-        return tokens.written(Access(number, secret, secure.fingerprint_of(identity)))
+        return tokens.format_token(SourceCredentials(number, secret, secure.identity_fingerprint(identity)))
 
-    async def drop_expired(self) -> None:
-        """Ends the access of unused tokens and of former nodes."""
+    async def revoke_expired_access(self) -> None:
+        """Revokes expired unused tokens, and the secret that nodes knew before they left the cluster."""
 
-        def decide(state: State) -> State:
-            state = transitions.without_gone(state, self._node.view.hosts, secrets.token_bytes(secure.SECRET_BYTES))
-            return transitions.without_expired(state, int(time.time()))
+        def decide(state: MirroringState) -> MirroringState:
+            state = transitions.without_departed_nodes(
+                state, self._node.view.hosts, secrets.token_bytes(secure.SECRET_BYTES)
+            )
+            return transitions.without_expired_tokens(state, int(time.time()))
 
         if decide(self._node.state) != self._node.state:
-            await self._node.change(decide)
+            await self._node.update_state(decide)
 
     # ---- requests ----
 
-    def _mirror(self, hello: wire.Hello) -> Mirror | None:
-        digest = tokens.digest(hello.secret)
+    def _authenticated_mirror(self, hello: wire.Hello) -> RegisteredMirror | None:
+        digest = tokens.hash_secret(hello.secret)
         known = (one for one in self._node.state.mirrors if one.id == hello.receiver)
         return next((one for one in known if hmac.compare_digest(one.digest, digest)), None)
 
-    def judge(self, hello: wire.Hello) -> str:
-        """Why a client is refused, or "". A mirror admits its source too, which will follow it after a switch."""
+    def refusal_reason(self, hello: wire.Hello) -> str:
+        """Returns why the client is refused, or "" to admit it. A mirror also admits its source, which will follow it
+        after a switch."""
         identity, upstream = self._node.state.identity, self._node.state.upstream
         if hello.receiver == 0:
             return "" if identity is not None and hmac.compare_digest(hello.secret, identity.secret) else UNKNOWN
         is_source = upstream is not None and hmac.compare_digest(hello.secret, upstream.back_secret)
-        return "" if is_source or self._mirror(hello) else UNKNOWN
+        return "" if is_source or self._authenticated_mirror(hello) else UNKNOWN
 
-    def check_copy(self, hello: wire.Hello) -> None:
-        """Only the cluster's own nodes and its mirrors get a copy, and only of a source."""
-        if hello.receiver and self._mirror(hello) is None:
+    def check_copy_allowed(self, hello: wire.Hello) -> None:
+        """Raises Refused unless this cluster is a source, and the client is one of its nodes or mirrors."""
+        if hello.receiver and self._authenticated_mirror(hello) is None:
             raise Refused(UNKNOWN)
         if self._node.state.upstream is not None:
             raise Refused("the source has become a mirror")
 
-    def greet(self, hello: wire.Hello, asked: wire.Greet) -> wire.Welcome:
-        node, mirror = self._node, self._mirror(hello)
-        if why := self.judge(hello):
+    def greet(self, hello: wire.Hello, asked: wire.DescribeCluster) -> wire.ClusterDescription:
+        node, mirror = self._node, self._authenticated_mirror(hello)
+        if why := self.refusal_reason(hello):
             raise Refused(why)
         if mirror is not None and mirror.owner not in ("", asked.owner):
             raise Refused(TAKEN)
-        return wire.Welcome(
+        return wire.ClusterDescription(
             node=node.boot.node_id,
             owner=node.owner,
             folders=node.boot.folders,
@@ -93,16 +106,19 @@ class Downstream:
         )
 
     def _addresses(self) -> dict[str, tuple[str, int]]:
-        """A node that is alone is where its mirror has found it."""
+        """Returns the nodes' mirror addresses. A single node returns none, so its mirror keeps the address it
+        dialled."""
         return self._node.addresses() if self._node.view.hosts else {}
 
-    async def fetch(self, hello: wire.Hello, asked: wire.Fetch, seen_as: str) -> wire.Fetched:
-        """seen_as: the address that the request comes from."""
-        mirror, report = self._mirror(hello), asked.report
+    async def fetch(self, hello: wire.Hello, asked: wire.FetchLog, seen_as: str) -> wire.FetchLogReply:
+        """Answers a mirror's request for log entries, and records its report. seen_as: the request's source address."""
+        mirror, report = self._authenticated_mirror(hello), asked.report
         if mirror is None or report is None:
             raise Refused(UNKNOWN)
         if not mirror.owner:
-            await self._node.change(lambda state: transitions.bound(state, hello.receiver, report.owner))
+            await self._node.update_state(
+                lambda state: transitions.bind_token_to_mirror(state, hello.receiver, report.owner)
+            )
             return await self.fetch(hello, asked, seen_as)
         if mirror.owner != report.owner:
             raise Refused(TAKEN)
@@ -111,15 +127,15 @@ class Downstream:
         reply = replace(await self._source.fetch(mirror.id, asked), addresses=self._addresses())
         if not any(at.group == 0 for at in reply.positions):
             return reply
-        await self._node.look()  # the users are at least as new as the closed indexes
+        await self._node.refresh()  # refresh the users, so that they are at least as new as the reply's log positions
         users = self._node.view.users
         digest = hashlib.sha256(msgspec.msgpack.encode(sorted(users.items()))).digest()
         return replace(reply, users=None if digest == asked.users_digest else users, users_digest=digest)
 
     # ---- status ----
 
-    def heard(self, mirror: Mirror) -> wire.Report | None:
-        """Its last report, if that is recent, with the lag as of now."""
+    def recent_report(self, mirror: RegisteredMirror) -> wire.MirrorReport | None:
+        """Returns the mirror's last status report with the lag as of now, or None if there is no recent report."""
         at_s, report = self._heard.get(mirror.id, (0.0, None))
         age_s = time.monotonic() - at_s
         if report is None or age_s > SILENT_S:
@@ -129,8 +145,8 @@ class Downstream:
     def status(self) -> MirrorStatus:
         rows = []
         for mirror in self._node.state.mirrors_of(self._node.owner):
-            if (report := self.heard(mirror)) is not None:
-                rows.append(MirrorRow(mirror.name, report.state, report.lag_ms))
+            if (report := self.recent_report(mirror)) is not None:
+                rows.append(MirrorRow(mirror.name, report.state, report.lag_ms, report.transport))
                 continue
             at_s, last = self._heard.get(mirror.id, (self._began_s, None))
             lag_ms = ((last and last.lag_ms) or 0) + int((time.monotonic() - at_s) * 1000)

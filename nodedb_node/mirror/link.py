@@ -25,28 +25,31 @@ READ_BYTES = 1 << 20
 Answer = Callable[[bytes], Awaitable[Any]]
 
 
-class Broken(Refused):
+class ConnectionFailed(Refused):
     """The other side cannot be reached, or the stream ended before its reply."""
 
 
-async def answers_nothing(_: bytes) -> None:
+async def refuse_all_requests(_: bytes) -> None:
     raise Refused("this side takes no requests")
 
 
-class Link:
-    """One end. `answer` gets each request's bytes, and returns the reply or raises Refused."""
+class RpcConnection:
+    """One end of an RPC connection. `answer` gets each request's bytes, and returns the reply or raises Refused."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, transport: str = ""
+    ) -> None:
+        self.transport = transport  # "quic" or "tcp", at the end that dialled a mirror port
         self._reader, self._writer, self._answer = reader, writer, answer
         self._calls: dict[int, asyncio.Future[bytes | Refused]] = {}
         self._number = 0
         self._tasks = set[asyncio.Task[None]]()
         self._heard_s = time.monotonic()
-        self.ended = asyncio.create_task(self._read())
+        self.ended = asyncio.create_task(self._read_frames())
 
     @property
     def silent_s(self) -> float:
-        """For how long a call has waited while nothing arrived."""
+        """The seconds for which a pending call has received no data; 0 if no call is pending."""
         return time.monotonic() - self._heard_s if self._calls else 0.0
 
     def close(self) -> None:
@@ -54,13 +57,13 @@ class Link:
 
     async def call(self, request: Any, kind: Any) -> Any:
         if self.ended.done():
-            raise Broken("the connection has ended")
+            raise ConnectionFailed("the connection has ended")
         if not self._calls:
             self._heard_s = time.monotonic()
         number = self._number = self._number % 0xFFFFFFFF + 1
         future = self._calls[number] = asyncio.get_running_loop().create_future()
         try:
-            self._send(CALL, number, msgspec.msgpack.encode(request))
+            self._send_frame(CALL, number, msgspec.msgpack.encode(request))
             outcome = await future
         finally:
             del self._calls[number]
@@ -71,11 +74,11 @@ class Link:
         except UNREADABLE as error:
             raise Refused(f"the other side runs another version: {error}") from error
 
-    def _send(self, kind: int, number: int, body: bytes) -> None:
+    def _send_frame(self, kind: int, number: int, body: bytes) -> None:
         if not self._writer.is_closing():
             self._writer.writelines((HEAD.pack(len(body), number, kind), body))
 
-    async def _body(self, size: int) -> bytes:
+    async def _read_body(self, size: int) -> bytes:
         parts = []
         while size:
             parts.append(await self._reader.readexactly(min(size, READ_BYTES // 16)))
@@ -83,15 +86,15 @@ class Link:
             self._heard_s = time.monotonic()
         return b"".join(parts)
 
-    async def _read(self) -> None:
+    async def _read_frames(self) -> None:
         try:
             while True:
                 size, number, kind = HEAD.unpack(await self._reader.readexactly(HEAD.size))
                 if size > FRAME_BYTES_MAX:
                     return
-                body = await self._body(size)
+                body = await self._read_body(size)
                 if kind == CALL:
-                    task = asyncio.create_task(self._reply(number, body))
+                    task = asyncio.create_task(self._answer_request(number, body))
                     self._tasks.add(task)
                     task.add_done_callback(self._tasks.discard)
                 elif (future := self._calls.get(number)) is not None and not future.done():
@@ -102,13 +105,13 @@ class Link:
             self.close()
             for future in self._calls.values():
                 if not future.done():
-                    future.set_result(Broken("the connection has ended"))
+                    future.set_result(ConnectionFailed("the connection has ended"))
 
-    async def _reply(self, number: int, body: bytes) -> None:
+    async def _answer_request(self, number: int, body: bytes) -> None:
         try:
-            self._send(REPLY, number, msgspec.msgpack.encode(await self._answer(body)))
+            self._send_frame(REPLY, number, msgspec.msgpack.encode(await self._answer(body)))
         except Refused as error:
-            self._send(REFUSAL, number, str(error).encode())
+            self._send_frame(REFUSAL, number, str(error).encode())
         except Exception as error:  # noqa: BLE001 - the caller must not wait for ever, whatever is wrong
             log.exception("a mirror request failed", error=error)
-            self._send(REFUSAL, number, f"the request failed: {error!r}".encode())
+            self._send_frame(REFUSAL, number, f"the request failed: {error!r}".encode())

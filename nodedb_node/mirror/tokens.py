@@ -9,22 +9,22 @@ from __future__ import annotations
 import hashlib
 import re
 
-from nodedb_node.membership.mirrors import Access
+from nodedb_node.membership.mirrors import SourceCredentials
 from nodedb_node.membership.rules import Refused
 
 FORM = re.compile(r"([0-9a-f]{8})\.([0-9a-f]{32})([0-9a-f]{42})")
 
 
-def written(access: Access) -> str:
+def format_token(access: SourceCredentials) -> str:
     return f"{access.id:08x}.{access.secret.hex()}{access.fingerprint.hex()}"
 
 
-def parse(token: str) -> Access:
+def parse(token: str) -> SourceCredentials:
     match = FORM.fullmatch(token.strip())
     if match is None:
         raise Refused("this is not a mirror token: paste the whole line that nodedb-node mirror token printed")
-    return Access(int(match[1], 16), bytes.fromhex(match[2]), bytes.fromhex(match[3]))
+    return SourceCredentials(int(match[1], 16), bytes.fromhex(match[2]), bytes.fromhex(match[3]))
 
 
-def digest(secret: bytes) -> bytes:
+def hash_secret(secret: bytes) -> bytes:
     return hashlib.sha256(secret).digest()

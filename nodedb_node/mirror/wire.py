@@ -7,21 +7,21 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nodedb_node.membership.mirrors import Access, Address, Handover, State
-from nodedb_node.mirror.stream.copying import Piece
-from nodedb_node.mirror.stream.merge import Entry
-from nodedb_node.mirror.stream.witness import Witness
+from nodedb_node.membership.mirrors import Address, MirroringState, SourceCredentials, SwitchoverPoint
+from nodedb_node.mirror.stream.copying import RowBatch
+from nodedb_node.mirror.stream.merge import CommittedEntry
+from nodedb_node.mirror.stream.witness import LogFingerprint
 
 # ---- to a worker, by way of control ----
 
 
-class Positions(Struct, frozen=True, tag=True):
-    """Reply: a list of Position."""
+class GetLogPositions(Struct, frozen=True, tag="Positions"):
+    """Requests the log position of each of a worker's groups. Reply: a list of LogPosition."""
 
 
-class Position(Struct, frozen=True, array_like=True):
-    """A group with a replica here, and the last entry that it has applied. `closed_ms` is the time if it is led here
-    with a lease, else 0."""
+class LogPosition(Struct, frozen=True, array_like=True):
+    """A local replica's vShard range and last applied entry. `closed_ms` is the current time if the replica leads and
+    holds a lease, and otherwise 0."""
 
     group: int
     first: int
@@ -31,7 +31,7 @@ class Position(Struct, frozen=True, array_like=True):
     closed_ms: int
 
 
-class Spool(Struct, frozen=True, tag=True):
+class SpoolRowsToFile(Struct, frozen=True, tag="Spool"):
     """Writes some vShards from `first` on into a file, from a checkpoint that holds the entry at `floor`. Reply: the
     file's path, or "" while there is no such checkpoint."""
 
@@ -40,33 +40,33 @@ class Spool(Struct, frozen=True, tag=True):
     floor: int
 
 
-class Call(Struct, frozen=True, tag=True):
+class RunInternalCommand(Struct, frozen=True, tag="Call"):
     """Runs an internal command on vShard 0. Reply: its raw reply."""
 
     argv: list[bytes]
 
 
 class ReadDocument(Struct, frozen=True, tag=True):
-    """Reply: the version and the bytes of a shared document, at least as new as the leader's."""
+    """Reads a shared document, at least as new as the leader's copy. Reply: its version and its bytes."""
 
     number: int
 
 
 class ReadFence(Struct, frozen=True, tag=True):
-    """Reply: the state of the fence of vShard 0, at least as new as the leader's."""
+    """Reads whether vShard 0 refuses clients' writes (its fence), at least as recently as the leader knows."""
 
 
-class Hashes(Struct, frozen=True, tag=True):
-    """Also asked of a node. Reply: by vShard a Sample of comparison.py, for those of them that are led here."""
+class GetVShardHashes(Struct, frozen=True, tag="Hashes"):
+    """Requests from a worker or node the data hashes of those vShards that it leads. Reply: a VShardHash by vShard."""
 
     vshards: list[int]
 
 
-ToWorker = Positions | Spool | Hashes | Call | ReadDocument | ReadFence
+ToWorker = GetLogPositions | SpoolRowsToFile | GetVShardHashes | RunInternalCommand | ReadDocument | ReadFence
 
 
 class WorkerReply(Struct, frozen=True, array_like=True):
-    """A reply in MessagePack, or why there is none."""
+    """A worker's reply in MessagePack, or an error message in `why`."""
 
     data: bytes
     why: str = ""
@@ -75,35 +75,35 @@ class WorkerReply(Struct, frozen=True, array_like=True):
 # ---- to control ----
 
 
-class AskWorker(Struct, frozen=True, tag=True):
-    """Reply: a WorkerReply."""
+class ForwardToWorker(Struct, frozen=True, tag="AskWorker"):
+    """Makes control forward an encoded request to a worker. Reply: a WorkerReply."""
 
     worker: int
     request: bytes
 
 
-class Look(Struct, frozen=True, tag=True):
-    """Reply: a View."""
+class GetClusterView(Struct, frozen=True, tag="Look"):
+    """Requests control's current view of the cluster. Reply: a ClusterView."""
 
 
-class View(Struct, frozen=True, kw_only=True):
+class ClusterView(Struct, frozen=True, kw_only=True):
     """The cluster as control knows it. `version` is that of `state`, and -1 while the replica here is behind."""
 
     version: int = -1
-    state: State = State()
-    hosts: dict[str, str] = {}  # by node id; empty for a node that is alone
+    state: MirroringState = MirroringState()
+    hosts: dict[str, str] = {}  # each node's host, by node id; empty on a single node
     level: int = 0
     recoveries: int = 0
     users: dict[bytes, bytes] = {}
 
 
 class SetUsers(Struct, frozen=True, tag=True):
-    """These are the cluster's users from now on. Reply: None."""
+    """Replaces all ACL users of the cluster. Reply: None."""
 
     users: dict[bytes, bytes]
 
 
-ToControl = AskWorker | Look | SetUsers
+ToControl = ForwardToWorker | GetClusterView | SetUsers
 
 # ---- to the mirror process of another node ----
 
@@ -115,14 +115,15 @@ class Hello(Struct, frozen=True):
     secret: bytes
 
 
-class Greet(Struct, frozen=True, tag=True):
-    """`owner` names the cluster that asks; "" for one that does not exist yet. Reply: a Welcome."""
+class DescribeCluster(Struct, frozen=True, tag="Greet"):
+    """Requests a description of the cluster. `owner` is the caller's cluster id, or "" if that cluster is yet to be
+    created. Reply: a ClusterDescription."""
 
     owner: str
 
 
-class Welcome(Struct, frozen=True, kw_only=True):
-    """The node that answers, and its cluster."""
+class ClusterDescription(Struct, frozen=True, kw_only=True):
+    """The reply to DescribeCluster, which describes the answering node and its cluster."""
 
     node: str
     owner: str
@@ -131,49 +132,52 @@ class Welcome(Struct, frozen=True, kw_only=True):
     level: int
     addresses: dict[str, Address]
     is_mirror: bool
-    handover: Handover | None
+    handover: SwitchoverPoint | None
     families: tuple[str, ...] = ()
 
 
-class Report(Struct, frozen=True):
-    """What a mirror says of itself, and how its source could follow it. An empty host is the one that it calls from."""
+class MirrorReport(Struct, frozen=True):
+    """A mirror's status, with the credentials and addresses that its source needs to follow it after a switch. An empty
+    host stands for the request's source address."""
 
     owner: str
     state: str
     lag_ms: int | None
-    back: Access | None
+    back: SourceCredentials | None
     addresses: dict[str, Address]
+    transport: str = "tcp"  # older versions omit this field, and use only TCP
 
 
-class Fetch(Struct, frozen=True, tag=True):
-    """Asks for the entries behind these indexes, by group. The receiver needs none up to `passed` any more; None: it
-    does not say. Reply: a Fetched."""
+class FetchLog(Struct, frozen=True, tag="Fetch"):
+    """Requests each group's log entries after the index in `after`. The source may delete the entries up to `passed`,
+    if that is given. Reply: a FetchLogReply."""
 
     after: dict[int, int]
     passed: dict[int, int] | None = None
-    report: Report | None = None  # of a mirror
-    users_digest: bytes = b""  # of the users that it has
-    witnesses: dict[int, Witness] = {}  # of the logs that it has followed, by group
+    report: MirrorReport | None = None  # the mirror's status; the archive sends none
+    users_digest: bytes = b""  # hash of the ACL users that the mirror has
+    witnesses: dict[int, LogFingerprint] = {}  # by group: a fingerprint of the log received so far
 
 
-class Fetched(Struct, frozen=True, kw_only=True):
-    """`busy`: the node may have more than it gave."""
+class FetchLogReply(Struct, frozen=True, kw_only=True):
+    """The reply to FetchLog. `busy` is set if the node may have more entries than it returned."""
 
     history: str
     level: int
-    positions: list[Position]  # of the groups that it leads
-    entries: dict[int, list[Entry]]
+    positions: list[LogPosition]  # positions of the groups that the node leads
+    entries: dict[int, list[CommittedEntry]]
     busy: bool
-    addresses: dict[str, Address] = {}  # for a mirror
-    users_digest: bytes = b""  # likewise, from the node that leads group 0
-    users: dict[bytes, bytes] | None = None  # if the mirror has others
-    witnesses: dict[int, Witness] = {}  # of the groups that it leads, or gives entries of
-    contradicted: list[int] = []  # groups whose logs here contradict the receiver's witnesses
-    unchecked: list[int] = []  # groups whose logs here do not reach the receiver's witnesses yet
+    addresses: dict[str, Address] = {}  # addresses of the source's nodes; sent only to mirrors
+    users_digest: bytes = b""  # hash of the ACL users; sent only to mirrors, by the leader of group 0
+    users: dict[bytes, bytes] | None = None  # the source's ACL users, if the mirror's differ
+    witnesses: dict[int, LogFingerprint] = {}  # log fingerprints of the groups in `positions` or `entries`
+    contradicted: list[int] = []  # groups whose local log differs from what the receiver has seen
+    unchecked: list[int] = []  # groups whose local log is still too short to compare with the receiver's
 
 
-class Copy(Struct, frozen=True, tag=True):
-    """Asks for the rows of some vShards, as Spool does; with `more`, for the rest of the last ones. Reply: a Copied."""
+class CopyRows(Struct, frozen=True, tag="Copy"):
+    """Requests the rows of some vShards (see SpoolRowsToFile). `more` continues the previous request. Reply: a
+    CopyRowsReply."""
 
     first: int
     stop: int
@@ -181,21 +185,21 @@ class Copy(Struct, frozen=True, tag=True):
     more: bool = False
 
 
-class Copied(Struct, frozen=True):
-    pieces: list[Piece]
+class CopyRowsReply(Struct, frozen=True):
+    pieces: list[RowBatch]
     more: bool
 
 
-class Audit(Struct, frozen=True, tag=True):
-    """As Audit of rpc/orders.py. Reply: an Audited."""
+class CheckStoredRows(Struct, frozen=True, tag="Audit"):
+    """Starts or polls a check of the node's stored rows for damage. Reply: an AuditReply (rpc/orders.py)."""
 
     token: str
 
 
-class Forward(Struct, frozen=True, tag=True):
+class ForwardAdminRequest(Struct, frozen=True, tag="Forward"):
     """An operator's order in MessagePack. Reply: the answer of the node that leads group 0; None from the others."""
 
     order: bytes
 
 
-ToNode = Greet | Fetch | Copy | Hashes | Audit | Forward
+ToNode = DescribeCluster | FetchLog | CopyRows | GetVShardHashes | CheckStoredRows | ForwardAdminRequest

@@ -1,8 +1,8 @@
 """Runs all Raft groups of one process, with shared heartbeats and one write-ahead log.
 
 Invariant: every module here is pure unless its docstring says otherwise: it takes messages, times and completions, and
-returns a Turn (records to write and messages to send). nodedb_node.raft has the rules of one group; entry payloads stay
-in C (csrc/groups/batch.h).
+returns a RaftOutput (records to write and messages to send). nodedb_node.raft has the rules of one group; entry
+payloads stay in C (csrc/groups/batch.h).
 
     messages.py   heartbeats between processes, the Turn, a group's status
     lanes.py      liveness of peers: one heartbeat per connection counts for many groups

@@ -10,33 +10,38 @@ from typing import Any
 from nodedb_node._native import ffi, lib
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.rows import Rows
+from nodedb_node.multiraft.rows import RecordArray
 from nodedb_node.native import wal
 
 
-class AloneGroups:
+class SingleMemberGroups:
     def __init__(self, multi: MultiRaft) -> None:
         self._multi = multi
         self.groups: set[GroupId] = set()
-        self.proposed: Rows | None = None  # records that bypassed Raft (all groups have one member), until durable
-        self.terms, self.ends = wal.group_array(), wal.group_array()  # by group: its term and its last index
+        self.proposed: RecordArray | None = (
+            None  # records that bypassed Raft (all groups have one member), until durable
+        )
+        self.terms, self.ends = (
+            wal.to_c_array_by_group(),
+            wal.to_c_array_by_group(),
+        )  # by group: its term and its last index
         self._ends_view = memoryview(ffi.buffer(self.ends))
         self._settled = b""  # copy of `ends` (the groups' last indexes) as last reported to Raft
 
-    def propose(self, records: Any, n: int) -> Rows:
+    def propose(self, records: Any, n: int) -> RecordArray:
         """Gives each record its term and index without asking Raft."""
-        lib.nd_wal_assign(records, n, wal.GROUPS_MAX, self.terms, self.ends)
-        self.proposed = Rows(records, n, None)
+        lib.nd_wal_assign_indexes(records, n, wal.GROUPS_MAX, self.terms, self.ends)
+        self.proposed = RecordArray(records, n, None)
         return self.proposed
 
-    def settle(self) -> None:
+    def sync_raft_state(self) -> None:
         """Updates each single-member group's Raft state with the entries that bypassed Raft. They are all durable."""
         assert self.proposed is None
         ends = self._ends_view.tobytes()
         if ends != self._settled:
             self._settled = ends
             for group in self.groups:
-                self._multi.settle(group, self.ends[group])
+                self._multi.record_bypassed_entries(group, self.ends[group])
 
     def refresh(self, groups: Sequence[GroupId], shared: Set[GroupId]) -> None:
         """Recomputes which groups are led here and have no other member. Call it after Raft has produced any output."""

@@ -8,22 +8,22 @@ import errno
 from typing import Any
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.multiraft.parts import Parts
-from nodedb_node.multiraft.rows import Rows
+from nodedb_node.multiraft.parts import LogComponents
+from nodedb_node.multiraft.rows import RecordArray
 from nodedb_node.native import wal
 from nodedb_node.native.wal import Record
 
 
-class Appends:
-    def __init__(self, parts: Parts) -> None:
+class AppendQueue:
+    def __init__(self, parts: LogComponents) -> None:
         self._io, self._wal_index, self._segments = parts.io, parts.wal_index, parts.segments
         self._path = parts.source.path
         self.busy = False  # an append is in flight
-        self.last = wal.group_array(parts.last)  # by group: the highest index ever appended
+        self.last = wal.to_c_array_by_group(parts.last)  # by group: the highest index ever appended
         self.turn = self.flying = self.durable = 0  # sequence numbers of the newest queued, submitted, durable writes
         self.segment, self._segment_bytes = parts.io.segment(), parts.io.stats().segment_bytes
-        self.rest: Rows | None = None  # records that did not fit in the append in flight
-        self._waiting: list[Rows] = []
+        self.rest: RecordArray | None = None  # records that did not fit in the append in flight
+        self._waiting: list[RecordArray] = []
 
     @property
     def pending(self) -> bool:
@@ -35,36 +35,36 @@ class Appends:
         """Whether all records queued so far are on disk."""
         return self.durable >= self.turn
 
-    def lend(self, state: Any) -> None:
+    def copy_state_to_c(self, state: Any) -> None:
         """Hands the log over to the C event loop (csrc/turn/wake.h): copies the sequence numbers of the queued,
         submitted and durable writes, and the current segment's number, to the C struct `state`."""
         state.turn, state.flying, state.durable = self.turn, self.flying, self.durable
         state.segment, state.busy, state.n = self.segment, self.busy, 0
 
-    def take_back(self, state: Any) -> None:
+    def copy_state_from_c(self, state: Any) -> None:
         """Copies the log's state back from the C event loop: write sequence numbers and unsubmitted records."""
         self.turn, self.flying, self.durable = int(state.turn), int(state.flying), int(state.durable)
         if state.n:
-            self.add(Rows(state.recs, state.n, None))
+            self.add(RecordArray(state.recs, state.n, None))
 
-    def add(self, rows: Rows) -> None:
+    def add(self, rows: RecordArray) -> None:
         self._waiting.append(rows)
 
     def add_records(self, records: list[Record]) -> None:
-        array, keep = wal.records_array(records)
-        self.add(Rows(array, len(records), keep))
+        array, keep = wal.to_c_record_array(records)
+        self.add(RecordArray(array, len(records), keep))
 
-    def take(self) -> Rows | None:
+    def take_next_batch(self) -> RecordArray | None:
         """Returns the records for the next append, which the caller must submit."""
-        return self.rest or self._gathered()
+        return self.rest or self._concatenate_waiting()
 
-    def submit(self, rows: Rows) -> None:
+    def submit(self, rows: RecordArray) -> None:
         """Appends as many of the records as fit, and keeps the others as `rest`."""
-        fit = lib.nd_wal_append_fit(rows.array, rows.n, self._io.append_bytes_max())
-        self.rest = Rows(rows.array + fit, rows.n - fit, rows) if fit < rows.n else None
+        fit = lib.nd_wal_count_fitting_records(rows.array, rows.n, self._io.append_bytes_max())
+        self.rest = RecordArray(rows.array + fit, rows.n - fit, rows) if fit < rows.n else None
         self._submit(rows.array, fit)
 
-    def _gathered(self) -> Rows | None:
+    def _concatenate_waiting(self) -> RecordArray | None:
         """Returns all waiting records as one array. Records queued after this call belong to a later append."""
         waiting, self._waiting = self._waiting, []
         self.flying = self.turn
@@ -75,20 +75,20 @@ class Appends:
         for rows in waiting:
             ffi.memmove(array + at, rows.array, rows.n * ffi.sizeof("nd_wal_rec"))
             at += rows.n
-        return Rows(array, total, [rows.keep for rows in waiting])
+        return RecordArray(array, total, [rows.keep for rows in waiting])
 
     def _submit(self, array: Any, n: int) -> None:
         if not self._io.append(array, n, True):
             raise OSError(errno.ENOSPC, "no room even for the reserve", self._path)
         self.busy = True
-        self.follow_segment()
+        self.track_segment_change()
         self._wal_index.write(array, n, self.segment, self._io.append_off(), self.last)
 
-    def follow_segment(self) -> None:
+    def track_segment_change(self) -> None:
         """Notes when the log has moved on to a new segment."""
         segment = self._io.segment()
         if segment != self.segment:
             # Record the closed segment's highest index for each group. These may include entries that went into the new
             # segment, which can only delay the closed segment's deletion.
-            self._segments.close_segment(self.segment, wal.by_group(self.last), self._segment_bytes)
+            self._segments.close_segment(self.segment, wal.nonzero_values_by_group(self.last), self._segment_bytes)
             self.segment, self._segment_bytes = segment, self._io.stats().segment_bytes

@@ -20,20 +20,20 @@ from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import splits
 from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.multiraft.departed import Clear
-from nodedb_node.multiraft.exchange import Exchange, Machine
+from nodedb_node.multiraft.exchange import RaftOutbox, StateMachine
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
 from nodedb_node.multiraft.splits import Pairs, SplitTable
-from nodedb_node.native.splits import Split, SplitEngine
+from nodedb_node.native.splits import AppliedSplit, SplitEngine
 from nodedb_node.native.wal import GROUPS_MAX, Record, WalIndex
 from nodedb_node.raft.messages import LEADER, NOBODY, AppendEntries, Micros, ReplicaId, RequestVote, Restored
 
 
-class Owner(NamedTuple):
-    """The parts of the worker's log that Children uses."""
+class LogAccess(NamedTuple):
+    """The parts of the worker's log that ChildGroups uses."""
 
     multi: MultiRaft
     wal_index: WalIndex
-    exchange: Exchange
+    exchange: RaftOutbox
     groups: list[GroupId]  # the worker's groups; each split appends its new group
     write: Callable[[list[Record]], None]  # queues log records; no checkpoint begins until they are durable
     clear: Clear
@@ -41,10 +41,10 @@ class Owner(NamedTuple):
     now_us: Callable[[], Micros]
 
 
-class Children:
+class ChildGroups:
     """Tracks the splits of one worker's groups, and starts the new (child) groups."""
 
-    def __init__(self, owner: Owner, machine: Machine, table: SplitTable) -> None:
+    def __init__(self, owner: LogAccess, machine: StateMachine, table: SplitTable) -> None:
         self.table = table
         self.known = dict(table.own)  # all splits known to be committed: new group → its first vShard
         self.dormant: set[GroupId] = set()
@@ -58,7 +58,7 @@ class Children:
         # By group: the last log index when its replica finished recovering from a data loss.
         self._whole_at: dict[GroupId, int] = {}
         for child in table.own.keys() - set(owner.groups):
-            self._empty(GroupId(child))
+            self._schedule_empty_start(GroupId(child))
 
     @property
     def settled(self) -> bool:
@@ -66,12 +66,12 @@ class Children:
 
     # ---- proposing a split ----
 
-    def propose(self, child: int, first: int) -> bool:
+    def propose_split(self, child: int, first: int) -> bool:
         """Asks the engine to propose splitting off group `child` at vShard `first`. Returns False unless this worker
         leads the group being split, and no change of its members or leader is under way."""
         parent = self._parents.get(first)
-        if parent is None or first not in self.engine.rows(parent):
-            parent = self._parents[first] = self._holder(first)
+        if parent is None or first not in self.engine.stored_vshards(parent):
+            parent = self._parents[first] = self._group_of_vshard(first)
         raft = self._multi.raft(parent)
         index, configuration = raft.configs[-1]
         steady = index <= raft.commit and not configuration.outgoing and raft.transfer_to == NOBODY
@@ -79,19 +79,21 @@ class Children:
 
     # ---- the split is applied ----
 
-    def begin(self, split: Split) -> list[tuple[NodeNumber, LaneMessage]]:
+    def start_child_group(self, split: AppliedSplit) -> list[tuple[NodeNumber, LaneMessage]]:
         """Starts the new group of a split that the engine has applied. Returns the messages that arrived early."""
         self.known[split.child] = self.table.own[split.child] = split.first
         indexed, parent = self._owner.wal_index.group(split.parent), self._multi.peek(split.parent)
         if not splits.is_member(split, indexed, parent.node):
-            self.engine.empty(split.child)
-            self._empty(split.child)
+            self.engine.reset_applied(split.child)
+            self._schedule_empty_start(split.child)
             return []
         # Bar the new group's replica from voting (quarantine) if the parent's replica lost its data and had not
         # recovered before the split: it may have voted in the new group already, and forgotten that vote.
         quarantined = bool(parent.quarantine) or split.at <= self._whole_at.get(split.parent, 0)
         shared = split.parent in self._owner.exchange.shared
-        self._start(split.child, parent.replica, *splits.inherited(split, indexed, quarantined), shared)
+        self._start_replica(
+            split.child, parent.replica, *splits.inherited_child_state(split, indexed, quarantined), shared
+        )
         if parent.role is LEADER:
             self._multi.announce_commit(split.parent)
             self._multi.campaign(self._owner.now_us(), split.child)
@@ -101,7 +103,7 @@ class Children:
     def left_quarantine(self, group: GroupId) -> None:
         self._whole_at[group] = self._multi.raft(group).log.last_index
 
-    def takes(self, member: NodeNumber, message: LaneMessage) -> bool:
+    def accept_or_defer_message(self, member: NodeNumber, message: LaneMessage) -> bool:
         """Whether the message can be passed to Raft now. A new group's election may begin before its split is applied
         here, and a dropped vote would cost an election timeout, so early vote requests and appends are saved."""
         if isinstance(message, LaneHeartbeat | LaneAck):
@@ -114,35 +116,35 @@ class Children:
 
     # ---- splits that other members have applied ----
 
-    def hear(self, told: Pairs) -> None:
+    def on_reported_splits(self, told: Pairs) -> None:
         """Notes splits that another member reports as committed."""
         for child, first in told:
             self.known.setdefault(child, first)
-        self._follow()
+        self._route_reported_splits()
 
-    def look(self) -> None:
+    def resume_pending_splits(self) -> None:
         """Resumes postponed work on splits: routes commands to new groups that other members reported, and starts those
         that begin without rows. Call it when no log append is in flight."""
         if len(self.known) > len(self.table.own):
-            self._follow()
+            self._route_reported_splits()
         for child in sorted(self._emptied - self._clearing) if self.table.settled else ():
             if self.engine.has_rows(child):
                 self._clearing.add(child)
-                self._owner.clear(child, partial(self._cleared, child))
+                self._owner.clear(child, partial(self._on_rows_deleted, child))
             else:
                 self._emptied.remove(child)
                 self._early = {key: row for key, row in self._early.items() if key[0] != child}
-                self._start(child, ReplicaId(0), *splits.empty(child), shared=True)
+                self._start_replica(child, ReplicaId(0), *splits.empty_child_state(child), shared=True)
 
-    def _follow(self) -> None:
+    def _route_reported_splits(self) -> None:
         for child, first in self.known.items():
-            if child in self.table.own or not self.engine.route(child, first):
+            if child in self.table.own or not self.engine.update_routes(child, first):
                 continue
-            self._sleep(GroupId(child))
-            if self._is_blank(self._holder(first)):
-                self._narrow(GroupId(child))
+            self._add_placeholder_replica(GroupId(child))
+            if self._is_empty_replica(self._group_of_vshard(first)):
+                self._move_vshards_to_child(GroupId(child))
 
-    def _is_blank(self, group: GroupId) -> bool:
+    def _is_empty_replica(self, group: GroupId) -> bool:
         """Whether the replica's log is empty, and its rows are neither being replaced by a snapshot nor deleted."""
         busy = group in self._multi.transfers.installing or group in self._clearing or self._owner.is_clearing(group)
         return not busy and not self._multi.raft(group).log.last_index
@@ -151,48 +153,50 @@ class Children:
         """Prepares the group for a snapshot that was taken after a split, and so has only `vshards` vShards: hands the
         other vShards to the split's new groups. Returns False while the group has committed entries to apply, as the
         split may be among them. Raises OSError if this worker has not heard of the split yet."""
-        rows, raft = self.engine.rows(group), self._multi.raft(GroupId(group))
+        rows, raft = self.engine.stored_vshards(group), self._multi.raft(GroupId(group))
         beyond = {child: first for child, first in self.known.items() if first in rows[vshards:]}
         if len(rows) > vshards and rows[vshards] not in beyond.values():
             raise OSError(errno.EAGAIN, f"the snapshot of group {group} follows a split that is not known here")
         if beyond and raft.applied < raft.delivered:
             return False
         for child in beyond:
-            self._narrow(GroupId(child))
+            self._move_vshards_to_child(GroupId(child))
         return True
 
-    def _narrow(self, child: GroupId) -> None:
+    def _move_vshards_to_child(self, child: GroupId) -> None:
         self.table.own[child] = self.known[child]
-        self.engine.narrow(child, self.known[child])
-        self._empty(child)
+        self.engine.transfer_vshards_to_child(child, self.known[child])
+        self._schedule_empty_start(child)
 
-    def _empty(self, child: GroupId) -> None:
-        self._sleep(child)
+    def _schedule_empty_start(self, child: GroupId) -> None:
+        self._add_placeholder_replica(child)
         self._emptied.add(child)
 
-    def _cleared(self, child: GroupId, done: bool) -> None:
+    def _on_rows_deleted(self, child: GroupId, done: bool) -> None:
         self._clearing.remove(child)
         if done:
             self._machine.forget(child)
 
     # ---- Raft's replicas ----
 
-    def _holder(self, vshard: int) -> GroupId:
+    def _group_of_vshard(self, vshard: int) -> GroupId:
         """Returns the group that stores the vShard's rows on this worker."""
-        return next(group for group in self._owner.groups if vshard in self.engine.rows(group))
+        return next(group for group in self._owner.groups if vshard in self.engine.stored_vshards(group))
 
-    def _sleep(self, child: GroupId) -> None:
+    def _add_placeholder_replica(self, child: GroupId) -> None:
         """Adds a placeholder replica that takes no messages, unless the child group already has a replica here."""
         if child not in self._multi.groups():
             self.dormant.add(child)
-            self._add(child, ReplicaId(0), Restored(), shared=True)
+            self._add_replica(child, ReplicaId(0), Restored(), shared=True)
 
-    def _start(self, child: GroupId, replica: ReplicaId, records: list[Record], start: Restored, shared: bool) -> None:
+    def _start_replica(
+        self, child: GroupId, replica: ReplicaId, records: list[Record], start: Restored, shared: bool
+    ) -> None:
         self._owner.write(records)
         self.dormant.discard(child)
-        self._add(child, replica, start, shared)
+        self._add_replica(child, replica, start, shared)
 
-    def _add(self, child: GroupId, replica: ReplicaId, start: Restored, shared: bool) -> None:
+    def _add_replica(self, child: GroupId, replica: ReplicaId, start: Restored, shared: bool) -> None:
         now_us = self._owner.now_us()
         if child in self._multi.groups():
             self._multi.remove_group(now_us, child)

@@ -12,8 +12,8 @@ from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.native.wal import GROUPS_MAX
 
 
-class Commits:
-    """The commit queue of one process. The array that give() returns may be changed by the next call."""
+class CommitQueue:
+    """The commit queue of one process. The array that take_for_engine() returns may be changed by the next call."""
 
     def __init__(self, multi: MultiRaft) -> None:
         self._multi = multi
@@ -21,43 +21,45 @@ class Commits:
         self._noted = 0  # queued commits not yet given to the engine
         self._given = 0  # commits given to the engine, but not yet reported to Raft as applied
 
-    def note(self, group: int, first: int, last: int) -> None:
+    def enqueue(self, group: int, first: int, last: int) -> None:
         """Queues the group's committed entries first..last."""
-        self._room(self._noted + 1)
+        self._ensure_capacity(self._noted + 1)
         row = self._rows[self._noted]
         row.group, row.first, row.last = group, first, last
         self._noted += 1
 
     @property
-    def calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether every queued commit has been applied."""
         return not (self._noted or self._given)
 
-    def waits(self, group: int) -> bool:
+    def has_queued(self, group: int) -> bool:
         """Whether commits of the group are still queued for the engine."""
         return any(row.group == group for row in self._rows[0 : self._noted])
 
-    def give(self, records: Any = None, n: int = 0) -> tuple[Any, int]:
+    def take_for_engine(self, records: Any = None, n: int = 0) -> tuple[Any, int]:
         """Returns (nd_commit array, length) of all pending commits. The engine must apply them before any other call.
 
-        records: n durable records that bypassed Raft because no group had other members. MultiRaft.settle reports them
-        to Raft.
+        records: n durable records that bypassed Raft because no group had other members.
+        MultiRaft.record_bypassed_entries reports them to Raft.
         """
         assert not self._given, "commits were given and not applied"
         given, self._noted = self._noted, 0
         self._given = given
-        self._room(given + max(n, GROUPS_MAX))
+        self._ensure_capacity(given + max(n, GROUPS_MAX))
         if n:
-            return self._rows, given + lib.nd_wal_commits(records, n, self._rows + given)
-        return self._rows, given + lib.nd_fast_path_commits(self._multi.fast_path.handle, self._rows + given)
+            return self._rows, given + lib.nd_wal_commit_ranges(records, n, self._rows + given)
+        return self._rows, given + lib.nd_fast_path_take_committed_ranges(
+            self._multi.fast_path.handle, self._rows + given
+        )
 
-    def applied(self) -> None:
-        """Tells Raft that the engine has applied the commits that give() returned."""
+    def mark_applied(self) -> None:
+        """Tells Raft that the engine has applied the commits that take_for_engine() returned."""
         given, self._given = self._given, 0
         for row in self._rows[0:given]:
             self._multi.applied(GroupId(row.group), row.last)
 
-    def _room(self, count: int) -> None:
+    def _ensure_capacity(self, count: int) -> None:
         if count > self._cap:
             grown = ffi.new("nd_commit[]", 2 * count)
             ffi.memmove(grown, self._rows, self._cap * ffi.sizeof("nd_commit"))

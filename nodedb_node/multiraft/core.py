@@ -1,10 +1,10 @@
-"""Runs all Raft groups of one process. Pure: it takes messages, times and completions, and returns a Turn, which holds
-the groups' log records to write, messages to send and commits to apply.
+"""Runs all Raft groups of one process. Pure: it takes messages, times and completions, and returns a RaftOutput, which
+holds the groups' log records to write, messages to send and commits to apply.
 
-However many groups were active, a Turn sends each peer at most one frame immediately and one when its records are
+However many groups were active, a RaftOutput sends each peer at most one frame immediately and one when its records are
 durable. The log writes all waiting Turns in one append, and idle groups are not visited.
 
-Invariants: a message that depends on a group's records is sent only in the `after` of the Turn that holds those
+Invariants: a message that depends on a group's records is sent only in the `after` of the RaftOutput that holds those
 records. Groups are served in the order in which they became busy, at most groups_per_turn at a time, and heartbeats go
 out first.
 
@@ -23,22 +23,22 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.cluster import ClusterClock
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
-from nodedb_node.multiraft.fast_path import FastPath, Rafts, Turns
-from nodedb_node.multiraft.lanes import Inbound, Outbound
+from nodedb_node.multiraft.fast_path import FastPath, RaftStates, Turns
+from nodedb_node.multiraft.lanes import InboundHeartbeats, OutboundHeartbeats
 from nodedb_node.multiraft.messages import (
-    Doubt,
     GroupRecord,
     GroupStatus,
     LaneAck,
     LaneHeartbeat,
     LaneMessage,
-    Reason,
-    Turn,
+    LeaderDoubtReason,
+    RaftOutput,
+    StallReason,
 )
-from nodedb_node.multiraft.names import Names
+from nodedb_node.multiraft.names import MemberMap
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
-from nodedb_node.multiraft.snapshot.transfers import Transfers
+from nodedb_node.multiraft.snapshot.transfers import TransferManager
 from nodedb_node.multiraft.snapshot.work import Work
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
@@ -92,16 +92,16 @@ class GroupContacts:
     def __init__(
         self,
         group: GroupId,
-        inbound: Mapping[NodeNumber, Inbound],
-        outbound: Mapping[NodeNumber, Outbound],
-        names: Names,
+        inbound: Mapping[NodeNumber, InboundHeartbeats],
+        outbound: Mapping[NodeNumber, OutboundHeartbeats],
+        names: MemberMap,
     ) -> None:
         self._group, self._in, self._out, self._names = group, inbound, outbound, names
         self.raft: Raft | None = None
 
     def heard_us(self, leader: NodeNumber) -> Micros:
         lane = self._in.get(self._names.lane(self._group, leader))
-        return lane.counted_us(self._group, self._term()) if lane else 0
+        return lane.last_leader_contact_us(self._group, self._term()) if lane else 0
 
     def watched(self, leader: NodeNumber) -> bool:
         lane = self._in.get(self._names.lane(self._group, leader))
@@ -127,28 +127,28 @@ class MultiRaft:
         restored: Mapping[GroupId, tuple[ReplicaId, Restored]],
         rng: Rng,
         now_us: Micros,
-        names: Names | None = None,
+        names: MemberMap | None = None,
     ) -> None:
         self.config = config
         self.node = config.group.node
-        self.names = names or Names(self.node)
+        self.names = names or MemberMap(self.node)
         self.clock = ClusterClock()  # tracks the peers' clocks; the caller reads cluster time from it
         self.declines = False  # this process asks not to be given any leadership
         self.bundles = True  # every peer understands the C fast path's multi-group messages (bundle.py)
         self.declining: set[NodeNumber] = set()  # peers that asked not to be given any leadership
         self._rng = rng
         self.fast_path = FastPath(config.group, self.names)  # replicates steady-state groups in C
-        self._rafts = Rafts(self.fast_path, self._given_back)
+        self._rafts = RaftStates(self.fast_path, self._on_fast_path_release)
         self._terms: dict[GroupId, Term] = {}  # each group's term when last seen, to detect changes
-        self._out: dict[NodeNumber, Outbound] = {}
-        self._in: dict[NodeNumber, Inbound] = {}
+        self._out: dict[NodeNumber, OutboundHeartbeats] = {}
+        self._in: dict[NodeNumber, InboundHeartbeats] = {}
         self._up: dict[NodeNumber, int] = {}  # connected peers → their process generation
         self._busy: dict[GroupId, None] = {}  # groups that may have output, in the order they became busy
         self._deadlines: list[tuple[Micros, GroupId]] = []
         self._due: dict[GroupId, Micros] = {}  # each group's current deadline; other heap entries are stale
         self._beat_us: Micros = 0
         self._beat_now = False
-        self._was_busy = False  # the event loop has been blocked since the last tick (see beat_while_busy)
+        self._was_busy = False  # the event loop has been blocked since the last tick (see heartbeats_while_busy)
         self._catch_up_us: Micros = 0  # no deadline fires before this time, so that queued messages are read first
         self._stalled = self._resigned = False
         self._resign_us: Micros = NEVER  # when to give up all leaderships if the disk is still stalled
@@ -160,8 +160,14 @@ class MultiRaft:
         self._flying: deque[tuple[int, list[tuple[Raft, int]]]] = deque()
         self._lane_messages: dict[NodeNumber, list[LaneMessage]] = {}
         # Sends and receives snapshots. The code that does their disk I/O reports its results to this object.
-        self.transfers = Transfers(
-            config.snapshots, config.generation, self._rafts, self._touch, self._installed, now_us, self.names
+        self.transfers = TransferManager(
+            config.snapshots,
+            config.generation,
+            self._rafts,
+            self._mark_busy,
+            self._on_snapshot_installed,
+            now_us,
+            self.names,
         )
         for group, (replica, row) in restored.items():
             self.add_group(group, replica, row, now_us)
@@ -171,15 +177,17 @@ class MultiRaft:
     def add_group(self, group: GroupId, replica: ReplicaId, restored: Restored, now_us: Micros) -> None:
         """Adds a new or restored replica of the group to this process."""
         assert group not in self._rafts
-        config = msgspec.structs.replace(self.config.group, group=group, node=self.names.own(group), replica=replica)
+        config = msgspec.structs.replace(
+            self.config.group, group=group, node=self.names.own_member(group), replica=replica
+        )
         contacts = GroupContacts(group, self._in, self._out, self.names)
         raft = Raft(config, restored, contacts, self._rng, now_us)
         contacts.raft = raft
         self._rafts[group], self._terms[group] = raft, raft.term
-        self._lanes_changed(group)
-        self._arm(group, raft)
+        self._recheck_leader_confirmation(group)
+        self._schedule_deadline(group, raft)
         if raft.changed:
-            self._touch(group)  # mark the group as having output, to report if it is halted or removed
+            self._mark_busy(group)  # mark the group as having output, to report if it is halted or removed
 
     def remove_group(self, now_us: Micros, group: GroupId) -> None:
         """Removes the group's replica. The caller has already logged the removal (a tombstone record)."""
@@ -189,14 +197,14 @@ class MultiRaft:
             rows.pop(group, None)
         for lane in self._out.values():
             lane.drop(group)
-        self._lanes_changed(group)
+        self._recheck_leader_confirmation(group)
 
     def groups(self) -> Iterable[GroupId]:
         return self._rafts.keys()
 
     def raft(self, group: GroupId) -> Raft:
         """Returns the group's up-to-date Raft state, for reading only."""
-        return self._rafts.look(group)
+        return self._rafts.read_current_state(group)
 
     def peek(self, group: GroupId) -> Raft:
         """A cheaper raft(), valid only for role, term, leader, members and lease. Log positions may be stale."""
@@ -218,27 +226,32 @@ class MultiRaft:
         return answers
 
     def propose_config(self, now_us: Micros, group: GroupId, change: ConfigChange) -> Position | Refusal:
-        self._touch(group)
+        self._mark_busy(group)
         return self._rafts[group].propose_config(now_us, change)
 
     def transfer(self, now_us: Micros, group: GroupId, to: NodeNumber) -> Refusal | None:
-        self._touch(group)
+        self._mark_busy(group)
         return self._rafts[group].transfer(now_us, to)
 
     def campaign(self, now_us: Micros, group: GroupId) -> Refusal | None:
-        self._touch(group)
+        self._mark_busy(group)
         return self._rafts[group].campaign(now_us)
 
     def announce_commit(self, group: GroupId) -> None:
         """Makes the leader send its commit index to the members now, instead of with its next entry."""
         raft = self._rafts[group]
         raft.sends_due = raft.changed = True
-        self._touch(group)
+        self._mark_busy(group)
 
     def halt(self, group: GroupId, why: str) -> None:
         """Stops the group's local replica, and ends its leadership, because the caller cannot continue with it."""
         self._rafts[group].halt(why)
-        self._touch(group)
+        self._mark_busy(group)
+
+    def mark_replica_removed(self, now_us: Micros, group: GroupId) -> None:
+        """Treats the local replica as removed, because a leader has addressed its successor."""
+        self._rafts[group].retire(now_us)
+        self._mark_busy(group)
 
     # ---- groups on the C fast path ----
 
@@ -249,18 +262,18 @@ class MultiRaft:
         self._flying.append((self._number, []))
         return self._number
 
-    def hold(self, group: GroupId) -> bool:
+    def enter_fast_path(self, group: GroupId) -> bool:
         """Hands the group's replication to the C fast path if it is in a steady state. Returns whether it did."""
         if not self.bundles or group not in self._rafts or group in self._busy or self._stalled:
             return False
-        if self.fast_path.holds(group) or group in self.transfers.installing:
+        if self.fast_path.has_group(group) or group in self.transfers.installing:
             return False
         raft = self._rafts.peek(group)
         found = {ready: number for number, readies in self._flying for one, ready in readies if one is raft}
-        if not self.fast_path.hold(raft, [(found[ready], last) for ready, last in raft.pending]):
+        if not self.fast_path.try_add_group(raft, [(found[ready], last) for ready, last in raft.pending]):
             return False
         raft.pending.clear()
-        self._arm(group, raft)
+        self._schedule_deadline(group, raft)
         return True
 
     def propose_fast(self, records: Any, n: int) -> tuple[list[int], int]:
@@ -272,25 +285,27 @@ class MultiRaft:
         count = lib.nd_fast_path_propose(handle, records, n, turn, left)
         others = []
         for i in ffi.unpack(left, count) if count else ():
-            if not self.hold(records[i].group) or lib.nd_fast_path_propose(handle, records + i, 1, turn, left):
+            if not self.enter_fast_path(records[i].group) or lib.nd_fast_path_propose(
+                handle, records + i, 1, turn, left
+            ):
                 others.append(i)
         return others, turn
 
-    def _given_back(self, raft: Raft, turns: Turns) -> None:
+    def _on_fast_path_release(self, raft: Raft, turns: Turns) -> None:
         """Takes a group back from the C fast path, and arranges to tell Raft when each of its unfinished log writes
         (`turns`) becomes durable."""
         for number, last in turns:
             raft.number += 1
             raft.pending.append((raft.number, last))
             next(readies for turn, readies in self._flying if turn == number).append((raft, raft.number))
-        self._touch(raft.group)
+        self._mark_busy(raft.group)
 
     @property
     def connected(self) -> KeysView[NodeNumber]:
         """Returns the peers that are connected to this process."""
         return self._up.keys()
 
-    def reaches(self, group: GroupId, member: NodeNumber) -> bool:
+    def is_member_connected(self, group: GroupId, member: NodeNumber) -> bool:
         """Whether the member is connected to this process, or is this process."""
         lane = self.names.lane(group, member)
         return lane == self.node or lane in self._up
@@ -300,13 +315,13 @@ class MultiRaft:
         return self.names.lane(group, member) in self.declining
 
     @property
-    def calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no work is pending in Python. The C fast path may still have some."""
         if self._busy or self._lane_messages or self._beat_now or self._stalled or self.transfers.changed:
             return False
         return not any(readies for _, readies in self._flying)
 
-    def went_on(self, number: int, durable: int) -> None:
+    def sync_write_numbers(self, number: int, durable: int) -> None:
         """Catches up with the log writes that the C event loop made without Python. number: the sequence number of the
         newest write. durable: that of the newest durable write."""
         flying = self._flying
@@ -327,9 +342,9 @@ class MultiRaft:
             if node_of(message.sender) != node:
                 mark("multi-foreign-sender")
             elif isinstance(message, LaneHeartbeat):
-                self._heartbeat(now_us, peer, message)
+                self._on_heartbeat(now_us, peer, message)
             elif isinstance(message, LaneAck):
-                self._ack(now_us, peer, message)
+                self._on_heartbeat_ack(now_us, peer, message)
             elif (raft := rafts.get(message.group)) is not None:
                 if type(message) is RequestVote:
                     raft.raise_bound(self.clock.latest_ms)
@@ -337,7 +352,7 @@ class MultiRaft:
                 if raft.changed:
                     busy[message.group] = None
                 elif message.group not in busy:
-                    self._arm(message.group, raft)
+                    self._schedule_deadline(message.group, raft)
             else:
                 mark("multi-no-such-group")
 
@@ -361,7 +376,7 @@ class MultiRaft:
         """Notes that the log write with sequence number `number`, and all earlier writes, are durable."""
         assert self._durable <= number <= self._number
         self._durable = number
-        lib.nd_fast_path_durable(self.fast_path.handle, number)
+        lib.nd_fast_path_mark_durable(self.fast_path.handle, number)
         flying, rafts = self._flying, self._rafts
         while flying and flying[0][0] <= number:
             for raft, ready in flying.popleft()[1]:
@@ -371,10 +386,10 @@ class MultiRaft:
 
     def applied(self, group: GroupId, index: LogIndex) -> None:
         """Notes that the state machine has applied the group's entries up to `index`."""
-        if not self.fast_path.holds(group):
+        if not self.fast_path.has_group(group):
             self._rafts.peek(group).applied_to(index)
 
-    def _installed(self, group: GroupId, index: LogIndex) -> None:
+    def _on_snapshot_installed(self, group: GroupId, index: LogIndex) -> None:
         """Notes that the store now holds a snapshot of the group up to `index`."""
         raft = self._rafts[group]
         raft.applied_to(min(index, raft.delivered))  # ordinary replication may already have committed up to `index`
@@ -386,7 +401,7 @@ class MultiRaft:
         raft = self._rafts[group]
         return (raft.log.last_index, raft.term) if raft.is_alone() else None
 
-    def settle(self, group: GroupId, index: LogIndex) -> None:
+    def record_bypassed_entries(self, group: GroupId, index: LogIndex) -> None:
         """Updates a single-member group's Raft state with the entries up to `index`, which bypassed Raft and are
         already durable and applied."""
         self._rafts[group].settle(index)
@@ -429,35 +444,35 @@ class MultiRaft:
         """Notes that the connection to `peer` is up; `generation` is the peer's process generation."""
         before = self._up.get(peer)
         self._up[peer] = generation
-        lane = self._outbound(peer)
+        lane = self._outbound_heartbeats_for_peer(peer)
         restarted = lane.peer_generation not in (0, generation)
         lane.peer_generation = max(lane.peer_generation, generation)
         if restarted:
             self._peer_restarted(now_us, peer)
         self.transfers.peer_up(now_us, peer)
         if before is None:
-            for group, member in self._sending_to(peer):
+            for group, member in self._groups_replicating_to(peer):
                 self._rafts[group].reachable(now_us, member)
-                self._touch(group)
+                self._mark_busy(group)
             for group, raft in self._rafts.peek_all():
                 if raft.leader == NOBODY and (member := self.names.member(group, peer)):
                     raft.lane_up(now_us, member)
-                    self._touch(group)
+                    self._mark_busy(group)
         self._beat_now = True
 
     def lane_down(self, now_us: Micros, peer: NodeNumber) -> None:
         self._up.pop(peer, None)
         self.transfers.peer_down(now_us, peer)
-        for group, member in self._sending_to(peer):
+        for group, member in self._groups_replicating_to(peer):
             self._rafts[group].unreachable(member)
         self._out_of_contact(now_us, peer)
-        out = self._outbound(peer)
+        out = self._outbound_heartbeats_for_peer(peer)
         # Start the timeout for unanswered heartbeats, so that the quorums are checked again when it expires: for now,
         # the peer's last reply may be recent enough to count as contact.
         out.waits_us = out.waits_us or now_us
         lane = self._in.get(peer)
         if lane is not None and not lane.lost:
-            self._lane_lost(now_us, lane)
+            self._on_peer_connection_lost(now_us, lane)
 
     def lanes_moved(self, now_us: Micros, nodes: Container[int]) -> None:
         """Notes that these nodes have reassigned their groups to other worker processes, which are reached over other
@@ -465,8 +480,8 @@ class MultiRaft:
         for group, seen in self._rafts.peek_all():
             for member in [member for member in seen.members if self.names.node(member) in nodes]:
                 raft = self._rafts[group]  # indexing takes the group off the C fast path, which has the old route
-                self._led(group)
-                self._touch(group)
+                self._update_heartbeat_targets(group)
+                self._mark_busy(group)
                 raft.peer_restarted(now_us, member)
                 if self.names.lane(group, member) not in self._up:
                     raft.unreachable(member)
@@ -478,7 +493,7 @@ class MultiRaft:
         """Returns the latest time at which tick must be called, or None if there is no deadline."""
         self._drop_stale_deadlines()
         due_us: Micros = self._deadlines[0][0] if self._deadlines else NEVER
-        if not self._stalled and self._has_to_beat():
+        if not self._stalled and self._needs_heartbeats():
             due_us = 0 if self._beat_now else min(due_us, self._beat_us)
         silent_us: Micros = due_us - self.config.silence_us
         for lane in self._in.values():
@@ -496,7 +511,7 @@ class MultiRaft:
         due_us = min(due_us, self.fast_path.due_us())
         return None if due_us == NEVER else due_us
 
-    def _has_to_beat(self) -> bool:
+    def _needs_heartbeats(self) -> bool:
         for peer in self._up:
             lane = self._out.get(peer)
             if lane is not None and not lane.idle:
@@ -505,17 +520,17 @@ class MultiRaft:
 
     def tick(self, now_us: Micros) -> None:
         """Handles expired deadlines. Heartbeats come first, so that no group's work delays them."""
-        self._beat(now_us)
+        self._queue_heartbeats(now_us)
         if self._was_busy:
             self._was_busy, self._catch_up_us = False, now_us + 2 * self.config.group.heartbeat_us
         if now_us < self._catch_up_us:
             return  # run no timeouts yet: the event loop was blocked, and the peers' messages are still unread
         if self._resign_us <= now_us:
-            self._resign(now_us)
+            self._resign_all_leaderships(now_us)
         for lane in self._in.values():
             if not lane.lost and lane.heard_us + self.config.silence_us <= now_us:
                 mark("multi-lane-silent")
-                self._lane_lost(now_us, lane)
+                self._on_peer_connection_lost(now_us, lane)
         for peer, out in self._out.items():
             if out.waits_us and out.set and not out.silent and out.waits_us + self.config.silence_us <= now_us:
                 mark("multi-lane-unanswered")
@@ -529,15 +544,15 @@ class MultiRaft:
             _, group = heappop(self._deadlines)
             del self._due[group]
             self._rafts[group].tick(now_us)
-            self._touch(group)
+            self._mark_busy(group)
             self._drop_stale_deadlines()
 
-    def _resign(self, now_us: Micros) -> None:
+    def _resign_all_leaderships(self, now_us: Micros) -> None:
         self._resigned, self._resign_us = True, NEVER
         for group, raft in self._rafts.peek_all():
             if raft.role is Role.LEADER:
                 self._rafts[group].resign(now_us)
-                self._touch(group)
+                self._mark_busy(group)
 
     def _drop_stale_deadlines(self) -> None:
         rows = self._deadlines
@@ -546,27 +561,27 @@ class MultiRaft:
 
     # ---- collecting the groups' output ----
 
-    def take_turn(self, now_us: Micros) -> Turn | None:
+    def take_turn(self, now_us: Micros) -> RaftOutput | None:
         """Returns the groups' next output (log records, messages and commits), or None if there is none. Call it until
         it returns None, because one call serves at most groups_per_turn groups with output."""
         if self._beat_now:
-            self._beat(now_us)
+            self._queue_heartbeats(now_us)
         if not (self._busy or self._lane_messages or self.transfers.changed):
             return None
-        out = _Gathered(self._lane_messages)
+        out = _TurnBuilder(self._lane_messages)
         self._lane_messages = {}
         if self.transfers.changed:
-            self._take_transfers(now_us, out)
+            self._collect_snapshot_work(now_us, out)
         while self._busy and not out.readies:  # continue until some group has produced output
-            self._serve(now_us, out)
+            self._collect_busy_groups(now_us, out)
         if not (out.readies or out.free or out.bulk or out.work or out.committed):
             return None
         self._number += 1
         self._flying.append((self._number, out.readies))
         lists = (out.records, out.free, out.after, out.committed, out.bulk, out.work, out.events)
-        return Turn(self._number, *lists)
+        return RaftOutput(self._number, *lists)
 
-    def _serve(self, now_us: Micros, out: "_Gathered") -> None:
+    def _collect_busy_groups(self, now_us: Micros, out: "_TurnBuilder") -> None:
         """Collects the output of the groups that have waited longest, at most groups_per_turn of them."""
         busy, self._busy = self._busy, {}
         if len(busy) > self.config.groups_per_turn:
@@ -579,47 +594,49 @@ class MultiRaft:
             raft = rafts[group]
             ready = raft.take_ready()
             if ready is not None:
-                self._gather(now_us, out, group, raft, ready)
+                self._collect_group_output(now_us, out, group, raft, ready)
             if raft.term != terms[group]:
-                self._lanes_changed(group)
-            self._arm(group, raft)
+                self._recheck_leader_confirmation(group)
+            self._schedule_deadline(group, raft)
 
-    def _take_transfers(self, now_us: Micros, out: "_Gathered") -> None:
+    def _collect_snapshot_work(self, now_us: Micros, out: "_TurnBuilder") -> None:
         out.work, out.committed = self.transfers.take(now_us, out.bulk)
 
-    def _gather(self, now_us: Micros, out: "_Gathered", group: GroupId, raft: Raft, ready: Ready) -> None:
+    def _collect_group_output(
+        self, now_us: Micros, out: "_TurnBuilder", group: GroupId, raft: Raft, ready: Ready
+    ) -> None:
         out.readies.append((raft, ready.number))
         for record in ready.records:
             out.records.append(GroupRecord(group, record))
         if ready.committed is not None:
             committed = (group, *ready.committed)
-            if not self.transfers.installing or not self.transfers.hold(committed):
+            if not self.transfers.installing or not self.transfers.defer_commits(committed):
                 out.committed.append(committed)
         for message in ready.free:
             out.free.setdefault(self.names.lane(group, message.receiver), []).append(message)
         for message in ready.after:
             out.after.setdefault(self.names.lane(group, message.receiver), []).append(message)
         for event in ready.events:
-            self._note(now_us, group, event)
+            self._handle_event(now_us, group, event)
             out.events.append((group, event))
         for wanted in ready.snapshots:
-            self.transfers.wanted(now_us, raft, self.names.lane(group, wanted.node))
+            self.transfers.request_snapshot(now_us, raft, self.names.lane(group, wanted.node))
 
-    def _note(self, now_us: Micros, group: GroupId, event: Event) -> None:
+    def _handle_event(self, now_us: Micros, group: GroupId, event: Event) -> None:
         if isinstance(event, RoleChanged | ConfigurationChanged):
             if isinstance(event, RoleChanged) and event.role is Role.LEADER:
                 self.clock.follow(event.bound)
-            self._led(group)
-            self.transfers.led(now_us, self._rafts[group])
+            self._update_heartbeat_targets(group)
+            self.transfers.stop_outdated_transfers(now_us, self._rafts[group])
         elif isinstance(event, SnapshotOffered):
-            self.transfers.announced(now_us, event.offer)
+            self.transfers.on_install_snapshot(now_us, event.offer)
         elif isinstance(event, QuarantineChanged | Halted):
-            self._lanes_changed(group)
+            self._recheck_leader_confirmation(group)
 
-    def _touch(self, group: GroupId) -> None:
+    def _mark_busy(self, group: GroupId) -> None:
         self._busy[group] = None
 
-    def _arm(self, group: GroupId, raft: Raft) -> None:
+    def _schedule_deadline(self, group: GroupId, raft: Raft) -> None:
         """Puts the group's next deadline into the heap, unless it is already there."""
         due = raft.next_deadline_us()
         if due is None:
@@ -630,18 +647,18 @@ class MultiRaft:
 
     # ---- peer connections and heartbeats ----
 
-    def _outbound(self, peer: NodeNumber) -> Outbound:
+    def _outbound_heartbeats_for_peer(self, peer: NodeNumber) -> OutboundHeartbeats:
         if peer not in self._out:
-            self._out[peer] = Outbound(peer)
+            self._out[peer] = OutboundHeartbeats(peer)
         return self._out[peer]
 
-    def _sending_to(self, peer: NodeNumber) -> list[tuple[GroupId, NodeNumber]]:
+    def _groups_replicating_to(self, peer: NodeNumber) -> list[tuple[GroupId, NodeNumber]]:
         """Returns (group, member) for groups led here that replicate to `peer`, including removed members that have not
         been told yet."""
         found = ((group, raft, self.names.member(group, peer)) for group, raft in self._rafts.peek_all())
         return [(group, member) for group, raft, member in found if member in raft.peers]
 
-    def _led(self, group: GroupId) -> None:
+    def _update_heartbeat_targets(self, group: GroupId) -> None:
         """Updates which peers get heartbeats for the group, after a change of its role, term or members."""
         raft = self._rafts.peek(group)
         led = [self.names.lane(group, member) for member in raft.members] if raft.role == Role.LEADER else []
@@ -650,110 +667,116 @@ class MultiRaft:
                 lane.drop(group)
         for peer in led:
             if peer != self.node:
-                self._outbound(peer).put(group, raft.term)
+                self._outbound_heartbeats_for_peer(peer).put(group, raft.term)
                 self._beat_now = True
 
-    def _lanes_changed(self, group: GroupId) -> None:
+    def _recheck_leader_confirmation(self, group: GroupId) -> None:
         """Re-evaluates whether this process's heartbeat acknowledgements may extend the lease of the group's leader."""
         if group in self._rafts:
             self._terms[group] = self._rafts.peek(group).term
         for lane in self._in.values():
-            lane.judge(group, self._judge)
+            lane.recheck_leader(group, self._reason_to_doubt_leader)
 
-    def _judge(self, group: GroupId, term: Term) -> tuple[Doubt, Term] | None:
+    def _reason_to_doubt_leader(self, group: GroupId, term: Term) -> tuple[LeaderDoubtReason, Term] | None:
         if group not in self._rafts:
-            return Doubt.ABSENT, 0
+            return LeaderDoubtReason.ABSENT, 0
         raft = self._rafts.peek(group)
         if raft.quarantine or raft.halted:
-            return Doubt.UNFIT, raft.term
-        return (Doubt.TERM, raft.term) if raft.term != term else None
+            return LeaderDoubtReason.UNFIT, raft.term
+        return (LeaderDoubtReason.TERM, raft.term) if raft.term != term else None
 
-    def _beat(self, now_us: Micros) -> None:
+    def _queue_heartbeats(self, now_us: Micros) -> None:
         """Queues heartbeats, if they are due, for all connected peers that are members of groups led here."""
         if self._stalled or not (self._beat_now or now_us >= self._beat_us):
             return
         self._beat_now = False
         self._beat_us = now_us + self.config.group.heartbeat_us
-        for peer, beat in self._heartbeats(now_us).items():
+        for peer, beat in self._build_heartbeats(now_us).items():
             self._lane_messages.setdefault(peer, []).append(beat)
 
-    def beat_while_busy(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
+    def heartbeats_while_busy(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
         """Returns heartbeats to send while the event loop is blocked, so that followers start no election. The replies
         are read only afterwards, so no lease is extended meanwhile, and deadlines are postponed until then."""
         self._was_busy = True
-        return {} if self._stalled else self._heartbeats(now_us)
+        return {} if self._stalled else self._build_heartbeats(now_us)
 
-    def _heartbeats(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
+    def _build_heartbeats(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
         row = (now_us, self.node, self.config.generation, self.config.group.election_min_us)
-        lanes = {peer: self._outbound(peer) for peer in self._up}
-        return {peer: lane.beat(*row, self.clock.told_ms(now_us)) for peer, lane in lanes.items() if not lane.idle}
+        lanes = {peer: self._outbound_heartbeats_for_peer(peer) for peer in self._up}
+        return {
+            peer: lane.build_heartbeat(*row, self.clock.own_time_ms(now_us))
+            for peer, lane in lanes.items()
+            if not lane.idle
+        }
 
-    def _heartbeat(self, now_us: Micros, peer: NodeNumber, beat: LaneHeartbeat) -> None:
+    def _on_heartbeat(self, now_us: Micros, peer: NodeNumber, beat: LaneHeartbeat) -> None:
         # A group with pending output may have just voted for another node. The acknowledgement must then not confirm
         # the sender as that group's leader.
         for group in self._busy:
             raft = self._rafts.peek(group)
             if raft.term != self._terms[group] or raft.quarantine or raft.halted:
-                self._lanes_changed(group)
-        lane = self._in.setdefault(peer, Inbound(peer, self.config.group.fence_us))
-        own = (self.node, self.config.generation, self.clock.told_ms(now_us))
-        ack, left, fresh = lane.take(now_us, beat, own, self._judge)
-        self.clock.hear(self.names.node(peer), beat.wall_ms, now_us)
+                self._recheck_leader_confirmation(group)
+        lane = self._in.setdefault(peer, InboundHeartbeats(peer, self.config.group.fence_us))
+        own = (self.node, self.config.generation, self.clock.own_time_ms(now_us))
+        ack, left, fresh = lane.take(now_us, beat, own, self._reason_to_doubt_leader)
+        self.clock.record_reading(self.names.node(peer), beat.wall_ms, now_us)
         if fresh and peer in self._out and self._out[peer].peer_generation not in (0, beat.generation):
             self._peer_restarted(now_us, peer)
         for rank, group in enumerate(left):
-            self._group_lost(now_us, peer, group, rank)
+            self._on_leader_lost(now_us, peer, group, rank)
         if ack is not None and not self._stalled:  # an ack would keep the leader's lease alive; send none while stalled
             answer = msgspec.structs.replace(ack, declines=True) if self.declines else ack
             self._lane_messages.setdefault(peer, []).append(answer)
-            if self._beat_us - now_us < self.config.group.heartbeat_us // 2 and self._has_to_beat():
+            if self._beat_us - now_us < self.config.group.heartbeat_us // 2 and self._needs_heartbeats():
                 self._beat_now = True  # our heartbeat is due soon; sending it with the ack saves a wake-up
 
-    def _ack(self, now_us: Micros, peer: NodeNumber, ack: LaneAck) -> None:
+    def _on_heartbeat_ack(self, now_us: Micros, peer: NodeNumber, ack: LaneAck) -> None:
         if ack.to_generation != self.config.generation:
             mark("multi-ack-of-other-generation")
             return
-        lane = self._outbound(peer)
+        lane = self._outbound_heartbeats_for_peer(peer)
         known = lane.peer_generation
         doubts = lane.ack(ack)
         (self.declining.add if ack.declines else self.declining.discard)(peer)
-        self.clock.hear(self.names.node(peer), ack.wall_ms, now_us, 0 if doubts is None else lane.acked_sent_us)
+        self.clock.record_reading(
+            self.names.node(peer), ack.wall_ms, now_us, 0 if doubts is None else lane.acked_sent_us
+        )
         if known not in (0, lane.peer_generation):
             self._peer_restarted(now_us, peer)
         if doubts is None:
             return
         for group, _, term in doubts:
-            self._doubted(now_us, peer, group, term)
+            self._on_leadership_doubted(now_us, peer, group, term)
 
-    def _doubted(self, now_us: Micros, peer: NodeNumber, group: GroupId, term: Term) -> None:
+    def _on_leadership_doubted(self, now_us: Micros, peer: NodeNumber, group: GroupId, term: Term) -> None:
         """Handles a peer that has the group at a different term than this leader, or has no replica (term 0)."""
         raft = self._rafts.get(group)
         if raft is not None and (member := self.names.member(group, peer)):
             raft.lane_exception(now_us, member, term)
             if raft.role is Role.LEADER:  # still the leader, but this peer's acks do not count towards the quorum
                 raft.lane_lost(now_us, member)
-            self._touch(group)
+            self._mark_busy(group)
 
     def _peer_restarted(self, now_us: Micros, peer: NodeNumber) -> None:
         mark("multi-peer-restarted")
-        for group, member in self._sending_to(peer):
+        for group, member in self._groups_replicating_to(peer):
             self._rafts[group].peer_restarted(now_us, member)
-            self._touch(group)
+            self._mark_busy(group)
 
-    def _lane_lost(self, now_us: Micros, lane: Inbound) -> None:
+    def _on_peer_connection_lost(self, now_us: Micros, lane: InboundHeartbeats) -> None:
         """Marks the connection as lost, and starts staggered election timers in the groups that its peer leads."""
         lane.lost = True
         for rank, group in enumerate(sorted(lane.set)):
-            self._group_lost(now_us, lane.peer, group, rank)
+            self._on_leader_lost(now_us, lane.peer, group, rank)
 
     def _out_of_contact(self, now_us: Micros, peer: NodeNumber) -> None:
         """Handles an unresponsive peer: each locally led group with a member there keeps checking that it still has a
         quorum (Raft's CheckQuorum), until all voters respond again."""
-        for group in list(self._outbound(peer).set):
+        for group in list(self._outbound_heartbeats_for_peer(peer).set):
             self._rafts[group].lane_lost(now_us, self.names.member(group, peer))
-            self._touch(group)
+            self._mark_busy(group)
 
-    def _group_lost(self, now_us: Micros, peer: NodeNumber, group: GroupId, rank: int) -> None:
+    def _on_leader_lost(self, now_us: Micros, peer: NodeNumber, group: GroupId, rank: int) -> None:
         raft = self._rafts.get(group)
         if raft is None or not (member := self.names.member(group, peer)):
             return
@@ -762,18 +785,18 @@ class MultiRaft:
             config = self.config.group
             rank += (config.election_max_us - config.election_min_us) // max(1, config.rank_us)
         raft.lane_lost(now_us, member, rank)
-        self._touch(group)
+        self._mark_busy(group)
 
     # ---- status ----
 
     def status(self, group: GroupId) -> GroupStatus:
-        raft = self._rafts.look(group)
+        raft = self._rafts.read_current_state(group)
         last = raft.log.last_index
         lag = {peer: max(0, last - progress.match) for peer, progress in raft.peers.items()}
         position = (raft.role, raft.term, raft.leader, raft.commit, raft.applied, last)
-        return GroupStatus(group, *position, lag, self._reason(raft), self._spare(raft))
+        return GroupStatus(group, *position, lag, self._stall_reason(raft), self._voters_beyond_majority(raft))
 
-    def copies(self) -> int:
+    def guaranteed_follower_copies(self) -> int:
         """Returns how many followers are sure to have each committed entry: the minimum over all groups."""
         found = []
         for _, raft in self._rafts.peek_all():
@@ -781,7 +804,7 @@ class MultiRaft:
             found += [len(half) // 2 for half in (configuration.voters, configuration.outgoing) if half]
         return min(found, default=0)
 
-    def _spare(self, raft: Raft) -> int | None:
+    def _voters_beyond_majority(self, raft: Raft) -> int | None:
         """Returns how many more voters respond than a majority needs (in a joint configuration, the smaller of the two
         counts), or None if this replica is not the leader."""
         if raft.role is not Role.LEADER:
@@ -789,31 +812,31 @@ class MultiRaft:
         halves = [(raft.voter_peers, raft.voter_self)]
         if raft.outgoing_peers or raft.outgoing_self:
             halves.append((raft.outgoing_peers, raft.outgoing_self))
-        return max(0, min(self._above_majority(raft.group, peers, here) for peers, here in halves))
+        return max(0, min(self._voters_above_majority(raft.group, peers, here) for peers, here in halves))
 
-    def _above_majority(self, group: GroupId, peers: Sequence[Progress], here: bool) -> int:
+    def _voters_above_majority(self, group: GroupId, peers: Sequence[Progress], here: bool) -> int:
         # Count only peers that have acknowledged entries (match > 0). Until a restarted peer has replied, it may be
         # quarantined (barred from voting because it may have lost data).
         up = (peer for peer in peers if self.names.lane(group, peer.node) in self._up)
         answering = sum(peer.match > 0 and not peer.quarantine for peer in up)
         return answering + here - ((len(peers) + here) // 2 + 1)
 
-    def _reason(self, raft: Raft) -> Reason:
+    def _stall_reason(self, raft: Raft) -> StallReason:
         if raft.halted:
-            return Reason.HALTED
+            return StallReason.HALTED
         if raft.removed or not raft.members:
-            return Reason.ELSEWHERE
+            return StallReason.ELSEWHERE
         if raft.quarantine:
-            return Reason.QUARANTINED
+            return StallReason.QUARANTINED
         if raft.leader == NOBODY:
-            return Reason.NO_LEADER
+            return StallReason.NO_LEADER
         if self._stalled:
-            return Reason.DISK
-        return Reason.APPLYING if raft.applied < raft.commit else Reason.MOVES
+            return StallReason.DISK
+        return StallReason.APPLYING if raft.applied < raft.commit else StallReason.MOVES
 
 
-class _Gathered:
-    """Accumulates the log records, messages and commits of all groups for one round of output (a Turn)."""
+class _TurnBuilder:
+    """Accumulates the log records, messages and commits of all groups for one round of output (a RaftOutput)."""
 
     __slots__ = ("after", "bulk", "committed", "events", "free", "readies", "records", "work")
 

@@ -11,7 +11,7 @@ from functools import partial
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.exchange import Machine
+from nodedb_node.multiraft.exchange import StateMachine
 from nodedb_node.raft.messages import Micros, Restored
 
 REST_US = 10_000_000  # delay before a removed replica's rows are deleted; if re-added sooner, it keeps them
@@ -20,10 +20,10 @@ Clear = Callable[[GroupId, Callable[[bool], None]], None]
 """Deletes a group's rows. Calls back with True once that is durable, or with False if it cannot be done now."""
 
 
-class Departed:
+class RemovedReplicas:
     """Tracks the replicas that were removed from this process, until their rows are deleted."""
 
-    def __init__(self, multi: MultiRaft, machine: Machine | None, clear: Clear, gone: Iterable[GroupId]) -> None:
+    def __init__(self, multi: MultiRaft, machine: StateMachine | None, clear: Clear, gone: Iterable[GroupId]) -> None:
         """gone: groups that have a tombstone in the log and no rows in the store."""
         self._multi, self._machine, self._clear = multi, machine, clear
         self._due: dict[GroupId, Micros] = {}  # removed replicas that still have their rows, and when to delete them
@@ -37,24 +37,31 @@ class Departed:
         """Whether any cleanup is pending."""
         return bool(self._due or self._buried or self._cleared)
 
-    def removed(self, now_us: Micros, group: GroupId) -> None:
+    def schedule_cleanup(self, now_us: Micros, group: GroupId) -> None:
         """Schedules the cleanup of a replica that was told that it is no longer a member."""
         if group not in self.places:
-            self._due[group] = now_us + REST_US
+            self._due.setdefault(group, now_us + REST_US)
 
-    def is_clearing(self, group: GroupId) -> bool:
+    def discard(self, group: GroupId) -> None:
+        """Deletes the damaged rows of a removed replica without the usual delay."""
+        if group not in self.places:
+            self._due[group] = 0
+        elif self.places[group]:  # the damage was found after the replica had left
+            self.places[group], self._buried[group] = False, 0
+
+    def is_deleting_rows(self, group: GroupId) -> bool:
         return not self.places.get(group, True)
 
-    def renewed(self, group: GroupId) -> None:
+    def on_replica_replaced(self, group: GroupId) -> None:
         """Forgets the old replica, because a new one has replaced it."""
         self._due.pop(group, None)
         self.places.pop(group, None)
 
-    def due(self, now_us: Micros) -> list[GroupId]:
+    def groups_due_for_tombstone(self, now_us: Micros) -> list[GroupId]:
         """Returns the groups whose removal should now be logged (as a tombstone record)."""
         return [group for group, due_us in self._due.items() if now_us >= due_us]
 
-    def bury(self, now_us: Micros, group: GroupId) -> int:
+    def on_tombstone_queued(self, now_us: Micros, group: GroupId) -> int:
         """Notes that the group's removal record goes into the next append. Returns that write's sequence number."""
         del self._due[group]
         self.places[group] = False
@@ -62,7 +69,7 @@ class Departed:
         self._buried[group] = turn = self._multi.open_turn()
         return turn
 
-    def go_on(self, now_us: Micros, durable: int) -> list[GroupId]:
+    def advance_cleanup(self, now_us: Micros, durable: int) -> list[GroupId]:
         """Starts deleting the rows of replicas whose removal is now durable. Returns the groups whose deletion has
         finished, where a new replica may start. Call it when no log append is in flight; `durable` is the sequence
         number of the newest durable log write."""
@@ -70,7 +77,7 @@ class Departed:
             del self._buried[group]
             if self._machine is not None:
                 self._machine.clears(group)
-            self._clear(group, partial(self._ended, group))
+            self._clear(group, partial(self._on_rows_deleted, group))
         free, self._cleared = self._cleared, set()
         for group in free:
             replica = self._multi.peek(group).replica
@@ -79,7 +86,7 @@ class Departed:
             self.places[group] = True
         return sorted(free)
 
-    def _ended(self, group: GroupId, done: bool) -> None:
+    def _on_rows_deleted(self, group: GroupId, done: bool) -> None:
         if done:
             assert self._machine is not None, "nobody else is a member of its groups"
             # The engine must forget the group before the next checkpoint, which would otherwise record the deleted rows

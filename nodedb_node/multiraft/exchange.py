@@ -2,7 +2,7 @@
 in-memory log (the "tail").
 
 Invariants: an entry is in the tail before it is sent or applied. A message that depends on records is sent only when
-they are durable (`durable`). The engine learns of changes in leadership (service.py) before any message is sent. A
+they are durable. The engine learns of changes in leadership (service.py) before any message is sent. A
 group is `shared` from the moment its configuration names other members until the process exits. Raft makes all the
 decisions.
 """
@@ -15,16 +15,16 @@ from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.messages import LaneMessage, Turn
-from nodedb_node.multiraft.service import Service
+from nodedb_node.multiraft.messages import LaneMessage, RaftOutput
+from nodedb_node.multiraft.service import LeaderTracker
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.wal_records import KIND_TO_WAL
-from nodedb_node.native.wake import Left
+from nodedb_node.native.wake import UnhandledMessage
 from nodedb_node.raft.messages import Append, ConfigurationChanged, LogIndex, Micros, Reset
 from nodedb_node.rpc.frame import Kind
 
 
-class Machine(Protocol):
+class StateMachine(Protocol):
     """The engine methods that groups with other members need (native.engine.Engine)."""
 
     def share(self, group: int, shared: bool) -> None: ...
@@ -36,40 +36,41 @@ class Machine(Protocol):
     def installed(self, group: int, index: int, term: int) -> None: ...
     def clears(self, group: int) -> None: ...
     def forget(self, group: int) -> None: ...
+    def stopped_at(self, group: int) -> int: ...
 
     @property
     def handle(self) -> Any:
         """Returns the pointer to the engine's C struct, nd_engine."""
 
 
-class Members(Protocol):
+class MemberConnections(Protocol):
     """The worker's connections to the other members."""
 
     def send(self, member: NodeNumber, kind: Kind, body: bytes) -> None:
-        """Sends a frame body made by wire.frames. Drops it if the connection is down or its queue is full."""
+        """Sends a frame body made by wire.encode_frames. Drops it if the connection is down or its queue is full."""
 
     def send_bundle(self, member: NodeNumber, kind: Kind, body: bytes) -> None:
         """Like send, for a multi-group message made by bundle.py."""
 
     def send_snapshot(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None: ...
 
-    def mail_left(self, mail: Left) -> None:
+    def mail_left(self, mail: UnhandledMessage) -> None:
         """Handles a forwarded client request or reply that the C code left to Python."""
 
 
-class Exchange:
+class RaftOutbox:
     """The outgoing messages and new entries of one worker's log."""
 
     def __init__(
-        self, multi: MultiRaft, machine: Machine | None, older: Callable[[int, LogIndex, LogIndex], bytes]
+        self, multi: MultiRaft, machine: StateMachine | None, older: Callable[[int, LogIndex, LogIndex], bytes]
     ) -> None:
         """older(group, first, last) reads entries from the log files, encoded for sending. It returns b"" if some have
         been compacted away."""
-        self.service = Service(multi, self._serve)
+        self.service = LeaderTracker(multi, self._set_engine_leader)
         self.shared = self.service.groups
         self.reset_turn = 0  # sequence number of the newest write that resets a group's log (snapshot or split)
         self._multi, self._machine, self._older = multi, machine, older
-        self._members: Members | None = None
+        self._members: MemberConnections | None = None
         self._out: dict[NodeNumber, list[LaneMessage]] = {}
         self._bulk: list[tuple[NodeNumber, Sequence[snapshot.Message]]] = []
         # Outgoing messages that wait for a log write to become durable, as (its sequence number, messages by peer).
@@ -77,14 +78,14 @@ class Exchange:
         self._appended: list[tuple[GroupId, Append]] = []  # entries not yet copied to the engine's in-memory log
         self._read: dict[tuple[int, LogIndex, LogIndex], bytes] = {}  # cache of entries read from disk for one send
         for group in multi.groups():
-            self._configured(group)
+            self._on_configuration_changed(group)
 
-    def connect(self, members: Members) -> None:
+    def connect(self, members: MemberConnections) -> None:
         self._members = members
 
     # ---- the groups' output ----
 
-    def take(self, turn: Turn) -> None:
+    def queue_output(self, turn: RaftOutput) -> None:
         """Queues the groups' outgoing messages for sending, and their new entries for the engine's in-memory log."""
         for row in turn.records:
             if type(row.record) is Append and row.group in self.shared:
@@ -95,14 +96,14 @@ class Exchange:
                 self._machine.installed(row.group, row.record.index, row.record.term)
         for group, event in turn.events:
             if type(event) is ConfigurationChanged:
-                self._configured(group)
-        self.service.take(turn)
-        self._gather(turn.free)
+                self._on_configuration_changed(group)
+        self.service.note_leader_changes(turn)
+        self._queue_messages(turn.free)
         if turn.after:
             self._held.append((turn.number, turn.after))
         self._bulk += turn.bulk.items()
 
-    def _configured(self, group: GroupId) -> None:
+    def _on_configuration_changed(self, group: GroupId) -> None:
         raft = self._multi.peek(group)
         alone = raft.members.keys() == {raft.node} or (not raft.members and raft.halted)
         if group not in self.shared and not alone:
@@ -114,19 +115,19 @@ class Exchange:
         self._machine.share(group, True)
         self.service.add(group)
 
-    def _gather(self, messages: dict[NodeNumber, list[LaneMessage]]) -> None:
+    def _queue_messages(self, messages: dict[NodeNumber, list[LaneMessage]]) -> None:
         for member, rows in messages.items():
             self._out.setdefault(member, []).extend(rows)
 
-    def durable(self, number: int) -> None:
+    def release_durable_messages(self, number: int) -> None:
         """Releases the messages that waited for log write `number`, or an earlier one, to become durable."""
         while self._held and self._held[0][0] <= number:
-            self._gather(self._held.popleft()[1])
+            self._queue_messages(self._held.popleft()[1])
 
     @property
-    def calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether nothing waits to be sent, copied to the engine's in-memory log or reported to the engine."""
-        return not (self._out or self._bulk or self._held or self._appended) and self.service.calm
+        return not (self._out or self._bulk or self._held or self._appended) and self.service.is_idle
 
     def keep(self) -> None:
         """Copies entries received from a leader, and entries that Raft itself created, to the engine's in-memory copy
@@ -144,7 +145,7 @@ class Exchange:
         """Sends all messages that are ready, in one frame per traffic class and member if they fit."""
         if self._appended:
             self.keep()
-        self.service.tell(now_us)
+        self.service.update_engine(now_us)
         if not (self._out or self._bulk):
             return
         out, self._out = self._out, {}
@@ -152,7 +153,7 @@ class Exchange:
         if self._members is None:
             return  # there are no connections yet; Raft retries requests that get no reply
         for member, messages in out.items():
-            for kind, body in wire.frames(messages, self.fill):
+            for kind, body in wire.encode_frames(messages, self.copy_entries):
                 self._members.send(member, kind, body)
         for member, rows in bulk:
             self._members.send_snapshot(member, rows)
@@ -160,17 +161,17 @@ class Exchange:
     def send_heartbeat(self, member: NodeNumber, beat: LaneMessage) -> None:
         """Sends the heartbeat immediately, ahead of the messages queued for the member."""
         if self._members is not None:
-            for kind, body in wire.frames([beat], self.fill):
+            for kind, body in wire.encode_frames([beat], self.copy_entries):
                 self._members.send(member, kind, body)
 
-    def fill(self, group: int, first: LogIndex, last: LogIndex, buffer: Any, at: int) -> int:
+    def copy_entries(self, group: int, first: LogIndex, last: LogIndex, buffer: Any, at: int) -> int:
         """Copies entries first..last to `buffer`, if given, and returns their size (wire.Fill). Entries that the engine
         has in memory come from there, as they may not be on disk yet; older ones are read from the log files."""
         assert self._machine is not None
         kept = self._machine.kept_from(group) or last + 1
         old = b""
         if first < kept:
-            old = self._old((group, first, min(last, kept - 1)), buffer is not None)
+            old = self._read_from_log_files((group, first, min(last, kept - 1)), buffer is not None)
             if not old:
                 return 0
             first = kept
@@ -181,7 +182,7 @@ class Exchange:
                 self._machine.entries(group, first, last, buffer, at + len(old))
         return len(old) + size
 
-    def _old(self, place: tuple[int, LogIndex, LogIndex], copied: bool) -> bytes:
+    def _read_from_log_files(self, place: tuple[int, LogIndex, LogIndex], copied: bool) -> bytes:
         """Reads the entries `place` = (group, first, last) from the log files. fill() asks twice, first for their size
         and then to copy them (`copied`), so the first result is cached."""
         found = self._read.pop(place, b"") or self._older(*place)
@@ -189,6 +190,6 @@ class Exchange:
             self._read[place] = found
         return found
 
-    def _serve(self, group: int, leads: bool, lease_us: Micros, term: int, leader: int) -> None:
+    def _set_engine_leader(self, group: int, leads: bool, lease_us: Micros, term: int, leader: int) -> None:
         assert self._machine is not None
         self._machine.serve(group, leads, lease_us, term, leader)

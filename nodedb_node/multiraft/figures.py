@@ -6,32 +6,32 @@ from typing import Any
 from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.messages import Reason
-from nodedb_node.multiraft.service import Service
+from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.multiraft.service import LeaderTracker
 from nodedb_node.native.walio import BACKENDS, IoStats
 
-GROUPS = 64  # most groups whose metrics one call of copy() updates, to bound its cost
+GROUPS = 64  # most groups whose metrics one call of publish() updates, to bound its cost
 
 
-class Figures:
+class LogMetrics:
     """The metrics of one worker's log."""
 
-    def __init__(self, multi: MultiRaft, groups: Sequence[GroupId], service: Service) -> None:
+    def __init__(self, multi: MultiRaft, groups: Sequence[GroupId], service: LeaderTracker) -> None:
         self._multi, self._groups, self._service = multi, groups, service
         self._newest = 0  # the group whose metrics were copied last
         self._calls = 0
         # For each group led here: each member's lag when the group's metrics were last copied.
         self._lags: dict[GroupId, dict[NodeNumber, int]] = {}
 
-    def copy(self, metrics: Any, stats: IoStats, closed_bytes: int, halted: Mapping[GroupId, str]) -> None:
+    def publish(self, metrics: Any, stats: IoStats, closed_bytes: int, halted: Mapping[GroupId, str]) -> None:
         """Copies the metrics into an nd_metrics. Raft must have been told of all durable entries."""
         metrics.wal_appends, metrics.wal_bytes = stats.appends, stats.bytes
         metrics.wal_backend = BACKENDS[stats.backend]
         metrics.wal_segments = stats.segments
         metrics.wal_segment_bytes = closed_bytes + stats.segment_bytes
         metrics.nospace = stats.nospace
-        self._copy_groups(metrics.groups, halted)
-        self._copy_members(metrics.members)
+        self._publish_groups(metrics.groups, halted)
+        self._publish_follower_lag(metrics.members)
         for row, (group, why) in zip(metrics.halts, halted.items(), strict=False):
             text = why.encode()[: ffi.sizeof(row.why) - 1] + b"\0"
             ffi.memmove(row.why, text, len(text))
@@ -39,18 +39,18 @@ class Figures:
         for number in range(len(halted), len(metrics.halts)):
             metrics.halts[number].held = 0
 
-    def _copy_groups(self, rows: Any, halted: Mapping[GroupId, str]) -> None:
-        for group in self._next_groups():
+    def _publish_groups(self, rows: Any, halted: Mapping[GroupId, str]) -> None:
+        for group in self._next_groups_to_publish():
             found = self._multi.status(group)
             row = rows[found.group]
-            row.role, row.reason = found.role, Reason.HALTED if found.group in halted else found.reason
+            row.role, row.reason = found.role, StallReason.HALTED if found.group in halted else found.reason
             row.term, row.leader = self._service.leader_of(found.group)
             row.commit, row.applied, row.last = found.commit, found.applied, found.last
             row.spare = 0 if found.spare is None else found.spare + 1
             row.held = 1
             self._lags[found.group] = found.lag
 
-    def _next_groups(self) -> list[GroupId]:
+    def _next_groups_to_publish(self) -> list[GroupId]:
         """Returns the groups whose metrics to publish next, round robin. A group without a local replica is included
         when its state may have changed, and otherwise rarely."""
         service, count = self._service, len(self._groups)
@@ -66,7 +66,7 @@ class Figures:
         changed, service.absent_changed = service.absent_changed & absent, set()
         return [*found, *changed]
 
-    def _copy_members(self, rows: Any) -> None:
+    def _publish_follower_lag(self, rows: Any) -> None:
         """Publishes one row for each follower: its lag in the locally led groups. A row of zeros ends the list."""
         behind: dict[NodeNumber, list[int]] = {}
         for lags in self._lags.values():

@@ -2,8 +2,8 @@
 at the receiver (the "set").
 
 Invariant: a heartbeat counts as contact for a group only if the group was in its set, at the group's term, and the
-acknowledgement reported no Doubt (a reason not to confirm the leader) about it. A promise not to vote in a group is
-never shortened, whatever happens to the set later.
+acknowledgement reported no LeaderDoubtReason (a reason not to confirm the leader) about it. A promise not to vote in a
+group is never shortened, whatever happens to the set later.
 
 Each version of the set has an epoch number, and heartbeats carry only the changes. Their cost depends on the changes
 and doubts, never on the number of groups. core.py knows the groups' members; this file sees only numbers.
@@ -14,15 +14,15 @@ from collections.abc import Callable
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
-from nodedb_node.multiraft.messages import Doubt, LaneAck, LaneHeartbeat
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtReason
 from nodedb_node.raft.messages import Micros, Term
 
 FORGET_PROMISES = 4  # an unacknowledged heartbeat is forgotten after this many lease periods (promise_us)
 
-Judge = Callable[[GroupId, Term], tuple[Doubt, Term] | None]
+Judge = Callable[[GroupId, Term], tuple[LeaderDoubtReason, Term] | None]
 
 
-class Outbound:
+class OutboundHeartbeats:
     """The heartbeats to one peer: the set of groups led here, and how much of it the peer has acknowledged."""
 
     def __init__(self, peer: NodeNumber) -> None:
@@ -36,7 +36,7 @@ class Outbound:
         # For groups in which the peer no longer accepts this process as leader: the send time of the last heartbeat
         # that it accepted.
         self._kept: dict[GroupId, Micros] = {}
-        self._doubts: dict[GroupId, tuple[Doubt, Term]] = {}
+        self._doubts: dict[GroupId, tuple[LeaderDoubtReason, Term]] = {}
         self._number = self._acked_number = 0
         self._epoch = self._acked_epoch = 0
         # Changes to the list of locally led groups that the peer has not acknowledged: group → the list version in
@@ -55,23 +55,23 @@ class Outbound:
         """Adds the group to those that the heartbeats cover: this process leads it in `term`, and the peer has a
         replica."""
         if self.set.get(group) != term:
-            self._change(group)
+            self._mark_group_changed(group)
             self.set[group] = term
             self._since[group] = self._number + 1
 
     def drop(self, group: GroupId) -> None:
         if self.set.pop(group, None) is not None:
-            self._change(group)
+            self._mark_group_changed(group)
             del self._since[group]
 
-    def _change(self, group: GroupId) -> None:
+    def _mark_group_changed(self, group: GroupId) -> None:
         if self._epoch == self._sent_epoch:  # the current version of the list of led groups was sent; start a new one
             self._epoch += 1
         self._changed[group] = self._epoch
         self._kept.pop(group, None)
         self._doubts.pop(group, None)
 
-    def beat(
+    def build_heartbeat(
         self, now_us: Micros, sender: NodeNumber, generation: int, promise_us: Micros, wall_ms: int
     ) -> LaneHeartbeat:
         """Returns the next heartbeat, with all changes to the set of groups that the peer has not acknowledged."""
@@ -87,11 +87,11 @@ class Outbound:
         row = (sender, generation, self._number, self._epoch, self._acked_epoch, promise_us, wall_ms)
         return LaneHeartbeat(*row, present, absent)
 
-    def ack(self, ack: LaneAck) -> list[tuple[GroupId, Doubt, Term]] | None:
+    def ack(self, ack: LaneAck) -> list[tuple[GroupId, LeaderDoubtReason, Term]] | None:
         """Processes a heartbeat's acknowledgement; the caller has checked that it is not for an earlier run of this
         process. Returns (group, reason, peer's term) wherever the peer does not accept this process as leader, or None
         if the ack is stale or asks for the full list of led groups."""
-        sent_us = self._take_sent(ack) if ack.generation >= self.peer_generation else None
+        sent_us = self._pop_send_time(ack) if ack.generation >= self.peer_generation else None
         if sent_us is None:
             mark("lane-ack-stale")
             return None
@@ -99,9 +99,9 @@ class Outbound:
             self.peer_generation = ack.generation
         if ack.full:
             mark("lane-set-asked-again")
-            self.say_all()
+            self.resend_all_groups()
             return None
-        self._keep({group for group, _, _ in ack.doubts})
+        self._save_last_confirmation({group for group, _, _ in ack.doubts})
         self._acked_number, self.acked_sent_us = ack.number, sent_us
         self.waits_us, self.silent = 0 if ack.number == self._number else sent_us, False
         self._acked_epoch = ack.epoch
@@ -111,7 +111,7 @@ class Outbound:
         self._doubts = {g: (doubt, term) for g, doubt, term in ack.doubts if self._since.get(g, 1 << 62) <= ack.number}
         return list(ack.doubts)
 
-    def say_all(self) -> None:
+    def resend_all_groups(self) -> None:
         """Makes the next heartbeat list the whole set of groups, because the peer restarted or lost track of it."""
         self._acked_epoch = 0
         self._epoch += 1
@@ -124,12 +124,12 @@ class Outbound:
             return self.acked_sent_us
         return self._kept.get(group, 0)
 
-    def _keep(self, doubted: set[GroupId]) -> None:
+    def _save_last_confirmation(self, doubted: set[GroupId]) -> None:
         for group in doubted - self._doubts.keys():
             if group in self.set and self._since[group] <= self._acked_number:
                 self._kept[group] = self.acked_sent_us
 
-    def _take_sent(self, ack: LaneAck) -> Micros | None:
+    def _pop_send_time(self, ack: LaneAck) -> Micros | None:
         """Returns the send time of the acknowledged heartbeat, from which the leader's lease is counted, or None if
         that heartbeat is no longer awaited. Forgets older heartbeats. If the peer promised to withhold its vote for
         less time than requested, returns an earlier time, so that the lease ends with the promise."""
@@ -142,7 +142,7 @@ class Outbound:
         return sent_us - max(0, promise_us - ack.promise_us)
 
 
-class Inbound:
+class InboundHeartbeats:
     """The heartbeats from one peer: the set of groups with a replica here that the peer says it leads."""
 
     def __init__(self, peer: NodeNumber, fence_us: Micros) -> None:
@@ -159,7 +159,7 @@ class Inbound:
         # node expires.
         self._promised: dict[GroupId, Micros] = {}
         self._number = self._epoch = 0
-        self._doubts: dict[GroupId, tuple[Doubt, Term]] = {}
+        self._doubts: dict[GroupId, tuple[LeaderDoubtReason, Term]] = {}
 
     def take(
         self, now_us: Micros, beat: LaneHeartbeat, own: tuple[NodeNumber, int, int], judge: Judge
@@ -180,7 +180,7 @@ class Inbound:
             mark("lane-base-unknown")
             ack = LaneAck(node, generation, beat.generation, beat.number, self._epoch, True, wall_ms)
             return ack, left, fresh
-        left += self._learn(beat, judge)
+        left += self._update_led_groups(beat, judge)
         self.heard_us, self.lost = now_us, False
         promise_us = max(0, min(beat.promise_us, self._fence_us))
         self._promise_us = max(self._promise_us, now_us + promise_us)
@@ -189,29 +189,29 @@ class Inbound:
         answer = (node, generation, beat.generation, beat.number, beat.epoch, False, wall_ms, doubts, promise_us)
         return LaneAck(*answer), left, fresh
 
-    def _learn(self, beat: LaneHeartbeat, judge: Judge) -> list[GroupId]:
+    def _update_led_groups(self, beat: LaneHeartbeat, judge: Judge) -> list[GroupId]:
         """Updates from the heartbeat which groups the peer leads. Returns the groups that it no longer leads."""
         self._epoch = beat.epoch
         present = dict(beat.present)
         gone = set(beat.absent) if beat.base else self.set.keys() - present.keys()
         left = sorted(group for group in gone if group in self.set)
         for group in left:
-            self._leave(group)
+            self._remove_group(group)
         for group, term in present.items():
             if self.set.get(group) != term:
-                self._hold(group)
+                self._preserve_vote_promise(group)
             self.set[group] = term
-            self.judge(group, judge)
+            self.recheck_leader(group, judge)
         return left
 
     def forget(self) -> list[GroupId]:
         """Forgets and returns the groups that the peer led, as it has restarted. Promises not to vote stay in force."""
         left = sorted(self.set)
         for group in left:
-            self._leave(group)
+            self._remove_group(group)
         return left
 
-    def judge(self, group: GroupId, judge: Judge) -> None:
+    def recheck_leader(self, group: GroupId, judge: Judge) -> None:
         """Re-evaluates whether heartbeat acknowledgements may confirm the peer as the group's leader. Call it when the
         local replica's state or the peer's announced term changes. `judge` returns the reason to refuse, or None."""
         if group not in self.set:
@@ -220,26 +220,26 @@ class Inbound:
         if doubt is None:
             self._doubts.pop(group, None)
         else:
-            self._hold(group)
+            self._preserve_vote_promise(group)
             self._doubts[group] = doubt
 
-    def counted_us(self, group: GroupId, term: Term) -> Micros:
+    def last_leader_contact_us(self, group: GroupId, term: Term) -> Micros:
         """Returns when the peer's newest heartbeat arrived, or 0 unless it is accepted as group leader in `term`."""
-        return self.heard_us if self._counts(group) and self.set[group] == term else 0
+        return self.heard_us if self._is_confirmed_leader(group) and self.set[group] == term else 0
 
     def promised_us(self, group: GroupId) -> Micros:
         """Returns the time until which this process has promised the peer not to vote for another node in the group."""
         kept = self._promised.get(group, 0)
-        return max(kept, self._promise_us) if self._counts(group) else kept
+        return max(kept, self._promise_us) if self._is_confirmed_leader(group) else kept
 
-    def _counts(self, group: GroupId) -> bool:
+    def _is_confirmed_leader(self, group: GroupId) -> bool:
         return group in self.set and group not in self._doubts
 
-    def _hold(self, group: GroupId) -> None:
-        if self._counts(group):
+    def _preserve_vote_promise(self, group: GroupId) -> None:
+        if self._is_confirmed_leader(group):
             self._promised[group] = max(self._promised.get(group, 0), self._promise_us)
 
-    def _leave(self, group: GroupId) -> None:
-        self._hold(group)
+    def _remove_group(self, group: GroupId) -> None:
+        self._preserve_vote_promise(group)
         self._doubts.pop(group, None)
         del self.set[group]

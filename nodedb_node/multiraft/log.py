@@ -20,28 +20,29 @@ from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft import wal_records
-from nodedb_node.multiraft.alone import AloneGroups
-from nodedb_node.multiraft.appends import Appends
-from nodedb_node.multiraft.bundle import Bundles
-from nodedb_node.multiraft.children import Children, Owner
-from nodedb_node.multiraft.commits import Commits
-from nodedb_node.multiraft.compaction import Compaction
-from nodedb_node.multiraft.departed import Departed
-from nodedb_node.multiraft.exchange import Exchange, Members
-from nodedb_node.multiraft.figures import Figures
+from nodedb_node.multiraft.alone import SingleMemberGroups
+from nodedb_node.multiraft.appends import AppendQueue
+from nodedb_node.multiraft.bundle import MessageBundler
+from nodedb_node.multiraft.children import ChildGroups, LogAccess
+from nodedb_node.multiraft.commits import CommitQueue
+from nodedb_node.multiraft.compaction import LogCompactor
+from nodedb_node.multiraft.damaged import DamagedReplicas
+from nodedb_node.multiraft.departed import RemovedReplicas
+from nodedb_node.multiraft.exchange import MemberConnections, RaftOutbox
+from nodedb_node.multiraft.figures import LogMetrics
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
-from nodedb_node.multiraft.older import Apply, OlderEntries
-from nodedb_node.multiraft.parts import END_WAIT_MS, Parts, append_and_wait
-from nodedb_node.multiraft.rows import Rows, joined, of_turn, picked
+from nodedb_node.multiraft.older import Apply, DiskEntryReader
+from nodedb_node.multiraft.parts import END_WAIT_MS, LogComponents, append_and_wait
+from nodedb_node.multiraft.rows import RecordArray, prepend_records, raft_output_to_log_records, select_records
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.executor import SnapshotExecutor
-from nodedb_node.multiraft.snapshot.work import Clear
+from nodedb_node.multiraft.snapshot.work import DeleteReplicaRows
 from nodedb_node.multiraft.splits import Pairs
 from nodedb_node.native import wal
 from nodedb_node.native.engine import TEXT_CLUSTERDOWN, TEXT_DEPOSED, TEXT_HALTED, TEXT_OVERLOAD
-from nodedb_node.native.wake import Left, Wake
+from nodedb_node.native.wake import NativeEventLoop, UnhandledMessage
 from nodedb_node.native.wal import Record
-from nodedb_node.native.walio import IoStats, Walio
+from nodedb_node.native.walio import IoStats, WalWriter
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
     LEADER,
@@ -70,7 +71,7 @@ class RaftLog:
     """Owns the log directory, its I/O, the WAL index and the groups. Use it only on the event loop's thread: watch
     `fd`, and call reap() when it is readable."""
 
-    def __init__(self, parts: Parts, apply: Apply, now_us: Callable[[], int], replayed: int) -> None:
+    def __init__(self, parts: LogComponents, apply: Apply, now_us: Callable[[], int], replayed: int) -> None:
         """Use start.open_log to create one. apply(records, n) applies committed entries not in the engine's memory."""
         self.fd = parts.io.fd
         self.replayed = replayed  # number of entries applied at start-up
@@ -82,57 +83,70 @@ class RaftLog:
         )
         self._multi, self._groups = parts.multi, parts.groups
         self.clock = parts.multi.clock  # cluster time, which takes the members' clocks into account
-        self.reaches, self.declines = parts.multi.reaches, parts.multi.is_declining
+        self.reaches, self.declines = parts.multi.is_member_connected, parts.multi.is_declining
         self._apply, self._now_us = apply, now_us
-        self._commits = Commits(parts.multi)
+        self._commits = CommitQueue(parts.multi)
         # For each single-member group: [first, last] index of the uncommitted entries whose payloads are in the C
         # engine's memory.
         self._own: dict[int, list[int]] = {}
-        self._appends, self._alone = Appends(parts), AloneGroups(parts.multi)
+        self._appends, self._alone = AppendQueue(parts), SingleMemberGroups(parts.multi)
         self.halted: dict[GroupId, str] = {}  # groups stopped on this worker, with the reason; the others keep running
         self._halts: list[GroupId] = []  # halted groups that take_halted has not returned yet
-        self._compaction = Compaction(parts, self._alone, self.halted, now_us)
+        self._compaction = LogCompactor(parts, self._alone, self.halted, now_us)
         self._slow_told = self._leaving = False
         self.filling = False  # search indexes or SQL tables are being built, so this process asks not to lead
-        disk = parts.snapshots
+        self.slow = False  # the node is much slower than its peers, so this process hands over what it leads
+        self._snapshot_disk = disk = parts.snapshots
         self._executor = None if disk is None else SnapshotExecutor(disk, parts.multi.transfers)
-        self._older = OlderEntries(parts.source, parts.wal_index, parts.machine, parts.multi, self._commits, apply)
-        self._exchange = Exchange(parts.multi, parts.machine, self._older.for_member)
-        self._figures = Figures(parts.multi, parts.groups, self._exchange.service)
-        self._bundles = (
-            None if parts.machine is None else Bundles(parts.multi, parts.machine.handle, self._exchange.fill)
+        self._older = DiskEntryReader(
+            parts.source, parts.wal_index, parts.machine, parts.multi, self._commits, apply, self.stop
         )
-        self._members: Members | None = None
+        self._exchange = RaftOutbox(parts.multi, parts.machine, self._older.read_for_sending)
+        self.damaged = DamagedReplicas(parts.multi, parts.machine, self._exchange.service)
+        self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service)
+        self._bundles = (
+            None
+            if parts.machine is None
+            else MessageBundler(parts.multi, parts.machine.handle, self._exchange.copy_entries)
+        )
+        self._members: MemberConnections | None = None
         self._wants_checkpoint = False
         # By group: (sender, AppendEntries), saved until the new local replica that it addresses can start.
         self._early: dict[GroupId, tuple[NodeNumber, AppendEntries]] = {}
-        self._departed = Departed(parts.multi, parts.machine, self._clear, parts.gone)
-        self.children = self._children_of(parts)
+        self._departed = RemovedReplicas(parts.multi, parts.machine, self._delete_group_rows, parts.gone)
+        self.children = self._create_child_groups(parts)
         # The C event loop's driver for the log, used while Python has handed the log over (`lent`).
-        self.wake = self._wake_of(parts)
+        self.wake = self._create_c_driver(parts)
         self.lent = False
 
-    def _children_of(self, parts: Parts) -> Children | None:
+    def _create_child_groups(self, parts: LogComponents) -> ChildGroups | None:
         if parts.machine is None or parts.splits is None:
             return None
-        lent = (parts.multi, parts.wal_index, self._exchange, parts.groups, self._write_first, self._clear)
-        return Children(Owner(*lent, self._departed.is_clearing, self._now_us), parts.machine, parts.splits)
+        lent = (
+            parts.multi,
+            parts.wal_index,
+            self._exchange,
+            parts.groups,
+            self._queue_initial_records,
+            self._delete_group_rows,
+        )
+        return ChildGroups(LogAccess(*lent, self._departed.is_deleting_rows, self._now_us), parts.machine, parts.splits)
 
-    def _wake_of(self, parts: Parts) -> Wake | None:
-        if parts.machine is None or not isinstance(parts.io, Walio):
+    def _create_c_driver(self, parts: LogComponents) -> NativeEventLoop | None:
+        if parts.machine is None or not isinstance(parts.io, WalWriter):
             return None
         handles = parts.machine.handle, parts.multi.fast_path.handle, parts.io.handle, parts.wal_index.handle
-        return Wake(*handles, self._appends.last)
+        return NativeEventLoop(*handles, self._appends.last)
 
-    def lead(self) -> None:
+    def elect_self_where_sole_voter(self) -> None:
         """Elects this worker in each group where it is the only voter. Returns once the new terms are on disk."""
         now_us = self._now_us()
         if self._executor is not None:
             self._executor.restore(now_us)
         self._multi.tick(now_us)
-        self._take_turns(now_us, None)
-        self._write()
-        self._drain()
+        self._process_raft_output(now_us, None)
+        self._submit_waiting_records()
+        self._wait_for_appends()
 
     # ---- letting the C event loop run the log, and taking it back ----
 
@@ -144,19 +158,19 @@ class RaftLog:
     def lend(self, names_time: bool) -> None:
         """Hands the log over to the C event loop (csrc/turn/wake.h), which then appends and commits without Python.
         Does nothing while Python has pending work. Every method that changes the log first reclaims it with
-        take_back."""
+        take_log_from_fast_path."""
         waits = self._appends.pending or self._compaction.pending or self._halts or self._older
-        if self.lent or self.wake is None or waits or not self._commits.calm:
+        if self.lent or self.wake is None or waits or not self._commits.is_idle:
             return
         alone = self._members is None
         if not (self._is_steady_alone() if alone else self._is_steady_shared(self.wake)):
             return
         state = self.wake.state
-        self._appends.lend(state)
+        self._appends.copy_state_to_c(state)
         state.names_time = names_time
         state.terms, state.ends = self._alone.terms if alone else ffi.NULL, self._alone.ends
         state.proposed = self._alone.proposed.n if self._alone.proposed else 0
-        self.wake.lend()
+        self.wake.lend_log()
         self.lent = True
 
     def _is_steady_alone(self) -> bool:
@@ -165,39 +179,39 @@ class RaftLog:
         settled = self._appends.is_durable and self._appends.busy == (self._alone.proposed is not None)
         return settled and len(self._alone.groups) == len(self._groups) and not (self.halted or self._own)
 
-    def _is_steady_shared(self, wake: Wake) -> bool:
-        shared = len(self._exchange.shared) == len(self._groups) and wake.reaches(self._multi.connected)
-        return shared and self._alone.proposed is None and self._multi.calm and self._exchange.calm
+    def _is_steady_shared(self, wake: NativeEventLoop) -> bool:
+        shared = len(self._exchange.shared) == len(self._groups) and wake.has_lanes_to(self._multi.connected)
+        return shared and self._alone.proposed is None and self._multi.is_idle and self._exchange.is_idle
 
-    def take_back(self) -> None:
+    def take_log_from_fast_path(self) -> None:
         """Makes Python run the log again, copying from C the write sequence numbers and the unfinished records."""
         if not self.lent or self.wake is None:
             return
-        self.wake.back()
+        self.wake.reclaim_log()
         self.lent, state = False, self.wake.state
         self._appends.busy = bool(state.busy)
-        self._appends.follow_segment()
+        self._appends.track_segment_change()
         if state.terms:
-            self._alone.proposed = Rows(self.wake.records, state.proposed, None) if state.proposed else None
+            self._alone.proposed = RecordArray(self.wake.records, state.proposed, None) if state.proposed else None
             if self._alone.proposed and not self._appends.busy:  # they exceed one append, so Python must write them
                 self._appends.add(self._alone.proposed)
-                self._write()
+                self._submit_waiting_records()
             return
-        self._appends.take_back(state)
-        self._multi.went_on(self._appends.turn, self._appends.durable)
+        self._appends.copy_state_from_c(state)
+        self._multi.sync_write_numbers(self._appends.turn, self._appends.durable)
 
-    def take_left(self, left: Sequence[Left]) -> None:
+    def handle_fast_path_leftovers(self, left: Sequence[UnhandledMessage]) -> None:
         """Handles what the C code left to Python: received messages that the fast path refused, and messages it could
         not send."""
         assert self._bundles is not None and self._members is not None
-        self.take_back()
+        self.take_log_from_fast_path()
         for row in left:
             if row.type is not Type.BUNDLE:
                 self._members.mail_left(row)
             elif row.came:
-                self.step(row.member, self._bundles.left(row.member, row.body, row.numbers))
+                self.step(row.member, self._bundles.decode_unhandled(row.member, row.body, row.numbers))
             elif row.alone:
-                self._bundles.send_old(row.member, row.body, self._members.send_bundle)
+                self._bundles.send_from_log_files(row.member, row.body, self._members.send_bundle)
             else:
                 self._members.send_bundle(row.member, row.kind, row.body)
 
@@ -210,15 +224,15 @@ class RaftLog:
         The record array and its payloads must not change until reap has returned the last of them. A record that its
         group refuses gets index 0, and the id of the error text as its term (csrc/groups/batch.h).
         """
-        self.take_back()
+        self.take_log_from_fast_path()
         assert not self.busy and n > 0, "one append at a time"
         if not reserve and self._io.nospace():
             return False
-        if self._all_are_alone(records, n):
+        if self._can_bypass_raft(records, n):
             self._appends.add(self._alone.propose(records, n))
         else:
             self._propose(records, n)
-        self._write()
+        self._submit_waiting_records()
         return True
 
     @property
@@ -235,23 +249,23 @@ class RaftLog:
             left, self._appends.turn = self._multi.propose_fast(records, n)
             if len(left) < n:
                 taken = sorted({*range(n)} - {*left}) if left else ()
-                self._appends.add(picked(records, taken) if left else Rows(records, n, None))
+                self._appends.add(select_records(records, taken) if left else RecordArray(records, n, None))
             if not left:
                 return
-        self._alone.settle()
-        self._take_turns(now_us, None)
+        self._alone.sync_raft_state()
+        self._process_raft_output(now_us, None)
         answers = self._multi.propose(now_us, [(records[i].group, records[i].len, i) for i in left])
         for i, answer in zip(left, answers, strict=True):
             record = records[i]
             if not isinstance(answer, tuple):
-                record.index, record.term = 0, self._refusal_text(record.group, answer)
+                record.index, record.term = 0, self._refusal_error_text_id(record.group, answer)
                 continue
             record.index, record.term = answer
             if record.group not in self._exchange.shared:
                 own.setdefault(record.group, [answer[0], 0])[1] = answer[0]
-        self._take_turns(now_us, Rows(records, n, None))
+        self._process_raft_output(now_us, RecordArray(records, n, None))
 
-    def _all_are_alone(self, records: Any, n: int) -> bool:
+    def _can_bypass_raft(self, records: Any, n: int) -> bool:
         """Whether the records may bypass Raft: every running group has the local replica as its leader and only member,
         and no record belongs to a halted group."""
         halted = self.halted
@@ -259,7 +273,7 @@ class RaftLog:
             return False
         return not halted or not any(records[i].group in halted for i in range(n))
 
-    def _refusal_text(self, group: int, refusal: Refusal) -> int:
+    def _refusal_error_text_id(self, group: int, refusal: Refusal) -> int:
         """Returns the id of the engine's error text for a refused proposal."""
         if group in self.halted:
             return TEXT_HALTED
@@ -279,39 +293,39 @@ class RaftLog:
         that the finished append committed nothing (it may have held only votes, say). OSError means that the disk
         failed: nothing more may be acknowledged, and the process must exit.
         """
-        self.take_back()
+        self.take_log_from_fast_path()
         if not self._io.reap():
             return None, 0
-        own = self._take_durable()
-        return self._give() if own is None else self._commits.give(own.array, own.n)
+        own = self._on_append_durable()
+        return self._take_commits() if own is None else self._commits.take_for_engine(own.array, own.n)
 
     def commits(self) -> tuple[Any, int]:
         """Writes waiting records if no append is in flight, and returns committed entries as reap does. Call it until
         it returns none, then call send."""
-        self.take_back()
+        self.take_log_from_fast_path()
         if not self._exchange.shared:
             return None, 0
         now_us = self._now_us()
         self._exchange.keep()
         while not self.busy and (self._appends.pending or not self._appends.is_durable):
-            self._write()
-            self._take_turns(now_us, None)
+            self._submit_waiting_records()
+            self._process_raft_output(now_us, None)
         until_us = self._now_us() + CATCH_UP_US
         while self._older:
-            self._older.apply_some()
+            self._older.apply_next_entries()
             if self._now_us() >= until_us:
                 break
-        self._take_splits()
-        return self._give()
+        self._start_split_groups()
+        return self._take_commits()
 
     def applied(self) -> None:
         """Notes that the engine has applied the entries that reap or commits last returned."""
-        self._commits.applied()
-        self._take_splits()
+        self._commits.mark_applied()
+        self._start_split_groups()
 
-    def _give(self) -> tuple[Any, int]:
+    def _take_commits(self) -> tuple[Any, int]:
         self._exchange.keep()
-        return self._commits.give()
+        return self._commits.take_for_engine()
 
     # ---- splits ----
 
@@ -321,45 +335,45 @@ class RaftLog:
         return self._groups
 
     @property
-    def present(self) -> list[GroupId]:
+    def locally_placed_groups(self) -> list[GroupId]:
         """Returns the worker's groups that may have a replica on this node. In a large cluster, few do."""
         return sorted(set(self._groups) - self._exchange.service.absent)
 
     def split(self, child: int, first: int) -> bool:
         """Asks the engine to propose splitting off group `child` at vShard `first`. Returns False if the parent group
         is not led here or cannot split now. Call it when no append is in flight."""
-        self.take_back()
-        self._alone.settle()
-        return self.children is not None and self.children.propose(child, first)
+        self.take_log_from_fast_path()
+        self._alone.sync_raft_state()
+        return self.children is not None and self.children.propose_split(child, first)
 
-    def hear_splits(self, told: Pairs) -> None:
-        self.take_back()
+    def on_reported_splits(self, told: Pairs) -> None:
+        self.take_log_from_fast_path()
         if self.children is not None:
-            self.children.hear(told)
+            self.children.on_reported_splits(told)
 
-    def _take_splits(self) -> None:
+    def _start_split_groups(self) -> None:
         """Starts the child groups of the splits that the engine has applied."""
         while self.children is not None and (split := self.children.engine.next()):
-            self.take_back()
-            self._alone.settle()
-            for member, message in self.children.begin(split):
+            self.take_log_from_fast_path()
+            self._alone.sync_raft_state()
+            for member, message in self.children.start_child_group(split):
                 self.step(member, [message])
-            self._take_turns(self._now_us(), None)
+            self._process_raft_output(self._now_us(), None)
             # Commands for a single-member group cannot wait for a leader, so finish the new group's election now.
             while split.child not in self._exchange.shared and (self.busy or self._appends.pending):
-                self._drain()
-                self._write()
+                self._wait_for_appends()
+                self._submit_waiting_records()
 
-    def _write_first(self, records: list[Record]) -> None:
-        self._take_turns(self._now_us(), None)
+    def _queue_initial_records(self, records: list[Record]) -> None:
+        self._process_raft_output(self._now_us(), None)
         self._appends.add_records(records)
         self._appends.turn = self._exchange.reset_turn = self._multi.open_turn()
 
     # ---- members on other nodes ----
 
-    def connect(self, members: Members) -> None:
+    def connect(self, members: MemberConnections) -> None:
         """Supplies the connections to the other members."""
-        self.take_back()
+        self.take_log_from_fast_path()
         self._members = members
         self._exchange.connect(members)
 
@@ -375,7 +389,7 @@ class RaftLog:
 
     def send(self) -> None:
         """Sends the groups' outgoing messages. Call it after the engine has been told the result of its proposals."""
-        self.take_back()
+        self.take_log_from_fast_path()
         if self._exchange.shared:
             now_us = self._now_us()
             self._exchange.send(now_us)
@@ -385,130 +399,136 @@ class RaftLog:
     def send_heartbeats(self) -> None:
         """Sends heartbeats, so that followers start no election while this worker's event loop is blocked. It touches
         neither the log nor the engine, so it may be called from within either."""
-        for member, beat in self._multi.beat_while_busy(self._now_us()).items():
+        for member, beat in self._multi.heartbeats_while_busy(self._now_us()).items():
             self._exchange.send_heartbeat(member, beat)
 
     def step(self, member: NodeNumber, messages: Sequence[LaneMessage]) -> None:
         """Processes a frame of Raft messages received from the member."""
-        self.take_back()
+        self.take_log_from_fast_path()
         now_us = self._now_us()
         known = self._multi.groups()
         if self.children is not None:
-            messages = [row for row in messages if self.children.takes(member, row)]
+            messages = [row for row in messages if self.children.accept_or_defer_message(member, row)]
         for message in messages:
             if type(message) is not AppendEntries or message.group not in known:
                 continue
             newer = message.receiver_replica > self._multi.peek(message.group).replica
-            if newer and not self._renew(now_us, message.group, message.receiver_replica):
+            if newer and not self._replace_replica(now_us, message.group, message.receiver_replica):
                 self._early[message.group] = member, message
         if places := self._departed.places:
             messages = [row for row in messages if isinstance(row, LaneHeartbeat | LaneAck) or row.group not in places]
         self._multi.step(now_us, member, messages)
-        self._exchange.service.heard(messages)
-        self._take_turns(now_us, None)
+        self._exchange.service.refresh_leases_on_ack(messages)
+        self._process_raft_output(now_us, None)
 
     def take(self, member: NodeNumber, body: bytes) -> None:
         """Processes a bundle (the Raft messages of many groups, csrc/groups/raft_bundle.h) from the member. Raises
         BadBytes if it is invalid."""
-        self.take_back()
+        self.take_log_from_fast_path()
         assert self._bundles is not None
         self._exchange.keep()
-        records, count, turn, messages = self._bundles.take(self._now_us(), member, body)
+        records, count, turn, messages = self._bundles.receive(self._now_us(), member, body)
         if turn:
             self._appends.turn = turn
         if count:
-            self._appends.add(Rows(records, count, body))
+            self._appends.add(RecordArray(records, count, body))
         if messages:
             self.step(member, messages)
 
     def step_bulk(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None:
-        self.take_back()
+        self.take_log_from_fast_path()
         now_us = self._now_us()
         absent = self._departed.places.keys() | (self.children.dormant if self.children else set())
         messages = [message for message in messages if message.group not in absent]
         self._multi.step_bulk(now_us, member, messages)
-        self._take_turns(now_us, None)
+        self._process_raft_output(now_us, None)
 
     def change(self, group: GroupId, change: ConfigChange) -> Refusal | None:
         """Begins a membership change in a group led here. Returns None on success. Call it when no append is in flight,
         and call commits afterwards."""
-        self.take_back()
+        self.take_log_from_fast_path()
         assert not self.busy and self._alone.proposed is None
         if self.children is not None and self.children.engine.is_splitting(group):
             return Busy("the group is splitting")
         now_us = self._now_us()
-        self._alone.settle()
-        self._take_turns(now_us, None)
+        self._alone.sync_raft_state()
+        self._process_raft_output(now_us, None)
         answer = self._multi.propose_config(now_us, group, change)
-        self._take_turns(now_us, None)
+        self._process_raft_output(now_us, None)
         return None if isinstance(answer, tuple) else answer
 
-    def led(self) -> tuple[tuple[GroupId, int], ...]:
+    def led_replicated_groups(self) -> tuple[tuple[GroupId, int], ...]:
         """Returns (group, term) for the groups led here that have other members."""
         rafts = [(g, self._multi.peek(g)) for g in sorted(self._exchange.shared - self._exchange.service.absent)]
         return tuple((group, raft.term) for group, raft in rafts if raft.role is LEADER)
 
-    def hear_led(self, member: NodeNumber, led: Sequence[tuple[GroupId, int]]) -> None:
+    def on_leader_report(self, member: NodeNumber, led: Sequence[tuple[GroupId, int]]) -> None:
         """Notes the groups that a member leads, which matters for groups that have no replica here."""
         for group, term in led:
-            self._exchange.service.led_by(group, term, member)
+            self._exchange.service.on_leader_report(group, term, member)
 
-    def holds(self, group: GroupId) -> bool:
+    def has_member_replica(self, group: GroupId) -> bool:
         """Whether the local replica is in the group's Raft configuration and has not been removed."""
         raft = self._multi.peek(group)
         return raft.node in raft.members and not raft.removed
 
     @property
-    def replicated(self) -> list[GroupId]:
+    def replicating_groups(self) -> list[GroupId]:
         """The groups whose local replica is a member and knows a leader, and therefore receives their writes."""
-        return [group for group in self.present if self.holds(group) and self._multi.peek(group).leader != NOBODY]
+        return [
+            group
+            for group in self.locally_placed_groups
+            if self.has_member_replica(group) and self._multi.peek(group).leader != NOBODY
+        ]
 
     @property
     def leaderless(self) -> bool:
         """Whether some group that has a replica here, and is not halted, does not know its leader."""
-        held = [group for group in self._groups if group not in self.halted and self.holds(group)]
+        held = [group for group in self._groups if group not in self.halted and self.has_member_replica(group)]
         return any(self._multi.peek(group).leader == NOBODY for group in held)
 
     def transfer(self, group: GroupId, to: NodeNumber) -> Refusal | None:
         """Begins to transfer the group's leadership. Returns None if the transfer has begun."""
-        self.take_back()
+        self.take_log_from_fast_path()
         answer = self._multi.transfer(self._now_us(), group, to)
-        self._exchange.service.look()
-        self._take_turns(self._now_us(), None)
+        self._exchange.service.mark_all_stale()
+        self._process_raft_output(self._now_us(), None)
         return answer
 
     def pace_snapshots(self, rate_bytes_per_s: int) -> int:
         """Limits the total rate of outgoing snapshots. Returns how many transfers are sending chunks."""
-        return self._multi.transfers.pace(rate_bytes_per_s)
+        return self._multi.transfers.set_rate_limit(rate_bytes_per_s)
 
     def snapshot_progress(self, group: GroupId, member: NodeNumber) -> tuple[int, int]:
         """Returns (bytes that the member has received, total bytes) of its snapshot; zeros if none is being sent."""
         return self._multi.transfers.progress(group, self._multi.names.lane(group, member))
 
     def follow(self, cluster: Cluster) -> None:
-        """Updates which remote worker has each group, as a node's number of workers may have changed."""
+        """Adopts the cluster's apply level, and updates which remote worker has each group."""
+        if self._snapshot_disk is not None:
+            self._snapshot_disk.level = cluster.level
         if moved := self._multi.names.follow(cluster):
-            self.take_back()
+            self.take_log_from_fast_path()
             self._multi.lanes_moved(self._now_us(), moved)
-            self._exchange.service.look()
-            self._take_turns(self._now_us(), None)
+            self._exchange.service.mark_all_stale()
+            self._process_raft_output(self._now_us(), None)
 
-    def leave(self) -> None:
+    def transfer_all_leaderships(self) -> None:
         """Starts transferring this process's leaderships to other nodes, because it will exit soon."""
         self._leaving = True
         self.tick()
 
-    def speak_bundles(self, may: bool) -> None:
+    def enable_bundles(self, may: bool) -> None:
         """Sets whether every member's version understands multi-group messages (bundle.py). The default is yes; to
         change it, call this before the members connect."""
-        self.take_back()
+        self.take_log_from_fast_path()
         self._multi.bundles = may
 
     def raft(self, group: GroupId) -> Raft:
         """Returns the group's up-to-date Raft state, for reading only."""
         return self._multi.raft(group)
 
-    def _renew(self, now_us: int, group: GroupId, replica: ReplicaId) -> bool:
+    def _replace_replica(self, now_us: int, group: GroupId, replica: ReplicaId) -> bool:
         """Replaces the replica here because a leader used a newer replica id: the node was added, or added again.
 
         Returns False if that must wait: an append is in flight, the engine still has entries to apply, the old rows are
@@ -516,45 +536,53 @@ class RaftLog:
         """
         raft = self._multi.raft(group)
         applied = raft.applied
-        if self._departed.is_clearing(group):
+        if self._departed.is_deleting_rows(group):
             return False
-        if self.busy or self._commits.waits(group) or applied > self._compaction.covered.get(group, 0):
+        if group in self.damaged.groups:  # the new replica must not inherit the rows
+            self._multi.mark_replica_removed(now_us, group)
+            self._departed.discard(group)
+            return False
+        if self.busy or self._commits.has_queued(group) or applied > self._compaction.covered.get(group, 0):
             self._wants_checkpoint = self._wants_checkpoint or applied > self._compaction.covered.get(group, 0)
             return False
         base = raft.configuration_at(applied) if applied else (0, Configuration())
         term = raft.log.term(applied) if applied else 0
-        records, start = wal_records.renewed(group, replica, applied, term, base)
-        self._take_turns(now_us, None)  # the old replica's pending records must be written first
+        records, start = wal_records.replacement_replica_state(group, replica, applied, term, base)
+        self._process_raft_output(now_us, None)  # the old replica's pending records must be written first
         self._appends.add_records(records)
         self._multi.remove_group(now_us, group)
         self._multi.add_group(group, replica, start, now_us)
-        self._departed.renewed(group)
-        self._forget(group)
+        self._departed.on_replica_replaced(group)
+        self._forget_replica_log(group)
         log.info("group has a new replica here", group=group, replica=replica, applied=applied)
         return True
 
-    def _forget(self, group: GroupId) -> None:
+    def _forget_replica_log(self, group: GroupId) -> None:
         """Forgets the log of a replica that is gone."""
-        self._older.drop(group)
-        self._compaction.forget(group)
+        self._older.forget_group(group)
+        self._compaction.forget_group(group)
 
-    def _clear(self, group: GroupId, ended: Callable[[bool], None]) -> None:
+    def _delete_group_rows(self, group: GroupId, ended: Callable[[bool], None]) -> None:
         assert self._executor is not None, "a group with other members needs a store"
-        self._executor.take([Clear(group, ended)])
+        self._executor.enqueue([DeleteReplicaRows(group, ended)])
 
-    def _clean_up(self, now_us: int) -> None:
+    def _clean_up_removed_replicas(self, now_us: int) -> None:
         """Logs the removal (a tombstone) of replicas that have left their groups, and deletes their rows."""
-        for group in self._departed.due(now_us):
-            if not self._commits.waits(group) and self._is_settled:
-                self._take_turns(now_us, None)  # the replica's pending records must be written before its tombstone
-                self._appends.add_records([wal_records.tombstone(group, self._multi.raft(group).replica)])
-                self._appends.turn = self._departed.bury(now_us, group)
-                self._forget(group)
-        for group in self._departed.go_on(now_us, self._appends.durable):
-            self._forget(group)
+        for group in self._departed.groups_due_for_tombstone(now_us):
+            if not self._commits.has_queued(group) and self._are_splits_checkpointed:
+                self._process_raft_output(
+                    now_us, None
+                )  # the replica's pending records must be written before its tombstone
+                self._appends.add_records(
+                    [wal_records.replica_tombstone_record(group, self._multi.raft(group).replica)]
+                )
+                self._appends.turn = self._departed.on_tombstone_queued(now_us, group)
+                self._forget_replica_log(group)
+        for group in self._departed.advance_cleanup(now_us, self._appends.durable):
+            self._forget_replica_log(group)
             log.info("a group's replica left this node, and its rows are deleted", group=group)
 
-    def _take_early(self) -> None:
+    def _deliver_deferred_messages(self) -> None:
         """Delivers the messages kept for replicas that could not start when they arrived. Otherwise these would wait
         for the leader's retries, which back off."""
         early, self._early = self._early, {}
@@ -562,92 +590,98 @@ class RaftLog:
             self.step(member, [message])
 
     def lane_up(self, member: NodeNumber, generation: int) -> None:
-        self.take_back()
+        self.take_log_from_fast_path()
         self._multi.lane_up(self._now_us(), member, generation)
-        self._take_turns(self._now_us(), None)
+        self._process_raft_output(self._now_us(), None)
 
     def lane_down(self, member: NodeNumber) -> None:
-        self.take_back()
+        self.take_log_from_fast_path()
+        self.damaged.on_peer_report(member, ())
         self._multi.lane_down(self._now_us(), member)
-        self._take_turns(self._now_us(), None)
+        self._process_raft_output(self._now_us(), None)
 
     def next_deadline_us(self) -> int | None:
         """Returns when tick must next be called, or None. It is always None if no group has members on other nodes."""
         return self._multi.next_deadline_us() if self._exchange.shared else None
 
     def stop(self, group: GroupId, index: LogIndex) -> None:
-        """Halts the group at a committed entry that this version cannot apply."""
-        self.take_back()
-        self._older.stop(group, index)
+        """Handles a committed entry that cannot be applied, because of damaged rows or because it is too new."""
+        self.take_log_from_fast_path()
+        if not self.damaged.handle_stopped_group(group):
+            why = f"entry {index} of its log cannot be applied by this version: start the version that wrote it"
+            self._multi.halt(group, why)
 
-    def look_for_stops(self, stopped_at: Callable[[int], int]) -> None:
+    def halt_stopped_groups(self, stopped_at: Callable[[int], int]) -> None:
         """Halts each group for which stopped_at(group) returns the index of an entry that cannot be applied."""
         for group in self._groups:
             if group not in self.halted and (index := stopped_at(group)):
                 self.stop(group, index)
-        self._take_splits()
+        self._start_split_groups()
 
     def tick(self) -> None:
         """Handles Raft's deadlines, compacts an idle log and warns of a slow disk. Call it a few times a second."""
-        self.take_back()
+        self.take_log_from_fast_path()
         now_us, inflight_us = self._now_us(), self._io.inflight_us()
         self._multi.disk_age(now_us, inflight_us)
+        self.damaged.refresh()
+        for group in self.damaged.groups & self._departed.places.keys():
+            self._departed.discard(group)
         if self._alone.proposed is None:
-            self._alone.settle()
+            self._alone.sync_raft_state()
             self._multi.tick(now_us)
-            gives = bool(self._exchange.shared) and (self._leaving or self.nospace() or self.clock.is_wrong)
+            gives = self.shared and (self._leaving or self.slow or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
-            self._multi.declines = gives or self.behind or self.filling
+            self._multi.declines = gives or self.behind or self.filling or bool(self.damaged.groups)
             if gives:
                 self._multi.hand_over(now_us)
-            self._exchange.service.look()
-            self._take_turns(now_us, None)
+            self._exchange.service.mark_all_stale()
+            self._process_raft_output(now_us, None)
             if self._early and not self.busy:
-                self._take_early()
+                self._deliver_deferred_messages()
             if self._departed and not self.busy:
-                self._clean_up(now_us)
+                self._clean_up_removed_replicas(now_us)
             if self.children is not None and not self.busy:
-                self.children.look()
-        self._compaction.repeat_if_full()
+                self.children.resume_pending_splits()
+        self._compaction.repeat_if_disk_full()
         if not self.busy:
-            self._write()
+            self._submit_waiting_records()
         if inflight_us > SLOW_APPEND_US and not self._slow_told:
             log.warning("append to the log is slow", ms=inflight_us // 1000, path=self._source.path)
         self._slow_told = inflight_us > SLOW_APPEND_US
 
     def do_snapshots(self) -> float | None:
         """Does a bounded amount of snapshot I/O. Returns the seconds until the next call is due, or None if idle."""
-        self.take_back()
+        self.take_log_from_fast_path()
         if self._executor is None:
             return None
         again_s = self._executor.run_slice(self._now_us, self._io.inflight_us)
-        self._take_turns(self._now_us(), None)
+        self._process_raft_output(self._now_us(), None)
         return again_s
 
-    def _take_turns(self, now_us: int, own: Rows | None) -> None:
+    def _process_raft_output(self, now_us: int, own: RecordArray | None) -> None:
         """Processes all pending output of MultiRaft. `own` holds the records that the engine has just proposed."""
         number = self._appends.turn
         while (turn := self._multi.take_turn(now_us)) is not None:
             self._appends.turn = turn.number
-            self._exchange.take(turn)
+            self._exchange.queue_output(turn)
             if turn.work:
                 assert self._executor is not None, "snapshots need a store"
-                self._executor.take(turn.work)
+                self._executor.enqueue(turn.work)
             if turn.records:
-                self._appends.add(of_turn(turn, own))
+                self._appends.add(raft_output_to_log_records(turn, own))
             for group, first, last in turn.committed:
-                self._committed(group, first, last)
+                self._on_committed(group, first, last)
             for group, event in turn.events:
-                self._tell(group, event)
+                self._handle_raft_event(group, event)
         if number != self._appends.turn:
             self._alone.refresh(self._groups, self._exchange.shared)
 
-    def _committed(self, group: int, first: int, last: int) -> None:
+    def _on_committed(self, group: int, first: int, last: int) -> None:
         """Handles the newly committed entries first..last. Those in the engine's memory are queued for it; the others
         are applied from the log."""
         if group in self._exchange.shared:
             self._exchange.keep()
-            self._older.commit(group, first, last)
+            self._older.queue_committed(group, first, last)
             return
         own = self._own.get(group)
         if own is None or own[0] > last:
@@ -657,7 +691,7 @@ class RaftLog:
         if first < own[0]:
             self._apply_from_log(group, first, own[0] - 1)
         assert last <= own[1], "what the engine has no batch for stands behind its batches"
-        self._commits.note(group, own[0], last)
+        self._commits.enqueue(group, own[0], last)
         if last == own[1]:
             del self._own[group]
         else:
@@ -668,11 +702,11 @@ class RaftLog:
         rows = [self._wal_index.entry(group, index) for index in range(first, last + 1)]
         assert all(row.kind != wal.DATA for row in rows), "a command without a batch"
         records = [Record(wal.ENTRY, group, row.term, first + i, b"", row.kind) for i, row in enumerate(rows)]
-        array, keep = wal.records_array(records)
+        array, keep = wal.to_c_record_array(records)
         self._apply(array, len(records))
         del keep
 
-    def _tell(self, group: int, event: Any) -> None:
+    def _handle_raft_event(self, group: int, event: Any) -> None:
         if isinstance(event, Halted):
             log.error("group halted", group=group, why=event.why, state=event.dump)
             self._halt(GroupId(group), event.why)
@@ -686,7 +720,7 @@ class RaftLog:
         elif isinstance(event, QuarantineChanged) and event.on:
             self._halt(GroupId(group), f"{event.why}; there is no other replica to refill it")
         elif isinstance(event, Removed):
-            self._departed.removed(self._now_us(), GroupId(group))
+            self._departed.schedule_cleanup(self._now_us(), GroupId(group))
         elif isinstance(event, RoleChanged):
             log.debug("group", group=group, role=event.role.name.lower(), term=event.term, leader=event.leader)
 
@@ -698,40 +732,40 @@ class RaftLog:
 
     def compact(self, applied: Mapping[int, int]) -> None:
         """Requests compaction of each group's log up to applied[group], which a synced checkpoint now covers."""
-        self.take_back()
+        self.take_log_from_fast_path()
         self._wants_checkpoint = False
         self._compaction.request(applied)
 
-    def _write(self) -> None:
+    def _submit_waiting_records(self) -> None:
         """Submits the waiting records, together with those that compaction needs rewritten."""
         assert not self.busy
-        rows = self._appends.take()
-        if extra := self._compaction.records(self._appends.segment):
-            rows = joined(rows, extra)
+        rows = self._appends.take_next_batch()
+        if extra := self._compaction.records_to_rewrite(self._appends.segment):
+            rows = prepend_records(rows, extra)
         if rows is None:  # nothing to write and nothing in flight, so all queued Raft output counts as durable
-            self._persisted(self._now_us())
+            self._on_persisted(self._now_us())
         else:
             self._appends.submit(rows)
 
-    def _persisted(self, now_us: int) -> None:
+    def _on_persisted(self, now_us: int) -> None:
         if self._appends.durable < self._appends.flying:
             self._appends.durable = self._appends.flying
             self._multi.persisted(now_us, self._appends.durable)
-            self._exchange.durable(self._appends.durable)
+            self._exchange.release_durable_messages(self._appends.durable)
 
-    def _take_durable(self) -> Rows | None:
+    def _on_append_durable(self) -> RecordArray | None:
         """Notes that the append in flight is durable. Returns its records if they bypassed Raft because no group had
         other members; these are now committed."""
         self._appends.busy = False
         if self._appends.rest:
-            self._write()
+            self._submit_waiting_records()
             return None
         now_us = self._now_us()
         own, self._alone.proposed = self._alone.proposed, None
-        self._persisted(now_us)
+        self._on_persisted(now_us)
         self._compaction.finish()
         if own is None:
-            self._take_turns(now_us, None)
+            self._process_raft_output(now_us, None)
         return own
 
     # ---- metrics and shutdown ----
@@ -741,28 +775,30 @@ class RaftLog:
         indexed = self._wal_index.group(group)
         return indexed.last, indexed.last_term
 
-    def copies(self) -> int:
+    def guaranteed_follower_copies(self) -> int:
         """Returns how many followers are sure to have each committed entry: the minimum over all groups."""
-        return self._multi.copies()
+        return self._multi.guaranteed_follower_copies()
 
-    def carried(self, group: int, applied: int) -> bytes:
+    def raft_state_for_checkpoint(self, group: int, applied: int) -> bytes:
         """Returns the Raft state that a checkpoint at `applied` must store with the group's rows, encoded."""
-        return wal_records.carried_bytes(wal_records.carried(self._wal_index.group(group), applied))
+        return wal_records.encode_checkpoint_state(
+            wal_records.raft_state_for_checkpoint(self._wal_index.group(group), applied)
+        )
 
     def may_checkpoint(self) -> bool:
         """Whether a checkpoint may begin: the log must have durably recorded every installed snapshot and every group
         created by a split, or the checkpoint would be ahead of the log."""
-        self._take_splits()  # the C event loop may have just applied a split
+        self._start_split_groups()  # the C event loop may have just applied a split
         return self._exchange.reset_turn <= self._appends.durable
 
     def wants_checkpoint(self) -> bool:
         """Whether a checkpoint is needed: a new replica or a split waits for one, or a member needs a snapshot and the
         last checkpoint is too old for that, as the log entries right after it are gone."""
-        waits = self._wants_checkpoint or not self._is_settled
+        waits = self._wants_checkpoint or not self._are_splits_checkpointed
         return waits or (self._executor is not None and self._executor.wants_checkpoint())
 
     @property
-    def _is_settled(self) -> bool:
+    def _are_splits_checkpointed(self) -> bool:
         return self.children is None or self.children.settled
 
     def inflight_us(self) -> int:
@@ -785,18 +821,19 @@ class RaftLog:
     def copy_metrics(self, metrics: Any, damaged: Mapping[GroupId, str] | None = None) -> None:
         """Copies the log's metrics into an nd_metrics. damaged: groups that refuse clients although Raft still runs
         them, with the reason."""
-        self.take_back()
+        self.take_log_from_fast_path()
         if self._alone.proposed is None:
-            self._alone.settle()
-        self._figures.copy(metrics, self._io.stats(), self._segments.bytes, {**(damaged or {}), **self.halted})
+            self._alone.sync_raft_state()
+        metrics.replicas_discarded = self.damaged.discarded
+        self._metrics.publish(metrics, self._io.stats(), self._segments.bytes, {**(damaged or {}), **self.halted})
 
     def close(self, mark: bool) -> None:
         """Closes the log. With `mark`, finishes the append in flight and writes a clean-shutdown record; without that
         record the next start runs recovery."""
-        self.take_back()
+        self.take_log_from_fast_path()
         try:
             if mark:
-                self._finish()
+                self._write_shutdown_record()
         finally:
             if self.wake is not None:
                 self.wake.close()
@@ -806,15 +843,15 @@ class RaftLog:
             self._wal_index.close()
             self._source.close()
 
-    def _drain(self) -> None:
+    def _wait_for_appends(self) -> None:
         """Blocks until no append is in flight."""
         while self.busy:
             if not self._io.wait(END_WAIT_MS):
                 raise OSError(errno.ETIMEDOUT, "the last append did not end", self._source.path)
-            self._take_durable()
+            self._on_append_durable()
 
-    def _finish(self) -> None:
-        self._drain()
-        array, keep = wal.records_array([Record(wal.MARK)])
+    def _write_shutdown_record(self) -> None:
+        self._wait_for_appends()
+        array, keep = wal.to_c_record_array([Record(wal.MARK)])
         append_and_wait(self._io, array, 1, self._source.path)
         del keep

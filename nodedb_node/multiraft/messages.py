@@ -24,7 +24,7 @@ from nodedb_node.raft.messages import (
 )
 
 
-class Doubt(IntEnum):
+class LeaderDoubtReason(IntEnum):
     """Why the receiver of a heartbeat does not confirm the sender as the leader of one of its groups."""
 
     ABSENT = 1  # the receiver has no replica of the group
@@ -66,7 +66,7 @@ class LaneAck(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=17):
     epoch: int
     full: bool = False
     wall_ms: int = 0  # the sender's wall clock; 0 = its version does not send one
-    doubts: tuple[tuple[GroupId, Doubt, Term], ...] = ()
+    doubts: tuple[tuple[GroupId, LeaderDoubtReason, Term], ...] = ()
     # How long the acknowledging node promises not to vote for another leader; at most the time for which it refuses to
     # vote after a restart.
     promise_us: Micros = 0
@@ -83,7 +83,7 @@ class GroupRecord(msgspec.Struct, frozen=True, gc=False):
     record: Record
 
 
-class Turn(msgspec.Struct, frozen=True, gc=False):
+class RaftOutput(msgspec.Struct, frozen=True, gc=False):
     """One round of output from all groups: log records to write, messages to send, commits and events.
 
     Persist `records` in this order, in as few appends as possible; the turn is durable when the last one is. A turn
@@ -102,7 +102,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False):
     events: Sequence[tuple[GroupId, Event]]
 
 
-class Reason(IntEnum):
+class StallReason(IntEnum):
     """Why a group makes no progress. MOVES means that the group is working normally."""
 
     MOVES = 0
@@ -115,13 +115,15 @@ class Reason(IntEnum):
 
 
 REASON_TEXT = {
-    Reason.MOVES: "",
-    Reason.HALTED: "halted: see the node's log",
-    Reason.QUARANTINED: "quarantined: no vote until a leader has refilled it and a majority without it has committed",
-    Reason.NO_LEADER: "no leader: too few voters answer; see those that are down or in quarantine",
-    Reason.DISK: "the disk does not answer",
-    Reason.APPLYING: "committed entries wait to be applied",
-    Reason.ELSEWHERE: "other nodes hold it",
+    StallReason.MOVES: "",
+    StallReason.HALTED: "halted: see the node's log",
+    StallReason.QUARANTINED: (
+        "quarantined: no vote until a leader has refilled it and a majority without it has committed"
+    ),
+    StallReason.NO_LEADER: "no leader: too few voters answer; see those that are down or in quarantine",
+    StallReason.DISK: "the disk does not answer",
+    StallReason.APPLYING: "committed entries wait to be applied",
+    StallReason.ELSEWHERE: "other nodes hold it",
 }
 
 
@@ -136,5 +138,5 @@ class GroupStatus(msgspec.Struct, frozen=True):
     applied: LogIndex
     last: LogIndex
     lag: dict[NodeNumber, int]  # on the leader: number of entries that each member has not acknowledged
-    reason: Reason
+    reason: StallReason
     spare: int | None = None  # on the leader: how many more voters may fail before the group stops

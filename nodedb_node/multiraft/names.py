@@ -13,7 +13,7 @@ from nodedb_node.partition import worker_of_vshard
 from nodedb_node.raft.messages import NOBODY
 
 
-class Names:
+class MemberMap:
     """Maps Raft member numbers to the numbers of the worker processes that host those members. In this base class the
     two are equal."""
 
@@ -24,7 +24,7 @@ class Names:
         """Adopts a new member list. Returns the nodes whose groups are now reached over other connections."""
         return set()
 
-    def own(self, group: int) -> NodeNumber:
+    def own_member(self, group: int) -> NodeNumber:
         """Returns the number that identifies this process's replica in the group's Raft configuration."""
         return self._process
 
@@ -42,7 +42,7 @@ class Names:
         return number
 
 
-class ClusterNames(Names):
+class ClusterMemberMap(MemberMap):
     """Maps Raft member numbers to worker processes, using the cluster's member list. `process` is this worker's
     cluster-wide number, which encodes its node and its index on that node."""
 
@@ -57,17 +57,17 @@ class ClusterNames(Names):
 
     def follow(self, cluster: Cluster) -> set[int]:
         self._cluster = cluster
-        changed = {node.number for node in cluster.nodes if self._workers(node.number) != cluster.workers_of(node)}
+        changed = {node.number for node in cluster.nodes if self._worker_count(node.number) != cluster.workers_of(node)}
         changed.discard(node_of(self._process))
         self._nodes |= {node.number: node for node in cluster.nodes}
         self._lanes.clear()
         return changed
 
-    def _workers(self, node: int) -> int:
+    def _worker_count(self, node: int) -> int:
         assert self._cluster is not None
         return self._cluster.workers_of(self._nodes[node]) if node in self._nodes else self._cluster.workers
 
-    def own(self, group: int) -> NodeNumber:
+    def own_member(self, group: int) -> NodeNumber:
         return self._process if self._cluster is None else self.of_node(group, node_of(self._process))
 
     def of_node(self, group: int, node: int) -> NodeNumber:
@@ -81,7 +81,7 @@ class ClusterNames(Names):
         node, first = node_of(member), self._first(GroupId(group))
         if self._cluster is None or member == NOBODY:
             return member
-        lane = lane_number(node, worker_of_vshard(first, self._cluster.groups, self._workers(node)))
+        lane = lane_number(node, worker_of_vshard(first, self._cluster.groups, self._worker_count(node)))
         lane = self._process if node == node_of(self._process) else lane
         if first or not group:
             self._lanes[group, member] = lane

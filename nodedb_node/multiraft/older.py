@@ -10,29 +10,32 @@ from typing import Any
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.ids import GroupId
-from nodedb_node.multiraft.commits import Commits
+from nodedb_node.multiraft.commits import CommitQueue
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.exchange import Machine
+from nodedb_node.multiraft.exchange import StateMachine
 from nodedb_node.native.wal import WalIndex
 from nodedb_node.raft.messages import LogIndex
-from nodedb_node.storage.directory import Segments
+from nodedb_node.storage.directory import SegmentFiles
 
 Apply = Callable[[Any, int], dict[int, int] | None]
 """Applies (records, n). Returns {group: index} for the groups that stopped at an entry that cannot be applied."""
 
 
-class OlderEntries:
+class DiskEntryReader:
     """Reads the entries of one worker's log that are no longer in memory."""
 
     def __init__(
         self,
-        source: Segments,
+        source: SegmentFiles,
         wal_index: WalIndex,
-        machine: Machine | None,
+        machine: StateMachine | None,
         multi: MultiRaft,
-        commits: Commits,
+        commits: CommitQueue,
         apply: Apply,
+        stop: Callable[[GroupId, LogIndex], None],
     ) -> None:
+        """stop: called with the group and index of an entry that cannot be applied."""
+        self._stop = stop
         self._source, self._wal_index, self._machine = source, wal_index, machine
         self._multi, self._commits, self._apply = multi, commits, apply
         self._left: dict[int, tuple[int, int]] = {}  # group → (first, last) committed entries still to be applied
@@ -41,20 +44,20 @@ class OlderEntries:
         """Whether committed entries are still to be read."""
         return bool(self._left)
 
-    def for_member(self, group: int, first: LogIndex, last: LogIndex) -> bytes:
+    def read_for_sending(self, group: int, first: LogIndex, last: LogIndex) -> bytes:
         """Returns the entries first..last in wire format, or nothing if some have been compacted away."""
         if first < self._wal_index.group(group).first:
             return b""
         parts = []
         while first <= last:
             array, n, _payloads = self._read(group, first, last)
-            buffer = ffi.new("uint8_t[]", lib.nd_tail_parts(array, n, ffi.NULL))
-            lib.nd_tail_parts(array, n, buffer)
+            buffer = ffi.new("uint8_t[]", lib.nd_encode_log_entries(array, n, ffi.NULL))
+            lib.nd_encode_log_entries(array, n, buffer)
             parts.append(bytes(ffi.buffer(buffer)))
             first += n
         return b"".join(parts)
 
-    def commit(self, group: int, first: LogIndex, last: LogIndex) -> None:
+    def queue_committed(self, group: int, first: LogIndex, last: LogIndex) -> None:
         """Queues committed entries of a replicated group, to be applied from memory or else from the log files."""
         assert self._machine is not None
         if group in self._left:
@@ -62,15 +65,15 @@ class OlderEntries:
             return
         kept = self._machine.kept_from(group)
         if kept and first >= kept:
-            self._commits.note(group, first, last)
+            self._commits.enqueue(group, first, last)
         else:
             self._left[group] = first, last
 
-    def drop(self, group: int) -> None:
+    def forget_group(self, group: int) -> None:
         """Forgets the pending entries of a replica that is gone."""
         self._left.pop(group, None)
 
-    def apply_some(self) -> None:
+    def apply_next_entries(self) -> None:
         """Reads from the log files, and applies, the next few committed entries of each group that is behind. Entries
         that the engine still has in memory are queued for it instead."""
         for group, (first, last) in list(self._left.items()):
@@ -85,19 +88,14 @@ class OlderEntries:
             first += n
             self._multi.applied(GroupId(group), first - 1)
             for stopped, index in stops.items():
-                self.stop(GroupId(stopped), index)
+                self._stop(GroupId(stopped), index)
                 first, last = 1, 0
         if first <= last and (kept == 0 or first < kept):
             self._left[group] = first, last
             return
         del self._left[group]
         if first <= last:
-            self._commits.note(group, first, last)
-
-    def stop(self, group: GroupId, index: LogIndex) -> None:
-        """Halts the group at a committed entry that this version cannot apply."""
-        why = f"entry {index} of its log cannot be applied by this version: start the version that wrote it"
-        self._multi.halt(group, why)
+            self._commits.enqueue(group, first, last)
 
     def _read(self, group: int, first: LogIndex, last: LogIndex) -> tuple[Any, int, Any]:
         """Reads some of the entries from `first` on. Returns (records, count, object that keeps the payloads alive)."""

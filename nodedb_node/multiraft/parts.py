@@ -6,34 +6,34 @@ from typing import Any, NamedTuple
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.exchange import Machine
+from nodedb_node.multiraft.exchange import StateMachine
 from nodedb_node.multiraft.snapshot.work import SnapshotDisk
 from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native.wal import WalIndex
-from nodedb_node.native.walio import Io
-from nodedb_node.storage.directory import Segments
+from nodedb_node.native.walio import WalDisk
+from nodedb_node.storage.directory import SegmentFiles
 from nodedb_node.storage.segments import SegmentUsage
 
 END_WAIT_MS = 30_000
 
 
-class Parts(NamedTuple):
+class LogComponents(NamedTuple):
     """The objects from which start.py builds a RaftLog."""
 
-    source: Segments
-    io: Io
+    source: SegmentFiles
+    io: WalDisk
     wal_index: WalIndex
     segments: SegmentUsage
     multi: MultiRaft
     groups: list[GroupId]
     last: dict[int, int]  # highest index that the log ever held, by group
     snapshots: SnapshotDisk | None  # None: this process keeps no store (a tool, a test)
-    machine: Machine | None  # the C engine; None if no group has members on other nodes
+    machine: StateMachine | None  # the C engine; None if no group has members on other nodes
     gone: Sequence[GroupId] = ()  # groups whose local replica was removed and whose rows are deleted
     splits: SplitTable | None = None  # None: this process has no rows to split
 
 
-def append_and_wait(io: Io, records: Any, n: int, path: str) -> None:
+def append_and_wait(io: WalDisk, records: Any, n: int, path: str) -> None:
     """Appends the records and blocks until they are durable. For start-up and shutdown."""
     if not io.append(records, n, True):
         raise OSError(errno.ENOSPC, "no disk space for the log; free some and start again", path)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.messages import LaneAck, LaneMessage, Turn
+from nodedb_node.multiraft.messages import LaneAck, LaneMessage, RaftOutput
 from nodedb_node.native.wal import GROUPS_MAX
 from nodedb_node.raft.messages import LEADER, NOBODY, Micros, RoleChanged, TimeoutNow, TransferEnded
 
@@ -16,13 +16,14 @@ Serve = Callable[[int, bool, Micros, int, int], None]
 """(group, leads, lease_us, term, leader): the engine takes commands if `leads`, and serves reads until lease_us."""
 
 
-class Service:
+class LeaderTracker:
     """Tracks the leaders and read leases of one process's groups that have members on other nodes."""
 
     def __init__(self, multi: MultiRaft, serve: Serve) -> None:
         self.groups: set[GroupId] = set()
         self.absent: set[GroupId] = set()  # the groups without a replica here: most of them, in a large cluster
         self.absent_changed: set[GroupId] = set()  # groups without a local replica whose metrics need updating
+        self.stopped: set[GroupId] = set()  # groups whose rows are out of date because of damage (damaged.py)
         self._multi, self._serve = multi, serve
         self._stale: set[GroupId] = set()  # groups whose leader or lease in the engine may be out of date
         self._leaseless: set[GroupId] = set()  # groups led here that have no read lease yet, so clients wait
@@ -41,8 +42,8 @@ class Service:
 
     # ---- events ----
 
-    def take(self, turn: Turn) -> None:
-        """Notes the groups whose leader may change with this round of Raft output, so that tell() updates the engine.
+    def note_leader_changes(self, turn: RaftOutput) -> None:
+        """Notes the groups whose leader may change with this round of Raft output, for update_engine().
         Call it before the round's messages are sent."""
         for group, event in turn.events:
             if type(event) is RoleChanged or type(event) is TransferEnded or group in self.absent:
@@ -52,16 +53,16 @@ class Service:
         for messages in turn.free.values():
             self._stale |= {message.group for message in messages if type(message) is TimeoutNow}
 
-    def heard(self, messages: Iterable[LaneMessage]) -> None:
+    def refresh_leases_on_ack(self, messages: Iterable[LaneMessage]) -> None:
         """Schedules all read leases to be recomputed if the messages include a heartbeat ack, which may extend them."""
         if any(type(message) is LaneAck for message in messages):
-            self.look()
+            self.mark_all_stale()
 
-    def look(self) -> None:
-        """Makes the next tell() recompute the leader and read lease of every group that has a local replica."""
+    def mark_all_stale(self) -> None:
+        """Makes the next update_engine() recompute the leader and read lease of every local replica."""
         self._stale |= self.groups - self.absent
 
-    def led_by(self, group: GroupId, term: int, member: NodeNumber) -> None:
+    def on_leader_report(self, group: GroupId, term: int, member: NodeNumber) -> None:
         """Notes a member's report that it leads the group. The group may come from a split not yet known here."""
         if group < GROUPS_MAX and term >= self._elsewhere.get(group, (0, NOBODY))[0]:
             self._elsewhere[group] = term, member
@@ -81,11 +82,11 @@ class Service:
         return raft.term, self._multi.names.lane(group, raft.leader)
 
     @property
-    def calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the engine is up to date and no group waits for a lease."""
         return not (self._stale or self._leaseless)
 
-    def tell(self, now_us: Micros) -> None:
+    def update_engine(self, now_us: Micros) -> None:
         """Tells the engine of changed leaders and leases."""
         if not (self._stale or self._leaseless):
             return
@@ -98,7 +99,7 @@ class Service:
             else:
                 self.absent.add(group)
                 self.absent_changed.add(group)
-            leads = raft.role is LEADER and raft.transfer_to == NOBODY  # no commands during a leadership transfer
+            leads = raft.role is LEADER and raft.transfer_to == NOBODY and group not in self.stopped
             row = (leads, raft.lease_until_us(now_us) if leads else 0, *self.leader_of(group))
             if leads and not row[1]:
                 self._leaseless.add(group)

@@ -12,7 +12,7 @@ import msgspec
 from nodedb_node.ids import NodeNumber
 from nodedb_node.multiraft import wal_records
 from nodedb_node.native import wal
-from nodedb_node.native.splits import Split
+from nodedb_node.native.splits import AppliedSplit
 from nodedb_node.native.store import SPLITS_HEADER, GroupCut
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.messages import Configuration, Restored
@@ -35,13 +35,13 @@ class SplitTable:
     def settled(self) -> bool:
         return self._durable == len(self.own)
 
-    def cuts(self) -> list[GroupCut]:
+    def checkpoint_headers(self) -> list[GroupCut]:
         """Returns the encoded list of splits, if any, as a pseudo group header that the checkpoint stores with the real
         groups' headers. Call it when the checkpoint begins."""
         self._cut = len(self.own)
         return [GroupCut(SPLITS_HEADER, 0, 0, encode(self.own))] if self.own else []
 
-    def checkpointed(self) -> None:
+    def on_checkpoint_durable(self) -> None:
         """Notes that the checkpoint is durable, and with it the list of splits that cuts() last returned."""
         self._durable = self._cut
 
@@ -50,37 +50,43 @@ def encode(splits: Mapping[int, int]) -> bytes:
     return msgspec.msgpack.encode(sorted(splits.items()))
 
 
-def is_member(split: Split, parent: wal.GroupIndex, node: NodeNumber) -> bool:
+def is_member(split: AppliedSplit, parent: wal.GroupIndex, node: NodeNumber) -> bool:
     """Whether the local replica was a member of the parent group when it split. A replica added later only replays the
     split's entry."""
-    found = wal_records.configuration_of(split.parent, wal_records.carried(parent, split.at).configuration)
+    found = wal_records.decode_configuration(
+        split.parent, wal_records.raft_state_for_checkpoint(parent, split.at).configuration
+    )
     members = (*found.voters, *found.outgoing, *found.learners, *found.observers)
     return any((member.node, member.replica) == (node, parent.replica or 0) for member in members)
 
 
-def inherited(split: Split, parent: wal.GroupIndex, quarantined: bool) -> tuple[list[wal.Record], Restored]:
+def inherited_child_state(
+    split: AppliedSplit, parent: wal.GroupIndex, quarantined: bool
+) -> tuple[list[wal.Record], Restored]:
     """Returns the first log records and the Raft state of the group that a split creates. It has the parent group's
     members, and its log continues the parent's indexes."""
-    base = wal_records.carried(parent, split.at)
-    carried = wal_records.Carried(base.replica, config_index=base.config_index, configuration=base.configuration)
-    records = wal_records.beginning(split.child, carried, split.at, split.term)
+    base = wal_records.raft_state_for_checkpoint(parent, split.at)
+    state = wal_records.CheckpointState(base.replica, config_index=base.config_index, configuration=base.configuration)
+    records = wal_records.new_replica_records(split.child, state, split.at, split.term)
     start = Restored(
         term=split.term,
         mark_index=split.at,
         mark_term=split.term,
         config_index=base.config_index,
-        configuration=wal_records.configuration_of(split.child, base.configuration),
+        configuration=wal_records.decode_configuration(split.child, base.configuration),
         applied=split.at,
         quarantined=quarantined,
     )
-    return [*records, _quarantine(split.child)] if quarantined else records, start
+    return [*records, _quarantine_record(split.child)] if quarantined else records, start
 
 
-def empty(child: int) -> tuple[list[wal.Record], Restored]:
+def empty_child_state(child: int) -> tuple[list[wal.Record], Restored]:
     """Returns the first records and the Raft state of a child group without rows, which must wait for a snapshot."""
-    carried = wal_records.Carried(configuration=configurations.encode(Configuration()))
-    return [*wal_records.beginning(child, carried, 0, 0), _quarantine(child)], Restored(quarantined=True)
+    carried = wal_records.CheckpointState(configuration=configurations.encode(Configuration()))
+    return [*wal_records.new_replica_records(child, carried, 0, 0), _quarantine_record(child)], Restored(
+        quarantined=True
+    )
 
 
-def _quarantine(group: int) -> wal.Record:
+def _quarantine_record(group: int) -> wal.Record:
     return wal.Record(wal.QUARANTINE, group, data=b"\x01")

@@ -16,27 +16,27 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 
 from nodedb_node._native import ffi
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import splits, wal_records
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
-from nodedb_node.multiraft.exchange import Machine
+from nodedb_node.multiraft.exchange import StateMachine
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.names import Names
+from nodedb_node.multiraft.names import MemberMap
 from nodedb_node.multiraft.older import Apply
-from nodedb_node.multiraft.parts import Parts, append_and_wait
+from nodedb_node.multiraft.parts import LogComponents, append_and_wait
 from nodedb_node.multiraft.snapshot.work import SnapshotDisk
 from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native import wal
-from nodedb_node.native.splits import SplitEngine, child_of
+from nodedb_node.native.splits import SplitEngine, group_created_by_entry
 from nodedb_node.native.wal import Record, WalIndex
-from nodedb_node.native.walio import Io, IoConfig
+from nodedb_node.native.walio import IoConfig, WalDisk
 from nodedb_node.raft import configuration as configurations
-from nodedb_node.raft.configuration import founding
+from nodedb_node.raft.configuration import initial_configuration
 from nodedb_node.raft.messages import GroupConfig, ReplicaId, Restored
 from nodedb_node.storage import recovery
-from nodedb_node.storage.directory import Segments
-from nodedb_node.storage.recovery import LogDamaged, LogTooNew, Recovered
+from nodedb_node.storage.directory import SegmentFiles
+from nodedb_node.storage.recovery import LogDamaged, LogTooNew, RecoveredLog
 from nodedb_node.storage.segments import SegmentUsage
 
 MIB = 1024 * 1024
@@ -68,14 +68,14 @@ class LogConfig(NamedTuple):
     # When the previous process is known to have exited (0 = now). Voting is suspended from then until the leader leases
     # that it supported have expired.
     began_us: int = 0
-    names: Names | None = None  # maps Raft members to worker processes; None: this replica is `node` in every group
+    names: MemberMap | None = None  # maps Raft members to worker processes; None: this replica is `node` in every group
 
     def member(self, group: int) -> NodeNumber:
         """Returns this process's member number in the group."""
-        return self.node if self.names is None else self.names.own(group)
+        return self.node if self.names is None else self.names.own_member(group)
 
 
-class Held(Struct, frozen=True):
+class CheckpointedGroup(Struct, frozen=True):
     """A group's state in the last checkpoint: the last applied entry's index and term, and the encoded Raft state."""
 
     index: int = 0
@@ -84,14 +84,14 @@ class Held(Struct, frozen=True):
 
 
 def open_log(
-    source: Segments,
+    source: SegmentFiles,
     config: LogConfig,
-    held: Mapping[int, Held],
+    held: Mapping[int, CheckpointedGroup],
     apply: Apply,
     now_us: Callable[[], int],
     sync_us: Any = None,
     snapshots: SnapshotDisk | None = None,
-    machine: Machine | None = None,
+    machine: StateMachine | None = None,
     table: SplitTable | None = None,
 ) -> RaftLog:
     """Recovers and opens the log of the groups in `held`, and leads those that have no other members.
@@ -103,7 +103,7 @@ def open_log(
     try:
         recovered = recovery.recover(source)
         try:
-            opened = _open(recovered, config, held, apply, now_us, sync_us, snapshots, machine, table)
+            opened = _build_raft_log(recovered, config, held, apply, now_us, sync_us, snapshots, machine, table)
         except BaseException:
             recovered.close()
             raise
@@ -116,98 +116,110 @@ def open_log(
     return opened
 
 
-def _open(
-    recovered: Recovered,
+def _build_raft_log(
+    recovered: RecoveredLog,
     config: LogConfig,
-    held: Mapping[int, Held],
+    held: Mapping[int, CheckpointedGroup],
     apply: Apply,
     now_us: Callable[[], int],
     sync_us: Any,
     snapshots: SnapshotDisk | None,
-    machine: Machine | None,
+    machine: StateMachine | None,
     table: SplitTable | None,
 ) -> RaftLog:
     """Builds the RaftLog from a recovered directory. The log takes ownership of the WAL index."""
     gone = {group for group in held if recovered.wal_index.group(group).removed}
-    held = _without_rows(held, gone, snapshots, machine)
+    held = _delete_removed_groups(held, gone, snapshots, machine)
     for group, row in held.items():
-        _check(recovered, group, row)
+        _check_log_matches_checkpoint(recovered, group, row)
     recovered.drop_unused()
     segments, last = SegmentUsage(), dict[int, int]()
     for known in recovered.segments:
         segments.close_segment(known.header.number, known.last, known.header.bytes)
         last |= {group: max(index, last.get(group, 0)) for group, index in known.last.items()}
-    again = recovered.again()
-    io = _continue(recovered, config, again, sync_us)
+    again = recovered.last_append_records()
+    io = _open_for_writing(recovered, config, again, sync_us)
     try:
         wal_index = recovered.wal_index
-        _finish_installs(wal_index, io, held, recovered.source.path)
+        _finish_interrupted_snapshot_installs(wal_index, io, held, recovered.source.path)
         halts: dict[int, int] = {}
         promised = {group for group in held if wal_index.group(group).known}
-        _begin(wal_index, io, held, config, recovered.source.path)
-        alone = {group: row for group, row in held.items() if _is_alone(wal_index, group, config)}
+        _write_initial_records(wal_index, io, held, config, recovered.source.path)
+        alone = {group: row for group, row in held.items() if _is_sole_voter(wal_index, group, config)}
         if (machine is None or config.members == (config.node,)) and len(alone) < len(held):
             group = min(held.keys() - alone.keys())
             raise LogTooNew(recovered.source.path, f"group {group} has other voters than this node")
-        born = _born(wal_index, held) if table is not None else {}
+        born = _groups_split_since_checkpoint(wal_index, held) if table is not None else {}
         after = dict.fromkeys([*held, *gone, *born], EVERYTHING)
-        recovery.replay(recovered, after | {group: row.index for group, row in alone.items()}, _noting(apply, halts))
+        recovery.replay(
+            recovered,
+            after | {group: row.index for group, row in alone.items()},
+            _wrap_apply_to_record_halts(apply, halts),
+        )
         if table is not None and machine is not None:
-            children = _Children(recovered, io, config, SplitEngine(machine.handle), table, _noting(apply, halts))
-            children.begin(held, alone, born)
+            children = _SplitRecovery(
+                recovered, io, config, SplitEngine(machine.handle), table, _wrap_apply_to_record_halts(apply, halts)
+            )
+            children.start_child_groups(held, alone, born)
             promised |= born.keys()
-        replayed = sum(_data_entries(wal_index, group, row.index) for group, row in alone.items())
-        restored = _restored(wal_index, alone, config, halts)
+        replayed = sum(_count_data_entries(wal_index, group, row.index) for group, row in alone.items())
+        restored = _restore_sole_voters(wal_index, alone, config, halts)
         for group in held.keys() - alone.keys():
             replica = ReplicaId(wal_index.group(group).replica or 0)
             restored[GroupId(group)] = (
                 replica,
-                wal_records.restored(group, wal_index, held[group].index, group in promised),
+                wal_records.restore_raft_state(group, wal_index, held[group].index, group in promised),
             )
         for group in gone:
             restored[GroupId(group)] = ReplicaId(wal_index.group(group).replica or 0), Restored()
-        multi = MultiRaft(_multi(config), restored, random.Random(), config.began_us or now_us(), config.names)
+        multi = MultiRaft(
+            _multiraft_config(config), restored, random.Random(), config.began_us or now_us(), config.names
+        )
         left = [GroupId(group) for group in sorted(gone)]
         groups = [*map(GroupId, held), *left]
-        parts = Parts(recovered.source, io, wal_index, segments, multi, groups, last, snapshots, machine, left, table)
+        parts = LogComponents(
+            recovered.source, io, wal_index, segments, multi, groups, last, snapshots, machine, left, table
+        )
         opened = RaftLog(parts, apply, now_us, replayed)
-        opened.lead()
+        opened.elect_self_where_sole_voter()
         return opened
     except BaseException:
         io.close()
         raise
 
 
-def _born(wal_index: WalIndex, held: Mapping[int, Held]) -> dict[int, int]:
+def _groups_split_since_checkpoint(wal_index: WalIndex, held: Mapping[int, CheckpointedGroup]) -> dict[int, int]:
     """Returns the groups that a split created after the last checkpoint, each with the log index of its split."""
     found = ((group, wal_index.group(group)) for group in range(wal.GROUPS_MAX) if group not in held)
     return {group: row.compact_index for group, row in found if row.known and not row.removed and row.compact_index}
 
 
-class _Children(NamedTuple):
+class _SplitRecovery(NamedTuple):
     """Starts the groups (children) that splits created after the last checkpoint. A child's rows result from the parent
     group's log, so the parent is applied up to the split before any entry of the child."""
 
-    recovered: Recovered
-    io: Io
+    recovered: RecoveredLog
+    io: WalDisk
     config: LogConfig
     engine: SplitEngine
     table: SplitTable
     apply: Callable[[Any, int], None]
 
-    def begin(self, held: dict[int, Held], alone: dict[int, Held], born: Mapping[int, int]) -> None:
+    def start_child_groups(
+        self, held: dict[int, CheckpointedGroup], alone: dict[int, CheckpointedGroup], born: Mapping[int, int]
+    ) -> None:
         """Adds the groups that splits created since the last checkpoint (`born`) to `held` (all groups) and `alone`
         (those with a sole voter). Advances a parent group's position in `held` if some of its entries were applied."""
-        self._take_applied(held, alone)
+        self._start_applied_splits(held, alone)
         for child, index in sorted(born.items(), key=lambda row: row[1]):
             if child not in held:
                 self._apply_parent(held, child, index)
-                self._take_applied(held, alone)
+                self._start_applied_splits(held, alone)
             if child not in held:
                 what = f"group {child} began at entry {index} of another group, and that entry cannot be applied"
                 raise LogDamaged(self.recovered.source.path, 0, what)
 
-    def _apply_parent(self, held: dict[int, Held], child: int, index: int) -> None:
+    def _apply_parent(self, held: dict[int, CheckpointedGroup], child: int, index: int) -> None:
         """Applies the parent group's entries up to the split that created group `child`. That `child` has log records
         proves that the split is committed, even before a leader says so."""
         wal_index, part = self.recovered.wal_index, self.recovered.source.part
@@ -215,30 +227,30 @@ class _Children(NamedTuple):
             if not row.index < index <= wal_index.group(group).last or wal_index.entry(group, index).kind != wal.DATA:
                 continue
             array, _, _payloads = wal_index.read(group, index, index, part)
-            if child_of(bytes(ffi.buffer(array[0].data, array[0].len))) != child:
+            if group_created_by_entry(bytes(ffi.buffer(array[0].data, array[0].len))) != child:
                 continue
             first = row.index + 1
             while first <= index:
                 array, n, _payloads = wal_index.read(group, first, index, part)
                 self.apply(array, n)
                 first += n
-            held[group] = Held(index, wal_index.entry(group, index).term)
+            held[group] = CheckpointedGroup(index, wal_index.entry(group, index).term)
             return
 
-    def _take_applied(self, held: dict[int, Held], alone: dict[int, Held]) -> None:
+    def _start_applied_splits(self, held: dict[int, CheckpointedGroup], alone: dict[int, CheckpointedGroup]) -> None:
         wal_index = self.recovered.wal_index
         while split := self.engine.next():
             child, parent = split.child, wal_index.group(split.parent)
             self.table.own[child] = split.first
             if not wal_index.group(child).known:
                 if split.parent not in alone and not splits.is_member(split, parent, self.config.member(child)):
-                    self.engine.empty(child)
+                    self.engine.reset_applied(child)
                     continue
-                records, _ = splits.inherited(split, parent, parent.quarantined)
-                _append(self.io, records, self.recovered.source.path)
-                _note(wal_index, self.io, records)
-            held[child] = Held(split.at, split.term)
-            if _is_alone(wal_index, child, self.config):
+                records, _ = splits.inherited_child_state(split, parent, parent.quarantined)
+                _append_to_wal(self.io, records, self.recovered.source.path)
+                _add_records_to_wal_index(wal_index, self.io, records)
+            held[child] = CheckpointedGroup(split.at, split.term)
+            if _is_sole_voter(wal_index, child, self.config):
                 alone[child] = held[child]
                 self._replay(child, split.at)
 
@@ -252,9 +264,9 @@ class _Children(NamedTuple):
             index += n
 
 
-def _without_rows(
-    held: Mapping[int, Held], gone: set[int], snapshots: SnapshotDisk | None, machine: Machine | None
-) -> dict[int, Held]:
+def _delete_removed_groups(
+    held: Mapping[int, CheckpointedGroup], gone: set[int], snapshots: SnapshotDisk | None, machine: StateMachine | None
+) -> dict[int, CheckpointedGroup]:
     """Returns `held` without the groups in `gone`, whose local replica was removed. Deletes any rows of those groups
     that the previous process left behind."""
     for group in gone:
@@ -264,10 +276,10 @@ def _without_rows(
     return {group: row for group, row in held.items() if group not in gone}
 
 
-def _check(recovered: Recovered, group: int, held: Held) -> None:
+def _check_log_matches_checkpoint(recovered: RecoveredLog, group: int, held: CheckpointedGroup) -> None:
     """Raises LogDamaged if the group's log is inconsistent with the checkpoint."""
     indexed, index, path = recovered.wal_index.group(group), held.index, recovered.source.path
-    installed = bool(wal_records.behind_install(group, recovered.wal_index, index, held.term, held.carried))
+    installed = bool(wal_records.missing_install_records(group, recovered.wal_index, index, held.term, held.carried))
     if not installed and recovered.sequence and (indexed.last < index or indexed.compact_index > index):
         end = max(indexed.last, indexed.compact_index)
         raise LogDamaged(path, 0, f"group {group} ends at entry {end}, the checkpoint holds {index}: files are missing")
@@ -277,7 +289,7 @@ def _check(recovered: Recovered, group: int, held: Held) -> None:
         raise LogDamaged(path, 0, f"group {group} has entries and no hard state: files are missing")
 
 
-def _continue(recovered: Recovered, config: LogConfig, again: list[Record], sync_us: Any) -> Io:
+def _open_for_writing(recovered: RecoveredLog, config: LogConfig, again: list[Record], sync_us: Any) -> WalDisk:
     """Opens the log for writing, in a new segment. again: the records of the previous process's last append, which are
     rewritten there if they might be only in the page cache."""
     source, end, segments = recovered.source, recovered.end, recovered.segments
@@ -301,101 +313,108 @@ def _continue(recovered: Recovered, config: LogConfig, again: list[Record], sync
     io = source.open_io(io_config, sync_us)
     try:
         if again:
-            _append(io, again, source.path)
+            _append_to_wal(io, again, source.path)
     except BaseException:
         io.close()
         raise
     return io
 
 
-def _append(io: Io, records: list[Record], path: str) -> None:
-    array, keep = wal.records_array(records)
+def _append_to_wal(io: WalDisk, records: list[Record], path: str) -> None:
+    array, keep = wal.to_c_record_array(records)
     try:
         append_and_wait(io, array, len(records), path)
     except OSError as error:
         if error.errno == errno.ENOSPC:
-            raise StartError(Exit.TEMPORARY, f"{path}: {error.strerror}; free some") from None
+            raise StartError(ExitCode.TEMPORARY, f"{path}: {error.strerror}; free some") from None
         raise
     del keep
 
 
-def _note(wal_index: WalIndex, io: Io, records: list[Record]) -> None:
+def _add_records_to_wal_index(wal_index: WalIndex, io: WalDisk, records: list[Record]) -> None:
     """Adds the records of the append just written to the WAL index."""
     if not records:
         return
-    array, keep = wal.records_array(records)
-    wal_index.write(array, len(records), io.segment(), io.append_off(), wal.group_array())
+    array, keep = wal.to_c_record_array(records)
+    wal_index.write(array, len(records), io.segment(), io.append_off(), wal.to_c_array_by_group())
     del keep
 
 
-def _finish_installs(wal_index: WalIndex, io: Io, held: Mapping[int, Held], path: str) -> None:
+def _finish_interrupted_snapshot_installs(
+    wal_index: WalIndex, io: WalDisk, held: Mapping[int, CheckpointedGroup], path: str
+) -> None:
     """Completes snapshot installs that a crash interrupted after the store had the snapshot: writes the missing records
     that make the group's log restart at the snapshot's index."""
     records: list[Record] = []
     for group, row in held.items():
-        records += wal_records.behind_install(group, wal_index, row.index, row.term, row.carried)
+        records += wal_records.missing_install_records(group, wal_index, row.index, row.term, row.carried)
     if records:
-        _append(io, records, path)
-        _note(wal_index, io, records)
+        _append_to_wal(io, records, path)
+        _add_records_to_wal_index(wal_index, io, records)
 
 
-def _begin(wal_index: WalIndex, io: Io, held: Mapping[int, Held], config: LogConfig, path: str) -> None:
+def _write_initial_records(
+    wal_index: WalIndex, io: WalDisk, held: Mapping[int, CheckpointedGroup], config: LogConfig, path: str
+) -> None:
     """Writes the first records of groups not in the log, from the checkpoint or the initial member list."""
     records: list[Record] = []
     for group, row in held.items():
         if not wal_index.group(group).known:
-            carried = wal_records.carried_of(row.carried, founding(list(config.members)))
-            records += wal_records.beginning(group, carried, row.index, row.term)
+            carried = wal_records.decode_checkpoint_state(row.carried, initial_configuration(list(config.members)))
+            records += wal_records.new_replica_records(group, carried, row.index, row.term)
             newest = configurations.decode(carried.configuration)
             if not config.may_found and (newest is None or not wal_records.is_sole_voter(newest, config.member(group))):
                 records.append(Record(wal.QUARANTINE, group, data=b"\x01"))
     if records:
-        _append(io, records, path)
-        _note(wal_index, io, records)
+        _append_to_wal(io, records, path)
+        _add_records_to_wal_index(wal_index, io, records)
 
 
-def _noting(apply: Apply, halts: dict[int, int]) -> Callable[[Any, int], None]:
+def _wrap_apply_to_record_halts(apply: Apply, halts: dict[int, int]) -> Callable[[Any, int], None]:
     """Wraps `apply` so that it records in `halts` each group with an entry that cannot be applied, and its index."""
 
-    def apply_and_note(records: Any, n: int) -> None:
+    def apply_and_record_halts(records: Any, n: int) -> None:
         halts.update(apply(records, n) or {})
 
-    return apply_and_note
+    return apply_and_record_halts
 
 
-def _is_alone(wal_index: WalIndex, group: int, config: LogConfig) -> bool:
+def _is_sole_voter(wal_index: WalIndex, group: int, config: LogConfig) -> bool:
     """Whether this replica is the sole voter, so that its whole log is committed. Also true if this version cannot read
     the configuration, which halts the group."""
     newest = configurations.decode(wal_index.group(group).configs[-1].data)
     return config.forsakes_others or newest is None or wal_records.is_sole_voter(newest, config.member(group))
 
 
-def _restored(
-    wal_index: WalIndex, held: Mapping[int, Held], config: LogConfig, halts: Mapping[int, int]
+def _restore_sole_voters(
+    wal_index: WalIndex, held: Mapping[int, CheckpointedGroup], config: LogConfig, halts: Mapping[int, int]
 ) -> dict[GroupId, tuple[ReplicaId, Restored]]:
     """Returns the initial Raft state of the groups where this replica is the sole voter, whose logs have been fully
     applied. A group that cannot continue is halted without affecting the others."""
     found = {}
     for group, row in held.items():
         why, replica = (
-            wal_records.fault(group, wal_index, halts.get(group, 0)),
+            wal_records.sole_voter_halt_reason(group, wal_index, halts.get(group, 0)),
             ReplicaId(wal_index.group(group).replica or 0),
         )
         if why:
             replayed = halts[group] - 1 if group in halts else wal_index.group(group).last
-            found[GroupId(group)] = (replica, wal_records.stopped(group, wal_index, max(row.index, replayed), why))
+            found[GroupId(group)] = (
+                replica,
+                wal_records.restore_halted_voter(group, wal_index, max(row.index, replayed), why),
+            )
             continue
-        found[GroupId(group)] = (replica, wal_records.settled(group, wal_index, config.member(group)))
+        found[GroupId(group)] = (replica, wal_records.restore_sole_voter(group, wal_index, config.member(group)))
     return found
 
 
-def _data_entries(wal_index: WalIndex, group: int, after: int) -> int:
+def _count_data_entries(wal_index: WalIndex, group: int, after: int) -> int:
     """Counts the entries after index `after` that hold commands."""
     row = wal_index.group(group)
     kinds = [kind for _, kind, _ in wal_index.entry_rows(group, max(row.first, after + 1), row.last)]
     return kinds.count(wal.DATA)
 
 
-def _multi(config: LogConfig) -> MultiConfig:
+def _multiraft_config(config: LogConfig) -> MultiConfig:
     group = GroupConfig(group=GroupId(0), node=config.node, heartbeat_us=HEARTBEAT_US)
     return MultiConfig(group, config.generation)

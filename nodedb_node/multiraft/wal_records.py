@@ -1,6 +1,6 @@
 """Converts Raft's records to log records, and a group's WAL index to Raft's initial state. Pure.
 
-Invariant: `restored(written(record))` loses nothing that Raft promised: term and vote, entries and where they end, the
+Invariant: writing and restoring lose nothing that Raft promised: term and vote, entries and where they end, the
 configuration in force at the compaction point (the "mark") and those of later entries, quarantine, replica ids and
 tombstones. The records that compaction rewrites are made from the WAL index, never copied from a file, and imply no
 truncation.
@@ -35,7 +35,7 @@ KIND_TO_WAL = {NOOP: wal.NOOP, DATA: wal.DATA, CONFIG: wal.MEMBERS}
 KIND_OF_WAL = {kind: name for name, kind in KIND_TO_WAL.items()}
 
 
-class Carried(msgspec.Struct, frozen=True, array_like=True):
+class CheckpointState(msgspec.Struct, frozen=True, array_like=True):
     """The Raft state that a checkpoint stores with a group's rows: enough to continue elsewhere with an empty log."""
 
     replica: int = 0
@@ -48,42 +48,42 @@ class Carried(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Carried).decode
+_decode = msgspec.msgpack.Decoder(CheckpointState).decode
 
 
-def carried_bytes(carried: Carried) -> bytes:
+def encode_checkpoint_state(carried: CheckpointState) -> bytes:
     return _encode(carried)
 
 
-def carried_of(data: bytes, founders: Configuration) -> Carried:
+def decode_checkpoint_state(data: bytes, founders: Configuration) -> CheckpointState:
     """Decodes the Raft state stored in a checkpoint. If there is none yet, returns a state with the initial members."""
-    return _decode(data) if data else Carried(configuration=configurations.encode(founders))
+    return _decode(data) if data else CheckpointState(configuration=configurations.encode(founders))
 
 
-def carried(indexed: GroupIndex, applied: int) -> Carried:
+def raft_state_for_checkpoint(indexed: GroupIndex, applied: int) -> CheckpointState:
     """Returns the Raft state to store in a checkpoint at index `applied`, with the configuration at that entry."""
     if indexed.removed or not indexed.known:
-        return Carried(indexed.replica or 0, configuration=configurations.encode(Configuration()))
+        return CheckpointState(indexed.replica or 0, configuration=configurations.encode(Configuration()))
     term, vote, vote_replica = indexed.hard_state or (0, 0, 0)
     base = next(row for row in reversed(indexed.configs) if row.index <= applied)
-    return Carried(indexed.replica or 0, term, vote, vote_replica, base.index, base.data)
+    return CheckpointState(indexed.replica or 0, term, vote, vote_replica, base.index, base.data)
 
 
-class Unreadable(Exception):
+class UnreadableConfiguration(Exception):
     """A configuration that this version cannot read."""
 
 
 # ---- Raft → log ----
 
 
-def written(group: int, record: RaftRecord) -> list[wal.Record]:
+def to_wal_records(group: int, record: RaftRecord) -> list[wal.Record]:
     """Converts one Raft record to log records. For occasional writes, not for the hot path."""
     if isinstance(record, HardState):
-        return [_hard_state(group, record.term, record.vote, record.vote_replica)]
+        return [_hard_state_record(group, record.term, record.vote, record.vote_replica)]
     if isinstance(record, Truncate):
         return [wal.Record(wal.TRUNCATE, group, 0, record.last + 1)]
     if isinstance(record, Append):
-        return list(_entries(group, record))
+        return list(_entry_records(group, record))
     if isinstance(record, QuarantineMark):
         return [wal.Record(wal.QUARANTINE, group, data=bytes((record.on,)))]
     assert isinstance(record, Reset)
@@ -94,31 +94,31 @@ def written(group: int, record: RaftRecord) -> list[wal.Record]:
     return [*cut, config, wal.Record(wal.COMPACT, group, record.term, record.index)]
 
 
-def _hard_state(group: int, term: int, vote: int, vote_replica: int) -> wal.Record:
+def _hard_state_record(group: int, term: int, vote: int, vote_replica: int) -> wal.Record:
     data = vote.to_bytes(8, "little") + vote_replica.to_bytes(8, "little")
     return wal.Record(wal.HARD_STATE, group, term, 0, data)
 
 
-def _entries(group: int, record: Append) -> Iterator[wal.Record]:
-    return (entry(group, index, row) for index, row in enumerate(record.entries, record.first))
+def _entry_records(group: int, record: Append) -> Iterator[wal.Record]:
+    return (entry_record(group, index, row) for index, row in enumerate(record.entries, record.first))
 
 
-def entry(group: int, index: int, row: Entry) -> wal.Record:
+def entry_record(group: int, index: int, row: Entry) -> wal.Record:
     return wal.Record(wal.ENTRY, group, row.term, index, row.data, KIND_TO_WAL[row.kind])
 
 
-def beginning(group: int, carried: Carried, applied: int, applied_term: int) -> list[wal.Record]:
+def new_replica_records(group: int, carried: CheckpointState, applied: int, applied_term: int) -> list[wal.Record]:
     """Returns a replica's first log records: its id, its configuration, where its log begins, its term and vote."""
     mark = [wal.Record(wal.COMPACT, group, applied_term, applied)] if applied else []
     return [
         wal.Record(wal.REPLICA, group, 0, carried.replica, b"\x01"),
         wal.Record(wal.CONFIG, group, 0, carried.config_index, carried.configuration),
         *mark,
-        _hard_state(group, max(carried.term, applied_term), carried.vote, carried.vote_replica),
+        _hard_state_record(group, max(carried.term, applied_term), carried.vote, carried.vote_replica),
     ]
 
 
-def renewed(
+def replacement_replica_state(
     group: int, replica: ReplicaId, applied: int, applied_term: int, base: tuple[int, Configuration]
 ) -> tuple[list[wal.Record], Restored]:
     """Returns the first records and the Raft state of a replica that replaces an earlier one in this process.
@@ -128,8 +128,11 @@ def renewed(
     before. base: the configuration in force at `applied`.
     """
     index, configuration = base
-    carried = Carried(replica, config_index=index, configuration=configurations.encode(configuration))
-    records = [*beginning(group, carried, applied, applied_term), wal.Record(wal.QUARANTINE, group, data=b"\x01")]
+    carried = CheckpointState(replica, config_index=index, configuration=configurations.encode(configuration))
+    records = [
+        *new_replica_records(group, carried, applied, applied_term),
+        wal.Record(wal.QUARANTINE, group, data=b"\x01"),
+    ]
     start = Restored(
         term=applied_term,
         mark_index=applied,
@@ -142,7 +145,9 @@ def renewed(
     return records, start
 
 
-def behind_install(group: int, log: WalIndex, applied: int, applied_term: int, carried: bytes) -> list[wal.Record]:
+def missing_install_records(
+    group: int, log: WalIndex, applied: int, applied_term: int, carried: bytes
+) -> list[wal.Record]:
     """Returns the records that make the log restart at index `applied`, which are missing if the process died just
     after installing a snapshot. Returns none if the log agrees with the store. The snapshot holds committed entries, so
     the existing log is kept only if it has the snapshot's last entry, with the same term."""
@@ -154,15 +159,15 @@ def behind_install(group: int, log: WalIndex, applied: int, applied_term: int, c
     keep = indexed.first <= applied <= indexed.last and log.entry(group, applied).term == applied_term
     if keep:
         return []  # the log has the entries, so the snapshot is like an ordinary checkpoint
-    return written(group, Reset(applied, applied_term, False, row.config_index, row.configuration))
+    return to_wal_records(group, Reset(applied, applied_term, False, row.config_index, row.configuration))
 
 
-def tombstone(group: int, replica: ReplicaId) -> wal.Record:
+def replica_tombstone_record(group: int, replica: ReplicaId) -> wal.Record:
     """Returns the record of a replica's removal. Only a replica with a higher id may follow it."""
     return wal.Record(wal.REPLICA, group, 0, replica, b"\x00")
 
 
-def rewritten(group: int, log: WalIndex, mark: tuple[int, int]) -> list[wal.Record]:
+def compaction_records(group: int, log: WalIndex, mark: tuple[int, int]) -> list[wal.Record]:
     """Returns the records that rewrite a group's Raft state, so that it survives compaction up to mark = (index, term).
 
     A compaction point that is not in the log is ignored. It comes from a snapshot install in the same append, which
@@ -172,7 +177,7 @@ def rewritten(group: int, log: WalIndex, mark: tuple[int, int]) -> list[wal.Reco
     if not indexed.known and not indexed.removed:
         return []  # a group created by a split, which has not started here
     if indexed.removed:
-        return [tombstone(group, ReplicaId(indexed.replica or 0)).rewritten()]
+        return [replica_tombstone_record(group, ReplicaId(indexed.replica or 0)).rewritten()]
     rows = [wal.Record(wal.REPLICA, group, 0, indexed.replica or 0, b"\x01")]
     index, term = indexed.compact_index, indexed.compact_term
     if max(indexed.first, index + 1) <= mark[0] <= indexed.last and log.entry(group, mark[0]).term == mark[1]:
@@ -182,7 +187,7 @@ def rewritten(group: int, log: WalIndex, mark: tuple[int, int]) -> list[wal.Reco
     if index:
         rows.append(wal.Record(wal.COMPACT, group, term, index))
     if indexed.hard_state:
-        rows.append(_hard_state(group, *indexed.hard_state))
+        rows.append(_hard_state_record(group, *indexed.hard_state))
     if indexed.quarantined:
         rows.append(wal.Record(wal.QUARANTINE, group, data=b"\x01"))
     return [row.rewritten() for row in rows]
@@ -191,9 +196,9 @@ def rewritten(group: int, log: WalIndex, mark: tuple[int, int]) -> list[wal.Reco
 # ---- log → Raft ----
 
 
-def restored(group: int, log: WalIndex, applied: int, promised: bool) -> Restored:
+def restore_raft_state(group: int, log: WalIndex, applied: int, promised: bool) -> Restored:
     """Returns Raft's initial state. `applied` is the index that is durable in the store, and must be within the log.
-    Raises Unreadable if the log holds a configuration that this version cannot read."""
+    Raises UnreadableConfiguration if the log holds a configuration that this version cannot read."""
     indexed = log.group(group)
     term, vote, vote_replica = indexed.hard_state or (0, NOBODY, 0)
     base = indexed.configs[0]
@@ -210,7 +215,7 @@ def restored(group: int, log: WalIndex, applied: int, promised: bool) -> Restore
         mark_index=indexed.first - 1,
         mark_term=indexed.compact_term,
         config_index=base.index,
-        configuration=configuration_of(group, base.data),
+        configuration=decode_configuration(group, base.data),
         entries=entries,
         applied=applied,
         promised=promised,
@@ -218,7 +223,7 @@ def restored(group: int, log: WalIndex, applied: int, promised: bool) -> Restore
     )
 
 
-def settled(group: int, log: WalIndex, node: NodeNumber) -> Restored:
+def restore_sole_voter(group: int, log: WalIndex, node: NodeNumber) -> Restored:
     """Returns the state of a sole voter that has applied its whole log. All durable entries are committed, so Raft
     starts after them. They stay in the log until a checkpoint covers them; a member added later gets a snapshot."""
     indexed = log.group(group)
@@ -231,7 +236,7 @@ def settled(group: int, log: WalIndex, node: NodeNumber) -> Restored:
         mark_index=indexed.last,
         mark_term=indexed.last_term,
         config_index=newest.index,
-        configuration=configuration_of(group, newest.data),
+        configuration=decode_configuration(group, newest.data),
         applied=indexed.last,
         promised=True,
         # A former leader that the last membership change removed may still hold a lease, which relies on this replica
@@ -240,7 +245,7 @@ def settled(group: int, log: WalIndex, node: NodeNumber) -> Restored:
     )
 
 
-def stopped(group: int, log: WalIndex, applied: int, why: str) -> Restored:
+def restore_halted_voter(group: int, log: WalIndex, applied: int, why: str) -> Restored:
     """Returns the state of a sole voter that starts halted, as of the last entry that it could apply."""
     indexed = log.group(group)
     term, vote, vote_replica = indexed.hard_state or (0, NOBODY, 0)
@@ -257,7 +262,7 @@ def stopped(group: int, log: WalIndex, applied: int, why: str) -> Restored:
     )
 
 
-def fault(group: int, log: WalIndex, stopped_at: int) -> str:
+def sole_voter_halt_reason(group: int, log: WalIndex, stopped_at: int) -> str:
     """Returns why a sole voter cannot continue, or "" if it can. stopped_at: the entry that could not be applied, or
     0."""
     indexed = log.group(group)
@@ -274,10 +279,10 @@ def fault(group: int, log: WalIndex, stopped_at: int) -> str:
     return ""
 
 
-def configuration_of(group: int, data: bytes) -> Configuration:
+def decode_configuration(group: int, data: bytes) -> Configuration:
     found = configurations.decode(data)
     if found is None:
-        raise Unreadable(f"group {group}: the log holds a configuration that this version cannot read")
+        raise UnreadableConfiguration(f"group {group}: the log holds a configuration that this version cannot read")
     return found
 
 

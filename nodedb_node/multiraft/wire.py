@@ -31,7 +31,7 @@ Fill = Callable[[int, LogIndex, LogIndex, Any, int], int]
 """(group, first, last, buffer, offset) → size of the entries, or 0 if they are gone. Copies them to buffer, if any."""
 
 
-def frames(messages: Sequence[LaneMessage], fill: Fill) -> Iterator[tuple[Kind, bytes]]:
+def encode_frames(messages: Sequence[LaneMessage], fill: Fill) -> Iterator[tuple[Kind, bytes]]:
     """Yields the frames that carry the messages to one peer. Heartbeats, votes and responses come first, as control
     traffic. All appends use the log stream, even empty ones, which would otherwise overtake earlier appends and be
     refused."""
@@ -45,10 +45,10 @@ def frames(messages: Sequence[LaneMessage], fill: Fill) -> Iterator[tuple[Kind, 
     if small:
         head = _encode(small)
         yield Kind.CONTROL, HEAD.pack(len(head)) + head
-    yield from _appends(appends, fill)
+    yield from _encode_append_frames(appends, fill)
 
 
-def _appends(appends: Iterable[AppendEntries], fill: Fill) -> Iterator[tuple[Kind, bytes]]:
+def _encode_append_frames(appends: Iterable[AppendEntries], fill: Fill) -> Iterator[tuple[Kind, bytes]]:
     part: list[tuple[AppendEntries, int]] = []
     size = 0
     for message in appends:
@@ -58,15 +58,15 @@ def _appends(appends: Iterable[AppendEntries], fill: Fill) -> Iterator[tuple[Kin
             if needs == 0:
                 continue  # the entries were compacted meanwhile; the leader retries and finds that it needs a snapshot
         if part and size + needs > BODY_BYTES:
-            yield Kind.LOG, _body(part, size, fill)
+            yield Kind.LOG, _encode_body(part, size, fill)
             part, size = [], 0
         part.append((message, needs))
         size += needs
     if part:
-        yield Kind.LOG, _body(part, size, fill)
+        yield Kind.LOG, _encode_body(part, size, fill)
 
 
-def _body(part: list[tuple[AppendEntries, int]], size: int, fill: Fill) -> bytes:
+def _encode_body(part: list[tuple[AppendEntries, int]], size: int, fill: Fill) -> bytes:
     head = _encode([message for message, _ in part])
     at = HEAD.size + len(head)
     buffer = ffi.new("uint8_t[]", at + size)
@@ -78,7 +78,7 @@ def _body(part: list[tuple[AppendEntries, int]], size: int, fill: Fill) -> bytes
     return bytes(ffi.buffer(buffer))
 
 
-def messages_of(body: bytes) -> list[LaneMessage]:
+def decode_messages(body: bytes) -> list[LaneMessage]:
     """Decodes a body into messages with their entries. Raises BadBytes if it is malformed."""
     try:
         (length,) = HEAD.unpack_from(body)
@@ -86,7 +86,7 @@ def messages_of(body: bytes) -> list[LaneMessage]:
         at = HEAD.size + length
         for i, message in enumerate(messages):
             if type(message) is AppendEntries and message.last_index > message.prev_index:
-                messages[i], at = _attached(message, body, at)
+                messages[i], at = _attach_entries(message, body, at)
     except GARBLED as error:
         raise BadBytes(f"not Raft's messages: {error}") from error
     if at != len(body):
@@ -94,15 +94,15 @@ def messages_of(body: bytes) -> list[LaneMessage]:
     return messages
 
 
-def _attached(message: AppendEntries, body: bytes, at: int) -> tuple[AppendEntries, int]:
+def _attach_entries(message: AppendEntries, body: bytes, at: int) -> tuple[AppendEntries, int]:
     runs = message.runs
     if not runs or runs[0][0] != message.prev_index + 1 or message.last_index - message.prev_index > len(body):
         raise BadBytes("an append without terms")
-    entries, at = entries_at(body, at, runs, message.prev_index + 1, message.last_index)
+    entries, at = decode_entries(body, at, runs, message.prev_index + 1, message.last_index)
     return msgspec.structs.replace(message, entries=entries, runs=()), at
 
 
-def entries_at(
+def decode_entries(
     body: bytes, at: int, runs: Sequence[tuple[LogIndex, int]], first: LogIndex, last: LogIndex
 ) -> tuple[list[Entry], int]:
     """Decodes the entries first..last from offset `at` of the body. Returns them and the offset after them."""

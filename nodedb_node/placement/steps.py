@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nodedb_node.membership.cluster import Cause
+from nodedb_node.membership.cluster import MoveCause
 
 
 class _Step(Struct, frozen=True):
     group: int
-    cause: Cause
+    cause: MoveCause
     detail: str
 
     @property

@@ -1,4 +1,5 @@
-"""The cluster as it is: the list of members joined with the nodes' reports. The planner and the tracker read it. Pure.
+"""The cluster's observed state: the list of members joined with the nodes' reports. The planner and the tracker read
+it. Pure.
 
 Invariant: a group's state is that of its replica with the highest term, and of the leader if that one reports. Reports
 may be seconds old. That is safe, because a decision only changes what is wanted, and Raft checks every change of
@@ -10,28 +11,28 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, Intent, Node
-from nodedb_node.membership.placement import followers, holders, leaders
-from nodedb_node.rpc.reports import GroupState, Holdings
+from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, DesiredNodeState, Node
+from nodedb_node.membership.placement import followers, leaders, planned_replica_nodes
+from nodedb_node.rpc.reports import GroupState, PlacementReport
 
 
-class Host(NamedTuple):
-    """A node as a place for copies. `bounds` holds the first vShard of each worker. `holdings` is None if the node has
+class NodeView(NamedTuple):
+    """A node that can hold replicas. `bounds` holds the first vShard of each worker. `holdings` is None if the node has
     not reported lately."""
 
     number: int
     zone: str
     bounds: tuple[int, ...]
     staying: bool
-    holdings: Holdings | None
-    suspect: bool = False  # SWIM suspects it, or calls it dead
+    holdings: PlacementReport | None
+    suspect: bool = False  # SWIM considers the node suspect or dead
 
     @property
     def serves(self) -> bool:
         return self.holdings is not None and self.holdings.serves and not self.suspect
 
 
-class Group(NamedTuple):
+class GroupView(NamedTuple):
     """A group with its vShards. `leader` is 0 if no leader reports; `state` is None if no replica does."""
 
     number: int
@@ -39,11 +40,11 @@ class Group(NamedTuple):
     last: int
     leader: int
     state: GroupState | None
-    in_place: bool  # it has the members that are wanted
+    in_place: bool  # the group's members match the plan
 
     @property
     def size(self) -> int:
-        """The number of its vShards."""
+        """The number of vShards in the group."""
         return self.last - self.first + 1
 
     @property
@@ -60,35 +61,35 @@ class Group(NamedTuple):
         return sum(self.rates)
 
 
-class Survey(NamedTuple):
-    """Hosts by node number, and groups in the order of their numbers."""
+class ClusterView(NamedTuple):
+    """The cluster's observed state. `hosts` is keyed by node number, and `groups` is indexed by group number."""
 
     cluster: Cluster
-    hosts: Mapping[int, Host]
-    groups: tuple[Group, ...]
+    hosts: Mapping[int, NodeView]
+    groups: tuple[GroupView, ...]
     lost: frozenset[int] = frozenset()  # nodes whose copies are to be replaced
 
-    def is_cut(self, one: int, other: int) -> bool:
+    def is_link_down(self, one: int, other: int) -> bool:
         """Whether either node says that it reaches the other only through third nodes."""
         ends = (self.hosts.get(one), other), (self.hosts.get(other), one)
         return any(host and host.holdings and far in host.holdings.unreached for host, far in ends)
 
-    def misplaced(self) -> list[int]:
+    def misplaced_groups(self) -> list[int]:
         """Groups whose members or leader are not yet those that are wanted."""
         rows = zip(self.groups, leaders(self.cluster), strict=True)
         return [group.number for group, wanted in rows if not (group.in_place and _is_led_as_wanted(group, wanted))]
 
 
-def _is_led_as_wanted(group: Group, wanted: int) -> bool:
-    """Of two nodes only one votes, and that one leads."""
+def _is_led_as_wanted(group: GroupView, wanted: int) -> bool:
+    """Whether the planned leader leads, or cannot lead because it is no voter, as in a two-node cluster."""
     return group.leader == wanted or (group.state is not None and wanted not in group.state.voters)
 
 
-def survey(
-    cluster: Cluster, reports: Mapping[int, Holdings], suspect: Collection[int] = (), lost: Collection[int] = ()
-) -> Survey:
-    """reports: by node number, of the nodes that answered lately."""
-    hosts = {node.number: _host(cluster, node, reports.get(node.number)) for node in cluster.nodes}
+def build_cluster_view(
+    cluster: Cluster, reports: Mapping[int, PlacementReport], suspect: Collection[int] = (), lost: Collection[int] = ()
+) -> ClusterView:
+    """Joins the list of members with the nodes' recent reports, which are keyed by node number."""
+    hosts = {node.number: _build_host_view(cluster, node, reports.get(node.number)) for node in cluster.nodes}
     hosts |= {number: hosts[number]._replace(suspect=True) for number in suspect}
     newest: dict[int, tuple[int, GroupState]] = {}
     for number, holdings in reports.items():
@@ -101,17 +102,20 @@ def survey(
         node, found = newest.get(number, (0, None))
         leader = node if found is not None and found.leads else 0
         in_place = leader != 0 and found is not None and _has_wanted_members(cluster, found, lost)
-        groups.append(Group(number, first, last, leader, found, in_place))
-    return Survey(cluster, hosts, tuple(groups), frozenset(lost))
+        groups.append(GroupView(number, first, last, leader, found, in_place))
+    return ClusterView(cluster, hosts, tuple(groups), frozenset(lost))
 
 
-def _host(cluster: Cluster, node: Node, holdings: Holdings | None) -> Host:
-    return Host(node.number, node.failure_zone, cluster.bounds(node), node.intent is Intent.MEMBER, holdings)
+def _build_host_view(cluster: Cluster, node: Node, holdings: PlacementReport | None) -> NodeView:
+    return NodeView(
+        node.number, node.failure_zone, cluster.bounds(node), node.intent is DesiredNodeState.MEMBER, holdings
+    )
 
 
 def _has_wanted_members(cluster: Cluster, state: GroupState, lost: Collection[int]) -> bool:
-    """Learners that only follow, for a backup or for the shared documents, need not have arrived."""
-    wanted, members = set(holders(cluster, state.group)), {*state.voters, *state.learners}
+    """Whether the group's members match the plan. Learners that only follow, for a backup or for the shared documents,
+    need not have arrived."""
+    wanted, members = set(planned_replica_nodes(cluster, state.group)), {*state.voters, *state.learners}
     votes = len(wanted) - (len(wanted) + 1) % 2
     if votes == LARGE and len(state.voters) == REPLICAS and not wanted.isdisjoint(lost):
         votes = REPLICAS

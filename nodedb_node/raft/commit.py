@@ -16,13 +16,13 @@ from nodedb_node.raft.state import State
 
 def quorum_index(state: State) -> LogIndex:
     """Returns the highest index that a majority of each set of voters has stored. Quarantined replicas do not count."""
-    index = majority_value(_matches(state.voter_peers, state.voter_self, state.durable))
+    index = majority_value(_match_indexes(state.voter_peers, state.voter_self, state.durable))
     if state.outgoing_peers or state.outgoing_self:
-        index = min(index, majority_value(_matches(state.outgoing_peers, state.outgoing_self, state.durable)))
+        index = min(index, majority_value(_match_indexes(state.outgoing_peers, state.outgoing_self, state.durable)))
     return index
 
 
-def _matches(peers: tuple[Progress, ...], own: bool, durable: LogIndex) -> list[LogIndex]:
+def _match_indexes(peers: tuple[Progress, ...], own: bool, durable: LogIndex) -> list[LogIndex]:
     values = [0 if peer.quarantine else peer.match for peer in peers]
     if own:
         values.append(durable)
@@ -36,10 +36,10 @@ def maybe_commit(state: State, now_us: Micros) -> None:
     index = quorum_index(state)
     if index > state.commit and index >= state.noop_index:
         assert state.log.term(index) == state.term, "commits by counting are of the own term"
-        advance(state, now_us, index)
+        advance_commit_index(state, now_us, index)
 
 
-def advance(state: State, now_us: Micros, index: LogIndex) -> None:
+def advance_commit_index(state: State, now_us: Micros, index: LogIndex) -> None:
     """Commits all entries up to `index`."""
     assert state.commit < index <= state.log.last_index
     state.commit = index
@@ -49,7 +49,7 @@ def advance(state: State, now_us: Micros, index: LogIndex) -> None:
         if not state.committed_in_term:
             _on_first_commit(state, now_us)
         if state.releases:
-            quarantine.release(state)
+            quarantine.release_caught_up_followers(state)
     if index >= state.uncommitted_config:
         _on_config_committed(state, now_us)
 
@@ -58,26 +58,26 @@ def _on_first_commit(state: State, now_us: Micros) -> None:
     """Handles the first commit of the leader's term. From now on it knows every committed entry (thesis, 6.4)."""
     state.committed_in_term = True
     if state.configs[-1][0] <= state.commit:
-        _finish_joint(state, now_us)
+        _leave_joint_configuration(state, now_us)
 
 
 def _on_config_committed(state: State, now_us: Micros) -> None:
     index, configuration = state.configs[-1]
     assert index <= state.commit
     state.uncommitted_config = INFINITY
-    membership.announce(state)
+    membership.emit_configuration_changed(state)
     if state.role is LEADER:
         if configuration.outgoing:
-            _finish_joint(state, now_us)
+            _leave_joint_configuration(state, now_us)
         elif not state.voter_self:
             mark("raft-leader-outside-steps-down")
-            leadership.hand_over(state)
+            leadership.hand_over_to_successor(state)
             roles.become_follower(state, now_us, state.term, NOBODY)
-    membership.check_removed(state)
+    membership.detect_own_removal(state)
 
 
-def _finish_joint(state: State, now_us: Micros) -> None:
+def _leave_joint_configuration(state: State, now_us: Micros) -> None:
     """Leaves a committed joint configuration, even if an earlier leader entered it (thesis, 4.3)."""
-    configuration = membership.in_force(state)
+    configuration = membership.current_configuration(state)
     if configuration.outgoing and state.committed_in_term:
         proposals.append_configuration(state, now_us, configurations.leave_joint(configuration))

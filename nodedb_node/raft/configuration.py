@@ -1,7 +1,7 @@
 """Configurations as values: their encoding, their validation, and the result of a change.
 
-Invariant: no configuration in force has a `defect`. A change of voters goes through a joint configuration, and any
-other change takes a single step. membership.py tracks which configuration a replica has.
+Invariant: no configuration in force has a `validation_error`. A change of voters goes through a joint configuration,
+and any other change takes a single step. membership.py tracks which configuration a replica has.
 """
 
 from typing import Any
@@ -30,7 +30,7 @@ def decode(data: bytes) -> Configuration | None:
         configuration = _decoder.decode(data)
     except UNREADABLE:
         return None
-    return None if defect(configuration) else configuration
+    return None if validation_error(configuration) else configuration
 
 
 def decode_entry(data: Any) -> Configuration | None:
@@ -39,7 +39,7 @@ def decode_entry(data: Any) -> Configuration | None:
     return configuration if configuration and configuration.voters else None
 
 
-def founding(voters: list[NodeNumber]) -> Configuration:
+def initial_configuration(voters: list[NodeNumber]) -> Configuration:
     """Returns the initial configuration of a group."""
     return Configuration(voters=tuple(Member(node) for node in sorted(voters)))
 
@@ -50,7 +50,7 @@ def members(configuration: Configuration) -> dict[NodeNumber, ReplicaId]:
     return dict(sorted((member.node, member.replica) for member in rows))
 
 
-def defect(configuration: Configuration) -> str:
+def validation_error(configuration: Configuration) -> str:
     """Returns why the configuration is invalid, or an empty string if it is valid."""
     parts = (configuration.voters, configuration.outgoing, configuration.learners, configuration.observers)
     if any(list(part) != sorted(part) or len({member.node for member in part}) != len(part) for part in parts):
@@ -100,7 +100,7 @@ def apply_change(configuration: Configuration, change: ConfigChange, index: LogI
     new = Configuration(_sorted_members(voters), (), _sorted_members(learners), _sorted_members(observers))
     if new.voters != configuration.voters:
         new = msgspec.structs.replace(new, outgoing=configuration.voters)
-    return defect(new) or new
+    return validation_error(new) or new
 
 
 def leave_joint(configuration: Configuration) -> Configuration:

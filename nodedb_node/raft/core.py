@@ -79,16 +79,16 @@ class Raft(State):
 
     def __init__(self, config: GroupConfig, restored: Restored, contacts: Contacts, rng: Rng, now_us: Micros) -> None:
         super().__init__(config, restored, contacts, rng, now_us)
-        membership.refresh(self)
+        membership.recompute_members(self)
         if not self.halted:
-            membership.check_removed(self)  # the previous process may have died before it wrote the tombstone
+            membership.detect_own_removal(self)  # the previous process may have died before it wrote the tombstone
         if membership.is_sole_voter(self) and self.uncommitted_config == INFINITY and not restored.owing:
             # A sole voter has promised nothing, once its configuration is committed and the former leader has stepped
             # down.
             self.fence_us = 0
             self.election_us = now_us
         elif not self.removed:
-            roles.arm_election(self, now_us)
+            roles.arm_election_timer(self, now_us)
 
     # ---- messages and time ----
 
@@ -176,6 +176,13 @@ class Raft(State):
         if self.role is LEADER and not membership.is_sole_voter(self):
             roles.become_follower(self, now_us, self.term, NOBODY)
 
+    def retire(self, now_us: Micros) -> None:
+        """Reports that this replica was removed, which the owner has learned in another way."""
+        self.now_us = now_us
+        if self.role is not FOLLOWER:
+            roles.become_follower(self, now_us, self.term, NOBODY)
+        membership.become_removed(self, self.commit)
+
     def halt(self, why: str) -> None:
         """Halts and steps down. Otherwise the lanes' heartbeats would keep the others from electing a working
         leader."""
@@ -216,21 +223,21 @@ class Raft(State):
         elif term > self.term:
             roles.become_follower(self, now_us, term, NOBODY)
         elif self.role is LEADER and peer in self.peers and not self.peers[peer].inflight:
-            replication.probe(self, now_us, self.peers[peer])
+            replication.resume_sending_to_follower(self, now_us, self.peers[peer])
 
     def unreachable(self, peer: NodeNumber) -> None:
         """Reports that the lane to a follower is down. Nothing is sent to it until it is reachable, restarts or
         responds."""
         progress = self.peers.get(peer)
         if progress is not None:
-            replication.pause(self, progress)
+            replication.pause_sending_to_follower(self, progress)
 
     def reachable(self, now_us: Micros, peer: NodeNumber) -> None:
         """Reports that the lane to a follower is up again, to the same process as before."""
         self.now_us = now_us
         progress = self.peers.get(peer)
         if progress is not None:
-            replication.probe(self, now_us, progress)
+            replication.resume_sending_to_follower(self, now_us, progress)
 
     def peer_restarted(self, now_us: Micros, peer: NodeNumber) -> None:
         """Reports that a peer has restarted, which voids its earlier responses and the appends in flight."""
@@ -272,7 +279,7 @@ class Raft(State):
         assert index <= self.applied, "a checkpoint of what is not applied"
         if index > self.log.mark_index:
             self.log.compact(index)
-            membership.compact(self, index)
+            membership.compact_configurations(self, index)
 
     def is_alone(self) -> bool:
         """Whether this replica is the only member, leads, and has no pending work. The owner may then append entries
@@ -289,18 +296,18 @@ class Raft(State):
         if index > self.log.last_index:
             self.log.reset(index, self.term)
             self.durable = self.commit = self.delivered = self.applied = index
-            membership.compact(self, index)
+            membership.compact_configurations(self, index)
 
     def retained_index(self, now_us: Micros) -> LogIndex:
         """Returns the index after which a voter or learner still needs the leader's entries."""
         self.now_us = now_us
-        return replication.retained_index(self)
+        return replication.max_compactable_index(self)
 
     def configuration_at(self, index: LogIndex) -> tuple[LogIndex, Configuration]:
         """Returns the configuration in force at an index that is not compacted, with the index of its entry. A
         checkpoint must store it."""
         assert self.log.mark_index <= index <= self.log.last_index
-        return membership.at(self, index)
+        return membership.configuration_at_index(self, index)
 
     def offer_snapshot(
         self, now_us: Micros, peer: NodeNumber, index: LogIndex, term: Term, transfer: int = 0

@@ -34,7 +34,7 @@ def on_election_timeout(state: State, now_us: Micros) -> None:
     if state.removed:
         state.election_us = NEVER
         return
-    leader = _heard_leader(state, now_us)
+    leader = _leader_from_heartbeats(state, now_us)
     if leader != NOBODY:
         if state.leader != leader:
             mark("raft-leader-known-by-lane")
@@ -61,7 +61,7 @@ def _ask_whether_removed(state: State, now_us: Micros) -> None:
     state.election_us = now_us + 4 * state.config.election_max_us
 
 
-def _heard_leader(state: State, now_us: Micros) -> NodeNumber:
+def _leader_from_heartbeats(state: State, now_us: Micros) -> NodeNumber:
     """Returns the leader according to the lanes' heartbeats, or NOBODY. In an idle group, a returning replica gets no
     other sign of it."""
     since_us = now_us - state.config.election_min_us
@@ -106,7 +106,7 @@ def begin_election(state: State, now_us: Micros, transfer: bool) -> None:
 def campaign_again(state: State, now_us: Micros) -> None:
     """Makes a leader that has given up its lease start a new term. The voters' promises were made to this leader, so
     they do not block it. If a quorum has not responded recently, it only steps down."""
-    answered = reads.quorum_contact(state, now_us) + state.config.election_min_us > now_us
+    answered = reads.last_quorum_contact_us(state, now_us) + state.config.election_min_us > now_us
     roles.become_follower(state, now_us, state.term, NOBODY)
     if answered and membership.may_campaign(state):
         mark("raft-stands-again")
@@ -116,7 +116,7 @@ def campaign_again(state: State, now_us: Micros) -> None:
 def send_request_votes(state: State, pre: bool, transfer: bool) -> None:
     """Asks all other voters for their votes. A real request waits until term and vote are durable, but a PreVote does
     not."""
-    current = membership.in_force(state)
+    current = membership.current_configuration(state)
     outputs = state.free if pre else state.after
     for member in sorted({*current.voters, *current.outgoing}):
         if member.node != state.node:
@@ -149,7 +149,7 @@ def on_request_vote(state: State, now_us: Micros, message: RequestVote) -> None:
     elif message.term < state.term or membership.is_observer(state) or _may_have_leader(state, now_us, message):
         send_vote_response(state, message, False)
     elif message.pre:
-        granted = _would_grant(state, message)
+        granted = _would_grant_vote(state, message)
         if granted and state.role is PRE_CANDIDATE:
             granted = _sender_has_priority(state, message)
             if granted:
@@ -158,11 +158,11 @@ def on_request_vote(state: State, now_us: Micros, message: RequestVote) -> None:
     else:
         if message.term > state.term:
             roles.become_follower(state, now_us, message.term, NOBODY)
-        granted = _would_grant(state, message)
+        granted = _would_grant_vote(state, message)
         if granted:
             state.vote, state.vote_replica = message.sender, message.sender_replica
             state.save_hard_state()
-            roles.arm_election(state, now_us)
+            roles.arm_election_timer(state, now_us)
         send_vote_response(state, message, granted)
 
 
@@ -174,14 +174,14 @@ def _may_have_leader(state: State, now_us: Micros, message: RequestVote) -> bool
     if now_us < promised_until_us(state):
         return True
     if state.role is LEADER:
-        return reads.quorum_contact(state, now_us) + state.config.election_min_us > now_us
+        return reads.last_quorum_contact_us(state, now_us) + state.config.election_min_us > now_us
     if state.role is FOLLOWER and state.leader != NOBODY:
         heard_us = state.contacts.heard_us(state.leader)
         return heard_us > 0 and heard_us + state.config.election_min_us > now_us
     return False
 
 
-def _would_grant(state: State, message: RequestVote) -> bool:
+def _would_grant_vote(state: State, message: RequestVote) -> bool:
     """Whether the candidate may have this replica's vote: one per term, only for a log that is at least as up to date,
     and none in quarantine or in a term with a known leader."""
     if state.quarantine or not state.log.is_up_to_date(message.last_index, message.last_term):
@@ -249,7 +249,7 @@ def on_vote_response(state: State, now_us: Micros, message: VoteResponse) -> Non
 def count_votes(state: State, now_us: Micros) -> None:
     """Acts on the votes received so far. The candidate's own vote counts only once it is durable, unless the group has
     no other member that could see a term which a crash undoes."""
-    current = membership.in_force(state)
+    current = membership.current_configuration(state)
     voters = [member.node for member in current.voters]
     result = tally_joint(voters, [member.node for member in current.outgoing], state.votes)
     if result == VoteResult.LOST:
@@ -286,7 +286,7 @@ def on_quorum_timeout(state: State, now_us: Micros) -> None:
     voter's lane may have been lost earlier."""
     assert state.role is LEADER
     config = state.config
-    contact_us = max(reads.quorum_contact(state, now_us), state.voters_since_us)
+    contact_us = max(reads.last_quorum_contact_us(state, now_us), state.voters_since_us)
     if now_us >= contact_us + config.election_max_us:
         mark("raft-quorum-lost")
         roles.become_follower(state, now_us, state.term, NOBODY)
@@ -313,7 +313,7 @@ def on_lane_lost(state: State, now_us: Micros, peer: NodeNumber, rank: int) -> N
     config = state.config
     if state.role is LEADER:
         if state.members.get(peer) is not None and not membership.is_sole_voter(state):
-            contact_us = max(reads.quorum_contact(state, now_us), state.voters_since_us)
+            contact_us = max(reads.last_quorum_contact_us(state, now_us), state.voters_since_us)
             state.quorum_us = min(state.quorum_us, contact_us + config.election_max_us)
     elif state.leader == peer and state.election_us == NEVER:  # otherwise the timer is already running
         heard_us = state.contacts.heard_us(peer)

@@ -34,7 +34,7 @@ def on_append_entries(state: State, now_us: Micros, message: AppendEntries) -> N
     if not _is_well_formed(message):
         state.drop("raft-drop-malformed-append")
         return
-    if not follow(state, now_us, message, message.promise_us):
+    if not accept_leader(state, now_us, message, message.promise_us):
         return
     log = state.log
     if message.acked > log.last_index and not state.quarantine:
@@ -43,10 +43,10 @@ def on_append_entries(state: State, now_us: Micros, message: AppendEntries) -> N
     if prev == log.last_index and message.prev_term == log.last_term:
         entries = message.entries  # the common case
     elif prev >= log.mark_index and log.term(prev) != message.prev_term:
-        _send_conflict(state, message)
+        _reject_append_with_hint(state, message)
         return
     else:
-        entries = _new_entries(state, now_us, message)
+        entries = _entries_missing_from_log(state, now_us, message)
         if state.halted:
             return
     if entries and not _append(state, entries):
@@ -54,7 +54,7 @@ def on_append_entries(state: State, now_us: Micros, message: AppendEntries) -> N
     _on_log_matched(state, now_us, message)
 
 
-def follow(state: State, now_us: Micros, message: AppendEntries | InstallSnapshot, asked_us: Micros = 0) -> bool:
+def accept_leader(state: State, now_us: Micros, message: AppendEntries | InstallSnapshot, asked_us: Micros = 0) -> bool:
     """Accepts the sender as the leader of its term. Returns false, and halts the group, if that term has another
     leader."""
     if message.term > state.term:
@@ -64,13 +64,13 @@ def follow(state: State, now_us: Micros, message: AppendEntries | InstallSnapsho
             state.halt(f"node {message.sender} leads term {message.term}, and so does node {state.leader}")
             return False
         roles.become_follower(state, now_us, message.term, message.sender)
-    _promise(state, now_us, asked_us)
+    _promise_not_to_vote(state, now_us, asked_us)
     if state.election_us != NEVER:
         reset_election_timer(state, now_us)
     return True
 
 
-def _promise(state: State, now_us: Micros, asked_us: Micros) -> None:
+def _promise_not_to_vote(state: State, now_us: Micros, asked_us: Micros) -> None:
     """Promises not to vote for a while, because the leader's lease may rely on the response. A quarantined replica
     promises too, since this append may release it. A promise is never longer than the wait after a restart, and never
     shortens an earlier one."""
@@ -89,7 +89,7 @@ def reset_election_timer(state: State, now_us: Micros) -> None:
     if heard_us and heard_us + state.config.election_min_us > now_us and state.contacts.watched(state.leader):
         state.election_us = NEVER
     else:
-        roles.arm_election(state, now_us)
+        roles.arm_election_timer(state, now_us)
 
 
 def _is_well_formed(message: AppendEntries) -> bool:
@@ -110,7 +110,7 @@ def _is_well_formed(message: AppendEntries) -> bool:
     return term <= message.term
 
 
-def _new_entries(state: State, now_us: Micros, message: AppendEntries) -> Sequence[Entry]:
+def _entries_missing_from_log(state: State, now_us: Micros, message: AppendEntries) -> Sequence[Entry]:
     """Returns the append's entries that are not in the log yet. Truncates a conflicting suffix first (thesis, 3.5)."""
     log, entries = state.log, message.entries
     index = message.prev_index + 1
@@ -140,7 +140,7 @@ def _truncate(state: State, last: LogIndex, message: AppendEntries) -> None:
     state.durable = min(state.durable, last)
     for position, (number, index) in enumerate(state.pending):
         state.pending[position] = (number, min(index, last))
-    membership.undo(state, last)
+    membership.discard_truncated_configurations(state, last)
 
 
 def _append(state: State, entries: Sequence[Entry]) -> bool:
@@ -159,7 +159,7 @@ def _append(state: State, entries: Sequence[Entry]) -> bool:
             adopted.append((index, configuration))
     state.save_entries(entries)
     for index, configuration in adopted:
-        membership.adopt(state, index, configuration)
+        membership.adopt_configuration(state, index, configuration)
     return True
 
 
@@ -170,11 +170,11 @@ def _on_log_matched(state: State, now_us: Micros, message: AppendEntries) -> Non
         quarantine.on_leader_append(state, message, agreed)
     index = message.commit if message.commit < agreed else agreed
     if index > state.commit:
-        commit.advance(state, now_us, index)
+        commit.advance_commit_index(state, now_us, index)
     _send_response(state, message, True, agreed)
 
 
-def _send_conflict(state: State, message: AppendEntries) -> None:
+def _reject_append_with_hint(state: State, message: AppendEntries) -> None:
     """Rejects an append, with a hint: the conflicting term and its first index, or the end of the log."""
     log, prev = state.log, message.prev_index
     if prev > log.last_index:

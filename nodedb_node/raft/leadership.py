@@ -59,7 +59,7 @@ def send_timeout_now(state: State, peer: Progress) -> None:
     state.send_free(TimeoutNow(state.group, state.node, state.replica, peer.node, peer.replica, state.term))
 
 
-def hand_over(state: State) -> None:
+def hand_over_to_successor(state: State) -> None:
     """Picks a successor for a leader that is no longer a voter, which saves the group an election timeout."""
     last = state.log.last_index
     for peer in state.voter_peers:

@@ -17,21 +17,21 @@ from nodedb_node.raft.messages import (
     Removed,
     ReplicaId,
 )
-from nodedb_node.raft.progress import CatchUp, Progress
+from nodedb_node.raft.progress import LearnerCatchUp, Progress
 from nodedb_node.raft.quorum import INFINITY
 from nodedb_node.raft.state import State
 
 
-def in_force(state: State) -> Configuration:
+def current_configuration(state: State) -> Configuration:
     return state.configs[-1][1]
 
 
-def committed(state: State) -> tuple[LogIndex, Configuration]:
+def committed_configuration(state: State) -> tuple[LogIndex, Configuration]:
     """Returns the latest configuration that is known to be committed, with the index of its entry."""
-    return at(state, state.commit)
+    return configuration_at_index(state, state.commit)
 
 
-def at(state: State, index: LogIndex) -> tuple[LogIndex, Configuration]:
+def configuration_at_index(state: State, index: LogIndex) -> tuple[LogIndex, Configuration]:
     """Returns the configuration in force at an index that is not compacted, with the index of its entry."""
     for entry, configuration in reversed(state.configs):
         if entry <= index:
@@ -39,16 +39,16 @@ def at(state: State, index: LogIndex) -> tuple[LogIndex, Configuration]:
     return state.configs[0]
 
 
-def adopt(state: State, index: LogIndex, configuration: Configuration) -> None:
+def adopt_configuration(state: State, index: LogIndex, configuration: Configuration) -> None:
     """Puts the configuration of the newly appended entry `index` into force."""
     assert index > state.configs[-1][0], "configurations rise"
-    assert configuration.voters and not configurations.defect(configuration)
+    assert configuration.voters and not configurations.validation_error(configuration)
     state.configs.append((index, configuration))
-    refresh(state)
-    announce(state)
+    recompute_members(state)
+    emit_configuration_changed(state)
 
 
-def undo(state: State, last: LogIndex) -> None:
+def discard_truncated_configurations(state: State, last: LogIndex) -> None:
     """Discards the configurations after index `last`, whose entries were truncated."""
     assert last >= state.commit, "a committed configuration is never undone"
     if state.configs[-1][0] <= last:
@@ -57,26 +57,26 @@ def undo(state: State, last: LogIndex) -> None:
     while state.configs[-1][0] > last:
         state.configs.pop()
     assert state.configs
-    refresh(state)
-    announce(state)
+    recompute_members(state)
+    emit_configuration_changed(state)
 
 
-def install(state: State, index: LogIndex, configuration: Configuration) -> None:
+def install_snapshot_configuration(state: State, index: LogIndex, configuration: Configuration) -> None:
     """Replaces all configurations up to a snapshot with the snapshot's. Later ones remain if their entries did."""
     log = state.log
     kept = [row for row in state.configs if log.mark_index < row[0] <= log.last_index]
     state.configs[:] = [(index, configuration), *kept]
-    refresh(state)
-    announce(state)
+    recompute_members(state)
+    emit_configuration_changed(state)
 
 
-def compact(state: State, index: LogIndex) -> None:
+def compact_configurations(state: State, index: LogIndex) -> None:
     """Discards the configurations up to `index`, except for the latest of them."""
     while len(state.configs) > 1 and state.configs[1][0] <= index:
         del state.configs[0]
 
 
-def refresh(state: State) -> None:
+def recompute_members(state: State) -> None:
     """Recomputes the members, the voters and the leader's followers from the configuration in force."""
     index, configuration = state.configs[-1]
     state.uncommitted_config = index if index > state.commit else INFINITY
@@ -84,7 +84,7 @@ def refresh(state: State) -> None:
     voters, outgoing = configuration.voters, configuration.outgoing
     state.voter_self, state.outgoing_self = _includes_self(voters, state), _includes_self(outgoing, state)
     if state.role is LEADER:
-        _refresh_peers(state, configuration)
+        _sync_follower_progress(state, configuration)
         old = (state.voter_peers, state.outgoing_peers)
         state.voter_peers = tuple(state.peers[member.node] for member in voters if member.node != state.node)
         state.outgoing_peers = tuple(state.peers[member.node] for member in outgoing if member.node != state.node)
@@ -99,7 +99,7 @@ def _on_voters_changed(state: State) -> None:
         state.quorum_us = min(state.quorum_us, state.now_us + state.config.election_max_us)
 
 
-def announce(state: State) -> None:
+def emit_configuration_changed(state: State) -> None:
     """Tells the owner that the configuration in force has changed or has been committed."""
     index, configuration = state.configs[-1]
     state.emit(ConfigurationChanged(index, configuration, index <= state.commit))
@@ -109,7 +109,7 @@ def _includes_self(members: tuple[Member, ...], state: State) -> bool:
     return Member(state.node, state.replica) in members
 
 
-def _refresh_peers(state: State, configuration: Configuration) -> None:
+def _sync_follower_progress(state: State, configuration: Configuration) -> None:
     """Creates a Progress for each new member. A removed member keeps its own for a while, so that it learns of its
     removal and does not disrupt the group (thesis, 4.2.2)."""
     wanted = state.members
@@ -131,19 +131,19 @@ def _refresh_peers(state: State, configuration: Configuration) -> None:
             state.peers[node] = progress
         progress = state.peers[node]
         if progress.learner != (node in learners):
-            progress.catch_up = CatchUp(state.log.last_index, state.now_us) if node in learners else None
+            progress.catch_up = LearnerCatchUp(state.log.last_index, state.now_us) if node in learners else None
     state.send_list = tuple(state.peers.values())
     state.sends_due = state.changed = True
 
 
-def forget(state: State, node: NodeNumber) -> None:
+def forget_removed_member(state: State, node: NodeNumber) -> None:
     """Stops sending to a removed member."""
     del state.peers[node]
     state.send_list = tuple(state.peers.values())
 
 
 def is_sole_voter(state: State) -> bool:
-    configuration = in_force(state)
+    configuration = current_configuration(state)
     return state.voter_self and len(configuration.voters) == 1 and configuration.outgoing in ((), configuration.voters)
 
 
@@ -159,21 +159,21 @@ def may_campaign(state: State) -> bool:
 
 
 def is_observer(state: State) -> bool:
-    return _includes_self(in_force(state).observers, state)
+    return _includes_self(current_configuration(state).observers, state)
 
 
 def was_removed(state: State, node: NodeNumber, replica: ReplicaId) -> bool:
     """Whether the replica was once a member, and a committed configuration lacks it. Replica ids are never reused."""
-    index, configuration = committed(state)
+    index, configuration = committed_configuration(state)
     if replica > index or not configuration.voters or (replica == index == 0):
         return False
     return configurations.members(configuration).get(node) != replica
 
 
-def check_removed(state: State) -> None:
+def detect_own_removal(state: State) -> None:
     """Notices that this replica was removed. Call it whenever another configuration is known to be committed."""
     if was_removed(state, state.node, state.replica):
-        become_removed(state, committed(state)[0])
+        become_removed(state, committed_configuration(state)[0])
 
 
 def become_removed(state: State, index: LogIndex) -> None:

@@ -17,7 +17,7 @@ from nodedb_node.ids import GroupId, NodeNumber
 ReplicaId = NewType("ReplicaId", int)  # index of the configuration entry that added the replica; founders: 0
 Term: TypeAlias = int  # 0: before the first election
 LogIndex: TypeAlias = int  # the first entry is 1
-Micros: TypeAlias = int  # of CLOCK_BOOTTIME
+Micros: TypeAlias = int  # microseconds of CLOCK_BOOTTIME
 
 TERM_MAX: Term = 1 << 62  # the highest accepted from a peer, so that the next term fits in a record
 ENTRY_BYTES_MAX = 1 << 32  # the largest accepted from a peer, so that a log's total fits in 64 bits
@@ -87,7 +87,7 @@ class ConfigChange(msgspec.Struct, frozen=True, array_like=True):
     add_observers: tuple[NodeNumber, ...] = ()
     promote: tuple[NodeNumber, ...] = ()  # learner → voter
     demote: tuple[NodeNumber, ...] = ()  # voter → learner
-    remove: tuple[NodeNumber, ...] = ()  # of any role
+    remove: tuple[NodeNumber, ...] = ()  # members to remove, in any role
 
 
 # ---- messages between replicas ----
@@ -454,11 +454,11 @@ class GroupConfig(msgspec.Struct, frozen=True, gc=False):
     drift_ppm: int = 10_000
     fence_us: int = 1_000_000  # the longest promise that any process may have given before a restart
     rank_us: int = 2_000  # a lost lane's groups start their elections this far apart
-    batch_bytes_max: int = 1 << 20  # of one AppendEntries, unless one entry alone is larger
+    batch_bytes_max: int = 1 << 20  # the size limit of one AppendEntries, unless one entry alone is larger
     batch_entries_max: int = 1024  # bounds the time that a follower spends on a batch of small entries
-    inflight_bytes_max: int = 32 << 20  # per peer, unless one entry alone is larger
-    inflight_entries_max: int = 2048  # per peer
-    inflight_messages_max: int = 64  # per peer
+    inflight_bytes_max: int = 32 << 20  # unacknowledged bytes per peer, unless one entry alone is larger
+    inflight_entries_max: int = 2048  # unacknowledged entries per peer
+    inflight_messages_max: int = 64  # unacknowledged appends per peer
     uncommitted_bytes_max: int = 64 << 20  # proposals above it are refused as Busy
     absence_us: int = 600_000_000  # how long entries are retained for an unreachable member
 

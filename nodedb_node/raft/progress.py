@@ -17,13 +17,13 @@ from nodedb_node.raft.messages import InstallSnapshot, LogIndex, Micros, Replica
 from nodedb_node.raft.quorum import INFINITY
 
 
-class Flow(IntEnum):
+class ReplicationMode(IntEnum):
     PROBE = 0
     REPLICATE = 1
     SNAPSHOT = 2
 
 
-PROBE, REPLICATE, SNAPSHOT = Flow  # module-level names are faster to look up than an enum's members
+PROBE, REPLICATE, SNAPSHOT = ReplicationMode  # module-level names are faster to look up than an enum's members
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ class Quarantine:
 
 
 @dataclass(slots=True)
-class CatchUp:
+class LearnerCatchUp:
     """Measures in rounds whether a learner is close enough to the leader to be promoted (thesis, 4.2.1)."""
 
     # The leader's last index when the current round began. The round ends when the learner reaches it.
@@ -69,7 +69,7 @@ class Progress:
     # When the follower last responded, or when an append was sent with no other in flight. Timeouts count from here.
     active_us: Micros
 
-    flow: Flow = PROBE
+    flow: ReplicationMode = PROBE
     # The follower's log is known to match the leader's, durably, up to this index.
     match: LogIndex = 0
     # The highest `match` of this term. It survives the follower's restart, which can thus detect lost entries.
@@ -100,7 +100,7 @@ class Progress:
     # None unless the follower has reported that it is in quarantine.
     quarantine: Quarantine | None = None
     # None unless the follower is a learner.
-    catch_up: CatchUp | None = None
+    catch_up: LearnerCatchUp | None = None
 
     def __post_init__(self) -> None:
         assert self.next > 0

@@ -37,17 +37,17 @@ def propose(state: State, now_us: Micros, size_bytes: int, data: Any) -> Positio
     """Appends one DATA entry, or returns why it cannot."""
     assert size_bytes >= 0
     if state.role is not LEADER or state.halted:
-        return refusal(state)
+        return not_leader_refusal(state)
     if state.transfer_to != NOBODY:
         return Transferring(state.transfer_to)
     log = state.log
     waiting_bytes = log.size_bytes(state.commit, log.last_index)
     if waiting_bytes and waiting_bytes + size_bytes > state.config.uncommitted_bytes_max:
         return Busy("uncommitted bytes")
-    return append_own(state, DATA, size_bytes, data), state.term
+    return append_leader_entry(state, DATA, size_bytes, data), state.term
 
 
-def refusal(state: State) -> Refusal:
+def not_leader_refusal(state: State) -> Refusal:
     """Returns the refusal of a replica that is halted or does not lead."""
     if state.halted:
         return NotReady("the group is halted on this node; see its log")
@@ -55,7 +55,7 @@ def refusal(state: State) -> Refusal:
     return state.not_leader()
 
 
-def append_own(state: State, kind: int, size_bytes: int, data: Any) -> LogIndex:
+def append_leader_entry(state: State, kind: int, size_bytes: int, data: Any) -> LogIndex:
     """Appends an entry to the leader's log. It is sent with the turn's other entries, and the leader counts itself for
     it once it is durable."""
     assert state.role is LEADER
@@ -71,16 +71,16 @@ def append_own(state: State, kind: int, size_bytes: int, data: Any) -> LogIndex:
 
 def append_noop(state: State) -> None:
     """Appends the first entry of the term, which allows earlier entries to commit (thesis, 3.6.2 and 6.4)."""
-    index = append_own(state, NOOP, 0, b"")
+    index = append_leader_entry(state, NOOP, 0, b"")
     assert index == state.noop_index
 
 
 def append_configuration(state: State, now_us: Micros, configuration: Configuration) -> LogIndex:
     """Appends a configuration, which takes effect immediately."""
     data = configurations.encode(configuration)
-    index = append_own(state, CONFIG, len(data), data)
+    index = append_leader_entry(state, CONFIG, len(data), data)
     state.now_us = now_us
-    membership.adopt(state, index, configuration)
+    membership.adopt_configuration(state, index, configuration)
     return index
 
 
@@ -88,7 +88,7 @@ def propose_config(state: State, now_us: Micros, change: ConfigChange) -> Positi
     """Starts a membership change. Only one may be pending, and none may start before an entry of the leader's term is
     committed, since an earlier leader's change could still be."""
     if state.role is not LEADER or state.halted:
-        return refusal(state)
+        return not_leader_refusal(state)
     if state.transfer_to != NOBODY:
         return Transferring(state.transfer_to)
     if not state.committed_in_term:
@@ -103,7 +103,7 @@ def propose_config(state: State, now_us: Micros, change: ConfigChange) -> Positi
     changed = configurations.apply_change(configuration, change, state.log.last_index + 1)
     if isinstance(changed, str):
         return BadChange(changed)
-    missing = _missing_voter(state, now_us, changed)
+    missing = _voter_blocking_healthy_majority(state, now_us, changed)
     if missing != NOBODY:
         return NotCaughtUp(missing)
     return append_configuration(state, now_us, changed), state.term
@@ -121,7 +121,7 @@ def _is_healthy(state: State, now_us: Micros, peer: Progress) -> bool:
     return answered and now_us < contact_us + state.config.election_max_us
 
 
-def _missing_voter(state: State, now_us: Micros, changed: Configuration) -> NodeNumber:
+def _voter_blocking_healthy_majority(state: State, now_us: Micros, changed: Configuration) -> NodeNumber:
     """Returns an unhealthy voter if the new voters lack a healthy majority, or else NOBODY. Such a change would take
     effect without ever committing, and block all later entries."""
     if not changed.outgoing:

@@ -24,7 +24,7 @@ from nodedb_node.raft.messages import (
     QuarantineChanged,
     QuarantineMark,
 )
-from nodedb_node.raft.progress import CatchUp, Progress, Quarantine
+from nodedb_node.raft.progress import LearnerCatchUp, Progress, Quarantine
 from nodedb_node.raft.state import State
 
 
@@ -70,11 +70,11 @@ def on_member_changed(state: State, now_us: Micros, peer: Progress, number: int)
     state.commit_due = state.sends_due = state.changed = True
     if number:
         if peer.catch_up:
-            peer.catch_up = CatchUp(state.log.last_index, now_us)
-        state.releases[peer.node] = proposals.append_own(state, NOOP, 0, b"")
+            peer.catch_up = LearnerCatchUp(state.log.last_index, now_us)
+        state.releases[peer.node] = proposals.append_leader_entry(state, NOOP, 0, b"")
 
 
-def release(state: State) -> None:
+def release_caught_up_followers(state: State) -> None:
     """Releases the followers whose entry is now committed. Each must first catch up to the current commit index, since
     it may have lost any entry before that."""
     for node, index in list(state.releases.items()):

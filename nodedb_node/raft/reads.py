@@ -10,18 +10,20 @@ from nodedb_node.raft.quorum import majority_value
 from nodedb_node.raft.state import State
 
 
-def quorum_contact(state: State, now_us: Micros, promised: bool = False) -> Micros:
+def last_quorum_contact_us(state: State, now_us: Micros, promised: bool = False) -> Micros:
     """Returns the latest send time for which a quorum of each set of voters has responded. With `promised`, only
     responses that granted a full lease count."""
     assert state.role is LEADER
-    contact_us = majority_value(_contacts(state, state.voter_peers, state.voter_self, now_us, promised))
+    contact_us = majority_value(_voter_contact_times(state, state.voter_peers, state.voter_self, now_us, promised))
     if state.outgoing_peers or state.outgoing_self:
-        outgoing = _contacts(state, state.outgoing_peers, state.outgoing_self, now_us, promised)
+        outgoing = _voter_contact_times(state, state.outgoing_peers, state.outgoing_self, now_us, promised)
         contact_us = min(contact_us, majority_value(outgoing))
     return contact_us
 
 
-def _contacts(state: State, peers: tuple[Progress, ...], own: bool, now_us: Micros, promised: bool) -> list[Micros]:
+def _voter_contact_times(
+    state: State, peers: tuple[Progress, ...], own: bool, now_us: Micros, promised: bool
+) -> list[Micros]:
     """Returns each voter's latest contact. An acknowledged lane heartbeat always grants a full lease."""
     acked_us = state.contacts.acked_us
     times = [
@@ -48,5 +50,5 @@ def lease_until_us(state: State, now_us: Micros) -> Micros:
         return 0
     if state.applied < state.noop_index:
         return 0
-    contact_us = quorum_contact(state, now_us, promised=True)
+    contact_us = last_quorum_contact_us(state, now_us, promised=True)
     return contact_us + state.config.lease_us if state.voters_since_us <= contact_us else 0

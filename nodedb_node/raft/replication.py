@@ -17,7 +17,7 @@ from nodedb_node.raft.messages import (
     Micros,
     SnapshotWanted,
 )
-from nodedb_node.raft.progress import PROBE, REPLICATE, SNAPSHOT, CatchUp, Progress
+from nodedb_node.raft.progress import PROBE, REPLICATE, SNAPSHOT, LearnerCatchUp, Progress
 from nodedb_node.raft.quorum import INFINITY
 from nodedb_node.raft.state import NEVER, NO_BATCH, Batch, State
 
@@ -63,10 +63,10 @@ def send_append(state: State, peer: Progress, last: LogIndex) -> bool:
     first = peer.next
     batch = state.batch
     if batch[0] != first or batch[1] != last:
-        batch = _make_batch(state, first, last)
+        batch = _select_entries_for_append(state, first, last)
     _, _, prev_term, last, runs, size_bytes = batch
     if prev_term < 0:
-        become_snapshot(state, peer)
+        request_snapshot_for_follower(state, peer)
         return False
     if peer.flow is REPLICATE:
         peer.next = last + 1
@@ -101,7 +101,7 @@ def send_append(state: State, peer: Progress, last: LogIndex) -> bool:
     return True
 
 
-def _make_batch(state: State, first: LogIndex, last: LogIndex) -> Batch:
+def _select_entries_for_append(state: State, first: LogIndex, last: LogIndex) -> Batch:
     """Selects the entries of an append that starts at `first`. The result is cached for the turn, because most
     followers need the same batch."""
     log = state.log
@@ -114,7 +114,7 @@ def _make_batch(state: State, first: LogIndex, last: LogIndex) -> Batch:
     return batch
 
 
-def become_snapshot(state: State, peer: Progress) -> None:
+def request_snapshot_for_follower(state: State, peer: Progress) -> None:
     """Asks the owner, once, for a snapshot for this follower. snapshot.py handles the rest."""
     mark("raft-snapshot-wanted")
     peer.become_snapshot(state.now_us)
@@ -168,11 +168,11 @@ def _on_accepted(state: State, now_us: Micros, peer: Progress, index: LogIndex) 
     if index > state.commit:
         state.commit_due = state.changed = True
     if peer.catch_up:
-        _measure_round(state, now_us, peer, peer.catch_up)
+        _end_catch_up_round(state, now_us, peer, peer.catch_up)
     if state.transfer_to == peer.node:
         leadership.maybe_send_timeout_now(state, peer)
     if peer.forget_us != INFINITY:
-        _maybe_forget(state, peer)
+        _maybe_forget_removed_member(state, peer)
 
 
 def _on_rejected(state: State, now_us: Micros, peer: Progress, message: AppendResponse) -> None:
@@ -190,7 +190,7 @@ def _on_rejected(state: State, now_us: Micros, peer: Progress, message: AppendRe
     state.sends_due = state.changed = True
 
 
-def _measure_round(state: State, now_us: Micros, peer: Progress, catch_up: CatchUp) -> None:
+def _end_catch_up_round(state: State, now_us: Micros, peer: Progress, catch_up: LearnerCatchUp) -> None:
     """Ends a learner's catch-up round if it has reached the round's end. It has caught up if the round took less than
     an election timeout (thesis, 4.2.1)."""
     if catch_up.done or peer.match < catch_up.round_end:
@@ -203,13 +203,13 @@ def _measure_round(state: State, now_us: Micros, peer: Progress, catch_up: Catch
         state.emit(CaughtUp(peer.node))
 
 
-def _maybe_forget(state: State, peer: Progress) -> None:
+def _maybe_forget_removed_member(state: State, peer: Progress) -> None:
     """Forgets a removed member once it knows that its removal is committed."""
     index = state.configs[-1][0]
     if state.peers.get(peer.node) is not peer:
         return
     if index <= state.commit and peer.match >= index and peer.commit_sent >= index and not peer.inflight:
-        membership.forget(state, peer.node)
+        membership.forget_removed_member(state, peer.node)
 
 
 # ---- timeouts ----
@@ -221,22 +221,22 @@ def on_retry_timeout(state: State, now_us: Micros) -> None:
     for peer in state.send_list:
         if peer.forget_us <= now_us:
             mark("raft-former-member-forgotten")
-            membership.forget(state, peer.node)
+            membership.forget_removed_member(state, peer.node)
             continue
-        due_us = _due_us(state, peer)
+        due_us = _retry_deadline_us(state, peer)
         if due_us <= now_us:
-            _retry(state, now_us, peer)
+            _resend_to_follower(state, now_us, peer)
             due_us = now_us + peer.retry_us
         state.retry_us = min(state.retry_us, due_us, peer.forget_us)
 
 
-def _due_us(state: State, peer: Progress) -> Micros:
+def _retry_deadline_us(state: State, peer: Progress) -> Micros:
     if peer.flow is SNAPSHOT:
         return peer.snapshot_retry_us if peer.offer is None else peer.active_us + state.config.election_max_us
     return peer.active_us + peer.retry_us if peer.inflight and peer.reachable else NEVER
 
 
-def _retry(state: State, now_us: Micros, peer: Progress) -> None:
+def _resend_to_follower(state: State, now_us: Micros, peer: Progress) -> None:
     if peer.flow is SNAPSHOT and peer.offer is not None:
         mark("raft-offer-again")
         peer.active_us = now_us
@@ -254,7 +254,7 @@ def _retry(state: State, now_us: Micros, peer: Progress) -> None:
 # ---- reachability and retention ----
 
 
-def probe(state: State, now_us: Micros, peer: Progress) -> None:
+def resume_sending_to_follower(state: State, now_us: Micros, peer: Progress) -> None:
     """Resumes sending to a follower that is reachable again. Appends in flight may have been lost."""
     peer.reachable = True
     if peer.flow is not SNAPSHOT:
@@ -263,19 +263,19 @@ def probe(state: State, now_us: Micros, peer: Progress) -> None:
     state.sends_due = state.changed = True
 
 
-def pause(state: State, peer: Progress) -> None:
+def pause_sending_to_follower(state: State, peer: Progress) -> None:
     """Stops sending to a follower whose lane is down, and stops waiting for its responses."""
     peer.reachable = False
     if peer.flow is not SNAPSHOT:
         peer.become_probe(state.now_us)
 
 
-def retained_index(state: State) -> LogIndex:
+def max_compactable_index(state: State) -> LogIndex:
     """Returns the index up to which the log may be compacted. Every recently seen voter and learner has these entries,
     or is being sent a snapshot of them. A follower that still waits for a snapshot offer needs no entries."""
     index = state.commit
     since_us = state.now_us - state.config.absence_us
-    observers = {member.node for member in membership.in_force(state).observers}
+    observers = {member.node for member in membership.current_configuration(state).observers}
     for peer in state.send_list:
         # A follower that this leader has never heard from may have been alive just before the election.
         contact_us = max(peer.lease.contact_us, state.contacts.acked_us(peer.node), state.voters_since_us)

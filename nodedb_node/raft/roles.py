@@ -35,7 +35,7 @@ def become_follower(state: State, now_us: Micros, term: Term, leader: NodeNumber
         state.term = term
         state.vote, state.vote_replica = NOBODY, ReplicaId(0)
         state.save_hard_state()
-    arm_election(state, now_us)  # runs until the lane's heartbeats monitor the leader
+    arm_election_timer(state, now_us)  # runs until the lane's heartbeats monitor the leader
     if before != (state.role, state.term, state.leader):
         state.emit_role()
 
@@ -70,13 +70,13 @@ def become_leader(state: State, now_us: Micros) -> None:
     state.committed_in_term = state.lease_dropped = state.transfer_sent = False
     state.transfer_to = NOBODY
     state.peers = {}
-    membership.refresh(state)
+    membership.recompute_members(state)
     state.election_us = state.transfer_us = NEVER
     state.quorum_us = NEVER if membership.is_sole_voter(state) else now_us + state.config.election_max_us
     state.emit_role()
 
 
-def arm_election(state: State, now_us: Micros) -> None:
+def arm_election_timer(state: State, now_us: Micros) -> None:
     """Restarts the election timer with a random timeout."""
     config = state.config
     state.election_us = now_us + state.rng.randrange(config.election_min_us, config.election_max_us)
@@ -85,7 +85,7 @@ def arm_election(state: State, now_us: Micros) -> None:
 def _begin_campaign(state: State, now_us: Micros) -> None:
     state.votes = {state.node: True}
     state.request += 1
-    arm_election(state, now_us)
+    arm_election_timer(state, now_us)
     state.emit_role()
 
 

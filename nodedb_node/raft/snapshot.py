@@ -40,7 +40,7 @@ def offer_snapshot(
         return BadChange("this member needs no snapshot any more")
     if state.log.term(index) != term or index > state.commit:
         return BadChange("the cut does not reach to where this leader's log begins: make a newer one")
-    config_index, configuration = membership.at(state, index)
+    config_index, configuration = membership.configuration_at_index(state, index)
     peer.request += 1
     peer.offer = InstallSnapshot(
         state.group,
@@ -66,10 +66,10 @@ def snapshot_failed(state: State, now_us: Micros, to: NodeNumber) -> None:
     """Handles a snapshot that could not be created or transferred. The leader tries again after a pause."""
     peer = state.peers.get(to)
     if peer is not None and peer.flow is SNAPSHOT:
-        _pause(state, now_us, peer)
+        _delay_snapshot_retry(state, now_us, peer)
 
 
-def _pause(state: State, now_us: Micros, peer: Progress) -> None:
+def _delay_snapshot_retry(state: State, now_us: Micros, peer: Progress) -> None:
     mark("raft-snapshot-paused")
     peer.offer, peer.snapshot_retry_us = None, now_us + state.config.election_max_us
     state.retry_us = min(state.retry_us, peer.snapshot_retry_us)
@@ -90,7 +90,7 @@ def on_snapshot_response(state: State, now_us: Micros, message: SnapshotResponse
     if message.quarantine != (peer.quarantine.number if peer.quarantine else 0):
         quarantine.on_member_changed(state, now_us, peer, message.quarantine)
     if not message.ok:
-        _pause(state, now_us, peer)
+        _delay_snapshot_retry(state, now_us, peer)
         return
     mark("raft-snapshot-installed")
     peer.match = max(peer.match, message.index)
@@ -114,7 +114,7 @@ def on_install_snapshot(state: State, now_us: Micros, message: InstallSnapshot) 
     if configurations.decode(message.configuration) is None:
         state.halt("a snapshot's configuration cannot be read by this version; update this node")
         return
-    if not following.follow(state, now_us, message):
+    if not following.accept_leader(state, now_us, message):
         return
     if message.snapshot_index <= state.commit:
         mark("raft-offer-of-old")
@@ -155,12 +155,12 @@ def _install(state: State, offer: InstallSnapshot) -> None:
     state.commit = max(state.commit, index)
     state.delivered = state.applied = index
     state.changed = True
-    membership.install(state, offer.config_index, configuration)
+    membership.install_snapshot_configuration(state, offer.config_index, configuration)
     if state.role is not FOLLOWER and not membership.may_campaign(state):
         # It has campaigned since the offer. This configuration is already committed, so no later commit would depose
         # it.
         roles.become_follower(state, state.now_us, state.term, NOBODY)
-    membership.check_removed(state)
+    membership.detect_own_removal(state)
 
 
 def snapshot_refused(state: State, offer: InstallSnapshot) -> None:

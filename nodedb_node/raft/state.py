@@ -141,18 +141,20 @@ class State:
 
     def _init_log(self, restored: Restored) -> str:
         """Sets up the log. Returns the reason why the group must halt, or an empty string."""
-        # log, following.py and proposals.py
+        # The log, which following.py and proposals.py change.
         self.log = Log(restored.mark_index, restored.mark_term)
         self.log.append_entries(restored.entries)
         self.durable = self.log.last_index
         self.pending: deque[tuple[int, LogIndex]] = deque()  # (Ready number, its last index), until it is durable
         self.unsaved = False  # the log has entries that are in no Ready yet
-        # commit.py
+        # Changed by commit.py.
         assert restored.mark_index <= restored.applied <= self.log.last_index, "the checkpoint is ahead of the log"
         self.commit = self.delivered = self.applied = restored.applied
         # membership.py: (index, configuration) pairs. The first is committed, and the last is in force.
         self.configs: list[tuple[LogIndex, Configuration]] = [(restored.config_index, restored.configuration)]
-        assert restored.config_index <= restored.mark_index and not configurations.defect(restored.configuration)
+        assert restored.config_index <= restored.mark_index and not configurations.validation_error(
+            restored.configuration
+        )
         self.uncommitted_config: LogIndex = NEVER  # the index of the latest configuration, unless it is committed
         self.removed = False
         self.peers: dict[NodeNumber, Progress] = {}  # on a leader, all other members
@@ -176,7 +178,7 @@ class State:
         return ""
 
     def _init_roles(self, restored: Restored, now_us: Micros) -> None:
-        # roles.py, election.py
+        # Changed by roles.py and election.py.
         self.role = FOLLOWER
         self.term: Term = max(restored.term, self.log.last_term)
         own = restored.term == self.term
@@ -189,7 +191,7 @@ class State:
         # No vote is granted before this time, because a lease may rely on a promise from before the restart.
         self.fence_us: Micros = now_us + self.config.fence_us if restored.promised else 0
         self.promise_us: Micros = 0
-        # quarantine.py
+        # Changed by quarantine.py.
         self.quarantine = self.rng.randrange(1, 1 << 32) if restored.quarantined else 0
         # Deadlines, which are NEVER while they do not apply.
         self.election_us: Micros = NEVER
@@ -204,9 +206,9 @@ class State:
         self.commit_due = False  # a match or the durable index rose, so commit.maybe_commit has work
         self.batch = NO_BATCH
         self.releases: dict[NodeNumber, LogIndex] = {}  # quarantine.py: by node, the index whose commit releases it
-        # reads.py
+        # Changed by reads.py.
         self.lease_dropped = False
-        # leadership.py
+        # Changed by leadership.py.
         self.transfer_to = NOBODY
         self.transfer_sent = False
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from nodedb_node.ids import Group, VShard, Worker
-from nodedb_node.membership.cluster import node_of, worker_of
+from nodedb_node.membership.cluster import node_of, worker_number_of_lane
 from nodedb_node.partition import VSHARDS, group_of_vshard, worker_of_vshard
 
 SLOTS = 16384
@@ -29,12 +29,12 @@ class Leader(Struct, frozen=True, gc=False):
 
 
 class Route(Struct, frozen=True, gc=False):
-    """Where a vShard is served, or was last: node 0 = nobody has ever told."""
+    """Where a vShard is, or was last, served. Node 0 means that no leader has been known yet."""
 
     group: Group
     node: int  # number of the group's leader node
-    worker: Worker  # of that node
-    epoch: int  # never falls; higher where the place is another
+    worker: Worker  # the leader's worker on that node
+    epoch: int  # never decreases; rises when the leader moves
     serving: bool = True  # False: the group has no leader now
     here: int = 0  # this node's worker that has a replica of the group, + 1; 0 = none
 
@@ -50,13 +50,13 @@ def groups_of_slots(ranges: Iterable[tuple[int, int]], routes: Sequence[Route]) 
     return sorted({routes[vshard].group for row in vshards for vshard in row})
 
 
-def group_ranges(routes: Sequence[Route]) -> list[range]:
+def vshard_ranges_by_group(routes: Sequence[Route]) -> list[range]:
     """The vShards of each group, in key order."""
     starts = [vshard for vshard in range(VSHARDS) if not vshard or routes[vshard].group != routes[vshard - 1].group]
     return [range(start, stop) for start, stop in pairwise([*starts, VSHARDS])]
 
 
-def one_node(groups: int, workers: int) -> list[Route]:
+def single_node_routes(groups: int, workers: int) -> list[Route]:
     """The table of a node that serves everything itself."""
     routes = []
     for vshard in range(VSHARDS):
@@ -65,15 +65,15 @@ def one_node(groups: int, workers: int) -> list[Route]:
     return routes
 
 
-def unled(groups: int, workers: int) -> list[Route]:
+def leaderless_routes(groups: int, workers: int) -> list[Route]:
     """The table of a cluster's node that has heard of no leader yet."""
-    alone = one_node(groups, workers)
+    alone = single_node_routes(groups, workers)
     return [Route(row.group, NOWHERE, row.worker, 0, serving=False, here=row.here) for row in alone]
 
 
-def led(now: Sequence[Route], leaders: Mapping[int, Leader]) -> list[Route]:
-    """`now` with the newest word of leaders, by group. A new place has the epoch of the term in which it was taken, the
-    same on every node; a group without a leader keeps its last place."""
+def routes_with_leaders(now: Sequence[Route], leaders: Mapping[int, Leader]) -> list[Route]:
+    """Returns `now` updated with each group's latest leader. A new route's epoch is the leader's term, which all nodes
+    agree on. A group without a leader keeps its last route."""
     rows = []
     for row in now:
         leader = leaders.get(row.group)
@@ -82,13 +82,13 @@ def led(now: Sequence[Route], leaders: Mapping[int, Leader]) -> list[Route]:
         elif not leader.member:
             rows.append(Route(row.group, row.node, row.worker, row.epoch, serving=False, here=row.here))
         else:
-            node, worker = node_of(leader.member), Worker(worker_of(leader.member))
+            node, worker = node_of(leader.member), Worker(worker_number_of_lane(leader.member))
             epoch = row.epoch if (row.node, row.worker) == (node, worker) else max(row.epoch, leader.term)
             rows.append(Route(row.group, node, worker, epoch, here=row.here))
     return rows
 
 
-def slot_ranges(routes: Sequence[Route], node: int, worker: int) -> list[tuple[int, int]]:
+def worker_slot_ranges(routes: Sequence[Route], node: int, worker: int) -> list[tuple[int, int]]:
     """The slots of a worker: inclusive, ascending, adjacent ranges joined."""
     ranges: list[tuple[int, int]] = []
     for vshard, route in enumerate(routes):
@@ -103,7 +103,7 @@ def slot_ranges(routes: Sequence[Route], node: int, worker: int) -> list[tuple[i
     return ranges
 
 
-def after_splits(now: Sequence[Route], splits: Mapping[int, int]) -> list[Route]:
+def routes_after_splits(now: Sequence[Route], splits: Mapping[int, int]) -> list[Route]:
     """`now` with these splits, given as the first vShard of each child. A child has its parent's place at first."""
     rows = list(now)
     for child, first in splits.items():

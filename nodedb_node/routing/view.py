@@ -16,16 +16,16 @@ from itertools import pairwise
 
 from msgspec import Struct
 
-from nodedb_node.routing.table import SLOTS, SLOTS_PER_VSHARD, Route, slot_ranges
+from nodedb_node.routing.table import SLOTS, SLOTS_PER_VSHARD, Route, worker_slot_ranges
 from nodedb_node.spelling import is_address
 
 MAPPED = "::ffff:"
 
 Value = str | int | list["Value"] | dict[str, "Value"]
-Role = list[Value]  # master or slave, and what Redis says behind it
+Role = list[Value]  # the reply of ROLE: "master" or "slave", followed by its details
 
 
-class Place(Struct, frozen=True):
+class NodeEndpoints(Struct, frozen=True):
     """A node as clients reach it; `ports`, `up` and `bounds` (the first vShards) are by worker."""
 
     number: int
@@ -45,12 +45,12 @@ class Member(Struct, frozen=True):
     bus_port: int  # 0 = none
     slots: tuple[tuple[int, int], ...]  # inclusive ranges
     epoch: int
-    up: bool = True  # its process serves now
+    up: bool = True  # the worker's process is serving
     tls: bool = False  # the port speaks TLS
-    master: str = ""  # the id of the member it is a replica of; "" = of none
+    master: str = ""  # the id of this replica's master; empty for a master
     lost: int = 0  # how many of its slots nobody leads now
     worker: int = 0
-    vshards: range = range(0)  # of which it can have copies
+    vshards: range = range(0)  # the vShards of which it can hold replicas
 
 
 def member_id(node_id: str, worker: int) -> str:
@@ -58,7 +58,7 @@ def member_id(node_id: str, worker: int) -> str:
     return hashlib.sha1(f"{node_id}/worker/{worker}".encode(), usedforsecurity=False).hexdigest()
 
 
-def host_for(announce: str, local_address: str) -> str:
+def advertised_host(announce: str, local_address: str) -> str:
     """The host to name to a client: the configured one, else the address the client itself connected to."""
     if announce:
         return announce
@@ -67,7 +67,7 @@ def host_for(announce: str, local_address: str) -> str:
     return local_address.partition("%")[0]
 
 
-def members(places: Sequence[Place], routes: Sequence[Route], tls: bool = False) -> list[Member]:
+def members(places: Sequence[NodeEndpoints], routes: Sequence[Route], tls: bool = False) -> list[Member]:
     """Every worker of these nodes, in order."""
     found = []
     ids = {place.number: place.node_id for place in places}
@@ -81,11 +81,11 @@ def members(places: Sequence[Place], routes: Sequence[Route], tls: bool = False)
                     host=place.host,
                     port=port,
                     bus_port=0,
-                    slots=tuple(slot_ranges(routes, place.number, worker)),
+                    slots=tuple(worker_slot_ranges(routes, place.number, worker)),
                     epoch=max((route.epoch for route in own), default=0),
                     up=up,
                     tls=tls,
-                    master="" if own else _master(ids, routes[runs[worker].start : runs[worker].stop]),
+                    master="" if own else _choose_master(ids, routes[runs[worker].start : runs[worker].stop]),
                     lost=SLOTS_PER_VSHARD * sum(not route.serving for route in own),
                     worker=worker,
                     vshards=runs[worker],
@@ -94,7 +94,7 @@ def members(places: Sequence[Place], routes: Sequence[Route], tls: bool = False)
     return found
 
 
-def _master(ids: Mapping[int, str], routes: Sequence[Route]) -> str:
+def _choose_master(ids: Mapping[int, str], routes: Sequence[Route]) -> str:
     """The id of the member that leads most of these vShards; "" if nobody does. ids: of the nodes, by number."""
     count = Counter((route.node, route.worker) for route in routes if route.node in ids)
     if not count:
@@ -108,13 +108,14 @@ def replicas(members: Sequence[Member], master: Member) -> list[Member]:
     return [member for member in members if member.master == master.id]
 
 
-def slots(members: Sequence[Member]) -> Value:
-    """CLUSTER SLOTS: a row per range: first, last, then [host, port, id, metadata] of the master and the replicas that
-    serve.
+def cluster_slots_reply(members: Sequence[Member]) -> Value:
+    """CLUSTER SLOTS: for each range, its first and last slot, then [host, port, id, metadata] of the master and its
+    running replicas.
 
-    A master's replicas stand beside one slot, in a row of its own: so clients know every node when the master dies.
-    Beside all slots they would do harm. A replica takes over single groups, and redis-py, sent there, holds the old
-    master for a replica from then on: commands to all masters would leave it out."""
+    A master's replicas are listed for only one slot, in a separate row, so that clients know every node if the master
+    dies. Listing them for all slots would do harm: a replica takes over single groups, and once redis-py is redirected
+    there, it treats the old master as a replica and omits it from commands to all masters.
+    """
     rows: list[tuple[int, int, list[Member]]] = []
     for master in members:
         known = [member for member in replicas(members, master) if member.up]
@@ -124,14 +125,14 @@ def slots(members: Sequence[Member]) -> Value:
                 first, known = first + 1, []
             rows.append((first, last, [master]))
     rows.sort(key=lambda row: row[0])
-    return [[first, last, *map(_reached_at, nodes)] for first, last, nodes in rows]
+    return [[first, last, *map(_cluster_slots_entry, nodes)] for first, last, nodes in rows]
 
 
-def slots_read_anywhere(members: Sequence[Member]) -> Value:
-    """CLUSTER SLOTS where clients may read from followers: beside each range all workers that have copies, which are
-    those whose vShards include it.
+def slots_for_follower_reads(members: Sequence[Member]) -> Value:
+    """CLUSTER SLOTS for follower reads: each range lists all workers whose vShards include it.
 
-    Each master stands first in a row without others: redis-py takes a node for what it was called first."""
+    Each master first appears alone in a row, because redis-py keeps the role in which it first saw a node.
+    """
     rows: list[tuple[int, int, list[Member]]] = []
     cuts = sorted({member.vshards.start * SLOTS_PER_VSHARD for member in members})
     ranges = [
@@ -147,26 +148,26 @@ def slots_read_anywhere(members: Sequence[Member]) -> Value:
             first += 1
         if first <= last:
             rows.append((first, last, [master, *copies]))
-    return [[first, last, *map(_reached_at, nodes)] for first, last, nodes in rows]
+    return [[first, last, *map(_cluster_slots_entry, nodes)] for first, last, nodes in rows]
 
 
-def _reached_at(member: Member) -> Value:
+def _cluster_slots_entry(member: Member) -> Value:
     return [member.host, member.port, member.id, {}]
 
 
-def shards(members: Sequence[Member]) -> Value:
+def cluster_shards_reply(members: Sequence[Member]) -> Value:
     """CLUSTER SHARDS: a map per master: its slots as a flat list of bounds, and its nodes, itself first."""
     return [
         {
             "slots": [bound for pair in m.slots for bound in pair],
-            "nodes": [_shard_node(member) for member in (m, *replicas(members, m))],
+            "nodes": [_cluster_shards_entry(member) for member in (m, *replicas(members, m))],
         }
         for m in members
         if not m.master
     ]
 
 
-def _shard_node(member: Member) -> Value:
+def _cluster_shards_entry(member: Member) -> Value:
     return {
         "id": member.id,
         "tls-port" if member.tls else "port": member.port,
@@ -179,12 +180,12 @@ def _shard_node(member: Member) -> Value:
     }
 
 
-def nodes(members: Sequence[Member], myself: str) -> str:
+def cluster_nodes_reply(members: Sequence[Member], myself: str) -> str:
     """CLUSTER NODES: a line per member."""
-    return "".join(_node_line(member, member.id == myself) for member in members)
+    return "".join(_cluster_nodes_line(member, member.id == myself) for member in members)
 
 
-def _node_line(member: Member, myself: bool) -> str:
+def _cluster_nodes_line(member: Member, myself: bool) -> str:
     named = "" if is_address(member.host) else f",{member.host}"
     address = f"{member.host}:{member.port}@{member.bus_port}{named}"
     role = "slave" if member.master else "master"
@@ -195,7 +196,7 @@ def _node_line(member: Member, myself: bool) -> str:
     return " ".join([member.id, address, flags, master, "0", "0", str(member.epoch), link, *ranges]) + "\n"
 
 
-def role(members: Sequence[Member], myself: str) -> Role:
+def role_command_reply(members: Sequence[Member], myself: str) -> Role:
     """ROLE: of a master its replicas, of a replica its master; offsets are zero, as nothing here counts in bytes."""
     by_id = {member.id: member for member in members}
     own = by_id[myself]
@@ -204,7 +205,7 @@ def role(members: Sequence[Member], myself: str) -> Role:
     return ["master", 0, [[member.host, str(member.port), "0"] for member in replicas(members, own) if member.up]]
 
 
-def info(members: Sequence[Member], myself: str) -> str:
+def cluster_info_reply(members: Sequence[Member], myself: str) -> str:
     """CLUSTER INFO: one name:value per line."""
     counts = [(m, sum(last - first + 1 for first, last in m.slots)) for m in members]
     assigned = sum(count for _, count in counts)

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 
-class Place(Struct, frozen=True, kw_only=True):
+class NodeAddresses(Struct, frozen=True, kw_only=True):
     """The addresses at which clients and peers reach a node, with ports as in membership/cluster.py. `starts` is the
     node's start count, which orders its announcements. An empty host stands for the message's source address."""
 
@@ -27,7 +27,7 @@ class AddressExchange(Struct, frozen=True, kw_only=True):
     """The body of both the request and the reply. `seen_as` is the address at which the responder sees the
     requester."""
 
-    places: tuple[Place, ...] = ()
+    places: tuple[NodeAddresses, ...] = ()
     seen_as: str = ""
     number: int = 0  # in a request: the requester's node number
     removed: bool = False  # in a reply: that number was removed from the member list
@@ -41,5 +41,5 @@ def encode(word: AddressExchange) -> bytes:
 
 
 def decode(raw: bytes) -> AddressExchange:
-    """Raises msgspec.DecodeError for invalid bytes."""
+    """Decodes an address exchange. Raises msgspec.DecodeError for invalid bytes."""
     return _decoder.decode(raw)

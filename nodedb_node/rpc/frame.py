@@ -77,7 +77,7 @@ GREETING_LIMITS = (GREETING_BYTES_MAX, 0, 0, 0)
 LIMITS = tuple(FRAME_BYTES_MAX[kind] for kind in Kind)
 
 assert all(FRAME_BYTES_MAX[kind] <= MESSAGE_BYTES_MAX[kind] for kind in Kind)
-assert MESSAGE_BYTES_MAX[Kind.LOG] >= ENTRY_BYTES_MAX + KIB  # the headers of an append
+assert MESSAGE_BYTES_MAX[Kind.LOG] >= ENTRY_BYTES_MAX + KIB  # leaves room for the headers of an append
 
 
 class FrameError(BadBytes):
@@ -95,7 +95,7 @@ class Frame(Struct, frozen=True, gc=False):
     body: bytes
 
 
-def header(length: int, frame: Frame, flags: int) -> bytes:
+def encode_header(length: int, frame: Frame, flags: int) -> bytes:
     return HEADER.pack(length, frame.type, flags, frame.kind, frame.id, frame.deadline_ms)
 
 
@@ -104,16 +104,16 @@ def encode(frame: Frame) -> list[bytes]:
     body, limit = frame.body, FRAME_BYTES_MAX[frame.kind]
     assert len(body) <= MESSAGE_BYTES_MAX[frame.kind], f"{len(body)} bytes of class {frame.kind.name}"
     if len(body) <= limit:
-        return [header(len(body), frame, frame.flags), body]
+        return [encode_header(len(body), frame, frame.flags), body]
     pieces: list[bytes] = []
     for start in range(0, len(body), limit):
         part = body[start : start + limit]
         last = start + limit >= len(body)
-        pieces += [header(len(part), frame, frame.flags | (0 if last else Flag.MORE)), part]
+        pieces += [encode_header(len(part), frame, frame.flags | (0 if last else Flag.MORE)), part]
     return pieces
 
 
-def encoded_bytes(frame: Frame) -> int:
+def encoded_size(frame: Frame) -> int:
     """Returns the total size of the buffers that encode() would return."""
     limit = FRAME_BYTES_MAX[frame.kind]
     parts = max(1, -(-len(frame.body) // limit))
@@ -161,7 +161,7 @@ class FrameReader:
             frame = Frame(type_, flags & ~MORE, kind, id_, deadline_ms, data[start:end])
             at = end
             if flags & MORE or self._first is not None:
-                messages += self._put_together(frame, flags & MORE != 0)
+                messages += self._reassemble(frame, flags & MORE != 0)
             else:
                 messages.append(frame)
         if at < size:
@@ -169,7 +169,7 @@ class FrameReader:
             self._wanted = wanted
         return messages
 
-    def greeted(self) -> None:
+    def lift_greeting_limit(self) -> None:
         """Raises the size limit from the greeting's to the class's."""
         self._limit = LIMITS[self._kind]
 
@@ -178,7 +178,7 @@ class FrameReader:
         """The number of bytes that are buffered for incomplete messages."""
         return len(self._rest) + self._parts_bytes
 
-    def _put_together(self, frame: Frame, more: bool) -> tuple[Frame, ...]:
+    def _reassemble(self, frame: Frame, more: bool) -> tuple[Frame, ...]:
         """Adds a part to the current message, and returns the message if that was its last part."""
         first = self._first or frame
         same = (first.type, first.flags, first.id) == (frame.type, frame.flags, frame.id)

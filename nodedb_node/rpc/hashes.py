@@ -15,7 +15,7 @@ Hashes = dict[int, dict[int, int]]  # group → applied index → hash of all it
 _decoder = msgspec.msgpack.Decoder(Hashes)
 
 
-class Verdict(Struct, frozen=True):
+class ReplicaComparison(Struct, frozen=True):
     """The result for one group: the latest index that all replicas reported, and the nodes that have each hash
     there."""
 
@@ -32,11 +32,11 @@ def encode(hashes: Hashes) -> bytes:
 
 
 def decode(raw: bytes) -> Hashes:
-    """Raises msgspec.DecodeError for invalid bytes."""
+    """Decodes a worker's hashes. Raises msgspec.DecodeError for invalid bytes."""
     return _decoder.decode(raw)
 
 
-def compare(told: Mapping[int, Hashes], groups: Iterable[int]) -> dict[int, Verdict]:
+def compare(told: Mapping[int, Hashes], groups: Iterable[int]) -> dict[int, ReplicaComparison]:
     """Returns a verdict for each group whose replicas have a common index. `told` has each node's hashes."""
     found = {}
     for group in groups:
@@ -47,5 +47,5 @@ def compare(told: Mapping[int, Hashes], groups: Iterable[int]) -> dict[int, Verd
             nodes: dict[int, tuple[int, ...]] = {}
             for node, row in sorted(rows.items()):
                 nodes[row[index]] = (*nodes.get(row[index], ()), node)
-            found[group] = Verdict(index, nodes)
+            found[group] = ReplicaComparison(index, nodes)
     return found

@@ -36,7 +36,7 @@ class Feature(IntEnum):
 FEATURES = 1 << Feature.BULK_RESUME
 
 
-class Why(IntEnum):
+class CloseReason(IntEnum):
     """The reasons for closing a connection, which are sent as its QUIC application close code."""
 
     GOODBYE = 0x100  # an orderly end, after a drain or at shutdown
@@ -56,7 +56,7 @@ class Why(IntEnum):
     CERTIFICATE_CHANGED = 0x10E  # the peer's certificate was revoked, or ours replaced
     IN_USE = 0x10F  # another process has this identity, and has answered since this one first connected
     EARLIER_EPOCH = 0x110  # the cluster was recovered or cloned without the refused node
-    LATER_EPOCH = 0x111  # the same has happened to the node that refuses
+    LATER_EPOCH = 0x111  # the cluster was recovered or cloned without the node that refuses
 
 
 class Hello(Struct, frozen=True, gc=False, array_like=True):
@@ -81,19 +81,19 @@ class Hello(Struct, frozen=True, gc=False, array_like=True):
 class Refusal(Struct, frozen=True, gc=False):
     """The close code of a refused connection, with an explanation for people."""
 
-    why: Why
+    why: CloseReason
     text: str = ""
 
 
-def identity_taken(holder: str, confirmed: bool) -> Refusal:
+def duplicate_identity_refusal(holder: str, confirmed: bool) -> Refusal:
     """Returns the refusal for a process whose identity is in use at the address `holder`. It is temporary until it is
     `confirmed` that the holder is alive."""
     if confirmed:
-        return Refusal(Why.IN_USE, f"this node is already running at {holder}"[:TEXT_MAX])
-    return Refusal(Why.BUSY, f"checking whether this node is still running at {holder}"[:TEXT_MAX])
+        return Refusal(CloseReason.IN_USE, f"this node is already running at {holder}"[:TEXT_MAX])
+    return Refusal(CloseReason.BUSY, f"checking whether this node is still running at {holder}"[:TEXT_MAX])
 
 
-class Local(Struct, frozen=True, gc=False):
+class LocalIdentity(Struct, frozen=True, gc=False):
     """This process's identity, as its greetings state it."""
 
     cluster_id: ClusterId
@@ -139,44 +139,44 @@ def decode_hello(body: bytes) -> Hello | Refusal:
     try:
         hello = _hello.decode(body)
     except UNREADABLE as error:
-        return Refusal(Why.GARBLED, f"not a greeting: {error}"[:TEXT_MAX])
+        return Refusal(CloseReason.GARBLED, f"not a greeting: {error}"[:TEXT_MAX])
     if hello.magic != MAGIC:
-        return Refusal(Why.GARBLED, "not a greeting of this protocol")
+        return Refusal(CloseReason.GARBLED, "not a greeting of this protocol")
     if hello.version_min > hello.version_max or hello.version_min < 1:
-        return Refusal(Why.GARBLED, f"versions {hello.version_min}..{hello.version_max} are no range")
+        return Refusal(CloseReason.GARBLED, f"versions {hello.version_min}..{hello.version_max} are no range")
     if len(hello.nonce) != NONCE_BYTES or hello.generation < 1:
-        return Refusal(Why.GARBLED, "no generation, or a nonce of another length")
+        return Refusal(CloseReason.GARBLED, "no generation, or a nonce of another length")
     return hello
 
 
-def negotiate(local: Local, peer: Hello) -> int | Refusal:
+def negotiate_protocol_version(local: LocalIdentity, peer: Hello) -> int | Refusal:
     """Returns the highest version that both sides support, or a refusal."""
     version = min(local.version_max, peer.version_max)
     if version < max(local.version_min, peer.version_min):
         ours, theirs = f"{local.version_min}..{local.version_max}", f"{peer.version_min}..{peer.version_max}"
-        return Refusal(Why.VERSION, f"we speak {ours}, you {theirs}: upgrade the older one")
+        return Refusal(CloseReason.VERSION, f"we speak {ours}, you {theirs}: upgrade the older one")
     return version
 
 
-def validate(local: Local, peer: Hello, certified: NodeId | None, dialled: NodeId | None) -> int | Refusal:
+def validate(local: LocalIdentity, peer: Hello, certified: NodeId | None, dialled: NodeId | None) -> int | Refusal:
     """Returns the session's protocol version, or a refusal.
 
     `certified` is the node that the certificate names, or None in insecure mode. `dialled` is the node that we meant to
     reach, or None if any will do.
     """
-    version = negotiate(local, peer)
+    version = negotiate_protocol_version(local, peer)
     if isinstance(version, Refusal):
         return version
     if peer.cluster_id != local.cluster_id:
         text = f"this is cluster {local.cluster_id}, you are of {peer.cluster_id}"
-        return Refusal(Why.CLUSTER_MISMATCH, text[:TEXT_MAX])
+        return Refusal(CloseReason.CLUSTER_MISMATCH, text[:TEXT_MAX])
     if certified is not None and peer.node_id != certified:
-        return Refusal(Why.IDENTITY, f"greeted as {peer.node_id}, certified as {certified}"[:TEXT_MAX])
+        return Refusal(CloseReason.IDENTITY, f"greeted as {peer.node_id}, certified as {certified}"[:TEXT_MAX])
     if peer.cluster_epoch and local.cluster_epoch and peer.cluster_epoch != local.cluster_epoch:
-        why = Why.EARLIER_EPOCH if peer.cluster_epoch < local.cluster_epoch else Why.LATER_EPOCH
+        why = CloseReason.EARLIER_EPOCH if peer.cluster_epoch < local.cluster_epoch else CloseReason.LATER_EPOCH
         return Refusal(why, f"the cluster epochs differ: {peer.cluster_epoch} and {local.cluster_epoch}")
     if (peer.node_id, peer.lane) == (local.node_id, local.lane):
-        return Refusal(Why.GOODBYE, "this process dialled itself")
+        return Refusal(CloseReason.GOODBYE, "this process dialled itself")
     if dialled is not None and peer.node_id != dialled:
-        return Refusal(Why.IDENTITY, f"dialled {dialled}, found {peer.node_id}"[:TEXT_MAX])
+        return Refusal(CloseReason.IDENTITY, f"dialled {dialled}, found {peer.node_id}"[:TEXT_MAX])
     return version

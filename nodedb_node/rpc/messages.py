@@ -15,7 +15,7 @@ from nodedb_node.rpc.hello import Hello
 
 
 class Type(IntEnum):
-    """Numbers of frames."""
+    """The message type in a frame's header."""
 
     HELLO = 1
     WELCOME = 2
@@ -24,12 +24,13 @@ class Type(IntEnum):
     ECHO = 8  # answered with its own body
     # 9 is reserved: routed requests, which no version sent
     DISCARD = 10  # answered with an empty body; measures throughput
+    STREAM = 11  # the next bytes of a connection on the mirror port: transport/streams.py
     BULK_OPEN = 16  # 16..19: only older versions send these (transport/legacy_bulk.py)
     BULK_CHUNK = 17
     BULK_CREDIT = 18
     BULK_ABORT = 19
     # 32..47: between members of groups
-    RAFT = 32  # multiraft/wire.py
+    RAFT = 32  # a Raft message: multiraft/wire.py
     COMMANDS = 34  # client commands that are forwarded to the leader: csrc/groups/forward.c
     REPLIES = 35  # the replies to forwarded commands
     MESSAGES = 37  # pub/sub messages: csrc/channels/pubsub.c
@@ -41,15 +42,17 @@ class Type(IntEnum):
     DOCUMENTS = 42  # the sender's versions of the shared documents, or a request for one, in msgpack
     CLOCK = 43  # asks a worker for its wall clock; the answer is milliseconds since 1970 in msgpack
     SENTINEL = 44  # asks worker 0 whether Sentinel clients may be sent to it: workers/sentinel/discovery.py
+    HEALTH = 45  # asks worker 0 for its node's latencies: membership/health.py
+    DAMAGED = 46  # the sender's damaged replicas: [[group, replica id], ...] in msgpack
     SPLITS = 47  # committed splits that the sender knows of: [[child, first vShard], ...] in msgpack
-    SNAPSHOT = 33  # multiraft/snapshot/messages.py, a list of them in msgpack
+    SNAPSHOT = 33  # a msgpack list of snapshot messages: multiraft/snapshot/messages.py
     # 48..63: membership and metadata; 64..: transactions, queries
     INDEX = 72  # a question about search indexes, for a worker: workers/frontend/relay.py
-    STATE_HASHES = 48  # asks a worker for those of its groups: rpc/hashes.py
-    NODE_REPORT = 49  # asks a node's control process how the node is: rpc/reports.py
-    PLACES = 50  # tells a control process where nodes are, and asks it: rpc/addresses.py
+    STATE_HASHES = 48  # requests the state hashes of a worker's groups: rpc/hashes.py
+    NODE_REPORT = 49  # requests a node's health report from its control process: rpc/reports.py
+    PLACES = 50  # exchanges node addresses with a control process: rpc/addresses.py
     RELAYED_REPORT = 51  # asks a control process to fetch the report of a third node: rpc/reports.py
-    AUDIT = 52  # a tool asks a control process to read its node's stored rows: Audit and Audited of rpc/orders.py
+    AUDIT = 52  # a tool asks a control process to read its node's stored rows: Audit and AuditReply of rpc/orders.py
     JOINS = 55  # asks a control process for its audit records of joins: JoinRecord of rpc/orders.py
 
 

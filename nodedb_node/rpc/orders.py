@@ -1,22 +1,23 @@
-"""The orders that operators may give a running node, and its answers. Data only."""
+"""The requests that operators may send to a running node, and their replies. Data only."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
-from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus, Status
+from nodedb_node.membership.mirrors import ArchiveStatus, MirroringStatus, MirrorStatus
 from nodedb_node.partition import VSHARDS
 
 
 class CreateToken(Struct, frozen=True, tag="create token"):
-    """For `uses` nodes that join within `seconds`."""
+    """Creates a join token that admits `uses` nodes within `seconds`."""
 
     uses: int = 1
     seconds: int = 3600
 
 
-class Token(Struct, frozen=True):
-    """token: the secret, told once. host: where this node is reached, "" = it does not know."""
+class JoinTokenInfo(Struct, frozen=True):
+    """A join token. `token` is its secret, returned only at creation. `host` is this node's address, or "" if
+    unknown."""
 
     id: str
     uses: int
@@ -27,17 +28,17 @@ class Token(Struct, frozen=True):
 
 
 class ListTokens(Struct, frozen=True, tag="list tokens"):
-    """Those that are valid."""
+    """Requests the valid join tokens."""
 
 
-class Tokens(Struct, frozen=True):
-    """Without their secrets."""
+class ListTokensReply(Struct, frozen=True):
+    """The valid join tokens, without their secrets."""
 
-    tokens: list[Token]
+    tokens: list[JoinTokenInfo]
 
 
 class RevokeToken(Struct, frozen=True, tag="revoke token"):
-    """Nobody joins by it any more."""
+    """Revokes a join token."""
 
     id: str
 
@@ -52,55 +53,54 @@ class JoinRecord(Struct, frozen=True, kw_only=True):
     first_s: int
     last_s: int
     count: int = 1
-    token: str  # its id, "secret" for the cluster's secret, or empty if the request was unreadable
+    token: str  # the token's id, "secret" for the cluster's secret, or empty if the request was unreadable
     address: str
     node_id: str = ""  # empty unless the request proved its token
     outcome: str  # "admitted", "refused", or "unknown" if the request was interrupted
-    number: int = 0  # of an admitted node
-    reason: str = ""  # of a refusal
+    number: int = 0  # the node number, if the node was admitted
+    reason: str = ""  # why the request was refused
 
 
-class Joins(Struct, frozen=True):
+class ListJoinsReply(Struct, frozen=True):
     """The audit records by the number of the node that keeps them, and the nodes whose records are missing."""
 
     records: dict[int, list[JoinRecord]]
     missing: list[int]
 
 
-class Drain(Struct, frozen=True, tag="drain node"):
-    """The node hands its groups over, leaves the cluster and ends; stay: it is not to, after all."""
+class DrainNode(Struct, frozen=True, tag="drain node"):
+    """Makes a node hand over its groups, leave the cluster and exit. `stay` cancels that."""
 
     node: int
     stay: bool = False
 
 
-class Remove(Struct, frozen=True, tag="remove node"):
-    """A node that is lost leaves the cluster; its replicas are made elsewhere. force: even if a group loses its
-    majority by it."""
+class RemoveNode(Struct, frozen=True, tag="remove node"):
+    """Removes a lost node, whose replicas are rebuilt elsewhere. `force` allows a group to lose its majority."""
 
     node: int
     force: bool = False
 
 
-class Bar(Struct, frozen=True, tag="bar node"):
-    """The node is about to lose its certificate. Refused if a group would lose its majority by that."""
+class BarNode(Struct, frozen=True, tag="bar node"):
+    """Announces that a node will lose its certificate. It is refused if a group would then lose its majority."""
 
     node: int
 
 
-class CheckStop(Struct, frozen=True, tag="check stop"):
-    """Refused if a group would have no majority while the node that is asked is stopped. It changes nothing."""
+class CheckNodeCanStop(Struct, frozen=True, tag="check stop"):
+    """Checks that every group keeps a majority while the receiving node is stopped. It changes nothing."""
 
 
 class SetWorkers(Struct, frozen=True, tag="set workers"):
-    """The node restarts with this many workers."""
+    """Restarts a node with `count` workers."""
 
     node: int
     count: int
 
 
-class Transfer(Struct, frozen=True, tag="transfer group"):
-    """The node leads the group from now on; 0 = whose turn it is."""
+class TransferLeadership(Struct, frozen=True, tag="transfer group"):
+    """Makes a node the group's preferred leader. Node 0 returns the choice to the planner."""
 
     group: int
     node: int
@@ -114,8 +114,8 @@ class MoveGroup(Struct, frozen=True, tag="move group"):
     target: int
 
 
-class Moving(Struct, frozen=True):
-    """The move is recorded; `epoch` identifies it among the group's moves."""
+class MoveStarted(Struct, frozen=True):
+    """Confirms that a move was recorded. `epoch` identifies it among the group's moves."""
 
     epoch: int
 
@@ -134,8 +134,9 @@ class MoveVShard(Struct, frozen=True, tag="move vshard"):
     target: int
 
 
-class Splitting(Struct, frozen=True):
-    """The split is recorded. `group` is the new group, or that of the vShard; `epoch` identifies its move, if any."""
+class SplitStarted(Struct, frozen=True):
+    """Confirms that a split was recorded. `group` is the new group, or that of the vShard; `epoch` identifies its move,
+    if any."""
 
     group: int
     epoch: int = 0
@@ -147,36 +148,36 @@ class CancelMove(Struct, frozen=True, tag="cancel move"):
     group: int
 
 
-class Unpin(Struct, frozen=True, tag="unpin group"):
-    """The planner may move the group again."""
+class UnpinGroup(Struct, frozen=True, tag="unpin group"):
+    """Lets the planner move the group again."""
 
     group: int
 
 
-class Pause(Struct, frozen=True, tag="pause placement"):
+class PauseBalancing(Struct, frozen=True, tag="pause placement"):
     """Stops or resumes balancing by count and load."""
 
     paused: bool
 
 
 class FinishUpgrade(Struct, frozen=True, tag="finish upgrade"):
-    """Every node has the newer version: the cluster uses what it brings."""
+    """Enables the new version's features, once every node runs it."""
 
 
-class Gather(Struct, frozen=True, tag="gather groups"):
-    """For the backup of this name: the node gets a copy of every group, and keeps it for a minute unless it is asked
-    again, or until all backups that asked have ended."""
+class GatherReplicas(Struct, frozen=True, tag="gather groups"):
+    """Makes the node replicate every group for the named backup. The extra replicas stay for a minute after the last
+    request, or until all backups that requested them have ended."""
 
     backup: str
     ends: bool = False
 
 
-class FindPlaces(Struct, frozen=True, tag="find places"):
-    """For a backup: where the logs stand at a moment at which no transaction is under way."""
+class FindBackupIndexes(Struct, frozen=True, tag="find places"):
+    """Requests each vShard's log index at a moment when no transaction is under way, for a backup."""
 
 
-class Places(Struct, frozen=True):
-    """By vShard the last log entry that counts."""
+class BackupIndexes(Struct, frozen=True):
+    """The last log index that a backup includes, for each vShard."""
 
     indexes: list[int]
 
@@ -195,7 +196,7 @@ class CheckCursor(Struct, frozen=True, array_like=True):
             raise ValueError("not a cursor")
 
 
-class Check(Struct, frozen=True, tag="check"):
+class CheckCollections(Struct, frozen=True, tag="check"):
     """Checks the slice of this node's collections that begins at the cursor, and repairs what it finds if asked."""
 
     cursor: CheckCursor
@@ -206,7 +207,7 @@ class Check(Struct, frozen=True, tag="check"):
             raise ValueError("no such vShard")
 
 
-class Finding(Struct, frozen=True):
+class CollectionDamage(Struct, frozen=True):
     """Damage in one collection. The first `prefix` bytes of the key name its database; native/check.py has the values
     of `part` and the bits of `damage`."""
 
@@ -218,20 +219,38 @@ class Finding(Struct, frozen=True):
     damage: int
 
 
-class Checked(Struct, frozen=True):
-    """What a slice found, and where the next one begins."""
+class Scrub(Struct, frozen=True, tag="scrub"):
+    """Returns the state of this node's scrub in a CheckReply. start: a new one begins first. fast: it is not paced."""
+
+    start: bool = False
+    fast: bool = False
+
+
+class ScrubState(Struct, frozen=True):
+    """The state of one worker's newest scrub. `problem` says why it ended early."""
+
+    done: bool
+    share: float
+    damaged: list[int]  # the damaged vShards
+    file_damaged: bool
+    problem: str
+
+
+class CheckReply(Struct, frozen=True):
+    """The findings of one slice of a check, and the cursor of the next slice."""
 
     cursor: CheckCursor = CheckCursor()
-    findings: list[Finding] = []
+    findings: list[CollectionDamage] = []
+    scrubs: list[ScrubState] = []  # by worker, in reply to a Scrub
 
 
-class Audit(Struct, frozen=True, tag="audit"):
+class AuditStoredRows(Struct, frozen=True, tag="audit"):
     """Has this node read all its stored rows. It is repeated with the same random token until the answer is done."""
 
     token: str
 
 
-class Audited(Struct, frozen=True):
+class AuditReply(Struct, frozen=True):
     """The state of an audit. `damage` has a line for each finding, and `problem` says what could not be read for
     another reason. A store that is not `readable` may crash the process that opens it."""
 
@@ -242,8 +261,8 @@ class Audited(Struct, frozen=True):
     problem: str = ""
 
 
-class Resume(Struct, frozen=True, tag="resume groups"):
-    """Groups that were halted because of a damaged key serve again, on all nodes."""
+class ResumeHaltedGroups(Struct, frozen=True, tag="resume groups"):
+    """Resumes, on all nodes, the groups that a damaged key has halted."""
 
 
 class StartArchive(Struct, frozen=True, tag="start archive"):
@@ -257,21 +276,21 @@ class StartArchive(Struct, frozen=True, tag="start archive"):
 
 
 class StopArchive(Struct, frozen=True, tag="stop archive"):
-    """The answer is the archive's last status. force: even if it lacks writes."""
+    """Stops the archive, and returns its last status. `force` stops it even if it lacks recent writes."""
 
     force: bool = False
 
 
-class AskStatus(Struct, frozen=True, tag="mirror status"):
+class GetMirroringStatus(Struct, frozen=True, tag="mirror status"):
     """Asks the node that leads group 0 for the status of the archive and the mirrors."""
 
 
 class CreateMirrorToken(Struct, frozen=True, tag="create mirror token"):
-    """For one new mirror of this cluster."""
+    """Creates a token that admits one new mirror of this cluster."""
 
 
 class MirrorToken(Struct, frozen=True):
-    """The secret is told once."""
+    """A new mirror token with the source's address. The secret is returned only this once."""
 
     host: str
     port: int
@@ -279,13 +298,13 @@ class MirrorToken(Struct, frozen=True):
 
 
 class RemoveMirror(Struct, frozen=True, tag="remove mirror"):
-    """The mirror, or the unused token of that name, gets nothing more."""
+    """Stops serving the named mirror, or revokes the unused token of that name."""
 
     name: str
 
 
 class FollowSource(Struct, frozen=True, tag="follow source"):
-    """This cluster becomes a mirror of the one at this address."""
+    """Makes this cluster a mirror of the cluster at this address."""
 
     host: str
     port: int
@@ -294,15 +313,15 @@ class FollowSource(Struct, frozen=True, tag="follow source"):
 
 
 class WaitForMirror(Struct, frozen=True, tag="wait for mirror"):
-    """Waits at most so long for the writes from before the first request, which `run` and `since_s` continue."""
+    """Waits up to `seconds` for the mirror to catch up. `run` and `since_s` continue an earlier wait."""
 
     seconds: float
     run: str = ""
     since_s: float = 0.0
 
 
-class Waited(Struct, frozen=True):
-    """`run` and `since_s` are for the next request."""
+class MirrorWaitResult(Struct, frozen=True):
+    """The reply to WaitForMirror. Pass `run` and `since_s` to the next request to continue the wait."""
 
     done: bool
     run: str
@@ -321,12 +340,12 @@ class VerifyMirror(Struct, frozen=True, tag="verify mirror"):
 
 
 class AuditMirror(Struct, frozen=True, tag="audit mirror"):
-    """As Audit, for all nodes of this mirror and of its source."""
+    """Makes all nodes of this mirror and of its source verify their stored rows. It is polled like AuditStoredRows."""
 
     token: str
 
 
-class Verified(Struct, frozen=True):
+class VerifyMirrorReply(Struct, frozen=True):
     """The vShards that could be compared. `problem` may say why others could not."""
 
     equal: list[int]
@@ -335,59 +354,60 @@ class Verified(Struct, frozen=True):
     problem: str = ""
 
 
-class Promote(Struct, frozen=True, tag="promote mirror"):
-    """This mirror takes writes from now on. force: even if its source does too."""
+class PromoteMirror(Struct, frozen=True, tag="promote mirror"):
+    """Makes this mirror accept writes. `force` does so even if the source still accepts them."""
 
     force: bool = False
 
 
-class Promoted(Struct, frozen=True):
-    """It has every write of its source from before this time; 0 if it had not begun to follow."""
+class PromoteMirrorReply(Struct, frozen=True):
+    """The reply to PromoteMirror. The cluster has all of its source's writes before `moment_ms`; 0 if it never
+    followed."""
 
     moment_ms: int
     undid_switch: bool = False
 
 
-class Switch(Struct, frozen=True, tag="switch to mirror"):
+class SwitchMirrorRoles(Struct, frozen=True, tag="switch to mirror"):
     """Swaps the roles with the mirror of this name, or with the only one."""
 
     name: str = ""
 
 
 class RoleSwitch(Struct, frozen=True):
-    """It has not begun while the mirror lags."""
+    """The reply to SwitchMirrorRoles. `begun` is False while the mirror still lags."""
 
     name: str
     begun: bool
 
 
-class Done(Struct, frozen=True):
-    """The cluster has decided so."""
+class SuccessReply(Struct, frozen=True):
+    """The reply to a request that succeeded and has no result."""
 
 
 MirrorOrder = (
     StartArchive
     | StopArchive
-    | AskStatus
+    | GetMirroringStatus
     | CreateMirrorToken
     | RemoveMirror
     | FollowSource
     | WaitForMirror
     | VerifyMirror
     | AuditMirror
-    | Promote
-    | Switch
+    | PromoteMirror
+    | SwitchMirrorRoles
 )
-# The answer to the others is Done.
+# The reply type of each mirror request. Those not listed are answered with SuccessReply.
 ANSWERS: dict[type[Struct], type[Struct]] = {
     StopArchive: ArchiveStatus,
-    AskStatus: Status,
+    GetMirroringStatus: MirroringStatus,
     CreateMirrorToken: MirrorToken,
-    WaitForMirror: Waited,
-    VerifyMirror: Verified,
-    AuditMirror: Audited,
-    Promote: Promoted,
-    Switch: RoleSwitch,
+    WaitForMirror: MirrorWaitResult,
+    VerifyMirror: VerifyMirrorReply,
+    AuditMirror: AuditReply,
+    PromoteMirror: PromoteMirrorReply,
+    SwitchMirrorRoles: RoleSwitch,
 }
 
 AnyOrder = (
@@ -396,22 +416,23 @@ AnyOrder = (
     | ListTokens
     | ListJoins
     | RevokeToken
-    | Drain
-    | Remove
-    | Bar
-    | CheckStop
+    | DrainNode
+    | RemoveNode
+    | BarNode
+    | CheckNodeCanStop
     | SetWorkers
-    | Transfer
+    | TransferLeadership
     | FinishUpgrade
-    | Gather
-    | FindPlaces
-    | Check
-    | Audit
-    | Resume
+    | GatherReplicas
+    | FindBackupIndexes
+    | CheckCollections
+    | AuditStoredRows
+    | ResumeHaltedGroups
+    | Scrub
     | MoveGroup
     | SplitGroup
     | MoveVShard
     | CancelMove
-    | Unpin
-    | Pause
+    | UnpinGroup
+    | PauseBalancing
 )

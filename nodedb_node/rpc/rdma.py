@@ -15,7 +15,7 @@ from nodedb_node.rpc.verbs import PairAddress
 KEY_BYTES = 32
 
 
-class Open(Struct, frozen=True, gc=False, array_like=True, tag=1):
+class OpenChannel(Struct, frozen=True, gc=False, array_like=True, tag=1):
     """Asks for a window. Each message written into it counts as a one-way message of type `carries`; 0 discards it."""
 
     channel: int
@@ -25,36 +25,36 @@ class Open(Struct, frozen=True, gc=False, array_like=True, tag=1):
     writer: PairAddress
 
 
-class Count(Struct, frozen=True, gc=False, array_like=True, tag=2):
+class GetReceivedBytes(Struct, frozen=True, gc=False, array_like=True, tag=2):
     """Asks how many bytes of messages have arrived intact."""
 
     channel: int
 
 
-class Close(Struct, frozen=True, gc=False, array_like=True, tag=3):
+class CloseChannel(Struct, frozen=True, gc=False, array_like=True, tag=3):
     channel: int
 
 
-class Opened(Struct, frozen=True, gc=False, array_like=True, tag=1):
+class ChannelOpened(Struct, frozen=True, gc=False, array_like=True, tag=1):
     """The window, and an AES-256-GCM key that serves this channel only."""
 
     reader: PairAddress
     key: Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
 
 
-class Counted(Struct, frozen=True, gc=False, array_like=True, tag=2):
-    """The reply to Count and to Close."""
+class ReceivedBytes(Struct, frozen=True, gc=False, array_like=True, tag=2):
+    """The reply to GetReceivedBytes and to CloseChannel."""
 
     size_bytes: int
 
 
-class Refused(Struct, frozen=True, gc=False, array_like=True, tag=3):
+class ChannelRefused(Struct, frozen=True, gc=False, array_like=True, tag=3):
     reason: Annotated[str, Meta(max_length=500)]
     unreachable: bool = False  # the receiver could not connect to the writer's address; older versions do not tell
 
 
-Request = Open | Count | Close
-Reply = Opened | Counted | Refused
+Request = OpenChannel | GetReceivedBytes | CloseChannel
+Reply = ChannelOpened | ReceivedBytes | ChannelRefused
 
 encode = msgspec.msgpack.Encoder().encode
 decode_request = msgspec.msgpack.Decoder(Request).decode

@@ -12,7 +12,7 @@ from msgspec import Struct
 from nodedb_node.membership import levels
 
 
-class Replica(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ReplicaReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A replica, as its own node sees it. `leader` is a node number, or 0 if unknown. `reason` says why it makes no
     progress. `can_lose` is how many more of the group's nodes may fail, which only its leader knows."""
 
@@ -26,16 +26,16 @@ class Replica(Struct, frozen=True, kw_only=True, omit_defaults=True):
     can_lose: int | None = None
 
 
-class Learner(Struct, frozen=True, omit_defaults=True):
+class LearnerProgress(Struct, frozen=True, omit_defaults=True):
     """A learner that has not caught up, as its leader sees it."""
 
     node: int
-    behind: int = 0  # entries
-    log_share: float = 0.0  # of the group's entries, those that it has
-    sent_bytes: int = 0  # of the snapshot that is on its way
-    snapshot_bytes: int = 0  # 0 = none is
-    carrier: str = ""  # of that snapshot: "rdma" or "quic"
-    carrier_reason: str = ""  # why not RDMA
+    behind: int = 0  # the learner's lag in log entries
+    log_share: float = 0.0  # the fraction of the group's entries that the learner has
+    sent_bytes: int = 0  # the bytes of the current snapshot that were sent
+    snapshot_bytes: int = 0  # the size of the snapshot being sent; 0 if there is none
+    carrier: str = ""  # the snapshot's transport: "rdma" or "quic"
+    carrier_reason: str = ""  # why RDMA is not used
 
 
 class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -50,11 +50,11 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     learners: tuple[int, ...] = ()
     outgoing: tuple[int, ...] = ()  # the former voters, during a joint change
     changing: bool = False  # a change of members is not complete
-    catching_up: tuple[Learner, ...] = ()
+    catching_up: tuple[LearnerProgress, ...] = ()
     refusal: str = ""  # why Raft refuses the next change of members
-    bytes: tuple[int, ...] = ()  # by vShard, from the group's first one
-    commands_per_second: tuple[int, ...] = ()  # likewise
-    vectors: tuple[int, ...] = ()  # likewise, in search indexes; empty if there are none
+    bytes: tuple[int, ...] = ()  # each vShard's size, starting with the group's first vShard
+    commands_per_second: tuple[int, ...] = ()  # each vShard's command rate
+    vectors: tuple[int, ...] = ()  # each vShard's vectors in search indexes; empty if there are none
 
 
 class WorkerState(Struct, frozen=True, omit_defaults=True):
@@ -62,21 +62,21 @@ class WorkerState(Struct, frozen=True, omit_defaults=True):
 
     groups: tuple[GroupState, ...] = ()
     cores: float = 0.0
-    write_share: float = 0.0  # of the commands that it ran
+    write_share: float = 0.0  # the fraction of the worker's commands that were writes
     forwarded_per_second: float = 0.0
-    maxmemory: int = 0  # of the node; 0 = no limit
+    maxmemory: int = 0  # the whole node's limit; 0 = no limit
     sequencer_cores: float = 0.0  # the part of `cores` that orders distributed transactions
 
 
-class Holdings(Struct, frozen=True, kw_only=True):
+class PlacementReport(Struct, frozen=True, kw_only=True):
     """What the planner needs to know of a node. The disk's figures are those of `df`."""
 
-    serves: bool = False  # all its workers do
+    serves: bool = False  # all of the node's workers are serving
     workers: tuple[WorkerState, ...] = ()
-    disk_bytes: int = 0  # used and available
+    disk_bytes: int = 0  # used plus available space
     disk_used_bytes: int = 0
     disk_spare_bytes: int = 0  # available above the floor at which writes stop
-    data_bytes: int = 0  # keys and values
+    data_bytes: int = 0  # the total size of keys and values
     unreached: tuple[int, ...] = ()  # nodes that are alive, but reply to this one only through others
 
     @property
@@ -88,7 +88,7 @@ class Holdings(Struct, frozen=True, kw_only=True):
         return max((worker.maxmemory for worker in self.workers), default=0)
 
 
-class Report(Struct, frozen=True, kw_only=True):
+class NodeReport(Struct, frozen=True, kw_only=True):
     """A node, as it sees itself. `reason` says why it is not ready. `led` counts the groups that it leads, and
     `can_lose` is how many more nodes may fail before one of them stops, or None if it leads none."""
 
@@ -100,19 +100,20 @@ class Report(Struct, frozen=True, kw_only=True):
     disk_free_bytes: int | None = None
     led: int = 0
     can_lose: int | None = None
-    replicas: tuple[Replica, ...] = ()
-    level: int = levels.UNTOLD  # the highest that its version understands
-    clock_ahead_ms: int = 0  # of the median of the nodes' clocks; negative: behind it
-    http_host: str = ""  # of its admin page, as it is bound
+    replicas: tuple[ReplicaReport, ...] = ()
+    level: int = levels.UNTOLD  # the highest apply level that the node supports
+    clock_ahead_ms: int = 0  # how far the node's clock is ahead of the cluster's median; negative if behind
+    http_host: str = ""  # the bind address of the node's admin page
     http_port: int = 0
-    memory_bytes: int = 0  # of its workers' rows
+    memory_bytes: int = 0  # the memory that the workers' rows use
     connections: int = 0
+    disk_damage: str = ""  # describes the known damage to the node's stores
     catching_up: tuple[int, ...] = ()  # groups whose replica has not caught up since its worker started
-    holdings: Holdings | None = None  # None from older versions, and in the status document
+    holdings: PlacementReport | None = None  # None from older versions, and in the status document
     blocked: dict[int, str] = {}  # only from the planner's node: by group, what its move waits for
 
 
-class Measured(Struct, frozen=True):
+class LoadMeasurements(Struct, frozen=True):
     """What the planner has learned over time. Once in a window its requests for reports carry this, so that any node
     can show the plan or take over."""
 
@@ -123,32 +124,32 @@ class Measured(Struct, frozen=True):
     ranges: tuple[tuple[int, int], ...] = ()  # the first and last vShard of the groups that `costs` is for
 
 
-class Relay(Struct, frozen=True):
+class RelayReportRequest(Struct, frozen=True):
     """Asks for the report of `node`, by a request that carries `body`. The answer is empty if that node gives none."""
 
     node: str
     body: bytes = b""
 
 
-_decoder = msgspec.msgpack.Decoder(Report)
+_decoder = msgspec.msgpack.Decoder(NodeReport)
 
 
-def encode(report: Report | Relay) -> bytes:
+def encode(report: NodeReport | RelayReportRequest) -> bytes:
     return msgspec.msgpack.encode(report)
 
 
-def encode_measured(measured: Measured) -> bytes:
+def encode_measured(measured: LoadMeasurements) -> bytes:
     return msgspec.msgpack.encode(measured)
 
 
-def decode_measured(raw: bytes) -> Measured:
-    return msgspec.msgpack.decode(raw, type=Measured)
+def decode_measured(raw: bytes) -> LoadMeasurements:
+    return msgspec.msgpack.decode(raw, type=LoadMeasurements)
 
 
-def decode_relay(raw: bytes) -> Relay:
-    return msgspec.msgpack.decode(raw, type=Relay)
+def decode_relay(raw: bytes) -> RelayReportRequest:
+    return msgspec.msgpack.decode(raw, type=RelayReportRequest)
 
 
-def decode(raw: bytes) -> Report:
-    """Raises msgspec.DecodeError for invalid bytes."""
+def decode(raw: bytes) -> NodeReport:
+    """Decodes a node's report. Raises msgspec.DecodeError for invalid bytes."""
     return _decoder.decode(raw)

@@ -30,7 +30,7 @@ class Gid(NamedTuple):
     device: str
     port: int
     gid_index: int
-    version: int  # of RoCE; 0 = InfiniBand
+    version: int  # the RoCE version; 0 = InfiniBand
     gid: bytes
 
     def __str__(self) -> str:
@@ -88,4 +88,4 @@ class Verbs(Protocol):
     def gids(self) -> list[Gid]: ...
 
     def open(self, at: Gid, slots: int, slot_bytes: int, receives: bool) -> QueuePair:
-        """Only a pair that `receives` lets its peer write into its window."""
+        """Opens a queue pair. Only a pair that `receives` lets its peer write into its window."""

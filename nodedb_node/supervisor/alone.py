@@ -1,8 +1,8 @@
-"""One node of a cluster goes on as a cluster of its own, with what its directory holds. Does I/O: the directory, and
-a process that moves the rows.
+"""Turns one cluster member into a single-node cluster, with the data in its directory. Does I/O: the directory, and a
+process that copies the rows.
 
-Invariant: the new rows are whole before anything else changes, and what is cut short is done again. Entries that only
-this node has count as committed. The certificate authority is left behind, so nobody lets the former peers in.
+Invariant: the new rows are complete before anything else changes, and an interrupted run is repeated. Entries that only
+this node has count as committed. The CA is discarded, so the former peers are no longer accepted.
 """
 
 from __future__ import annotations
@@ -19,57 +19,67 @@ from nodedb_node.config import Config
 from nodedb_node.host.datadir import (
     COPIES,
     REMOVED,
-    identity_of,
-    note_removal,
+    mark_node_removed,
     open_data_dir,
+    read_node_identity,
     replace_file,
-    write_cluster,
+    write_cluster_json,
 )
-from nodedb_node.membership.cluster import Cluster, Intent
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.security import EMPTY
 from nodedb_node.placement import table
-from nodedb_node.supervisor.run import redistribute
+from nodedb_node.supervisor.run import redistribute_rows_to_workers
 
-EPOCH_LEAP = 1000  # the logs may hold later lists of the nodes, which no cluster.json has
+EPOCH_LEAP = 1000  # skips the epochs of member lists that are in the logs but in no cluster.json
 
 
-def add_own_folder(path: str, cluster: Cluster | None) -> tuple[str, ...]:
+def add_own_storage_folder(path: str, cluster: Cluster | None) -> tuple[str, ...]:
     """Gives a copied directory its own folder in object storage, so that it writes to neither the original's samples
     nor its archive. Returns all folders that it may read, its own last."""
-    node = identity_of(path)
+    node = read_node_identity(path)
     inherited = (cluster.folders if cluster else ()) or node.folders or (node.cluster_id[:16],)
     folders = (*inherited, secrets.token_hex(8))
     replace_file(path, "node.json", msgspec.json.encode(replace(node, folders=folders)))
     return folders
 
 
-def go_alone(
-    config: Config, path: str, cluster: Cluster, places: Sequence[int] = (), survivors: Sequence[str] = ()
+def convert_to_single_node(
+    config: Config,
+    path: str,
+    cluster: Cluster,
+    places: Sequence[int] = (),
+    survivors: Sequence[str] = (),
+    repairs: bool = False,
 ) -> None:
-    """cluster: the newest list that the directories know. places: by vShard the last log entry that counts; (): all do.
-    survivors: the locked directories of other nodes. Each group comes from its best copy, and they never start again.
+    """Makes the node at `path` its cluster's only member. `cluster` is the newest known member list. `places` has each
+    vShard's last log index to apply; () applies all. `survivors` are other nodes' locked directories: each group is
+    taken from its best copy, and those nodes can never start again.
 
-    StartError: the node runs, or its rows cannot be read; it stays as it is."""
+    Raises StartError, changing nothing, if the node is running or its rows cannot be read."""
     data = open_data_dir(path, cluster.workers)
     try:
-        own = cluster.node(cluster.number_of(data.node.node_id))
+        own = cluster.node(cluster.node_number_for_id(data.node.node_id))
         numbers = max(cluster.numbers, *(node.number for node in cluster.nodes))
-        own = replace(own, intent=Intent.MEMBER, worker_count=data.layout.workers, wanted_workers=0)
+        own = replace(own, intent=DesiredNodeState.MEMBER, worker_count=data.layout.workers, wanted_workers=0)
         alone = replace(cluster, nodes=(own,), numbers=numbers, gathering=(), barred={})
-        alone = table.fitted(replace(alone, epoch=cluster.epoch + EPOCH_LEAP, pinned=(), undone=(), paused=False), 0)
+        alone = table.reconcile_table_with_nodes(
+            replace(alone, epoch=cluster.epoch + EPOCH_LEAP, pinned=(), undone=(), paused=False), 0
+        )
         alone = replace(alone, recoveries=cluster.recoveries + 1)
-        redistribute(config, data, data.layout.workers, forsakes_others=True, places=places, survivors=survivors)
-        write_cluster(path, alone)
+        redistribute_rows_to_workers(
+            config, data, data.layout.workers, forsakes_others=True, places=places, survivors=survivors, repairs=repairs
+        )
+        write_cluster_json(path, alone)
         for other in survivors:
-            note_removal(other)
+            mark_node_removed(other)
         (Path(path) / REMOVED).unlink(missing_ok=True)
-        data.remove_others()
-        shutil.rmtree(Path(path) / COPIES, ignore_errors=True)  # the rows have what counts of them
+        data.remove_old_layouts()
+        shutil.rmtree(Path(path) / COPIES, ignore_errors=True)  # the store now has the documents that matter
     finally:
         data.close()
     with Catalog.open(Path(path) / "catalog") as catalog:
         security = catalog.security()
         known = security.read().generation
         security.adopt(known, replace(EMPTY, generation=known + 1))
-        catalog.put_documents({})  # they begin anew with the rows
+        catalog.put_documents({})  # document versions restart from those in the store

@@ -19,39 +19,39 @@ import msgspec
 
 from nodedb_node import __version__
 from nodedb_node.config import Config, host_and_port
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.families import wanted_by
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.families import families_from_settings
 from nodedb_node.host import datadir, pinplan
 from nodedb_node.membership import joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.membership.joinwire import Answer, Request, Sealed
+from nodedb_node.membership.joinwire import EncryptedMessage, JoinReply, JoinRequest
 from nodedb_node.membership.rules import Refused
-from nodedb_node.metadata.catalog import Catalog, Identity
-from nodedb_node.metadata.securitycatalog import state
+from nodedb_node.metadata.catalog import Catalog, NodeIdentity
+from nodedb_node.metadata.securitycatalog import decode_state
 from nodedb_node.system import read_text
 from nodedb_node.transport.credentials.files import CredentialFiles
 
 CONNECT_S = 5.0
-RESTART_S = 60.0  # for a member's control process to listen again
+RESTART_S = 60.0  # how long to wait for a member's control process to listen again
 AGAIN_S = 0.2
 ANSWER_S = 30.0
 ATTEMPTS = 3
 
 
 def join(config: Config, address: str, token: str) -> str:
-    """Become a member of the cluster at HOST:PORT; what to log. StartError: why not."""
+    """Joins the cluster at HOST:PORT, and returns the line for the log. Raises StartError."""
     path = os.path.abspath(config.node.data_dir)
     with datadir.locked(path):
         if os.path.exists(os.path.join(path, "node.json")):
             if os.path.exists(os.path.join(path, "cluster.json")):
                 return "this directory's node is already a member"
             line = f"{path} already holds a node: join with an empty --data-dir"
-            raise StartError(Exit.DATA, line)
-        application = Application(config, path)
-        return application.complete(ask(address, token, application.request))
+            raise StartError(ExitCode.DATA, line)
+        application = JoinAttempt(config, path)
+        return application.complete(request_join(address, token, application.request))
 
 
-class Application:
+class JoinAttempt:
     """A node's request to join, with the keys in its locked data directory."""
 
     def __init__(self, config: Config, path: str) -> None:
@@ -60,40 +60,40 @@ class Application:
         secure = config.peers.security != "insecure"
         sealing, self._key = self._files.sealing_key().public, self._files.next_key()
         node_id = hashlib.blake2b(sealing, digest_size=20, person=b"nodedb-node id").hexdigest()
-        self.request = Request(
+        self.request = JoinRequest(
             __version__,
-            _node(config, node_id),
+            _describe_node(config, node_id),
             0 if config.cpu.workers == "auto" else config.cpu.workers,
             self._key.request(node_id[:16]) if secure else b"",
             sealing if secure else b"",
             levels.OWN,
-            _host_workers(config),
+            _worker_count_for_host(config),
             platform.machine(),
             keeps_host=bool(config.node.announce),
-            families=wanted_by(config),
+            families=families_from_settings(config),
         )
 
-    def complete(self, answer: Answer) -> str:
-        """Makes the directory that of a member, and returns the line for the log."""
+    def complete(self, answer: JoinReply) -> str:
+        """Writes a member's files to the directory, and returns the line for the log."""
         assert answer.cluster is not None
         node_id = self.request.node.node_id
-        _make(self._path, answer, answer.cluster, node_id)
+        _create_member_files(self._path, answer, answer.cluster, node_id)
         if self.request.certificate_request:
             self._files.install(answer.certificate, self._key)
-        identity = datadir.new_identity(node_id, answer.cluster.cluster_id, answer.families)
+        identity = datadir.new_node_identity(node_id, answer.cluster.cluster_id, answer.families)
         datadir.replace_file(self._path, "node.json", msgspec.json.encode(identity))
         return f"joined cluster {answer.cluster.cluster_id} as node {answer.number}"
 
 
-def _host_workers(config: Config) -> int:
+def _worker_count_for_host(config: Config) -> int:
     try:
-        return pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), config.cpu).workers
+        return pinplan.plan_cpu_pinning(pinplan.read_topology(read_text, os.sched_getaffinity(0)), config.cpu).workers
     except pinplan.PlanError as error:
-        raise StartError(Exit.CONFIG, str(error)) from error
+        raise StartError(ExitCode.CONFIG, str(error)) from error
 
 
-def check_ports(config: Config) -> None:
-    """Raises StartError if a port is left to chance, because the others have to find the node again."""
+def require_fixed_ports(config: Config) -> None:
+    """Raises StartError if a port is 0 (any free port), because the other nodes have to find the node again."""
     clients, peers = config.clients, config.peers
     ports = {
         "[clients] port": clients.port,
@@ -103,12 +103,12 @@ def check_ports(config: Config) -> None:
     }
     for name, port in ports.items():
         if not port:
-            raise StartError(Exit.CONFIG, f"{name} = 0: a cluster member needs fixed ports")
+            raise StartError(ExitCode.CONFIG, f"{name} = 0: a cluster member needs fixed ports")
 
 
-def _node(config: Config, node_id: str) -> Node:
-    """This one, by its configuration."""
-    check_ports(config)
+def _describe_node(config: Config, node_id: str) -> Node:
+    """Describes this node from its configuration."""
+    require_fixed_ports(config)
     clients, peers = config.clients, config.peers
     bound = config.peers_bind if config.peers_bind not in ("0.0.0.0", "::") else ""
     tls = clients.tls_worker_port if clients.tls == "both" else 0
@@ -125,57 +125,59 @@ def _node(config: Config, node_id: str) -> Node:
     )
 
 
-def ask(address: str, token: str, request: Request) -> Answer:
-    """A member's answer to it; StartError when it is none, or a refusal."""
-    host, port = _address(address)
+def request_join(address: str, token: str, request: JoinRequest) -> JoinReply:
+    """Sends the join request to a member and returns its reply. Raises StartError for a refusal or an invalid reply."""
+    host, port = _parse_address(address)
     try:
-        number, key = rules.id_of(token), rules.key_of(token.strip())
+        number, key = rules.parse_token_id(token), rules.derive_join_key(token.strip())
     except Refused as error:
-        raise StartError(Exit.USAGE, f"--token: {error}") from error
+        raise StartError(ExitCode.USAGE, f"--token: {error}") from error
     nonce = secrets.token_bytes(joinwire.NONCE_BYTES)
-    sent = joinwire.seal(number, key, request, nonce)
+    sent = joinwire.encrypt_frame(number, key, request, nonce)
     try:
-        sealed = joinwire.read(_exchange(host, port, sent))
+        sealed = joinwire.decode_frame(_send_with_retries(host, port, sent))
     except OSError as error:
         why = error.strerror or str(error) or "no answer"
         line = f"{address} does not let nodes join ({why}); is it a member's --peer-port, and the token still valid?"
-        raise StartError(Exit.UNAVAILABLE, line) from error
+        raise StartError(ExitCode.UNAVAILABLE, line) from error
     except ValueError as error:
-        raise StartError(Exit.UNAVAILABLE, f"{address}: {error}") from error
-    return admission(address, sealed, key, nonce, request)
+        raise StartError(ExitCode.UNAVAILABLE, f"{address}: {error}") from error
+    return verify_admission(address, sealed, key, nonce, request)
 
 
-def admission(address: str, sealed: Sealed, key: bytes, nonce: bytes, request: Request) -> Answer:
+def verify_admission(
+    address: str, sealed: EncryptedMessage, key: bytes, nonce: bytes, request: JoinRequest
+) -> JoinReply:
     """Opens a member's reply to the request that was sent with this nonce. Raises StartError unless it admits."""
     if not sealed.box:
-        raise StartError(Exit.UNAVAILABLE, f"{address} says: {sealed.why}")
+        raise StartError(ExitCode.UNAVAILABLE, f"{address} says: {sealed.why}")
     try:
-        answer = joinwire.unseal(sealed, key, Answer, nonce)
+        answer = joinwire.decrypt_message(sealed, key, JoinReply, nonce)
     except ValueError as error:
-        raise StartError(Exit.UNAVAILABLE, f"{address} could not be verified: {error}") from error
+        raise StartError(ExitCode.UNAVAILABLE, f"{address} could not be verified: {error}") from error
     if answer.why or answer.cluster is None:
-        raise StartError(Exit.UNAVAILABLE, f"the cluster refused this node: {answer.why}")
-    if answer.machine != request.machine:  # an older version has admitted it without looking
-        line = joinwire.other_machine(answer.machine, request.machine)
-        raise StartError(Exit.UNAVAILABLE, f"{line}. On a member, run nodedb-node node remove {answer.number}")
+        raise StartError(ExitCode.UNAVAILABLE, f"the cluster refused this node: {answer.why}")
+    if answer.machine != request.machine:  # an older member does not check the architecture
+        line = joinwire.architecture_mismatch(answer.machine, request.machine)
+        raise StartError(ExitCode.UNAVAILABLE, f"{line}. On a member, run nodedb-node node remove {answer.number}")
     return answer
 
 
-def _exchange(host: str, port: int, request: bytes, attempts: int = ATTEMPTS) -> bytes:
-    """The member's control process may restart before it replies. A repeated request gets the same number."""
-    with _connected(host, port, CONNECT_S if attempts == ATTEMPTS else RESTART_S) as link:
+def _send_with_retries(host: str, port: int, request: bytes, attempts: int = ATTEMPTS) -> bytes:
+    """Sends the request and returns the reply. It retries, as the member may restart; the node gets the same number."""
+    with _connect_with_retries(host, port, CONNECT_S if attempts == ATTEMPTS else RESTART_S) as link:
         link.settimeout(ANSWER_S)
         try:
             link.sendall(request)
-            return _received(link)
+            return _read_frame(link)
         except ConnectionError:
             if attempts == 1:
                 raise
-    return _exchange(host, port, request, attempts - 1)
+    return _send_with_retries(host, port, request, attempts - 1)
 
 
-def _connected(host: str, port: int, wait_s: float) -> socket.socket:
-    """A member listens a moment after another one made the token."""
+def _connect_with_retries(host: str, port: int, wait_s: float) -> socket.socket:
+    """Connects with retries, because a member starts listening only shortly after another has created the token."""
     end = time.monotonic() + wait_s
     while True:
         try:
@@ -186,16 +188,16 @@ def _connected(host: str, port: int, wait_s: float) -> socket.socket:
             time.sleep(AGAIN_S)
 
 
-def _address(text: str) -> tuple[str, int]:
+def _parse_address(text: str) -> tuple[str, int]:
     try:
         return host_and_port(text)
     except ValueError as error:
         line = f"--join {text}: expected HOST:PORT, as printed by nodedb-node token create"
-        raise StartError(Exit.USAGE, line) from error
+        raise StartError(ExitCode.USAGE, line) from error
 
 
-def _received(link: socket.socket) -> bytes:
-    """A frame's body."""
+def _read_frame(link: socket.socket) -> bytes:
+    """Reads one frame and returns its body."""
     end, got = time.monotonic() + ANSWER_S, b""
     while len(got) < 4 or len(got) < 4 + int.from_bytes(got[:4], "little"):
         part = link.recv(1 << 16) if time.monotonic() < end else b""
@@ -207,14 +209,14 @@ def _received(link: socket.socket) -> bytes:
     return got[4:]
 
 
-def _make(path: str, answer: Answer, cluster: Cluster, node_id: str) -> None:
-    """All but node.json and the certificate. The workers' logs are empty: their groups wait to be filled."""
-    datadir.write_cluster(path, cluster)
+def _create_member_files(path: str, answer: JoinReply, cluster: Cluster, node_id: str) -> None:
+    """Creates the directory's files except node.json and the certificate. Leaders fill the empty logs later."""
+    datadir.write_cluster_json(path, cluster)
     layout = datadir.LayoutFile(1, cluster.workers_of(cluster.node(answer.number)), cluster.groups)
     datadir.make_worker_dirs(path, layout)
-    datadir.replace_file(path, "layout", msgspec.json.encode(layout))
+    datadir.replace_file(path, "layout", datadir.json_with_checksum(layout))
     with Catalog.open(Path(path) / "catalog") as catalog:
-        catalog.claim(Identity(cluster_id=cluster.cluster_id, node_id=node_id, groups=cluster.groups), 0)
+        catalog.claim(NodeIdentity(cluster_id=cluster.cluster_id, node_id=node_id, groups=cluster.groups), 0)
         if answer.security:
             store = catalog.security()
-            store.adopt(store.generation(), state(answer.security))
+            store.adopt(store.generation(), decode_state(answer.security))

@@ -1,4 +1,4 @@
-"""When a child is started again, killed or given up: the supervisor's decisions as a pure machine.
+"""Decides when the supervisor restarts a child, kills it or gives up. Pure.
 
 Invariant: a child is started again after a wait that doubles with each failure in a row and ends once it has lived
 long enough; nothing is started while the node stops. Times are microseconds given by the caller. Processes, signals
@@ -8,37 +8,37 @@ and clocks are run.py's part.
 from dataclasses import dataclass, field
 
 from nodedb_node.config import SuperviseSection
-from nodedb_node.errors import PERMANENT, Exit
+from nodedb_node.errors import PERMANENT, ExitCode
 
-# A child that ends like this before the node was ready once has said what is to be done; trying at once cannot help.
-SAID = frozenset(code.value for code in (*PERMANENT, Exit.IO, Exit.TEMPORARY))
+# Exit codes of a child that has logged what to fix. Before the node's first readiness, a retry cannot help.
+EXPLAINED_EXIT_CODES = frozenset(code.value for code in (*PERMANENT, ExitCode.IO, ExitCode.TEMPORARY))
 FAILURES_BEFORE_READY_MAX = 3
 
 
 @dataclass
 class Child:
-    """One process of the node over all its lives."""
+    """One process of the node, across its restarts."""
 
-    generation: int = 1  # moves on when a life has ended, as in the process table
+    generation: int = 1  # incremented at each exit, as in the process table
     running: bool = False
     ready: bool = False
     started_us: int = 0
     ready_us: int = 0
-    start_at_us: int | None = 0  # when to start it; None while it runs or when it never will again
-    failures: int = 0  # in a row
+    start_at_us: int | None = 0  # when to start the child; None while it runs, or if it will not run again
+    failures: int = 0  # consecutive failures
     restarts: int = 0
 
 
 @dataclass
-class Watch:
-    """All children, by process number."""
+class RestartPolicy:
+    """Tracks the supervisor's children, and decides when to start or kill them."""
 
     count: int
     limits: SuperviseSection
     children: list[Child] = field(init=False)
     was_ready: bool = False  # every child was ready at one time
     stopping: bool = False
-    stop_by_us: int | None = None  # while the node stops: when what is left is killed; None once it was
+    stop_by_us: int | None = None  # during shutdown, when the remaining children are killed; None afterwards
     give_up: int | None = None  # exit code, when the node cannot come up
     resumed_us: int = 0  # when the supervisor went on after a pause
 
@@ -46,31 +46,31 @@ class Watch:
         self.children = [Child() for _ in range(self.count)]
 
     @property
-    def ended(self) -> bool:
+    def all_stopped(self) -> bool:
         return self.stopping and not any(child.running for child in self.children)
 
-    def due(self, now_us: int) -> list[int]:
+    def children_to_start(self, now_us: int) -> list[int]:
         """Processes to start now."""
         return [p for p, c in enumerate(self.children) if c.start_at_us is not None and c.start_at_us <= now_us]
 
-    def started(self, process: int, now_us: int) -> None:
+    def on_start(self, process: int, now_us: int) -> None:
         child = self.children[process]
         assert not child.running, f"process {process} runs already"
         child.running, child.ready, child.started_us, child.start_at_us = True, False, now_us, None
 
-    def on_no_start(self, process: int, now_us: int) -> int:
-        """The system refused a process for a child that had died: the wait in µs before it is asked again."""
+    def on_spawn_failure(self, process: int, now_us: int) -> int:
+        """Records that a child could not be respawned. Returns the delay in µs before the next attempt."""
         child = self.children[process]
         child.failures += 1
-        wait_us = self._wait_us(child.failures)
+        wait_us = self._backoff_us(child.failures)
         child.start_at_us = now_us + wait_us
         return wait_us
 
     def on_ready(self, process: int, generation: int, now_us: int) -> bool:
-        """A child serves. True the one time that this makes the node ready."""
+        """Records that a child is ready. Returns True once, when the whole node first becomes ready."""
         child = self.children[process]
         if generation != child.generation or not child.running:
-            return False  # said by a life that has ended
+            return False  # the message came from a process that has since exited
         child.ready, child.ready_us = True, now_us
         if self.was_ready or not all(c.ready for c in self.children):
             return False
@@ -78,7 +78,7 @@ class Watch:
         return True
 
     def on_exit(self, process: int, code: int, now_us: int) -> int | None:
-        """A child ended (code < 0: by a signal): the wait in µs before it starts again, None = it will not."""
+        """Records a child's exit (code < 0: by a signal). Returns the restart delay in µs, or None for no restart."""
         child = self.children[process]
         lived_us = now_us - child.started_us
         child.running = child.ready = False
@@ -86,26 +86,26 @@ class Watch:
         if self.stopping:
             return None
         child.failures = 1 if lived_us >= self.limits.stable_ms * 1000 else child.failures + 1
-        if not self.was_ready and (code in SAID or child.failures >= FAILURES_BEFORE_READY_MAX):
-            self.give_up = code if code in SAID else Exit.SOFTWARE.value
+        if not self.was_ready and (code in EXPLAINED_EXIT_CODES or child.failures >= FAILURES_BEFORE_READY_MAX):
+            self.give_up = code if code in EXPLAINED_EXIT_CODES else ExitCode.SOFTWARE.value
             return None
         child.restarts += 1
-        wait_us = self._wait_us(child.failures)
+        wait_us = self._backoff_us(child.failures)
         child.start_at_us = now_us + wait_us
         return wait_us
 
-    def _wait_us(self, failures: int) -> int:
+    def _backoff_us(self, failures: int) -> int:
         if failures == 1:
             return 0
         doublings = min(failures - 2, 32)
         return min(self.limits.backoff_first_ms << doublings, self.limits.backoff_max_ms) * 1000
 
-    def resumed(self, now_us: int) -> None:
-        """The supervisor itself did not run: nor did its children, most likely (`docker pause`, a suspend), while the
-        clock went on. They get the time to beat anew."""
+    def on_resume(self, now_us: int) -> None:
+        """Restarts the stall timers after the supervisor itself was paused (`docker pause`, a suspend), because its
+        children were probably paused too."""
         self.resumed_us = now_us
 
-    def stalled(self, now_us: int, beats_us: list[int]) -> list[int]:
+    def stalled_children(self, now_us: int, beats_us: list[int]) -> list[int]:
         """Processes whose loop has not turned for the stall limit; the time before a child was ready does not count."""
         limit_us = self.limits.stall_ms * 1000
         return [
@@ -119,8 +119,8 @@ class Watch:
         for child in self.children:
             child.start_at_us = None
 
-    def overdue(self, now_us: int) -> bool:
-        """True the one time that what is left is to be killed."""
+    def drain_timed_out(self, now_us: int) -> bool:
+        """Returns True once, when the shutdown deadline has passed and the remaining children must be killed."""
         if self.stop_by_us is None or now_us < self.stop_by_us:
             return False
         self.stop_by_us = None

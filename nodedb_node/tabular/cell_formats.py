@@ -16,27 +16,27 @@ from openpyxl.utils.datetime import from_excel
 
 # Built-in formats whose codes depend on the language, so that a workbook does not spell them out: East Asian and Thai.
 LOCAL_FORMATS = dict.fromkeys((*range(27, 37), *range(50, 59), *range(71, 82)), "yyyy-mm-dd") | {79: "[h]:mm:ss"}
-_ESCAPE = re.compile(r"_x(00[01][0-9A-Fa-f])_")  # of a control character
+_ESCAPE = re.compile(r"_x(00[01][0-9A-Fa-f])_")  # how a workbook escapes a control character
 _TOKEN = re.compile(r'"[^"]*"|\[[^\]]*\]|[\\_*].|.', re.DOTALL)
 _CONDITION = re.compile(r"\[(<=|>=|<>|<|>|=)(-?\d+(?:\.\d*)?)\]")
 _TESTS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq, "<>": operator.ne}
 _DIGITS = ("0", "#")
 
 
-class NoDate(ValueError):
+class DateOutOfRange(ValueError):
     """A number lies outside the calendar, although its format is that of a date."""
 
 
 def cell_text(value: Any, code: str, epoch: datetime, point: str) -> str:
-    """`code` is the number format, and `point` the decimal separator. Raises NoDate."""
+    """Returns a cell's value as text. `code` is the number format, and `point` the decimal separator. Raises NoDate."""
     if value is None or isinstance(value, str):
         return _ESCAPE.sub(lambda found: chr(int(found[1], 16)), value or "")
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int | float) and code != "General":
         if _is_date(code):
-            value = _moment(value, code, epoch)
-        elif value % 1 == 0 and (digits := _masked(int(value), code)):
+            value = _serial_to_time(value, code, epoch)
+        elif value % 1 == 0 and (digits := _apply_digit_mask(int(value), code)):
             return digits
     if isinstance(value, datetime) and value.time() == time() and "h" not in code.lower():
         return value.date().isoformat()
@@ -50,15 +50,15 @@ def cell_text(value: Any, code: str, epoch: datetime, point: str) -> str:
 _is_date = lru_cache(1024)(is_date_format)
 
 
-def _moment(serial: float, code: str, epoch: datetime) -> Any:
+def _serial_to_time(serial: float, code: str, epoch: datetime) -> Any:
     try:
         return from_excel(serial, epoch, timedelta=is_timedelta_format(code))
     except (OverflowError, ValueError):
-        raise NoDate from None
+        raise DateOutOfRange from None
 
 
 @lru_cache(1024)
-def _sections(code: str) -> list[tuple[re.Match[str] | None, list[str]]]:
+def _parse_format_sections(code: str) -> list[tuple[re.Match[str] | None, list[str]]]:
     """The condition and the mask of each section of a format. A section that shows an amount has an empty mask."""
     sections: list[list[str]] = [[]]
     for token in _TOKEN.findall(code):
@@ -66,28 +66,32 @@ def _sections(code: str) -> list[tuple[re.Match[str] | None, list[str]]]:
             sections.append([])
         else:
             sections[-1].append(token)
-    return [(next(filter(None, map(_CONDITION.fullmatch, tokens)), None), _mask(tokens)) for tokens in sections]
+    return [
+        (next(filter(None, map(_CONDITION.fullmatch, tokens)), None), _zero_padding_mask(tokens)) for tokens in sections
+    ]
 
 
-def _mask(tokens: list[str]) -> list[str]:
+def _zero_padding_mask(tokens: list[str]) -> list[str]:
     """The digits and literals of a section that pads a whole number with zeros, or puts text between its digits."""
     mask = [token for token in tokens if token[0] not in "[_*"]
     places = [at for at, token in enumerate(mask) if token in _DIGITS]
     if not places or any(token in ".,%Ee/?@" for token in mask):
         return []
-    inner = "".join(map(_literal, (token for token in mask[places[0] : places[-1]] if token not in _DIGITS)))
+    inner = "".join(
+        map(_unquote_format_literal, (token for token in mask[places[0] : places[-1]] if token not in _DIGITS))
+    )
     is_padded = any(mask[at] == "0" for at in places[:-1])
     groups_thousands = mask[places[0]] == "#" and mask[places[-1]] == "0" and not inner.strip(" \xa0.,'")
     return mask if is_padded or (inner and not groups_thousands) else []
 
 
-def _literal(token: str) -> str:
+def _unquote_format_literal(token: str) -> str:
     return token[1:-1] if token[0] == '"' else token[-1]
 
 
-def _masked(number: int, code: str) -> str:
-    """The number as a postal code, a telephone number or the like is displayed; empty if the format is no such one."""
-    sections = _sections(code)
+def _apply_digit_mask(number: int, code: str) -> str:
+    """Formats a number by a digit mask, as for a postal code or telephone number. Returns "" for other formats."""
+    sections = _parse_format_sections(code)
     if number < 0:
         return f"-{-number:0{len(code)}}" if set(code) == {"0"} else ""
     mask = next((mask for test, mask in sections if not test or _TESTS[test[1]](number, float(test[2]))), [])
@@ -95,7 +99,7 @@ def _masked(number: int, code: str) -> str:
     places = sum(token in _DIGITS for token in mask)
     for token in reversed(mask):
         if token not in _DIGITS:
-            parts.append(_literal(token))
+            parts.append(_unquote_format_literal(token))
             continue
         places -= 1
         taken = -1 if places else 0  # the first place takes all digits that are left

@@ -11,25 +11,25 @@ from collections.abc import Iterator
 from decimal import Decimal
 from itertools import chain, islice
 
-from nodedb_node.tabular.rows import FLOAT, NESTED, BadRow, FileError, Row, Source, shown
+from nodedb_node.tabular.rows import FLOAT, NESTED, BadRow, FileError, Row, RowSource, quote_value
 
 ROW_BYTES_MAX = 15 << 20  # a command may have 16 MiB
 KEY_BYTES_MAX = 65_000
 CHARACTER_BYTES_MAX = 4
-INSERT_ROWS = 250  # in one statement, which is much faster than one each
+INSERT_ROWS = 250  # rows per INSERT; batching is much faster than single rows
 _WHOLE = re.compile(r"-?\d+\.0|-?\d+(\.\d+)?[eE]\+?[01]?\d")
 
 
 class CheckedFile:
     """A source whose bad rows and column types are known. Without a key column, rows are numbered from 1."""
 
-    def __init__(self, source: Source, key_column: str | None) -> None:
+    def __init__(self, source: RowSource, key_column: str | None) -> None:
         self._source, self._key_column = source, key_column
         self._count = 0
         self._db = sqlite3.connect("")
         self._db.execute("CREATE TABLE bad (line INTEGER PRIMARY KEY, why TEXT)")
         self._db.execute("CREATE TABLE keys (line INTEGER PRIMARY KEY, key TEXT)")
-        words = chain.from_iterable(self._keys())
+        words = chain.from_iterable(self._check_rows_and_yield_keys())
         while some := list(islice(words, 2 * INSERT_ROWS)):
             self._db.execute(f"INSERT INTO keys VALUES {','.join(['(?, ?)'] * (len(some) // 2))}", some)
         self._db.execute(
@@ -40,24 +40,24 @@ class CheckedFile:
         (self.bad,) = self._db.execute("SELECT count(*) FROM bad").fetchone()
         self.good, self.columns = self._count - self.bad, dict(source.columns)
         if key_column and self.columns and key_column.lower() not in map(str.lower, self.columns):
-            names = ", ".join(map(shown, list(self.columns)[:20]))
-            raise FileError(f"--key: there is no column {shown(key_column)}; the columns are {names}")
+            names = ", ".join(map(quote_value, list(self.columns)[:20]))
+            raise FileError(f"--key: there is no column {quote_value(key_column)}; the columns are {names}")
 
     def close(self) -> None:
         self._db.close()
 
-    def _keys(self) -> Iterator[tuple[int, str]]:
+    def _check_rows_and_yield_keys(self) -> Iterator[tuple[int, str]]:
         """Records the bad rows, and yields the lines and keys of the others if a column has the keys."""
         column = self._key_column
         for row in self._source.rows():
             self._count += 1
             if isinstance(row, BadRow):
                 why = row.why
-            elif not (why := _fault(row)) and column is not None:
-                if 0 < len((key := _key(row, column)).encode()) <= KEY_BYTES_MAX:
+            elif not (why := _describe_row_problem(row)) and column is not None:
+                if 0 < len((key := _row_key(row, column)).encode()) <= KEY_BYTES_MAX:
                     yield row.line, key
                     continue
-                why = f"its key, column {shown(column)}, is missing, nested or longer than {KEY_BYTES_MAX} bytes"
+                why = f"its key, column {quote_value(column)}, is missing, nested or longer than {KEY_BYTES_MAX} bytes"
             if why:
                 self._db.execute("INSERT INTO bad VALUES (?, ?)", (row.line, why))
 
@@ -72,10 +72,10 @@ class CheckedFile:
             if next_bad and next_bad.line == row.line:
                 next_bad = next(bad, None)
             elif isinstance(row, Row):
-                yield str(number) if self._key_column is None else _key(row, self._key_column), row
+                yield str(number) if self._key_column is None else _row_key(row, self._key_column), row
 
 
-def _fault(row: Row) -> str:
+def _describe_row_problem(row: Row) -> str:
     values = "".join(filter(None, row.texts))
     if not values and all(text is None for text in row.texts):
         return "it has no values"
@@ -84,8 +84,8 @@ def _fault(row: Row) -> str:
     return ""
 
 
-def _key(row: Row, column: str) -> str:
-    """Returns the empty string if the row has no key. The column's name may be in another case."""
+def _row_key(row: Row, column: str) -> str:
+    """Returns the row's key, or "" if it has none. The column's name may be in another case."""
     try:
         at = row.names.index(column)
     except ValueError:

@@ -12,39 +12,39 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from nodedb_node.tabular.grid import Hints
-from nodedb_node.tabular.header import SAMPLE_ROWS, Record, count_titles, looks_like_data
+from nodedb_node.tabular.grid import ParseHints
+from nodedb_node.tabular.header import SAMPLE_ROWS, Record, count_title_rows, looks_like_data
 from nodedb_node.tabular.rows import FileError
 
 SEPARATORS = ",;\t|"
 OFTEN_UNQUOTED = "\t|"  # databases write such files without quoting
-ONE_COLUMN = "\udfff"  # as a separator, it occurs in no decoded text
+ONE_COLUMN = "\udfff"  # a separator that occurs in no decoded text
 CELL_MAX = 16 << 20
-_DECLARED = re.compile(r'"?sep=(.)"?\s*')  # Excel's first line
+_DECLARED = re.compile(r'"?sep=(.)"?\s*')  # Excel may declare the separator in the first line
 _QUOTED = re.compile(r'(?<![^,;\t|\r\n]) *+"(?:[^"]|"")*+"(?![^,;\t|\r\n])')
 _HIDDEN = str.maketrans(SEPARATORS, "_" * len(SEPARATORS))
 
 
-class _Reading(NamedTuple):
+class _SeparatorTrial(NamedTuple):
     """The first lines of a file, split at one separator."""
 
     separator: str
-    line: int  # of the header
+    line: int  # the header's line number
     header: list[str]
     titles: int
     fitting: int  # rows that have the header's number of cells
     misfits: int
 
     @property
-    def fits(self) -> bool:
+    def fits_most_rows(self) -> bool:
         return self.fitting > self.misfits or not (self.titles or self.fitting or self.misfits)
 
     @property
-    def is_spaced(self) -> bool:
+    def has_leading_spaces(self) -> bool:
         return all(cell[0] == " " for cell in self.header[1:] if cell)
 
 
-def _option(separator: str) -> str:
+def _format_separator_flag(separator: str) -> str:
     return f"--separator {separator!r}"
 
 
@@ -53,7 +53,7 @@ class CsvFile:
 
     unit = "line"
 
-    def __init__(self, lines: Callable[[], Iterable[str]], hints: Hints, named_tsv: bool = False) -> None:
+    def __init__(self, lines: Callable[[], Iterable[str]], hints: ParseHints, named_tsv: bool = False) -> None:
         csv.field_size_limit(CELL_MAX)
         self._lines, self._hints = lines, hints
         self.notes: list[str] = []
@@ -64,22 +64,22 @@ class CsvFile:
         self._head = "".join(head[self._start - 1 :])
         if hints.quotes is not False:
             self._head = _QUOTED.sub(lambda quoted: quoted[0].translate(_HIDDEN), self._head)
-        self._separator = hints.separator or (declared[1] if declared else self._detect(named_tsv))
-        self._spaced = self._has_spaces()
+        self._separator = hints.separator or (declared[1] if declared else self._detect_separator(named_tsv))
+        self._spaced = self._has_space_after_separator()
         self.point_is_usual = self._separator in (",", ONE_COLUMN)
         parts = ["one column" if self._separator == ONE_COLUMN else f"separator {self._separator!r}"]
         parts += ["spaces after it are left out"] * self._spaced
         parts += ["quotes are text" if hints.quotes is False else "quotes enclose cells"]
         self.dialect = ", ".join(parts)
         if hints.quotes is None and self._separator in OFTEN_UNQUOTED and any('"' in line for line in lines()):
-            self._check_quotes()
+            self._reject_ambiguous_quotes()
 
     def records(self, first: int, with_empty: bool = False) -> Iterator[Record]:
         first = max(first, self._first)
         lines = islice(self._lines(), first - 1, None)
-        return self._split(lines, first, self._separator, self._spaced, strict=True, with_empty=with_empty)
+        return self._split_records(lines, first, self._separator, self._spaced, strict=True, with_empty=with_empty)
 
-    def _split(
+    def _split_records(
         self, lines: Iterable[str], first: int, separator: str, spaced: bool, strict: bool, with_empty: bool = False
     ) -> Iterator[Record]:
         quote = None if self._hints.quotes is False else '"'
@@ -96,23 +96,25 @@ class CsvFile:
                 "if quotes are ordinary text in this file, add --quotes no"
             ) from None
 
-    def _sample(self, separator: str) -> list[Record]:
+    def _sample_records(self, separator: str) -> list[Record]:
         """The first rows. Separators inside quotes are hidden in them, and the last one may be cut off."""
-        return list(self._split(io.StringIO(self._head, newline=""), self._start, separator, False, strict=False))
+        return list(
+            self._split_records(io.StringIO(self._head, newline=""), self._start, separator, False, strict=False)
+        )
 
-    def _reading(self, separator: str) -> _Reading:
-        sample = self._sample(separator)
+    def _try_separator(self, separator: str) -> _SeparatorTrial:
+        sample = self._sample_records(separator)
         if self._hints.columns or not sample:
             sample.insert(0, (0, list(self._hints.columns)))
-        titles = 0 if self._hints.columns or self._hints.header else count_titles(sample)
+        titles = 0 if self._hints.columns or self._hints.header else count_title_rows(sample)
         (line, header), body = sample[titles], sample[titles + 1 :]
         named = max((number for number, name in enumerate(header, 1) if name.strip()), default=0)
         fitting = sum(len(cells) >= named and not "".join(cells[len(header) :]).strip() for _, cells in body)
-        return _Reading(separator, line, header, titles, fitting, len(body) - fitting)
+        return _SeparatorTrial(separator, line, header, titles, fitting, len(body) - fitting)
 
-    def _detect(self, named_tsv: bool) -> str:
-        readings = [one for one in map(self._reading, SEPARATORS) if len(one.header) > 1]
-        fitting = [one for one in readings if one.fits]
+    def _detect_separator(self, named_tsv: bool) -> str:
+        readings = [one for one in map(self._try_separator, SEPARATORS) if len(one.header) > 1]
+        fitting = [one for one in readings if one.fits_most_rows]
         if named_tsv and "\t" in self._head and readings:
             return "\t"
         if not fitting:  # the rows that do not fit are reported later
@@ -123,37 +125,44 @@ class CsvFile:
             return ONE_COLUMN
         fitting = [one for one in fitting if not (one.titles and looks_like_data(one.header))] or fitting[:1]
         best, *rivals = sorted(fitting, key=lambda one: (one.line, one.misfits > 0))
-        if named_tsv and best.is_spaced:
-            raise FileError(f"it is called TSV but has no tabs: add {_option(best.separator)} or {_option(chr(9))}")
+        if named_tsv and best.has_leading_spaces:
+            raise FileError(
+                f"it is called TSV but has no tabs: "
+                f"add {_format_separator_flag(best.separator)} or {_format_separator_flag(chr(9))}"
+            )
         for rival in rivals:
             both = f"both {best.separator!r} and {rival.separator!r} divide the lines into columns"
             is_tie = (best.line, best.misfits > 0) == (rival.line, rival.misfits > 0)
-            if is_tie or (best.is_spaced and not rival.misfits):  # a title such as "Prices, net" is no header
-                raise FileError(f"{both}: add {_option(best.separator)} or {_option(rival.separator)}")
+            if is_tie or (best.has_leading_spaces and not rival.misfits):  # a title such as "Prices, net" is no header
+                raise FileError(
+                    f"{both}: add {_format_separator_flag(best.separator)} or {_format_separator_flag(rival.separator)}"
+                )
             self.notes.append(f"{both}; they were split at {best.separator!r}; see --separator")
         return best.separator
 
-    def _has_spaces(self) -> bool:
+    def _has_space_after_separator(self) -> bool:
         """Whether a space follows every separator, in the header and in the rows, except before a quote."""
         if self._hints.columns or self._separator == " ":
             return False
-        reading = self._reading(self._separator)
+        reading = self._try_separator(self._separator)
         lines = io.StringIO(self._head, newline="").readlines()[max(0, reading.line - self._start) :]
         separator = re.escape(self._separator)
         unspaced = re.search(rf'{separator}[^ "\r\n{separator}]', "".join(lines))
-        return any(reading.header[1:]) and reading.is_spaced and not unspaced
+        return any(reading.header[1:]) and reading.has_leading_spaces and not unspaced
 
-    def _check_quotes(self) -> None:
-        """Without quoting, a quote at the start of a cell is text. It would swallow the lines up to the next quote."""
+    def _reject_ambiguous_quotes(self) -> None:
+        """Raises FileError if quotes may be ordinary text, and would then wrongly join several rows into one cell."""
         raw: list[str] = []
 
-        def remembered() -> Iterator[str]:
+        def record_raw_lines() -> Iterator[str]:
             for line in islice(self._lines(), self._start - 1, None):
                 raw.append(line)
                 yield line
 
         removed = 0
-        for line, cells in self._split(remembered(), self._start, self._separator, self._spaced, strict=True):
+        for line, cells in self._split_records(
+            record_raw_lines(), self._start, self._separator, self._spaced, strict=True
+        ):
             widths = [one.count(self._separator) + 1 for one in raw if one.strip()]
             if len(widths) > 1 and len(set(widths)) == 1 and any(self._separator in cell for cell in cells):
                 raise FileError(

@@ -14,10 +14,10 @@ from contextlib import suppress
 from functools import partial
 from typing import IO, Any
 
-from nodedb_node.client import Busy, Connection, Refused, command, retried
+from nodedb_node.client import Busy, Connection, Refused, command, retry_while_busy
 from nodedb_node.tabular import rows
 from nodedb_node.tabular.loading import run_sql
-from nodedb_node.tabular.rows import FileError, as_document, shown
+from nodedb_node.tabular.rows import FileError, quote_value, row_to_json_document
 
 Values = Sequence[bytes | None]
 
@@ -28,7 +28,7 @@ _NUMERIC = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|FLOAT|DOUBLE|DECIMA
 _FORMULA = re.compile(r"(?!-\d+(\.\d+)?\Z)(\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r])")
 
 
-class Result:
+class QueryResult:
     """A query's columns with duckdb's types, and its rows, which a cursor of the node gives page by page."""
 
     def __init__(self, connection: Connection, query: str) -> None:
@@ -36,17 +36,17 @@ class Result:
         self._cursor = ""
         self._is_open = False
         self.count = 0
-        described = retried(partial(run_sql, connection, f"DESCRIBE {query}"))[1:]
-        self._page = retried(self._first_page)
+        described = retry_while_busy(partial(run_sql, connection, f"DESCRIBE {query}"))[1:]
+        self._page = retry_while_busy(self._first_page)
         names = [name.decode() for name in self._page[0]]
         self.columns = dict(zip(names, (row[1].decode() for row in described), strict=True))
         if len(self.columns) < len(names):
-            self._refuse("two columns of the result have the same name: rename one with AS")
+            self._close_and_raise("two columns of the result have the same name: rename one with AS")
         for name, kind in self.columns.items():
             if _NOT_SCALAR.fullmatch(kind):
-                self._refuse(f"column {shown(name)} has the type {kind}: cast it to text in the query")
+                self._close_and_raise(f"column {quote_value(name)} has the type {kind}: cast it to text in the query")
 
-    def _refuse(self, why: str) -> None:
+    def _close_and_raise(self, why: str) -> None:
         self.close()
         raise FileError(why)
 
@@ -61,7 +61,7 @@ class Result:
         return self._next_page()
 
     def _next_page(self) -> list[Any]:
-        """The names and some rows. The node closes the cursor after a page without rows."""
+        """Fetches the column names and the next rows. The node closes the cursor after a page without rows."""
         self._is_open = True
         while True:
             try:
@@ -91,18 +91,19 @@ class Result:
                 self._connection.run(command(b"SQL", f"CLOSE {self._cursor}".encode()), 0)
 
 
-def _text(name: str, value: bytes) -> str:
+def _decode_text(name: str, value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeDecodeError:
-        raise FileError(f"column {shown(name)} holds bytes that are not text: select hex() of it") from None
+        raise FileError(f"column {quote_value(name)} holds bytes that are not text: select hex() of it") from None
 
 
 def write_csv(file: IO[bytes], columns: dict[str, str], result: Iterator[Values], separator: str, raw: bool) -> int:
-    """Returns the number of cells that got an apostrophe, so that spreadsheets do not run them."""
+    """Writes the rows as CSV. Returns the number of cells that got an apostrophe, so that spreadsheets do not run
+    them."""
     guarded = 0
 
-    def cell(text: str, is_number: bool = False) -> str:
+    def escape_formula(text: str, is_number: bool = False) -> str:
         nonlocal guarded
         if raw or is_number or not _FORMULA.match(text):
             return text
@@ -112,10 +113,12 @@ def write_csv(file: IO[bytes], columns: dict[str, str], result: Iterator[Values]
     numbers = {name: bool(_NUMERIC.fullmatch(kind)) for name, kind in columns.items()}
     text = io.TextIOWrapper(file, "utf-8", newline="")
     writer = csv.writer(text, delimiter=separator)
-    writer.writerow(map(cell, columns))
+    writer.writerow(map(escape_formula, columns))
     for row in result:
         values = zip(columns, row, strict=True)
-        writer.writerow([cell(_text(name, value), numbers[name]) if value else "" for name, value in values])
+        writer.writerow(
+            [escape_formula(_decode_text(name, value), numbers[name]) if value else "" for name, value in values]
+        )
     text.detach()
     return guarded
 
@@ -125,7 +128,7 @@ def write_json_lines(file: IO[bytes], columns: dict[str, str], result: Iterator[
     types = {n: rows.FLOAT if _NUMERIC.fullmatch(kind) else others.get(kind, rows.TEXT) for n, kind in columns.items()}
     for row in result:
         cells = {
-            name: (rows.NULL, "null") if value is None else (kind, _text(name, value))
+            name: (rows.NULL, "null") if value is None else (kind, _decode_text(name, value))
             for (name, kind), value in zip(types.items(), row, strict=True)
         }
-        file.write(as_document(cells).replace(b"\n", b" ").replace(b"\r", b" ") + b"\n")
+        file.write(row_to_json_document(cells).replace(b"\n", b" ").replace(b"\r", b" ") + b"\n")

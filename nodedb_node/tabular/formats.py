@@ -10,9 +10,9 @@ from itertools import islice
 
 from nodedb_node.host import extras
 from nodedb_node.tabular.csv_source import CsvFile
-from nodedb_node.tabular.grid import GridSource, Hints
-from nodedb_node.tabular.json_source import JsonSource, elements_of, lines_of, wrapped_rows
-from nodedb_node.tabular.rows import FileError, Source, shown
+from nodedb_node.tabular.grid import GridSource, ParseHints
+from nodedb_node.tabular.json_source import JsonSource, array_elements, find_rows_path, numbered_lines
+from nodedb_node.tabular.rows import FileError, RowSource, quote_value
 from nodedb_node.tabular.source_file import WINDOWS, SourceFile
 from nodedb_node.tabular.spellings import COMMA
 
@@ -23,9 +23,11 @@ class WrongOption(Exception):
     """An option does not apply to the file's format."""
 
 
-def open_source(file: SourceFile, hints: Hints, encoding: str | None = None, sheet: str | None = None) -> Source:
+def open_source(
+    file: SourceFile, hints: ParseHints, encoding: str | None = None, sheet: str | None = None
+) -> RowSource:
     if file.head.startswith(b"PK\x03\x04"):
-        return _workbook(file, hints, encoding, sheet)
+        return _open_workbook(file, hints, encoding, sheet)
     if file.head.startswith(b"\xd0\xcf\x11\xe0"):
         raise FileError("it is an .xls workbook, or one with a password: save it as .xlsx or CSV, without a password")
     if file.head.startswith((b"REDIS0", b"VALKEY0")):
@@ -33,21 +35,21 @@ def open_source(file: SourceFile, hints: Hints, encoding: str | None = None, she
     if sheet is not None or hints.stored_results:
         raise WrongOption(f"{'--stored-results' if sheet is None else '--sheet'} applies only to .xlsx workbooks")
     if file.head.startswith(b"PAR1"):
-        _refuse_options("Parquet", hints, encoding)
+        _reject_csv_options("Parquet", hints, encoding)
         if not find_spec("pyarrow"):
             raise FileError(f"Parquet needs the package pyarrow: {extras.SQL.advice}")
         from nodedb_node.tabular.parquet import ParquetSource
 
         return ParquetSource(file)
-    used = encoding or file.encoding()
-    source = _text_source(file, hints, used)
+    used = encoding or file.detect_encoding()
+    source = _open_text_source(file, hints, used)
     source.dialect += f", encoding {used}"
     if used == WINDOWS and not encoding:
         source.notes.append("the file is not UTF-8 and was read as Windows-1252; --encoding names another encoding")
     return source
 
 
-def _workbook(file: SourceFile, hints: Hints, encoding: str | None, sheet: str | None) -> Source:
+def _open_workbook(file: SourceFile, hints: ParseHints, encoding: str | None, sheet: str | None) -> RowSource:
     if encoding or hints != replace(hints, separator="", quotes=None):
         raise WrongOption("the file is a workbook, to which --encoding, --separator and --quotes do not apply")
     if hints.rows_in is not None:
@@ -59,7 +61,7 @@ def _workbook(file: SourceFile, hints: Hints, encoding: str | None, sheet: str |
     return GridSource(Sheet(file, sheet, COMMA in hints.options, hints.stored_results), hints)
 
 
-def _text_source(file: SourceFile, hints: Hints, encoding: str) -> Source:
+def _open_text_source(file: SourceFile, hints: ParseHints, encoding: str) -> RowSource:
     name, lines = file.path.lower().removesuffix(".gz"), partial(file.lines, encoding)
     start = ""
     for chunk in file.chunks(encoding, "replace"):
@@ -67,23 +69,26 @@ def _text_source(file: SourceFile, hints: Hints, encoding: str) -> Source:
             break
     is_json = name.endswith(JSON_ENDINGS)
     if hints.rows_in is not None or re.match(r"\[\s*[{\]]", start) or (is_json and start.startswith("[")):
-        _refuse_options("a JSON array", replace(hints, rows_in=None))
-        return JsonSource(lambda: elements_of(file.chunks(encoding), hints.rows_in), "JSON array", "element")
+        _reject_csv_options("a JSON array", replace(hints, rows_in=None))
+        return JsonSource(lambda: array_elements(file.chunks(encoding), hints.rows_in), "JSON array", "element")
     if is_json or re.match(r'\{\s*["}]', start):
-        _refuse_options("JSON Lines", hints)
-        return _json_lines(file, encoding)
+        _reject_csv_options("JSON Lines", hints)
+        return _open_json_lines(file, encoding)
     source = GridSource(CsvFile(lines, hints, name.endswith(".tsv")), hints)
     source.dialect = f"CSV, {source.dialect}"
     return source
 
 
-def _json_lines(file: SourceFile, encoding: str) -> Source:
-    """Tells JSON Lines from an indented object, and from one object that wraps the rows, as APIs return them."""
-    source = JsonSource(lambda: lines_of(file.lines(encoding)), "JSON Lines", "line")
-    path = wrapped_rows(file.chunks(encoding, "replace"))
-    advice = f"its rows seem to be in the array {shown(path or '')}: import them with --rows-in {shown(path or '')}"
+def _open_json_lines(file: SourceFile, encoding: str) -> RowSource:
+    """Opens JSON Lines. Detects an indented object, or an API response that wraps the rows, and gives advice."""
+    source = JsonSource(lambda: numbered_lines(file.lines(encoding)), "JSON Lines", "line")
+    path = find_rows_path(file.chunks(encoding, "replace"))
+    advice = (
+        f"its rows seem to be in the array {quote_value(path or '')}: "
+        f"import them with --rows-in {quote_value(path or '')}"
+    )
     try:
-        first = [line.rstrip() for _, line in islice(lines_of(file.lines(encoding)), 2)]
+        first = [line.rstrip() for _, line in islice(numbered_lines(file.lines(encoding)), 2)]
     except FileError as error:
         raise FileError(f"{error}; {advice}" if path else str(error)) from None
     if (
@@ -99,8 +104,8 @@ def _json_lines(file: SourceFile, encoding: str) -> Source:
     return source
 
 
-def _refuse_options(kind: str, hints: Hints, encoding: str | None = None) -> None:
+def _reject_csv_options(kind: str, hints: ParseHints, encoding: str | None = None) -> None:
     if hints.rows_in is not None:
         raise WrongOption("--rows-in applies only to JSON")
-    if hints != Hints() or encoding:
+    if hints != ParseHints() or encoding:
         raise WrongOption(f"the file is {kind}, to which the options for CSV do not apply")

@@ -23,14 +23,14 @@ from nodedb_node.tabular.rows import (
     BadRow,
     FileError,
     Row,
-    common_type,
+    common_column_type,
     fits_double,
-    shown,
+    quote_value,
 )
 from nodedb_node.tabular.spellings import SPELLINGS, STANDARD
 
 COLUMNS_MAX = 10_000
-ELEMENT_MAX = 16 << 20  # characters; a command cannot be larger
+ELEMENT_MAX = 16 << 20  # the most characters in an element; a command cannot be larger
 _TYPES = {bool: BOOLEAN, int: INTEGER, float: FLOAT, type(None): NULL, list: NESTED, dict: NESTED}
 _ISO_TIMES = [one for one in SPELLINGS if one.convert("2000-01-31") or one.convert("2000-01-31T00:00Z")]
 _LONG = "numbers with too many digits for a bigint or a double were read as strings"
@@ -40,18 +40,18 @@ _SPACE = re.compile(r"[ \t\r\n]*")
 Numbered = tuple[int, str]  # the number of a line or an element, and its text
 
 
-def lines_of(lines: Iterable[str]) -> Iterator[Numbered]:
+def numbered_lines(lines: Iterable[str]) -> Iterator[Numbered]:
     return ((number, line) for number, line in enumerate(lines, 1) if line.strip())
 
 
-class _Text:
-    """The unread part of a long text."""
+class _JsonScanner:
+    """Scans JSON text that arrives in chunks."""
 
     def __init__(self, chunks: Iterable[str]) -> None:
         self._chunks, self._text, self._at = iter(chunks), "", 0
         self._decoder = json.JSONDecoder(parse_int=str, parse_float=str)
 
-    def _more(self) -> bool:
+    def _read_next_chunk(self) -> bool:
         chunk = next(self._chunks, None)
         if chunk is not None:
             self._text, self._at = self._text[self._at :] + chunk, 0
@@ -61,7 +61,7 @@ class _Text:
         """Skips spaces, and returns the next character; the empty string at the end."""
         while True:
             self._at = next(_SPACE.finditer(self._text, self._at)).end()
-            if self._at < len(self._text) or not self._more():
+            if self._at < len(self._text) or not self._read_next_chunk():
                 return self._text[self._at : self._at + 1]
 
     def skip(self, sign: str) -> bool:
@@ -69,123 +69,125 @@ class _Text:
         self._at += found
         return found
 
-    def value(self) -> str:
+    def read_value(self) -> str:
         """The text of the next value. Raises ValueError."""
         self.peek()
         while True:
             try:
                 _, end = self._decoder.raw_decode(self._text, self._at)
             except json.JSONDecodeError as error:
-                if len(self._text) - self._at > ELEMENT_MAX or not self._more():
+                if len(self._text) - self._at > ELEMENT_MAX or not self._read_next_chunk():
                     raise ValueError(f"{error.msg}, or it is longer than {ELEMENT_MAX >> 20} MiB") from None
                 continue
-            if end + 2 < len(self._text) or not self._more():  # a number may go on in the next chunk
+            if end + 2 < len(self._text) or not self._read_next_chunk():  # a number may go on in the next chunk
                 start, self._at = self._at, end
                 return self._text[start:end]
 
 
-def _arrays(text: _Text, path: str = "") -> Iterator[str]:
+def _walk_to_arrays(text: _JsonScanner, path: str = "") -> Iterator[str]:
     """Walks through the object that comes next, and stops before each array in it or in its inner objects. Yields the
     array's path after its opening bracket. The caller may read elements, but not the closing bracket."""
     text.skip("{")
     while text.peek() == '"':
-        name = path + json.loads(text.value())
+        name = path + json.loads(text.read_value())
         text.skip(":")
         if text.peek() == "{":
-            yield from _arrays(text, name + ".")
+            yield from _walk_to_arrays(text, name + ".")
         elif text.skip("["):
             yield name
             while not text.skip("]"):
-                text.value()
+                text.read_value()
                 text.skip(",")
         else:
-            text.value()
+            text.read_value()
         text.skip(",")
     if not text.skip("}"):
         raise ValueError("an object does not end")
 
 
-def wrapped_rows(chunks: Iterable[str]) -> str | None:
+def find_rows_path(chunks: Iterable[str]) -> str | None:
     """The path of the first array of objects within the object that the text begins with."""
-    text = _Text(chunks)
+    text = _JsonScanner(chunks)
     with suppress(ValueError, RecursionError):
-        return next((path for path in _arrays(text) if text.peek() == "{"), None)
+        return next((path for path in _walk_to_arrays(text) if text.peek() == "{"), None)
     return None
 
 
-def elements_of(chunks: Iterable[str], path: str | None = None) -> Iterator[Numbered]:
+def array_elements(chunks: Iterable[str], path: str | None = None) -> Iterator[Numbered]:
     """The elements of the array that the text consists of, or of the one at `path` within its object."""
-    text = _Text(chunks)
+    text = _JsonScanner(chunks)
     if path is None:
         text.skip("[")
-        yield from _elements(text)
+        yield from _read_elements(text)
         text.skip("]")
     else:
-        yield from _elements_at(text, path)
+        yield from _read_elements_at(text, path)
     if text.peek():
         raise FileError("text follows the array: a file holds one array, or one object on each line")
 
 
-def _elements_at(text: _Text, path: str) -> Iterator[Numbered]:
+def _read_elements_at(text: _JsonScanner, path: str) -> Iterator[Numbered]:
     found = False
     try:
-        for name in _arrays(text) if text.peek() == "{" else ():
+        for name in _walk_to_arrays(text) if text.peek() == "{" else ():
             if name == path and not found:
                 found = True
-                yield from _elements(text)
+                yield from _read_elements(text)
     except (ValueError, RecursionError) as error:
         raise FileError(f"the object around the rows is not JSON: {error}") from None
     if not found:
-        raise FileError(f"--rows-in: the file is no object with an array {shown(path)}")
+        raise FileError(f"--rows-in: the file is no object with an array {quote_value(path)}")
 
 
-def _elements(text: _Text) -> Iterator[Numbered]:
-    """Reads up to the closing bracket."""
+def _read_elements(text: _JsonScanner) -> Iterator[Numbered]:
+    """Yields an array's elements, and stops before the closing bracket."""
     number = 0
     while text.peek() != "]":
         if number and not text.skip(","):
             raise FileError(f"the array is cut off after element {number}, or a comma is missing there")
         number += 1
         try:
-            yield number, text.value()
+            yield number, text.read_value()
         except (ValueError, RecursionError) as error:
             raise FileError(f"element {number} of the array is not JSON: {error}") from None
 
 
-def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _dict_without_duplicates(members: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(members)
     if len(found) < len(members):
         raise ValueError("an object has a name twice")
     return found
 
 
-def _time_type(text: str) -> str:
+def _infer_time_type(text: str) -> str:
     return next((one.type for one in _ISO_TIMES if one.convert(text) == text), TEXT)
 
 
 _STANDARD_TIMES = [
-    (pattern, _time_type(example))
+    (pattern, _infer_time_type(example))
     for example in ("2000-01-31", "2000-01-31 00:00", "2000-01-31 00:00Z")
     for pattern in STANDARD
     if pattern.fullmatch(example)
 ]
 
 
-def _kind(value: Any) -> str:
+def _infer_value_type(value: Any) -> str:
     if not isinstance(value, str):
         return _TYPES[type(value)]
     if value[4:5] != "-":
         return TEXT
-    return next((kind for pattern, kind in _STANDARD_TIMES if pattern.fullmatch(value)), None) or _time_type(value)
+    return next((kind for pattern, kind in _STANDARD_TIMES if pattern.fullmatch(value)), None) or _infer_time_type(
+        value
+    )
 
 
-def _text(value: Any) -> str | None:
+def _value_text(value: Any) -> str | None:
     if value is None or isinstance(value, str):
         return value
     return repr(value) if type(value) in (int, float) else _ENCODER.encode(value)
 
 
-def _refuse_constant(name: str) -> None:
+def _reject_nan_or_infinity(name: str) -> None:
     raise ValueError(f"JSON has no {name}")
 
 
@@ -199,25 +201,30 @@ class JsonSource:
         self._types: dict[str, str] = {}
         self._wide: set[str] = set()  # columns with an integer that a double cannot hold
         self._mixed: set[str] = set()  # columns that are text because their values have several types
-        self._is_wide = False  # the current row has one
+        self._is_wide = False  # the current row has an integer that may not fit a double
         self._decoder = json.JSONDecoder(
-            object_pairs_hook=_object, parse_int=self._integer, parse_float=self._float, parse_constant=_refuse_constant
+            object_pairs_hook=_dict_without_duplicates,
+            parse_int=self._parse_integer,
+            parse_float=self._parse_float,
+            parse_constant=_reject_nan_or_infinity,
         )
 
-    def _integer(self, digits: str) -> int | str:
+    def _parse_integer(self, digits: str) -> int | str:
         if len(digits) <= FLOAT_DIGITS:
             return int(digits)
         self._is_wide = True
-        return int(digits) if len(digits) <= 20 and -(1 << 63) <= int(digits) < 1 << 63 else self._string(digits)
+        return (
+            int(digits) if len(digits) <= 20 and -(1 << 63) <= int(digits) < 1 << 63 else self._keep_as_string(digits)
+        )
 
-    def _float(self, digits: str) -> float | str:
-        return float(digits) if fits_double(digits) else self._string(digits)
+    def _parse_float(self, digits: str) -> float | str:
+        return float(digits) if fits_double(digits) else self._keep_as_string(digits)
 
-    def _string(self, digits: str) -> str:
-        self._note(_LONG)
+    def _keep_as_string(self, digits: str) -> str:
+        self._add_note(_LONG)
         return digits
 
-    def _note(self, note: str) -> None:
+    def _add_note(self, note: str) -> None:
         if note not in self.notes:
             self.notes.append(note)
 
@@ -225,38 +232,47 @@ class JsonSource:
         last: tuple[object, object] = (), ()
         for number, text in self._objects():
             self._is_wide = False
-            row = self._row(number, text)
+            row = self._parse_row(number, text)
             if isinstance(row, Row) and (self._is_wide or (row.names, row.kinds) != last):
                 self._add_types(row)
                 last = row.names, row.kinds
             yield row
         for name, kind in self._types.items():
             if kind == FLOAT and name in self._wide:
-                self._note(f"column {shown(name)} is text, because it has fractions and integers beyond a double")
+                self._add_note(
+                    f"column {quote_value(name)} is text, because it has fractions and integers beyond a double"
+                )
                 kind = TEXT
             self.columns[name] = TEXT if kind == NULL else kind
 
     def _add_types(self, row: Row) -> None:
         for name, kind, text in zip(row.names, row.kinds, row.texts, strict=True):
             known = self._types.get(name, NULL)
-            self._types[name] = common_type(known, kind)
+            self._types[name] = common_column_type(known, kind)
             if known not in (NULL, kind) and kind != NULL and self._types[name] == TEXT and name not in self._mixed:
                 self._mixed.add(name)
-                first = f"{self.unit} {row.line} has {shown(text or '')}"
-                self._note(f"column {shown(name)} is text, because {first} ({kind}) after values of type {known}")
+                first = f"{self.unit} {row.line} has {quote_value(text or '')}"
+                self._add_note(
+                    f"column {quote_value(name)} is text, because {first} ({kind}) after values of type {known}"
+                )
             if self._is_wide and kind == INTEGER and text and not fits_double(text):
                 self._wide.add(name)
         if len(self._types) > COLUMNS_MAX:
             raise FileError(f"its rows have more than {COLUMNS_MAX} different columns")
 
-    def _row(self, number: int, text: str) -> Row | BadRow:
+    def _parse_row(self, number: int, text: str) -> Row | BadRow:
         try:
             value = self._decoder.decode(text)
             if not isinstance(value, dict):
-                return BadRow(number, f"{shown(text.strip())} is not an object, which each {self.unit} must be")
+                return BadRow(number, f"{quote_value(text.strip())} is not an object, which each {self.unit} must be")
             if "\\ud" in text.lower():
                 _ENCODER.encode(value).encode()  # fails for half of a surrogate pair
-            return Row(number, list(value), list(map(_kind, value.values())), list(map(_text, value.values())))
+            return Row(
+                number,
+                list(value),
+                list(map(_infer_value_type, value.values())),
+                list(map(_value_text, value.values())),
+            )
         except json.JSONDecodeError as error:
             return BadRow(number, f"it is not one JSON object: {error.msg} (character {error.pos + 1})")
         except (ValueError, RecursionError) as error:

@@ -14,15 +14,15 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nodedb_node.tabular import rows
-from nodedb_node.tabular.rows import BadRow, FileError, Row, shown
+from nodedb_node.tabular.rows import BadRow, FileError, Row, quote_value
 from nodedb_node.tabular.source_file import SourceFile
 
 READ_ROWS = 1024
 GROUP_ROWS, GROUP_BYTES = 65_536, 32 << 20
 DIGITS_MAX = 38
-_SQL_TIME = r"^\d{4}-\d\d-\d\d( \d\d:\d\d:\d\d(\.\d{1,6}0*)?(Z|[+-]\d{4})?)?$"  # what a table's column can hold
+_SQL_TIME = r"^\d{4}-\d\d-\d\d( \d\d:\d\d:\d\d(\.\d{1,6}0*)?(Z|[+-]\d{4})?)?$"  # times that SQL can hold
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-_ARROW_TYPES = {  # by duckdb's names
+_ARROW_TYPES = {  # keyed by DuckDB's type names
     "BOOLEAN": pa.bool_(),
     "TINYINT": pa.int8(),
     "SMALLINT": pa.int16(),
@@ -72,7 +72,8 @@ def _with_text_leaves(kind: pa.DataType) -> pa.DataType:
 
 
 def _as_json(value: Any) -> Any:
-    """Values that JSON cannot hold exactly, such as NaN and decimals, become strings."""
+    """Converts a nested value for JSON. Values that JSON cannot hold exactly, such as NaN and decimals, become
+    strings."""
     if isinstance(value, dict):
         return {name: _as_json(member) for name, member in value.items()}
     if isinstance(value, list | tuple):
@@ -82,13 +83,14 @@ def _as_json(value: Any) -> Any:
     return value.decode() if isinstance(value, bytes) else None if value is None else str(value)
 
 
-def _texts(name: str, column: pa.Array) -> pa.Array:
-    """Arrow spells a time beyond the year 32767 as "<value out of range: N>", with its stored number."""
+def _column_as_text(name: str, column: pa.Array) -> pa.Array:
+    """Converts a column to strings. Arrow spells a time beyond the year 32767 as "<value out of range: N>", with its
+    stored number."""
     try:
         if isinstance(column.type, pa.UuidType):
             values = [value and str(uuid.UUID(bytes=value)) for value in column.storage.to_pylist()]
         elif isinstance(column.type, pa.BaseExtensionType):
-            return _texts(name, column.storage)
+            return _column_as_text(name, column.storage)
         elif pa.types.is_nested(column.type):
             nested = column.cast(_with_text_leaves(column.type)).to_pylist()
             values = [None if value is None else _ENCODER.encode(_as_json(value)) for value in nested]
@@ -96,11 +98,11 @@ def _texts(name: str, column: pa.Array) -> pa.Array:
             return column.cast(pa.large_string())
         return pa.array(values, pa.large_string())
     except (pa.ArrowException, ValueError, OverflowError) as error:
-        raise FileError(f"column {shown(name)} of type {column.type} cannot be stored as text: {error}") from None
+        raise FileError(f"column {quote_value(name)} of type {column.type} cannot be stored as text: {error}") from None
 
 
-def _range_index(file: pq.ParquetFile) -> dict[str, range]:
-    """pandas stores an index of evenly spaced integers in the metadata instead of a column. One with a name is data."""
+def _pandas_range_index(file: pq.ParquetFile) -> dict[str, range]:
+    """Returns a named pandas RangeIndex as a column. pandas stores such an index only in the file's metadata."""
     schema = file.schema_arrow
     try:
         (index,) = schema.pandas_metadata["index_columns"]
@@ -122,43 +124,44 @@ class ParquetSource:
         self.columns: dict[str, str] = {}
 
     def rows(self) -> Iterator[Row | BadRow]:
-        with self._file.binary() as binary:
+        with self._file.open_binary() as binary:
             try:
-                yield from self._rows(pq.ParquetFile(binary))
+                yield from self._read_rows(pq.ParquetFile(binary))
             except (pa.ArrowException, OSError) as error:
                 raise FileError(f"its Parquet data is damaged or cut off: {error}") from None
 
-    def _rows(self, file: pq.ParquetFile) -> Iterator[Row]:
-        index = _range_index(file)
+    def _read_rows(self, file: pq.ParquetFile) -> Iterator[Row]:
+        index = _pandas_range_index(file)
         if not self.columns:
-            self._describe(file.schema_arrow)
+            self._read_schema(file.schema_arrow)
             self.columns = dict.fromkeys(index, rows.INTEGER) | self.columns
         names, kinds, number = list(self.columns), list(self.columns.values()), 0
         for batch in file.iter_batches(READ_ROWS):
             numbers = [pa.array(values[number : number + len(batch)], pa.int64()) for values in index.values()]
-            columns = list(map(_texts, names, numbers + batch.columns))
+            columns = list(map(_column_as_text, names, numbers + batch.columns))
             for name, texts in zip(names, columns, strict=True):
                 if self.columns[name] in (rows.DATE, rows.TIMESTAMP, rows.ZONED):
-                    self._check_times(name, texts, number)
+                    self._use_text_for_unsupported_times(name, texts, number)
             for values in zip(*(texts.to_pylist() for texts in columns), strict=True):
                 number += 1
                 yield Row(number, names, kinds, values)
             self._file.progress(number / max(1, number, file.metadata.num_rows))  # some writers declare no rows
 
-    def _describe(self, schema: pa.Schema) -> None:
+    def _read_schema(self, schema: pa.Schema) -> None:
         self.columns = {field.name: _sql_type(field.type) for field in schema}
         if len(self.columns) < len(schema):
             raise FileError("two columns have the same name: rename one")
         for field in schema:
             if pa.types.is_duration(field.type):
-                self.notes.append(f"column {shown(field.name)} holds durations, as numbers of {field.type.unit}")
+                self.notes.append(f"column {quote_value(field.name)} holds durations, as numbers of {field.type.unit}")
 
-    def _check_times(self, name: str, texts: pa.Array, rows_before: int) -> None:
+    def _use_text_for_unsupported_times(self, name: str, texts: pa.Array, rows_before: int) -> None:
         """Makes the column text if a table would show one of its times as NULL."""
         if (at := pc.index(pc.match_substring_regex(texts, _SQL_TIME), False).as_py()) >= 0:
             self.columns[name] = rows.TEXT
             self.notes.append(
-                f"column {shown(name)} is text, because row {rows_before + at + 1} has {shown(texts[at].as_py())}: "
+                f"column {quote_value(name)} is text, "
+                f"because row {rows_before + at + 1} has {quote_value(texts[at].as_py())}: "
                 "a table's times have microseconds and the years 1 to 9999"
             )
 
@@ -173,11 +176,11 @@ def write(file: IO[bytes], columns: dict[str, str], result: Iterator[Sequence[by
     """Writes a query's rows. The columns have duckdb's types."""
     schema = pa.schema([(name, _arrow_type(kind)) for name, kind in columns.items()])
     with pq.ParquetWriter(file, schema) as writer:
-        while group := _group(result):
-            writer.write_batch(pa.record_batch(list(map(_array, schema, zip(*group, strict=True))), schema))
+        while group := _next_row_group(result):
+            writer.write_batch(pa.record_batch(list(map(_to_arrow_array, schema, zip(*group, strict=True))), schema))
 
 
-def _group(result: Iterator[Sequence[bytes | None]]) -> list[Sequence[bytes | None]]:
+def _next_row_group(result: Iterator[Sequence[bytes | None]]) -> list[Sequence[bytes | None]]:
     group, size = [], 0
     for row in result:
         group.append(row)
@@ -187,9 +190,9 @@ def _group(result: Iterator[Sequence[bytes | None]]) -> list[Sequence[bytes | No
     return group
 
 
-def _array(field: pa.Field, values: Sequence[bytes | None]) -> pa.Array:
+def _to_arrow_array(field: pa.Field, values: Sequence[bytes | None]) -> pa.Array:
     raw = pa.array(values, pa.binary())
     try:
         return raw if field.type == pa.binary() else raw.cast(pa.string()).cast(field.type)
     except pa.ArrowInvalid as error:
-        raise FileError(f"cast column {shown(field.name)} to text, as Parquet cannot hold it: {error}") from None
+        raise FileError(f"cast column {quote_value(field.name)} to text, as Parquet cannot hold it: {error}") from None

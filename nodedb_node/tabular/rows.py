@@ -9,14 +9,14 @@ from decimal import Decimal, InvalidOperation
 from json.encoder import encode_basestring
 from typing import NamedTuple, Protocol
 
-ENDINGS = (".csv", ".tsv", ".jsonl", ".ndjson", ".parquet")  # of files that can be both read and written
+ENDINGS = (".csv", ".tsv", ".jsonl", ".ndjson", ".parquet")  # formats that can be both read and written
 # The types of cells, by their names in SQL.
 TEXT, BOOLEAN, INTEGER, FLOAT, NESTED = "text", "boolean", "bigint", "double precision", "json"
 DATE, TIMESTAMP, ZONED, NULL = "date", "timestamp", "timestamptz", "null"
 _WIDER = {frozenset((INTEGER, FLOAT)): FLOAT, frozenset((DATE, TIMESTAMP)): TIMESTAMP}
 _JSON_NUMBER = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?", re.ASCII)
-FLOAT_DIGITS = 15  # that survive the conversion to a double
-FULL_DIGITS = 17  # that tell all doubles apart
+FLOAT_DIGITS = 15  # this many decimal digits survive the conversion to a double
+FULL_DIGITS = 17  # this many decimal digits distinguish all doubles
 
 Cell = tuple[str, str]  # the type, and the value in its standard spelling
 
@@ -34,14 +34,14 @@ class Row:
     kinds: Sequence[str]
     texts: Sequence[str | None]
 
-    def fields(self) -> dict[bytes, bytes]:
+    def as_hash_fields(self) -> dict[bytes, bytes]:
         pairs = zip(self.names, self.texts, strict=True)
         return {name.encode(): text.encode() for name, text in pairs if text is not None}
 
-    def document(self) -> bytes:
-        """Only a null of JSON is kept; other cells without a value are left out."""
+    def as_json(self) -> bytes:
+        """Encodes the row as a JSON object. Explicit JSON nulls are kept; other cells without a value are omitted."""
         members = [
-            f"{encode_basestring(name)}:{'null' if text is None else _literal(kind, text)}"
+            f"{encode_basestring(name)}:{'null' if text is None else _json_literal(kind, text)}"
             for name, kind, text in zip(self.names, self.kinds, self.texts, strict=True)
             if text is not None or kind == NULL
         ]
@@ -55,10 +55,10 @@ class BadRow(NamedTuple):
     why: str
 
 
-class Source(Protocol):
+class RowSource(Protocol):
     """A file that can be read several times."""
 
-    columns: dict[str, str]  # with their types; complete once all rows have been read
+    columns: dict[str, str]  # each column's type; complete once all rows have been read
     dialect: str  # the format, and what was detected about it
     notes: list[str]  # the interpretations that the user should check
     unit: str  # what Row.line counts
@@ -66,7 +66,7 @@ class Source(Protocol):
     def rows(self) -> Iterator[Row | BadRow]: ...
 
 
-def common_type(one: str, other: str) -> str:
+def common_column_type(one: str, other: str) -> str:
     """The type of a column that holds cells of both types."""
     if one == other or NULL in (one, other):
         return other if one == NULL else one
@@ -82,7 +82,7 @@ def fits_double(number: str) -> bool:
         return False
 
 
-def spells_double(number: str) -> bool:
+def is_printed_double(number: str) -> bool:
     """Whether a double gives these digits when it is printed in full, as by %.17g or %.18e.
 
     Without an exponent, whole numbers and those with fewer digits are taken for identifiers and amounts.
@@ -94,24 +94,24 @@ def spells_double(number: str) -> bool:
     return Decimal(f"{float(number):.{digits - 1}e}") == Decimal(number)
 
 
-def as_document(cells: dict[str, Cell]) -> bytes:
-    members = (f"{encode_basestring(name)}:{_literal(*cell)}" for name, cell in cells.items())
+def row_to_json_document(cells: dict[str, Cell]) -> bytes:
+    members = (f"{encode_basestring(name)}:{_json_literal(*cell)}" for name, cell in cells.items())
     return f"{{{','.join(members)}}}".encode()
 
 
-def _literal(kind: str, text: str) -> str:
-    """A number that JSON cannot hold exactly becomes a string."""
+def _json_literal(kind: str, text: str) -> str:
+    """Returns a cell as a JSON literal. A number that JSON cannot hold exactly becomes a string."""
     if kind in (BOOLEAN, INTEGER, NESTED, NULL):
         return text
     is_number = kind == FLOAT or (kind.startswith("numeric") and len(text) <= FLOAT_DIGITS)
     return text if is_number and _JSON_NUMBER.fullmatch(text) else encode_basestring(text)
 
 
-def counted(number: int, noun: str) -> str:
-    """Such as "1 row" and "2 rows"."""
+def pluralize(number: int, noun: str) -> str:
+    """Formats a count with its noun, such as "1 row" or "2 rows"."""
     return f"{number} {noun}{'s' * (number != 1)}"
 
 
-def shown(text: str) -> str:
-    """A value of the file, safe to print in a message."""
+def quote_value(text: str) -> str:
+    """Quotes and shortens a value from the file, so that it is safe to print in a message."""
     return repr(text if len(text) <= 60 else text[:60] + "…")

@@ -16,7 +16,7 @@ from typing import IO, cast
 from nodedb_node.tabular.rows import FileError
 
 CHUNK_BYTES = 1 << 20
-LINE_MAX = 16 << 20  # characters; a command cannot be larger
+LINE_MAX = 16 << 20  # the most characters in a line; a command cannot be larger
 WINDOWS = "windows-1252"
 MARKS = [
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -33,7 +33,8 @@ _NOT_WESTERN = re.compile(
 
 
 class SourceFile:
-    """A file that is read several times. `progress` is told the share that has been read in the current pass."""
+    """A file that is read several times. `progress` is called with the fraction that has been read in the current
+    pass."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -43,11 +44,11 @@ class SourceFile:
             raise FileError("it is not a regular file, and the import reads it more than once: save it first")
         with open(path, "rb") as file:
             self._gzipped = file.read(2) == b"\x1f\x8b"
-        with self.binary() as file:
+        with self.open_binary() as file:
             self.head = file.read(4096)
 
     @contextmanager
-    def binary(self) -> Iterator[IO[bytes]]:
+    def open_binary(self) -> Iterator[IO[bytes]]:
         with open(self.path, "rb") as self._raw:
             now = os.fstat(self._raw.fileno())
             if (now.st_size, now.st_mtime_ns) != (self._status.st_size, self._status.st_mtime_ns):
@@ -58,8 +59,8 @@ class SourceFile:
                 raise FileError(f"its gzip data is damaged or cut off: {error}") from None
 
     def lines(self, encoding: str) -> Iterator[str]:
-        """Lines with their ends, which may be of any system."""
-        with self.binary() as file:
+        """Yields the decoded lines with their line endings, which may be LF, CRLF or CR."""
+        with self.open_binary() as file:
             text, number = io.TextIOWrapper(file, encoding, "surrogateescape", newline=""), 0
             try:
                 while line := text.readline(LINE_MAX):
@@ -67,17 +68,17 @@ class SourceFile:
                     if len(line) == LINE_MAX:
                         raise FileError(f"line {number} is longer than {LINE_MAX >> 20} MiB")
                     if not line.isascii() and _UNDECODED.search(line):
-                        raise FileError(_undecodable(f"line {number}", encoding))
+                        raise FileError(_encoding_error_message(f"line {number}", encoding))
                     if number % 1024 == 0:
                         self.progress(self._raw.tell() / self._status.st_size)
                     yield line.removeprefix("\ufeff") if number == 1 else line
                 self.progress(1)
             except UnicodeError:
-                raise FileError(_undecodable(f"the text after line {number}", encoding)) from None
+                raise FileError(_encoding_error_message(f"the text after line {number}", encoding)) from None
 
     def chunks(self, encoding: str, errors: str = "strict") -> Iterator[str]:
-        """The text in pieces, for a format whose lines may have any length."""
-        with self.binary() as file:
+        """Yields the text in pieces, for a format whose lines may have any length."""
+        with self.open_binary() as file:
             text = io.TextIOWrapper(file, encoding, errors, newline="")
             try:
                 yield text.read(1).removeprefix("\ufeff")
@@ -85,17 +86,17 @@ class SourceFile:
                     self.progress(self._raw.tell() / self._status.st_size)
                     yield chunk
             except UnicodeError:
-                raise FileError(_undecodable("its text", encoding)) from None
+                raise FileError(_encoding_error_message("its text", encoding)) from None
 
-    def encoding(self) -> str:
-        """UTF-8, unless the file shows that it is UTF-16, UTF-32 or Western text from Windows."""
+    def detect_encoding(self) -> str:
+        """Returns UTF-8, unless the file shows that it is UTF-16, UTF-32 or Western text from Windows."""
         if marked := next((name for mark, name in MARKS if self.head.startswith(mark)), None):
             return marked
         for name, high_bytes in (("utf-16-le", self.head[1::2]), ("utf-16-be", self.head[::2])):
             if 2 * high_bytes.count(0) > len(high_bytes):
                 return name
         utf8, is_utf8 = codecs.getincrementaldecoder("utf-8")(), True
-        with self.binary() as file:
+        with self.open_binary() as file:
             while chunk := file.read(CHUNK_BYTES):
                 if not chunk.isascii() and _NOT_WESTERN.search(chunk):
                     return "utf-8"
@@ -106,5 +107,5 @@ class SourceFile:
         return "utf-8" if is_utf8 else WINDOWS
 
 
-def _undecodable(where: str, encoding: str) -> str:
+def _encoding_error_message(where: str, encoding: str) -> str:
     return f"{where} is not {encoding.upper()}: name the file's encoding, as in --encoding windows-1251"

@@ -21,13 +21,13 @@ from nodedb_node.tabular.rows import (
     TIMESTAMP,
     ZONED,
     fits_double,
-    spells_double,
+    is_printed_double,
 )
 
-PHONE_DIGITS = 9  # from which a number with a plus sign, such as +49.301234567, is taken for a telephone number
+PHONE_DIGITS = 9  # with this many digits, a number like +49.301234567 is taken for a telephone number
 MONTHS = "january february march april may june july august september october november december"
 _MONTH = {spelled: number for number, name in enumerate(MONTHS.split(), 1) for spelled in (name, name[:3])}
-_SPACES = " \u00a0\u202f'"  # between thousands
+_SPACES = " \u00a0\u202f'"  # thousands separators
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 _NOT_FINITE = {"nan", "NaN", "inf", "-inf", "Infinity", "-Infinity"}
 _CLOCK = re.compile(r"(.+?)[ T]([01]?\d|2[0-3]):([0-5]\d)(:[0-5]\d(?:\.\d{1,6}0*)?)?(?: ?([AP]M))?", re.ASCII)
@@ -40,29 +40,29 @@ _DATES = {
     "month d y": r"(?P<m>[A-Za-z]+) (?P<d>\d\d?),? (?P<y>\d{4})",
 }
 
-Convert = Callable[[str], str | None]  # None: the text is not of this spelling
+Convert = Callable[[str], str | None]  # returns None if the text does not have this format
 
 
-class Spelling(NamedTuple):
+class ValueFormat(NamedTuple):
     """One way to write the values of a type."""
 
     type: str
     convert: Convert
-    option: str = ""  # the one that chooses this spelling where another fits too
-    note: str = ""  # for the user, if values were converted
+    option: str = ""  # the command-line option that selects this spelling if several fit
+    note: str = ""  # shown to the user if values were converted
 
 
-def _integer(text: str) -> str | None:
+def _convert_integer(text: str) -> str | None:
     return text if _INTEGER.fullmatch(text) and -(1 << 63) <= int(text) < 1 << 63 else None
 
 
-def _number(point: str, thousands: str, any_length: bool = False) -> Convert:
+def _number_converter(point: str, thousands: str, any_length: bool = False) -> Convert:
     whole = rf"0|[1-9]\d*|[1-9]\d{{0,2}}(?:[{thousands}]\d{{3}})+|(?=[{point}]\d)"
     pattern = re.compile(rf"([+-]?)({whole})(?:[{point}](\d+))?([eE][+-]?\d{{1,3}})?", re.ASCII)
     ungrouped = str.maketrans("", "", thousands)
 
     def convert(text: str) -> str | None:
-        found = pattern.fullmatch(_leading_minus(text))
+        found = pattern.fullmatch(_normalize_minus(text))
         if found is None:
             return text if text in _NOT_FINITE else None
         sign, grouped, fraction, exponent = found.groups("")
@@ -74,13 +74,13 @@ def _number(point: str, thousands: str, any_length: bool = False) -> Convert:
             return None
         number = f"{'-' * (sign == '-')}{digits}{'.' if fraction else ''}{fraction}{exponent}"
         is_short = count <= FLOAT_DIGITS and not exponent
-        return number if is_short or any_length or fits_double(number) or spells_double(number) else None
+        return number if is_short or any_length or fits_double(number) or is_printed_double(number) else None
 
     return convert
 
 
-def _leading_minus(text: str) -> str:
-    """Accountants write -1.50 as (1.50) or 1.50-."""
+def _normalize_minus(text: str) -> str:
+    """Moves a number's minus sign to the front. Accountants write -1.50 as (1.50) or 1.50-."""
     if text[-1] in ")-" and not text.strip("()-").isdigit():
         if text[0] == "(" and text[-1] == ")":
             return "-" + text[1:-1]
@@ -88,7 +88,7 @@ def _leading_minus(text: str) -> str:
     return "-" + text[1:] if text[0] == "\u2212" else text
 
 
-def _date(pattern: re.Pattern[str], text: str) -> str | None:
+def _convert_date(pattern: re.Pattern[str], text: str) -> str | None:
     found = pattern.fullmatch(text)
     if found is None:
         return None
@@ -99,7 +99,7 @@ def _date(pattern: re.Pattern[str], text: str) -> str | None:
         return None
 
 
-def _timestamp(day: Convert, text: str) -> str | None:
+def _convert_timestamp(day: Convert, text: str) -> str | None:
     found = _CLOCK.fullmatch(text)
     if found is None:
         return day(text)
@@ -112,33 +112,36 @@ def _timestamp(day: Convert, text: str) -> str | None:
     return f"{converted}{text[len(first)]}{hour:02}:{minutes}{seconds}"
 
 
-def _zoned(local: Convert, text: str) -> str | None:
+def _convert_zoned_timestamp(local: Convert, text: str) -> str | None:
     found = _ZONE.fullmatch(text)
     converted = found and local(found[1])
     return converted + text[found.end(1) :] if found and converted else None
 
 
-def _times(order: str, option: str = "", note: str = "") -> list[Spelling]:
-    day = partial(_date, re.compile(_DATES[order], re.ASCII))
-    local = partial(_timestamp, day)
-    kinds = ((DATE, day), (TIMESTAMP, local), (ZONED, partial(_zoned, local)))
-    return [Spelling(kind, convert, option, note) for kind, convert in kinds]
+def _date_and_time_formats(order: str, option: str = "", note: str = "") -> list[ValueFormat]:
+    day = partial(_convert_date, re.compile(_DATES[order], re.ASCII))
+    local = partial(_convert_timestamp, day)
+    kinds = ((DATE, day), (TIMESTAMP, local), (ZONED, partial(_convert_zoned_timestamp, local)))
+    return [ValueFormat(kind, convert, option, note) for kind, convert in kinds]
 
 
 POINT, COMMA = "--decimal point", "--decimal comma"
-# Of those that give the same values, the first is chosen.
+# If several spellings give the same values, the first is chosen.
 SPELLINGS = [
-    Spelling(BOOLEAN, lambda text: text.lower() if text.lower() in ("true", "false") else None),
-    Spelling(INTEGER, _integer),
-    Spelling(FLOAT, _number(".", "," + _SPACES), POINT),
-    Spelling(FLOAT, _number(",", "." + _SPACES), COMMA, "a decimal comma"),
-    *_times("ymd"),
-    *_times("dmy", "--dates dmy", "the day first"),
-    *_times("mdy", "--dates mdy", "the month first"),
-    *_times("d month y"),
-    *_times("month d y"),
+    ValueFormat(BOOLEAN, lambda text: text.lower() if text.lower() in ("true", "false") else None),
+    ValueFormat(INTEGER, _convert_integer),
+    ValueFormat(FLOAT, _number_converter(".", "," + _SPACES), POINT),
+    ValueFormat(FLOAT, _number_converter(",", "." + _SPACES), COMMA, "a decimal comma"),
+    *_date_and_time_formats("ymd"),
+    *_date_and_time_formats("dmy", "--dates dmy", "the day first"),
+    *_date_and_time_formats("mdy", "--dates mdy", "the month first"),
+    *_date_and_time_formats("d month y"),
+    *_date_and_time_formats("month d y"),
 ]
-_ANY_LENGTH = [_number(".", "," + _SPACES, any_length=True), _number(",", "." + _SPACES, any_length=True)]
+_ANY_LENGTH = [
+    _number_converter(".", "," + _SPACES, any_length=True),
+    _number_converter(",", "." + _SPACES, any_length=True),
+]
 
 _DAY = r"[1-9]\d{3}-(?:(?:0[1-9]|1[0-2])-(?:0[1-9]|1\d|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31)"
 _TIME = _DAY + r"[ T](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,6})?)?"
@@ -162,7 +165,7 @@ def is_number(text: str) -> bool:
     return any(convert(text) for convert in _ANY_LENGTH)
 
 
-def exceeds_double(text: str) -> bool:
+def exceeds_double_precision(text: str) -> bool:
     """Whether the text, which is not empty, is a number whose digits a double would change."""
     return is_number(text) and not any(one.convert(text) for one in SPELLINGS if one.type == FLOAT)
 

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Sequence
 from msgspec.structs import replace
 
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.rpc.addresses import Place
+from nodedb_node.rpc.addresses import NodeAddresses
 from nodedb_node.transport.interface import Address
 
 SOON_S, LATER_S = 1.0, 5.0  # the pause between a search's dials, at first and later
@@ -23,9 +23,9 @@ SOON_TRIES = 120
 EVER_MAX = 256  # twice the nodes of the largest cluster
 
 
-def place_of(node: Node, starts: int) -> Place:
+def announced_addresses(node: Node, starts: int) -> NodeAddresses:
     """Returns the node's addresses in the form in which it announces them."""
-    return Place(
+    return NodeAddresses(
         node_id=node.node_id,
         starts=starts,
         host=node.host,
@@ -37,7 +37,7 @@ def place_of(node: Node, starts: int) -> Place:
     )
 
 
-def put(node: Node, place: Place) -> Node:
+def node_with_addresses(node: Node, place: NodeAddresses) -> Node:
     """Returns the node with its addresses replaced by these."""
     return replace(
         node,
@@ -50,20 +50,20 @@ def put(node: Node, place: Place) -> Node:
     )
 
 
-class Addresses:
+class AddressBook:
     """One node's knowledge of all nodes' current addresses."""
 
-    def __init__(self, own: Place) -> None:
+    def __init__(self, own: NodeAddresses) -> None:
         self.own = own
         self.ever: dict[Address, None] = {}  # every control address seen, oldest first
-        self._heard: dict[str, Place] = {}
+        self._heard: dict[str, NodeAddresses] = {}
 
     @property
-    def all(self) -> tuple[Place, ...]:
+    def all(self) -> tuple[NodeAddresses, ...]:
         """The addresses that this node passes on to others."""
         return self.own, *self._heard.values()
 
-    def learn(self, places: Iterable[Place], said_by: str) -> bool:
+    def learn(self, places: Iterable[NodeAddresses], said_by: str) -> bool:
         """Merges announced addresses, and returns true if any changed. `said_by` is the node that sent them, or empty.
         A node's own announcement always counts. A second-hand one counts only for a newer start, because two nodes that
         see a third on different networks would never agree."""
@@ -76,16 +76,19 @@ class Addresses:
                 self._heard[place.node_id] = place
         return self._heard != before
 
-    def follow(self, before: Cluster, now: Cluster) -> None:
+    def drop_superseded(self, before: Cluster, now: Cluster) -> None:
         """Discards the announcements of nodes whose addresses have changed in the member list."""
-        known = {node.node_id: place_of(node, 0) for node in before.nodes}
-        stays = {node.node_id for node in now.nodes if known.get(node.node_id) == place_of(node, 0)}
+        known = {node.node_id: announced_addresses(node, 0) for node in before.nodes}
+        stays = {node.node_id for node in now.nodes if known.get(node.node_id) == announced_addresses(node, 0)}
         self._heard = {node_id: place for node_id, place in self._heard.items() if node_id in stays}
 
-    def applied(self, cluster: Cluster) -> Cluster:
+    def with_known_addresses(self, cluster: Cluster) -> Cluster:
         """Returns the member list with each node's latest known addresses."""
         places = {place.node_id: place for place in self.all}
-        nodes = tuple(put(node, places[node.node_id]) if node.node_id in places else node for node in cluster.nodes)
+        nodes = tuple(
+            node_with_addresses(node, places[node.node_id]) if node.node_id in places else node
+            for node in cluster.nodes
+        )
         for node in (*cluster.nodes, *nodes):
             if node.host:
                 self.ever.setdefault(Address(node.host, node.peers))
@@ -94,7 +97,7 @@ class Addresses:
         return cluster if nodes == cluster.nodes else replace(cluster, nodes=nodes)
 
 
-def own_host(known: str, seen_as: Collection[str]) -> str:
+def choose_own_host(known: str, seen_as: Collection[str]) -> str:
     """Chooses the host of a node that is bound to all addresses. It keeps the `known` one while any peer sees it there,
     and otherwise takes the one that most peers see."""
     if not seen_as or known in seen_as:
@@ -103,7 +106,7 @@ def own_host(known: str, seen_as: Collection[str]) -> str:
     return max(sorted(counts), key=counts.__getitem__)
 
 
-class Search:
+class NodeSearch:
     """Paces the search for missing nodes, which tries the candidate addresses one at a time."""
 
     def __init__(self) -> None:
@@ -118,6 +121,6 @@ class Search:
         self._due_s = now_s + (SOON_S if self._tries < SOON_TRIES else LATER_S)
         return places[self._tries % len(places)] if places else None
 
-    def found(self) -> None:
+    def reset(self) -> None:
         """Resets the search, because no node is missing."""
         self._tries, self._due_s = 0, 0.0

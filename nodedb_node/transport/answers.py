@@ -20,11 +20,11 @@ Caller = tuple[NodeId, Process, int]
 Reply = tuple[int, int, bytes]  # type, flags, body
 
 
-class AnswerCache:
+class RequestDeduplicator:
     """The recent replies of one process, by caller."""
 
     def __init__(self) -> None:
-        self._callers: OrderedDict[Caller, _Replies] = OrderedDict()
+        self._callers: OrderedDict[Caller, _ReplyCache] = OrderedDict()
         self._retried_on: dict[tuple[Caller, int], int] = {}  # unanswered request → the link of its last copy
 
     def begin(self, caller: Caller, id: int) -> Reply | bool:
@@ -32,12 +32,12 @@ class AnswerCache:
         finished."""
         replies = self._callers.get(caller)
         if replies is None:
-            replies = self._callers[caller] = _Replies()
+            replies = self._callers[caller] = _ReplyCache()
             while len(self._callers) > CALLERS_MAX:
                 self._callers.popitem(last=False)
         return replies.begin(id)
 
-    def redirect(self, caller: Caller, id: int, link: int) -> None:
+    def note_resent_request(self, caller: Caller, id: int, link: int) -> None:
         """Notes that a running request was resent on this link, which must get the reply."""
         self._retried_on[(caller, id)] = link
 
@@ -57,7 +57,7 @@ class AnswerCache:
             del self._callers[caller]
 
 
-class _Replies:
+class _ReplyCache:
     __slots__ = ("_bytes", "_replies")
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ QUICK_DIALS = 40  # enough to cover a peer's restart
 STABLE_US = 1_000_000
 
 
-class Backoff:
+class ReconnectBackoff:
     """Decides when to dial one lane."""
 
     def __init__(self, random: Callable[[], float]) -> None:
@@ -32,7 +32,7 @@ class Backoff:
         """Returns when to dial next, or None during a dial or a session."""
         return self._due_us
 
-    def dialling(self) -> None:
+    def on_dial_started(self) -> None:
         assert self._due_us is not None, "one dial at a time"
         self._due_us = None
         self.dials += 1
@@ -74,7 +74,7 @@ FAILURES_TO_OPEN = 3
 OPEN_US = 500_000
 
 
-class Breaker:
+class CircuitBreaker:
     """Fails queries to an unreachable lane immediately, instead of letting each wait for its deadline."""
 
     def __init__(self) -> None:

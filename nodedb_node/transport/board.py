@@ -19,7 +19,7 @@ BYTES_MAX = 8 << 20
 HEAD = struct.Struct("<II")  # length, CRC-32C of the JSON that follows
 
 
-class LaneBoard(Struct, frozen=True, kw_only=True):
+class TransportStatus(Struct, frozen=True, kw_only=True):
     """One process's lanes at one moment."""
 
     pid: int
@@ -32,7 +32,7 @@ class LaneBoard(Struct, frozen=True, kw_only=True):
     lanes: tuple[LaneStatus, ...]
 
 
-def write(descriptor: int, board: LaneBoard) -> None:
+def publish_transport_status(descriptor: int, board: TransportStatus) -> None:
     """Replaces the published state. The list of lanes is omitted if it is too large."""
     data = msgspec.json.encode(board)
     if len(data) > BYTES_MAX:
@@ -42,7 +42,7 @@ def write(descriptor: int, board: LaneBoard) -> None:
     assert written == len(whole), "memory files take a write whole"
 
 
-def read(descriptor: int) -> LaneBoard | None:
+def read_transport_status(descriptor: int) -> TransportStatus | None:
     """Returns the published state, or None if there is none or a write is in progress."""
     whole = os.pread(descriptor, HEAD.size + BYTES_MAX, 0)
     if len(whole) < HEAD.size:
@@ -51,4 +51,4 @@ def read(descriptor: int) -> LaneBoard | None:
     data = whole[HEAD.size : HEAD.size + length]
     if len(data) != length or kernels.crc32c(data) != crc:
         return None
-    return msgspec.json.decode(data, type=LaneBoard)
+    return msgspec.json.decode(data, type=TransportStatus)

@@ -17,10 +17,10 @@ from cryptography import x509
 from msgspec import Struct
 
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.transport.credentials.live import Own
+from nodedb_node.transport.credentials.live import OwnCertificate
 
 
-class Owner(Protocol):
+class QuicEventHandler(Protocol):
     def on_open(self, conn: int, chain: list[bytes], inbound: bool, shown: x509.Certificate) -> None:
         """The handshake is complete, and the owner must admit or end the connection. `chain` has the peer's
         certificates in DER, leaf first, and may be empty. `shown` is the certificate that we presented."""
@@ -55,15 +55,18 @@ class NetworkPath(Struct, frozen=True):
     """The current state of the path to a peer."""
 
     address: tuple[str, int]
-    datagram_bytes: int  # the largest in use
-    rtt_s: float  # smoothed, 0 = not measured
+    datagram_bytes: int  # the largest datagram size in use
+    rtt_s: float  # the smoothed round-trip time; 0 = not measured
 
 
-class Carrier(Protocol):
+class QuicBackend(Protocol):
     name: str
 
-    def show(self, own: Own, demand: bool) -> None:
+    def set_certificate(self, own: OwnCertificate, demand: bool) -> None:
         """Sets the certificate for future handshakes. With `demand`, peers are asked for theirs."""
+
+    def set_peer_timeout(self, seconds: float) -> None:
+        """Sets how long a peer may be silent, up to 15 s. Call it before the first connection."""
 
     def dial(self, address: tuple[str, int]) -> int:
         """Starts a connection and returns its number, or 0 if the address is invalid or there are too many
@@ -71,8 +74,8 @@ class Carrier(Protocol):
 
     def admit(self, conn: int) -> None: ...
 
-    def quiet(self, conn: int, quiet: bool) -> None:
-        """Whether keep-alives may be rare while only the control class is in use."""
+    def set_slow_keepalive(self, conn: int, quiet: bool) -> None:
+        """Sets whether keep-alives may be rare while only the control class is in use."""
 
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         """Queues data for the next send()."""
@@ -93,7 +96,7 @@ class Carrier(Protocol):
     def table(self) -> Any:
         """Returns an nd_carrier *, through which C code reads and sends directly, or None for a carrier in Python."""
 
-    def tell(self, events: Any, count: int) -> None:
+    def deliver_events(self, events: Any, count: int) -> None:
         """Reports to the owner the events that C code has read and not handled."""
 
     def send(self) -> float:

@@ -12,46 +12,46 @@ from typing import NamedTuple
 from nodedb_node.config import MIB
 from nodedb_node.rpc import hello
 from nodedb_node.rpc.frame import Flag, Frame, FrameError, Kind
-from nodedb_node.rpc.hello import Hello, Local, Refusal, Why
+from nodedb_node.rpc.hello import CloseReason, Hello, LocalIdentity, Refusal
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Address
-from nodedb_node.transport.links import Links
-from nodedb_node.transport.registry import Admission, Key, Registry, Start
+from nodedb_node.transport.links import ConnectionSet
+from nodedb_node.transport.registry import Admission, ConnectionRegistry, PeerProcessKey, ProcessStart
 from nodedb_node.transport.session import Session
 
 GREETING_ID = 1
 EARLY_BYTES_MAX = 1 * MIB  # buffered from other streams before the greeting arrives
 
 
-class Greeted(NamedTuple):
+class AcceptedGreeting(NamedTuple):
     """An accepted greeting."""
 
     peer: Hello
-    key: Key
+    key: PeerProcessKey
     version: int
     admission: Admission
 
 
-class Greetings:
+class Handshaker:
     """Builds and validates the greetings of one hub."""
 
-    def __init__(self, local: Local, registry: Registry, links: Links) -> None:
+    def __init__(self, local: LocalIdentity, registry: ConnectionRegistry, links: ConnectionSet) -> None:
         # An extra check of each peer and its address, for an owner that knows who is alive without a connection.
         self.check_peer: Callable[[Hello, Address], Refusal | None] = lambda peer, source: None
         self._local, self._registry, self._links = local, registry, links
         self._early: dict[int, list[tuple[Kind, bytes]]] = {}
 
-    def hello(self, key: Key) -> Frame:
+    def hello(self, key: PeerProcessKey) -> Frame:
         """Returns the first frame of a connection that we dialled."""
         body = hello.encode(self._local.hello(key.lane))
         return Frame(Type.HELLO, Flag.REQUEST, Kind.CONTROL, GREETING_ID, 0, body)
 
-    def welcome(self, peer: Hello) -> Frame:
+    def reply_to_hello(self, peer: Hello) -> Frame:
         """Returns the reply to a peer's HELLO."""
         body = hello.encode(self._local.hello(peer.lane, peer.bulk))
         return Frame(Type.WELCOME, Flag.REPLY, Kind.CONTROL, GREETING_ID, 0, body)
 
-    def keep(self, link: int, kind: Kind, data: bytes) -> None:
+    def buffer_early_data(self, link: int, kind: Kind, data: bytes) -> None:
         """Buffers data that arrived before the greeting. Raises FrameError if there is too much."""
         early = self._early.setdefault(link, [])
         early.append((kind, bytes(data)))
@@ -62,7 +62,9 @@ class Greetings:
         """Removes and returns the link's buffered data, in order."""
         return self._early.pop(link, [])
 
-    def validate(self, session: Session, frame: Frame, sought: Key | None, now_us: int) -> Greeted | Refusal:
+    def validate(
+        self, session: Session, frame: Frame, sought: PeerProcessKey | None, now_us: int
+    ) -> AcceptedGreeting | Refusal:
         """Checks the peer's first frame. `sought` is the lane that we dialled, if we did. Raises FrameError if the
         frame is no greeting."""
         wanted = (Type.WELCOME, Flag.REPLY) if session.dialled else (Type.HELLO, Flag.REQUEST)
@@ -71,33 +73,37 @@ class Greetings:
         peer = hello.decode_hello(frame.body)
         if isinstance(peer, Refusal):
             return peer
-        version = self._version(session, peer, sought)
+        version = self._negotiate_version(session, peer, sought)
         if isinstance(version, Refusal):
             return version
-        key = Key(peer.node_id, peer.lane)
+        key = PeerProcessKey(peer.node_id, peer.lane)
         if peer.bulk:
-            return Greeted(peer, key, version, Admission(active=False))
-        if refusal := self._check_identity(session, peer, key, now_us):
+            return AcceptedGreeting(peer, key, version, Admission(active=False))
+        if refusal := self._refuse_duplicate_identity(session, peer, key, now_us):
             return refusal
-        admission = self._registry.admit(key, Start(peer.generation, peer.nonce), session.link, session.dialled)
-        return admission if isinstance(admission, Refusal) else Greeted(peer, key, version, admission)
+        admission = self._registry.admit(key, ProcessStart(peer.generation, peer.nonce), session.link, session.dialled)
+        return admission if isinstance(admission, Refusal) else AcceptedGreeting(peer, key, version, admission)
 
-    def _check_identity(self, session: Session, peer: Hello, key: Key, now_us: int) -> Refusal | None:
+    def _refuse_duplicate_identity(
+        self, session: Session, peer: Hello, key: PeerProcessKey, now_us: int
+    ) -> Refusal | None:
         """Refuses the peer while another process with its identity is alive. One that has the holder's own address has
         succeeded it. Tools borrow their node's identity, and displace only each other."""
         if peer.lane == hello.ANY_LANE:
             return None
-        source, start = self._links.address(session.link), Start(peer.generation, peer.nonce)
+        source, start = self._links.address(session.link), ProcessStart(peer.generation, peer.nonce)
         if refusal := self.check_peer(peer, source):
             return refusal
         holder = self._registry.holder(key, start)
         if holder is None or self._links.address(holder) == source:
             return None
-        self._links.quiet(holder, False)  # frequent keep-alives soon end the connection if the holder is dead
-        confirmed = self._registry.contest(key, start, holder, now_us)
-        return hello.identity_taken(str(self._links.address(holder)), confirmed)
+        self._links.set_slow_keepalive(
+            holder, False
+        )  # frequent keep-alives soon end the connection if the holder is dead
+        confirmed = self._registry.record_rival(key, start, holder, now_us)
+        return hello.duplicate_identity_refusal(str(self._links.address(holder)), confirmed)
 
-    def _version(self, session: Session, peer: Hello, key: Key | None) -> int | Refusal:
+    def _negotiate_version(self, session: Session, peer: Hello, key: PeerProcessKey | None) -> int | Refusal:
         """Returns the session's protocol version, or a refusal if either side has reached the wrong node or lane."""
         dialled = key.peer if key is not None and key.peer != hello.ANYONE else None
         verdict = hello.validate(self._local, peer, session.certified, dialled)
@@ -105,5 +111,5 @@ class Greetings:
             return verdict
         wanted = key is None or key.lane == hello.ANY_LANE or (peer.lane, peer.bulk) == (key.lane, False)
         if peer.to_lane not in (self._local.lane, hello.ANY_LANE) or not wanted:
-            return Refusal(Why.IDENTITY, f"lane {peer.to_lane} is wanted, this is lane {self._local.lane}")
+            return Refusal(CloseReason.IDENTITY, f"lane {peer.to_lane} is wanted, this is lane {self._local.lane}")
         return verdict

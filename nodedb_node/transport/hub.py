@@ -15,30 +15,30 @@ from msgspec.structs import astuple
 
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc.frame import Flag, Frame, Kind
-from nodedb_node.rpc.hello import Local, Why
+from nodedb_node.rpc.hello import CloseReason, LocalIdentity
 from nodedb_node.rpc.messages import BULK_TYPES
 from nodedb_node.transport.dialler import Dialler
-from nodedb_node.transport.interface import Accepted, Address, Arrival, Done, Full, Handlers, Message
-from nodedb_node.transport.lane import Lanes, LaneStatus, Schedule, Stats, status_of
-from nodedb_node.transport.links import Links
-from nodedb_node.transport.queues import CALLS_MAX, FULL_RETRY_MS, Call, Calls, QueuedFrame
-from nodedb_node.transport.receiver import Receiver
-from nodedb_node.transport.sessions import Sessions
-from nodedb_node.transport.writer import Writer
+from nodedb_node.transport.interface import Accepted, Address, Done, Full, Message, ReceivedMessage, TransportHandlers
+from nodedb_node.transport.lane import FlushSchedule, LaneStatus, PeerProcessTable, TransportStats, build_lane_status
+from nodedb_node.transport.links import ConnectionSet
+from nodedb_node.transport.queues import CALLS_MAX, FULL_RETRY_MS, PendingCall, PendingCalls, QueuedFrame
+from nodedb_node.transport.receiver import FrameReceiver
+from nodedb_node.transport.sessions import SessionManager
+from nodedb_node.transport.writer import FrameWriter
 
 REQUEST, ONEWAY = int(Flag.REQUEST), int(Flag.ONEWAY)  # plain numbers are faster than an Enum's members
 ACCEPTED = Accepted()
 DOWN_RETRY_MS = 100
 
 
-class Hub:
+class PeerTransport:
     """Implements transport.interface.Transport."""
 
     def __init__(
         self,
-        local: Local,
-        links: Links,
-        handlers: Handlers,
+        local: LocalIdentity,
+        links: ConnectionSet,
+        handlers: TransportHandlers,
         now_us: Callable[[], int],
         random: Callable[[], float],
         wake: Callable[[], None],
@@ -46,14 +46,16 @@ class Hub:
         """`wake` is called when flush() gets new work. It must not call back into the hub."""
         self._links = links
         self._now_us = now_us
-        self.stats = stats = Stats(refusals={})
-        self._lanes = lanes = Lanes(random)
-        self._schedule = schedule = Schedule(wake)
-        self._calls = calls = Calls()
-        self._writer = writer = Writer(links, stats, calls)
+        self.stats = stats = TransportStats(refusals={})
+        self._lanes = lanes = PeerProcessTable(random)
+        self._schedule = schedule = FlushSchedule(wake)
+        self._calls = calls = PendingCalls()
+        self._writer = writer = FrameWriter(links, stats, calls)
         self.dialler = Dialler(links, stats, lanes, schedule)
-        self.sessions = Sessions(local, links, handlers, now_us, stats, lanes, schedule, self.dialler, writer, calls)
-        self.receiver = Receiver(handlers, now_us, stats, lanes, schedule, self.sessions, writer, calls)
+        self.sessions = SessionManager(
+            local, links, handlers, now_us, stats, lanes, schedule, self.dialler, writer, calls
+        )
+        self.receiver = FrameReceiver(handlers, now_us, stats, lanes, schedule, self.sessions, writer, calls)
         self.reply = self.receiver.reply
 
     # ---- Transport ----
@@ -66,12 +68,12 @@ class Hub:
         found.backoff.wake(self._now_us())
         self._schedule.mark_dirty(found)
 
-    def quiet(self, peer: NodeId, lane: Process, quiet: bool) -> None:
+    def set_slow_keepalive(self, peer: NodeId, lane: Process, quiet: bool) -> None:
         found = self._lanes.get((peer, lane))
         if found is not None and found.quiet != quiet:
             found.quiet = quiet
             if found.link is not None:
-                self._links.quiet(found.link, quiet)
+                self._links.set_slow_keepalive(found.link, quiet)
 
     def release_peer(self, peer: NodeId, lane: Process) -> None:
         """Undoes `add_peer`: stops dialling the lane, and drains its session. The peer may still dial this process."""
@@ -79,31 +81,31 @@ class Hub:
         if found is not None:
             found.address = None
             if found.link is not None:
-                self.sessions.replace(found.link)
+                self.sessions.retire_session_for_replacement(found.link)
             self.sessions.drop_unused_lane(found)
 
     def forget(self, peer: NodeId) -> None:
         for key in [key for key in self._lanes if key[0] == peer]:
             self._lanes[key].address = None
-        self.sessions.forget(peer)
-        for call in self._calls.to(peer):
-            self.sessions.end_call(call.number, call.unanswered("the peer was removed"))
+        self.sessions.close_sessions_of_node(peer)
+        for call in self._calls.calls_to_peer(peer):
+            self.sessions.end_call(call.number, call.status_without_reply("the peer was removed"))
         for key in [key for key in self._lanes if key[0] == peer]:
             del self._lanes[key]
 
-    def reject(self, arrival: Arrival, claimed: str) -> None:
+    def reject(self, arrival: ReceivedMessage, claimed: str) -> None:
         if session := self.sessions.by_link.get(arrival.session):
             self.sessions.close(
-                session, Why.SPOOFED, f"type {arrival.type} claims to come from {claimed}", self._now_us()
+                session, CloseReason.SPOOFED, f"type {arrival.type} claims to come from {claimed}", self._now_us()
             )
 
     def send(self, peer: NodeId, lane: Process, kind: Kind, message: Message) -> Accepted | Full:
         found = self._lanes.get((peer, lane))
         if found is None or found.link is None:
-            return self._full("no session with this lane", DOWN_RETRY_MS)
+            return self._reject_as_full("no session with this lane", DOWN_RETRY_MS)
         if not self._writer.try_write(found, found.link, message.type, ONEWAY, kind, 0, 0, message.body):
             if not found.queues[kind].offer(QueuedFrame(Frame(message.type, ONEWAY, kind, 0, 0, message.body), 0, 0)):
-                return self._full(f"{kind.name.lower()} queue", FULL_RETRY_MS)
+                return self._reject_as_full(f"{kind.name.lower()} queue", FULL_RETRY_MS)
             self._schedule.mark_dirty(found)
         if message.type in BULK_TYPES:
             self.stats.bulk_bytes_out += len(message.body)
@@ -123,24 +125,24 @@ class Hub:
         now = self._now_us()
         found = self._lanes.get((peer, lane))
         if found is None or (found.address is None and found.link is None):
-            return self._full("this lane is not known", DOWN_RETRY_MS)
+            return self._reject_as_full("this lane is not known", DOWN_RETRY_MS)
         if len(self._calls) >= CALLS_MAX:
-            return self._full("calls", FULL_RETRY_MS)
+            return self._reject_as_full("calls", FULL_RETRY_MS)
         if kind is Kind.QUERY and (wait_ms := found.breaker.admit(now)):
-            return self._full("the lane cannot be reached", wait_ms)
+            return self._reject_as_full("the lane cannot be reached", wait_ms)
         number = self._calls.next_number()
         frame = Frame(message.type, REQUEST, kind, number, deadline_ms, message.body)
         deadline_us = now + deadline_ms * 1000
-        call = Call(number, peer, lane, frame, deadline_us, done, again)
+        call = PendingCall(number, peer, lane, frame, deadline_us, done, again)
         if found.link is not None and self._writer.try_write(found, found.link, *astuple(frame)):
             self._calls.add(call)
-            self._calls.assign(call, found.link)
+            self._calls.assign_to_link(call, found.link)
             call.sent_us = now
         elif found.queues[kind].offer(QueuedFrame(frame, number, deadline_us)):
             self._calls.add(call)
             self._schedule.mark_dirty(found)
         else:
-            return self._full(f"{kind.name.lower()} queue", FULL_RETRY_MS)
+            return self._reject_as_full(f"{kind.name.lower()} queue", FULL_RETRY_MS)
         self.stats.calls += 1
         self._schedule.wake_at(deadline_us)
         return Accepted(number)
@@ -151,7 +153,7 @@ class Hub:
             self._send_cancel(call)
 
     def lanes(self) -> list[LaneStatus]:
-        return [status_of(lane) for lane in self._lanes.values()]
+        return [build_lane_status(lane) for lane in self._lanes.values()]
 
     def line(self, peer: NodeId, lane: Process) -> Any:
         """Returns the lane's nd_lane *, which is valid as long as the lane is known."""
@@ -207,7 +209,7 @@ class Hub:
         self.sessions.draining = True
         now = self._now_us()
         for session in list(self.sessions.by_link.values()):
-            self.sessions.drain(session, now)
+            self.sessions.close_session_gracefully(session, now)
         self.flush()
 
     @property
@@ -218,19 +220,19 @@ class Hub:
         """Closes all sessions immediately."""
         now = self._now_us()
         for session in list(self.sessions.by_link.values()):
-            self.sessions.close(session, Why.GOODBYE, "this process ends", now)
+            self.sessions.close(session, CloseReason.GOODBYE, "this process ends", now)
 
-    def _on_call_timeout(self, call: Call) -> None:
+    def _on_call_timeout(self, call: PendingCall) -> None:
         self.stats.calls_late += 1
         if call.link:
             self._send_cancel(call)
-        call.done(call.unanswered("no answer within the deadline"))
+        call.done(call.status_without_reply("no answer within the deadline"))
 
-    def _send_cancel(self, call: Call) -> None:
+    def _send_cancel(self, call: PendingCall) -> None:
         session = self.sessions.by_link.get(call.link)
         if session is not None and session.greeted:
             self._writer.write(session, Frame(call.frame.type, Flag.CANCEL, call.frame.kind, call.number, 0, b""))
 
-    def _full(self, why: str, retry_ms: int) -> Full:
+    def _reject_as_full(self, why: str, retry_ms: int) -> Full:
         self.stats.full += 1
         return Full(why, retry_ms)

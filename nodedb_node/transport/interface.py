@@ -56,7 +56,7 @@ class Spoofed(Exception):
     """A peer has replied to a call that was sent to another peer, which ends its session."""
 
 
-class Arrival(Struct, frozen=True, gc=False):
+class ReceivedMessage(Struct, frozen=True, gc=False):
     """A received message. If `id` is not 0 it is a request, and must get exactly one reply().
 
     `peer`, `lane` and `generation` come from the authenticated session. Pass a message whose body claims another origin
@@ -100,10 +100,10 @@ class Address(Struct, frozen=True, gc=False):
         return f"{self.host}:{self.port}"
 
 
-class Handlers(Protocol):
+class TransportHandlers(Protocol):
     """The callbacks of a transport. They are never invoked from within a call to the transport."""
 
-    def on_frame(self, arrival: Arrival) -> None: ...
+    def on_frame(self, arrival: ReceivedMessage) -> None: ...
     def on_peer(self, event: PeerUp | PeerDown) -> None: ...
 
 
@@ -113,7 +113,7 @@ class Transport(Protocol):
     def add_peer(self, peer: NodeId, lane: Process, address: Address) -> None:
         """Sets a lane's address, and keeps a connection to it from now on. A later call changes the address."""
 
-    def quiet(self, peer: NodeId, lane: Process, quiet: bool) -> None:
+    def set_slow_keepalive(self, peer: NodeId, lane: Process, quiet: bool) -> None:
         """Sets whether an added lane may use rare keep-alives, so that its idle peer's death is noticed only after
         seconds."""
 
@@ -126,7 +126,7 @@ class Transport(Protocol):
     def forget(self, peer: NodeId) -> None:
         """End the sessions with a peer and refuse to send to it."""
 
-    def reject(self, arrival: Arrival, claimed: str) -> None:
+    def reject(self, arrival: ReceivedMessage, claimed: str) -> None:
         """Ends the session of a message whose body claims another origin."""
 
     def send(self, peer: NodeId, lane: Process, kind: Kind, message: Message) -> Accepted | Full:
@@ -151,5 +151,5 @@ class Transport(Protocol):
     def cancel(self, number: int) -> None:
         """Abandons a call, and notifies the peer. Its `done` is not called."""
 
-    def reply(self, arrival: Arrival, result: Answer | AnyStatus) -> None:
+    def reply(self, arrival: ReceivedMessage, result: Answer | AnyStatus) -> None:
         """Replies to a received request."""

@@ -11,12 +11,12 @@ from msgspec import Struct
 from nodedb_node._native import ffi
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.transport.backoff import Backoff, Breaker
+from nodedb_node.transport.backoff import CircuitBreaker, ReconnectBackoff
 from nodedb_node.transport.interface import Address
-from nodedb_node.transport.queues import ClassQueue
+from nodedb_node.transport.queues import TrafficClassQueue
 
 
-class Stats(Struct):
+class TransportStats(Struct):
     """Counters since the process started, for metrics and status."""
 
     sessions: int = 0  # sessions that have begun
@@ -41,7 +41,7 @@ class Stats(Struct):
         self.refusals[name] = self.refusals.get(name, 0) + 1
 
 
-class Lane:
+class PeerProcess:
     """One process of a peer."""
 
     def __init__(self, peer: NodeId, lane: Process, random: Callable[[], float]) -> None:
@@ -52,13 +52,13 @@ class Lane:
         self.generation = 0
         self.version = 0
         self.quiet = False
-        self.backoff = Backoff(random)
-        self.breaker = Breaker()
+        self.backoff = ReconnectBackoff(random)
+        self.breaker = CircuitBreaker()
         self.line: Any = ffi.new("nd_lane *")  # shared with the C code that reads and writes the lane directly
         self.room: Any = self.line.room  # by class, the bytes that may bypass the queue; 0 while frames are queued
-        self.queues = {kind: ClassQueue(kind) for kind in (Kind.CONTROL, Kind.LOG, Kind.QUERY)}
+        self.queues = {kind: TrafficClassQueue(kind) for kind in (Kind.CONTROL, Kind.LOG, Kind.QUERY)}
 
-    def use(self, link: int | None, conn: int) -> None:
+    def set_session(self, link: int | None, conn: int) -> None:
         """Sets the session to send on, or None, and the carrier's number for its connection."""
         self.link, self.line.conn, self.line.begun = link, conn, 0
         self.room[0] = self.room[1] = self.room[2] = 0
@@ -73,29 +73,29 @@ class Lane:
         return sum(queue.bytes for queue in self.queues.values())
 
 
-class Lanes(dict[tuple[NodeId, Process], Lane]):
+class PeerProcessTable(dict[tuple[NodeId, Process], PeerProcess]):
     """All lanes that a process knows."""
 
     def __init__(self, random: Callable[[], float]) -> None:
         self._random = random
 
-    def ensure(self, peer: NodeId, lane: Process) -> Lane:
+    def ensure(self, peer: NodeId, lane: Process) -> PeerProcess:
         """Returns the lane, and adds it first if it is new."""
         found = self.get((peer, lane))
         if found is None:
-            found = self[(peer, lane)] = Lane(peer, lane, self._random)
+            found = self[(peer, lane)] = PeerProcess(peer, lane, self._random)
         return found
 
 
-class Schedule:
+class FlushSchedule:
     """The lanes that the hub's next flush() must visit, and the time of its next tick()."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        self.touched: set[Lane] = set()
+        self.touched: set[PeerProcess] = set()
         self.due_us: int | None = None
         self._wake = wake
 
-    def mark_dirty(self, lane: Lane) -> None:
+    def mark_dirty(self, lane: PeerProcess) -> None:
         if not self.touched:
             self._wake()
         self.touched.add(lane)
@@ -119,10 +119,10 @@ class LaneStatus(Struct, frozen=True):
     breaker: str
     dials: int
     last_failure: str
-    transfers: int = 0  # snapshots that are being sent to it; NodeLane fills this in
+    transfers: int = 0  # snapshots that are being sent to it; ProcessTransport fills this in
 
 
-def status_of(lane: Lane) -> LaneStatus:
+def build_lane_status(lane: PeerProcess) -> LaneStatus:
     where = lane.address
     return LaneStatus(
         peer=lane.peer,

@@ -20,7 +20,7 @@ CREDIT = struct.Struct("<16sQQ")  # transfer, bytes received, bytes allowed
 OFFSET_MAX = 1 << 60
 
 
-def reply_to(frame: Frame) -> Frame | None:
+def reply_to_bulk_frame(frame: Frame) -> Frame | None:
     """Returns the reply to a frame of a bulk connection, if it needs one. Raises FrameError for any other frame."""
     match frame.kind, frame.type, frame.flags:
         case Kind.BULK, Type.BULK_OPEN, Flag.REQUEST:

@@ -7,11 +7,11 @@ from typing import Protocol
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import Why
+from nodedb_node.rpc.hello import CloseReason
 from nodedb_node.transport.interface import Address
 
 
-class Links(Protocol):
+class ConnectionSet(Protocol):
     """A set of connections, which the hub numbers."""
 
     def dial(self, link: int, address: Address, expected: NodeId) -> None:
@@ -24,11 +24,11 @@ class Links(Protocol):
         """Returns the bytes that were written and not yet acknowledged. If it is not 0, on_acked follows when it
         shrinks."""
 
-    def end(self, link: int, why: Why, text: str) -> None:
+    def end(self, link: int, why: CloseReason, text: str) -> None:
         """Closes the connection. No on_closed follows."""
 
-    def quiet(self, link: int, quiet: bool) -> None:
-        """As Transport.quiet."""
+    def set_slow_keepalive(self, link: int, quiet: bool) -> None:
+        """Sets whether the connection may use rare keep-alives; see Transport.set_slow_keepalive."""
 
     def address(self, link: int) -> Address:
         """Returns the peer's current address."""

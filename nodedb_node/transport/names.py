@@ -19,7 +19,7 @@ LATE_S = 5.0
 OnResolved = Callable[[str, str], object]
 
 
-class Names:
+class HostResolver:
     """The name resolver of one endpoint."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, own: str) -> None:
@@ -37,7 +37,7 @@ class Names:
         if is_address(host):
             then(host, "")
         elif self._loop.time() < until:
-            self._give(addresses, then)
+            self._deliver_next_address(addresses, then)
         elif host in self._waiting:
             self._waiting[host].append(then)
         else:
@@ -52,17 +52,17 @@ class Names:
         asked = asyncio.ensure_future(self._loop.getaddrinfo(host, None, family=self._family, type=socket.SOCK_DGRAM))
         while not (await asyncio.wait([asked], timeout=LATE_S))[0]:
             waiting, self._waiting[host] = self._waiting[host], []
-            self._tell(host, waiting, [], f"no answer within {LATE_S:.0f} s")
+            self._notify_waiters(host, waiting, [], f"no answer within {LATE_S:.0f} s")
         waiting = self._waiting.pop(host)
         try:
             addresses = list(dict.fromkeys(str(row[4][0]) for row in asked.result()))
         except (OSError, UnicodeError) as error:
-            self._tell(host, waiting, [], str(getattr(error, "strerror", None) or error))
+            self._notify_waiters(host, waiting, [], str(getattr(error, "strerror", None) or error))
         else:
             self._found[host] = self._loop.time() + CACHE_S, addresses
-            self._tell(host, waiting, addresses, "")
+            self._notify_waiters(host, waiting, addresses, "")
 
-    def _tell(self, host: str, waiting: list[OnResolved], addresses: list[str], why: str) -> None:
+    def _notify_waiters(self, host: str, waiting: list[OnResolved], addresses: list[str], why: str) -> None:
         if why and self._failed.get(host) != why:
             log.warning("a node's name cannot be looked up; tried again", name=host, why=why)
         elif not why and host in self._failed:
@@ -75,8 +75,8 @@ class Names:
             if why:
                 then("", f"the name {host} cannot be looked up: {why}")
             else:
-                self._give(addresses, then)
+                self._deliver_next_address(addresses, then)
 
-    def _give(self, addresses: list[str], then: OnResolved) -> None:
+    def _deliver_next_address(self, addresses: list[str], then: OnResolved) -> None:
         addresses.append(addresses.pop(0))
         then(addresses[-1], "")

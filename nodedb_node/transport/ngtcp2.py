@@ -1,4 +1,4 @@
-"""Implements carrier.Carrier on ngtcp2, through csrc/net/quic.h. Does I/O: it sends and receives datagrams.
+"""Implements carrier.QuicBackend on ngtcp2, through csrc/net/quic.h. Does I/O: it sends and receives datagrams.
 
 Invariant: the C object is closed exactly once. Large buffers are lent to C instead of copied, and are kept alive here
 until the peer acknowledges them. Importing this module raises ImportError if the extension was not built.
@@ -15,11 +15,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from nodedb_node._quic import ffi, lib
-from nodedb_node.native.udp import Udp, check, name_of
+from nodedb_node.native.udp import UdpSocket, decode_host_and_port, raise_if_errno
 from nodedb_node.rpc.frame import LIMITS, Kind
 from nodedb_node.rpc.hello import ALPN
-from nodedb_node.transport.carrier import CarrierStats, NetworkPath, Owner
-from nodedb_node.transport.credentials.live import Own
+from nodedb_node.transport.carrier import CarrierStats, NetworkPath, QuicEventHandler
+from nodedb_node.transport.credentials.live import OwnCertificate
 
 EVENTS = 1024
 LENT_MIN = 32 * 1024  # pieces from this size on are lent to C, smaller ones are copied
@@ -32,13 +32,13 @@ assert len(KINDS) == lib.ND_QUIC_STREAMS
 
 
 class NativeQuic:
-    """One socket and its connections."""
+    """A QUIC carrier on ngtcp2, with one UDP socket and its connections."""
 
     name = "ngtcp2"
 
-    def __init__(self, udp: Udp, reset_key: bytes, owner: Owner) -> None:
+    def __init__(self, udp: UdpSocket, reset_key: bytes, owner: QuicEventHandler) -> None:
         out = ffi.new("nd_quic **")
-        check(lib.nd_quic_open(udp.socket_fd, udp.handle, ALPN.encode(), reset_key, list(LIMITS), out))
+        raise_if_errno(lib.nd_quic_open(udp.socket_fd, udp.handle, ALPN.encode(), reset_key, list(LIMITS), out))
         self._handle: Any = out[0]
         self._owner = owner
         self._events = ffi.new("nd_quic_event[]", EVENTS)
@@ -46,21 +46,24 @@ class NativeQuic:
         # Lent buffers and their end offsets, by stream.
         self._lent: dict[int, tuple[deque[tuple[int, bytes]], ...]] = {}
 
-    def show(self, own: Own, demand: bool) -> None:
+    def set_certificate(self, own: OwnCertificate, demand: bool) -> None:
         if self._shown and own.certificate == self._shown[max(self._shown)]:
             return
         chain = b"".join(one.public_bytes(Encoding.PEM) for one in (own.certificate, *own.chain))
         key = own.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-        self._shown[check(lib.nd_quic_identity(self._handle, chain, key, demand))] = own.certificate
+        self._shown[raise_if_errno(lib.nd_quic_set_identity(self._handle, chain, key, demand))] = own.certificate
+
+    def set_peer_timeout(self, seconds: float) -> None:
+        lib.nd_quic_set_peer_timeout(self._handle, int(seconds * 1e9))
 
     def dial(self, address: tuple[str, int]) -> int:
         return int(lib.nd_quic_dial(self._handle, address[0].encode(), address[1]))
 
     def admit(self, conn: int) -> None:
-        lib.nd_quic_admit(self._handle, conn)
+        lib.nd_quic_admit_peer(self._handle, conn)
 
-    def quiet(self, conn: int, quiet: bool) -> None:
-        lib.nd_quic_quiet(self._handle, conn, quiet)
+    def set_slow_keepalive(self, conn: int, quiet: bool) -> None:
+        lib.nd_quic_set_slow_keepalive(self._handle, conn, quiet)
 
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         handle = self._handle
@@ -78,21 +81,21 @@ class NativeQuic:
         return lib.nd_quic_backlog(self._handle, conn, kind)  # type: ignore[no-any-return]
 
     def end(self, conn: int, code: int, text: str) -> None:
-        lib.nd_quic_end(self._handle, conn, code, text.encode()[:TEXT_MAX])
+        lib.nd_quic_close_connection(self._handle, conn, code, text.encode()[:TEXT_MAX])
         self._lent.pop(conn, None)
 
     def table(self) -> Any:
         out = ffi.new("nd_carrier *")
-        lib.nd_quic_carrier(self._handle, out)
+        lib.nd_quic_as_carrier(self._handle, out)
         return out
 
     def read(self) -> None:
-        self.tell(self._events, check(lib.nd_quic_read(self._handle, self._events, EVENTS)))
+        self.deliver_events(self._events, raise_if_errno(lib.nd_quic_read(self._handle, self._events, EVENTS)))
 
     def receive(self) -> None:
-        check(lib.nd_quic_receive(self._handle))
+        raise_if_errno(lib.nd_quic_receive(self._handle))
 
-    def tell(self, events: Any, count: int) -> None:
+    def deliver_events(self, events: Any, count: int) -> None:
         owner = self._owner
         for i in range(count):
             event = events[i]
@@ -104,7 +107,7 @@ class NativeQuic:
                     self._release_acked(conn)
                 owner.on_acked(conn)
             elif kind == OPEN:
-                chain = _chain(ffi.buffer(event.data, event.len)[:])
+                chain = _parse_certificate_chain(ffi.buffer(event.data, event.len)[:])
                 owner.on_open(conn, chain, bool(event.code), self._shown[event.stream])
             elif kind == FLOOD:
                 owner.on_flood(conn)
@@ -121,7 +124,7 @@ class NativeQuic:
         out = ffi.new("nd_quic_conn_stats *")
         if lib.nd_quic_conn_stats_get(self._handle, conn, out) != 0:
             return NetworkPath(("", 0), 0, 0.0)
-        return NetworkPath(name_of(out.remote), out.datagram_bytes, out.rtt_ns / 1e9)
+        return NetworkPath(decode_host_and_port(out.remote), out.datagram_bytes, out.rtt_ns / 1e9)
 
     def stats(self) -> CarrierStats:
         out = ffi.new("nd_quic_stats *")
@@ -142,7 +145,7 @@ class NativeQuic:
                 lent.popleft()
 
 
-def _chain(data: bytes) -> list[bytes]:
+def _parse_certificate_chain(data: bytes) -> list[bytes]:
     found, at = [], 0
     while at < len(data):
         (size,) = struct.unpack_from("=I", data, at)

@@ -22,47 +22,49 @@ from msgspec.structs import replace
 from nodedb_node import __version__, log
 from nodedb_node.clocks.system import wall_s
 from nodedb_node.errors import StartError
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
-from nodedb_node.imports import without_collection
+from nodedb_node.imports import without_garbage_collection
 from nodedb_node.membership.cluster import FIRST_EPOCH
 from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
 
 if TYPE_CHECKING:
-    from nodedb_node.transport.interface import Arrival, Transport
+    from nodedb_node.transport.interface import ReceivedMessage, Transport
     from nodedb_node.transport.quic import Credentials, Endpoint
-    from nodedb_node.transport.rdma.windows import Windows
-    from nodedb_node.transport.services import Services
+    from nodedb_node.transport.rdma.windows import ReceiveWindows
+    from nodedb_node.transport.services import RequestDispatcher
 
 RETRY_S = 5.0
 IMPORT_TURN_S = 0.0003
 
 
-class Members(Protocol):
+class PeerEventHandler(Protocol):
     """The part of a process that talks to other nodes over the lane."""
 
     def opened(self, transport: Transport, defer: Callable[[Callable[[], None]], object]) -> None:
         """The lane is open. `defer` runs a function after a turn's arrivals, before its replies are sent
         (Endpoint.defer)."""
 
-    def on_frame(self, arrival: Arrival) -> bool: ...
+    def on_frame(self, arrival: ReceivedMessage) -> bool: ...
     def on_peer(self, event: Any) -> None: ...
 
 
-class NodeLane:
+class ProcessTransport:
     """The lane of one process. `tick` is called about once a second from the loop's thread."""
 
-    def __init__(self, boot: Boot, loop: asyncio.AbstractEventLoop, metrics: Any) -> None:
+    def __init__(self, boot: BootParams, loop: asyncio.AbstractEventLoop, metrics: Any) -> None:
         """metrics: this process's nd_metrics."""
         self.endpoint: Endpoint | None = None
-        self._members: Members | None = None
-        self._services: Services | None = None  # set while the endpoint is open
-        self._windows: Windows | None = None  # likewise
-        self.answers: dict[int, Callable[[Arrival], bytes]] = {}  # by type, handlers that return their reply
-        self.later: dict[int, Callable[[Arrival, Callable[[bytes], None]], None]] = {}  # handlers that reply later
+        self._members: PeerEventHandler | None = None
+        self._services: RequestDispatcher | None = None  # set while the endpoint is open
+        self._windows: ReceiveWindows | None = None  # the RDMA windows; set while the endpoint is open
+        self.answers: dict[int, Callable[[ReceivedMessage], bytes]] = {}  # by type, handlers that return their reply
+        self.later: dict[
+            int, Callable[[ReceivedMessage, Callable[[bytes], None]], None]
+        ] = {}  # handlers that reply later
         self.share: Callable[[Endpoint], None] | None = None  # gets the endpoint before its first arrival
         self.transfers: Callable[[], Mapping[tuple[NodeId, Process], int]] = dict  # outgoing snapshots, by lane
-        self._transfers: Mapping[tuple[NodeId, Process], int] = {}  # as the status shows them
+        self._transfers: Mapping[tuple[NodeId, Process], int] = {}  # the outgoing snapshots that the status shows
         self._boot = boot
         self._loop = loop
         self._metrics = metrics
@@ -77,22 +79,27 @@ class NodeLane:
     def tick(self) -> None:
         if self.endpoint is not None:
             self._maintain(self.endpoint)
-        elif self._wanted and time.monotonic() - self._failed_at > RETRY_S:
-            self._opening = self._loop.run_in_executor(None, _imported)
-            self._opening.add_done_callback(self._imported)
+        elif self._should_open and time.monotonic() - self._failed_at > RETRY_S:
+            self._opening = self._loop.run_in_executor(None, _import_libraries)
+            self._opening.add_done_callback(self._open_after_import)
 
     def keep_alive(self, write: Callable[[], None]) -> None:
-        """See Endpoint.keep_alive."""
+        """Keeps the connections open while the process is busy; see Endpoint.keep_alive."""
         if self.endpoint is not None:
             self.endpoint.keep_alive(write)
 
-    def join(self, members: Members) -> None:
+    def shortest_round_trip_us(self) -> int | None:
+        """Returns QUIC's estimate for the nearest peer, or None if there is none."""
+        paths = self.endpoint.paths() if self.endpoint is not None else []
+        return min((round(path.rtt_s * 1e6) for path in paths if path.rtt_s), default=None)
+
+    def join(self, members: PeerEventHandler) -> None:
         """Passes the lane's one-way messages and peer events to `members` from now on."""
         self._members = members
         if self.endpoint is not None:
             self._connect(members, self.endpoint)
 
-    def _connect(self, members: Members, endpoint: Endpoint) -> None:
+    def _connect(self, members: PeerEventHandler, endpoint: Endpoint) -> None:
         from nodedb_node.transport.interface import PeerUp
 
         assert self._services is not None, "made with the endpoint"
@@ -111,7 +118,7 @@ class NodeLane:
             self.endpoint.hub.drain()
 
     @property
-    def _wanted(self) -> bool:
+    def _should_open(self) -> bool:
         return not self._draining and self._opening is None and self._boot.lane_fd >= 0
 
     @property
@@ -126,7 +133,7 @@ class NodeLane:
             self.endpoint.close()
             self.endpoint = None
 
-    def _imported(self, done: asyncio.Future[None]) -> None:
+    def _open_after_import(self, done: asyncio.Future[None]) -> None:
         """Opens the lane after the import thread has finished, if the credentials exist by now."""
         self._opening = None
         try:
@@ -139,17 +146,17 @@ class NodeLane:
             log.error("the lane cannot be opened; tried again soon", why=error)
 
     def _open(self) -> None:
-        from nodedb_node.native.udp import ALL, ERRQUEUE, Udp
-        from nodedb_node.rpc.hello import Local
+        from nodedb_node.native.udp import ALL, ERRQUEUE, UdpSocket
+        from nodedb_node.rpc.hello import LocalIdentity
         from nodedb_node.transport.quic import Endpoint
-        from nodedb_node.transport.services import Services
+        from nodedb_node.transport.services import RequestDispatcher
 
         boot = self._boot
         if self.credentials is None:
-            self.credentials = _credentials(boot)
+            self.credentials = _load_credentials(boot)
         if not self.credentials.insecure and not self.credentials.reload():
             return
-        local = Local(
+        local = LocalIdentity(
             cluster_id=ClusterId(boot.cluster_id),
             node_id=NodeId(boot.node_id),
             generation=boot.life,
@@ -158,14 +165,14 @@ class NodeLane:
             cluster_epoch=boot.cluster.lane_epoch if boot.cluster else FIRST_EPOCH,
             software=__version__,
         )
-        services = Services()
+        services = RequestDispatcher()
         services.changed = self._on_peer
         services.answers = self.answers
         services.later = self.later
         self._answer_rdma(services)
         sock = socket.socket(fileno=os.dup(boot.lane_fd))
         sock.setblocking(False)
-        udp = Udp(sock, boot.config.peers.socket_bytes, ALL if boot.config.peers.gso else ERRQUEUE)
+        udp = UdpSocket(sock, boot.config.peers.socket_bytes, ALL if boot.config.peers.gso else ERRQUEUE)
         self.endpoint = Endpoint(self._loop, udp, self.credentials, local, services)
         services.transport = self.endpoint.hub
         self._services = services
@@ -173,15 +180,15 @@ class NodeLane:
             self._connect(self._members, self.endpoint)
         carrier, insecure = self.endpoint.carrier.name, self.credentials.insecure
         log.info("lane open", port=udp.address[1], carrier=carrier, features=udp.stats().features, insecure=insecure)
-        self._publish(self.endpoint)
+        self._publish_status(self.endpoint)
 
-    def _answer_rdma(self, services: Services) -> None:
+    def _answer_rdma(self, services: RequestDispatcher) -> None:
         from nodedb_node.rpc.messages import Type
         from nodedb_node.transport.rdma.devices import Devices
-        from nodedb_node.transport.rdma.windows import Windows
+        from nodedb_node.transport.rdma.windows import ReceiveWindows
 
-        devices = Devices.of(self._boot.config, self._boot.announced)
-        self._windows = Windows(devices.open, self._loop, self._metrics, secrets.token_bytes, services.on_frame)
+        devices = Devices.of(self._boot.config, self._boot.announced_host)
+        self._windows = ReceiveWindows(devices.open, self._loop, self._metrics, secrets.token_bytes, services.on_frame)
         self.answers[Type.RDMA] = self._windows.answer
 
     def _on_peer(self, event: Any) -> None:
@@ -220,15 +227,15 @@ class NodeLane:
         transfers = self.transfers()
         if self._stale or transfers != self._transfers:
             self._stale, self._transfers = False, transfers
-            self._publish(endpoint)
+            self._publish_status(endpoint)
 
-    def _publish(self, endpoint: Endpoint) -> None:
+    def _publish_status(self, endpoint: Endpoint) -> None:
         from nodedb_node.transport import board
 
         host, port = endpoint.udp.address
         sizes = [way.datagram_bytes for way in endpoint.paths()]
         lanes = endpoint.hub.lanes()
-        shown = board.LaneBoard(
+        shown = board.TransportStatus(
             pid=os.getpid(),
             generation=self._boot.life,
             host=host,
@@ -238,7 +245,7 @@ class NodeLane:
             datagram_bytes=max(sizes, default=0),
             lanes=tuple(replace(one, transfers=self._transfers.get((one.peer, one.lane), 0)) for one in lanes),
         )
-        board.write(self._boot.board_fds[self._boot.process], shown)
+        board.publish_transport_status(self._boot.board_fds[self._boot.process], shown)
 
     def _copy_metrics(self, endpoint: Endpoint) -> None:
         """Copies the counters into shared memory, for control to read."""
@@ -257,7 +264,7 @@ class NodeLane:
         m.lane_bulk_bytes_in, m.lane_bulk_bytes_out = hub.bulk_bytes_in, hub.bulk_bytes_out
 
 
-def _imported() -> None:
+def _import_libraries() -> None:
     """Imports the lane's libraries. It runs in a thread, because that takes as long as the rest of a worker's start.
 
     The event loop competes with this thread for the GIL, so the switch interval is shortened meanwhile.
@@ -265,19 +272,19 @@ def _imported() -> None:
     interval = sys.getswitchinterval()
     sys.setswitchinterval(IMPORT_TURN_S)
     try:
-        with without_collection():
+        with without_garbage_collection():
             import nodedb_node.transport.board
             import nodedb_node.transport.rdma.devices
             import nodedb_node.transport.rdma.windows
             import nodedb_node.transport.services  # noqa: F401
-            from nodedb_node.transport.quic import best
+            from nodedb_node.transport.quic import fastest_carrier
 
-            best()
+            fastest_carrier()
     finally:
         sys.setswitchinterval(interval)
 
 
-def _credentials(boot: Boot) -> Credentials:
+def _load_credentials(boot: BootParams) -> Credentials:
     from nodedb_node.transport.credentials.files import CredentialFiles
     from nodedb_node.transport.credentials.live import InsecureCredentials, LiveCredentials
 

@@ -20,14 +20,14 @@ from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, Status, Unsupported
 from nodedb_node.rpc.verbs import RdmaError
 from nodedb_node.transport.credentials.verify import PeerIdentity
-from nodedb_node.transport.interface import Address, Answer, Arrival, Full, Message, PeerDown, PeerUp, Transport
-from nodedb_node.transport.quic import Credentials, tool_endpoint
+from nodedb_node.transport.interface import Address, Answer, Full, Message, PeerDown, PeerUp, ReceivedMessage, Transport
+from nodedb_node.transport.quic import Credentials, open_cli_endpoint
 from nodedb_node.transport.rdma import ping as rdma
 from nodedb_node.transport.rdma.channel import OpenPair
 
 CALL_MS = 2_000
 CHUNK_MS = 60_000
-WINDOW_CHUNKS = 8  # the same as for snapshots
+WINDOW_CHUNKS = 8  # unacknowledged chunks in flight, as for snapshots
 SETTLE_S = 0.25  # time for path MTU discovery
 BODY = bytes(100)
 
@@ -36,7 +36,7 @@ class Refused(Exception):
     """The measurement failed. The text is the peer's refusal, or the local reason."""
 
 
-class Report(Struct, frozen=True, kw_only=True):
+class PingReport(Struct, frozen=True, kw_only=True):
     """The results for one peer. Times are in µs, and a rate is None if it was not requested."""
 
     peer: NodeId
@@ -57,7 +57,7 @@ class Report(Struct, frozen=True, kw_only=True):
         return times[min(len(times) - 1, int(len(times) * share))]
 
 
-async def send_zeros(transport: Transport, peer: NodeId, lane: Process, size: int) -> None:
+async def send_throughput_test_data(transport: Transport, peer: NodeId, lane: Process, size: int) -> None:
     """Sends `size` bytes as a snapshot is sent: in chunks of the query class, with a window of unacknowledged ones.
     Raises Refused if a chunk is lost."""
     loop, chunk = asyncio.get_running_loop(), bytes(CHUNK_BYTES)
@@ -71,44 +71,44 @@ async def send_zeros(transport: Transport, peer: NodeId, lane: Process, size: in
             ):
                 raise Refused(full.why)
         elif not isinstance(end := await in_flight.popleft(), Unsupported):  # an older version acknowledges with that
-            _body_of(end)
+            _reply_body_or_raise(end)
 
 
 class Pinger:
-    """Measures one peer. Implements interface.Handlers."""
+    """Measures one peer. Implements interface.TransportHandlers."""
 
     def __init__(self, credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, address: Address) -> None:
         self._address = address
         self._up: asyncio.Future[PeerUp] = asyncio.get_running_loop().create_future()
-        self._endpoint = tool_endpoint(credentials, cluster_id, node_id, address.host, self)
+        self._endpoint = open_cli_endpoint(credentials, cluster_id, node_id, address.host, self)
         self._hub = self._endpoint.hub
 
-    def on_frame(self, arrival: Arrival) -> None:
+    def on_frame(self, arrival: ReceivedMessage) -> None:
         """Ignores the message, as a tool expects none."""
 
     def on_peer(self, event: PeerUp | PeerDown) -> None:
         if isinstance(event, PeerUp) and not self._up.done():
             self._up.set_result(event)
 
-    async def run(self, count: int, bulk_bytes: int, within_s: float, open_pair: OpenPair | None = None) -> Report:
+    async def run(self, count: int, bulk_bytes: int, within_s: float, open_pair: OpenPair | None = None) -> PingReport:
         """Connects and measures, including RDMA if `open_pair` is given. Raises Refused if there is no session in time,
         or if it ends early."""
         try:
             began = time.perf_counter()
             self._hub.add_peer(ANYONE, ANY_LANE, self._address)
-            up = await self._session(within_s)
+            up = await self._wait_for_session(within_s)
             connect_us = (time.perf_counter() - began) * 1e6
             self._hub.add_peer(up.peer, up.lane, self._address)
             self._hub.forget(ANYONE)
             await asyncio.sleep(SETTLE_S)
-            times = [await self._round_trip(up) for _ in range(count)]
-            rate = await self._bulk(up, bulk_bytes) if bulk_bytes else None
-            report = self._report(up, connect_us, times, rate)
+            times = [await self._measure_round_trip(up) for _ in range(count)]
+            rate = await self._measure_throughput(up, bulk_bytes) if bulk_bytes else None
+            report = self._build_report(up, connect_us, times, rate)
             return await self._with_rdma(report, up, open_pair, bulk_bytes) if open_pair else report
         finally:
             self._endpoint.close()
 
-    async def _session(self, within_s: float) -> PeerUp:
+    async def _wait_for_session(self, within_s: float) -> PeerUp:
         """Waits for the session. Network errors are retried, but a refusal is final."""
         end = time.monotonic() + within_s
         while not self._up.done():
@@ -118,9 +118,9 @@ class Pinger:
             await asyncio.wait([self._up], timeout=0.02)
         return self._up.result()
 
-    async def _round_trip(self, up: PeerUp) -> float:
+    async def _measure_round_trip(self, up: PeerUp) -> float:
         began = time.perf_counter()
-        _body_of(await self._call(up, Type.ECHO, BODY))
+        _reply_body_or_raise(await self._call(up, Type.ECHO, BODY))
         return (time.perf_counter() - began) * 1e6
 
     async def _call(self, up: PeerUp, type_: Type, body: bytes) -> Answer | AnyStatus | Full:
@@ -128,24 +128,24 @@ class Pinger:
         taken = self._hub.call(up.peer, up.lane, Kind.QUERY, Message(type_, body), CALL_MS, done.set_result)
         return taken if isinstance(taken, Full) else await done
 
-    async def _with_rdma(self, report: Report, up: PeerUp, open_pair: OpenPair, size: int) -> Report:
+    async def _with_rdma(self, report: PingReport, up: PeerUp, open_pair: OpenPair, size: int) -> PingReport:
         try:
-            rate = await rdma.measure(open_pair, partial(self._call, up, Type.RDMA), max(1, size))
+            rate = await rdma.measure_throughput(open_pair, partial(self._call, up, Type.RDMA), max(1, size))
         except RdmaError as error:
             return structs.replace(report, rdma_failure=f"{error}; {error.advice}" if error.advice else str(error))
         return structs.replace(report, rdma_bytes_per_s=rate)
 
-    async def _bulk(self, up: PeerUp, size: int) -> float:
+    async def _measure_throughput(self, up: PeerUp, size: int) -> float:
         began = time.perf_counter()
-        await send_zeros(self._hub, up.peer, up.lane, size)
+        await send_throughput_test_data(self._hub, up.peer, up.lane, size)
         return size / (time.perf_counter() - began)
 
-    def _report(self, up: PeerUp, connect_us: float, times: list[float], rate: float | None) -> Report:
+    def _build_report(self, up: PeerUp, connect_us: float, times: list[float], rate: float | None) -> PingReport:
         conn = self._endpoint.connection(up.peer, up.lane)
         session = self._hub.sessions.by_link.get(conn.link) if conn is not None else None
         if conn is None or session is None:
             raise Refused("the session ended before everything was measured")
-        return Report(
+        return PingReport(
             peer=up.peer,
             lane=up.lane,
             generation=up.generation,
@@ -159,7 +159,7 @@ class Pinger:
         )
 
 
-def _body_of(end: Answer | AnyStatus | Full) -> bytes:
+def _reply_body_or_raise(end: Answer | AnyStatus | Full) -> bytes:
     if isinstance(end, Full):
         raise Refused(end.why)
     if isinstance(end, Status):

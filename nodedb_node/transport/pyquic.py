@@ -1,4 +1,4 @@
-"""Implements carrier.Carrier on aioquic, for systems without ngtcp2. Does I/O: datagrams and the clock.
+"""Implements carrier.QuicBackend on aioquic, for systems without ngtcp2. Does I/O: datagrams and the clock.
 
 It is pinned to VERSION, because LaneConnection uses private attributes: to request client certificates, to limit the
 streams, and to derive reset tokens that survive a restart. `missing()` checks that these exist. Session tickets and
@@ -34,11 +34,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from nodedb_node import log
 from nodedb_node.config import MIB
-from nodedb_node.native.udp import Udp
+from nodedb_node.native.udp import UdpSocket
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.hello import ALPN
-from nodedb_node.transport.carrier import CarrierStats, NetworkPath, Owner
-from nodedb_node.transport.credentials.live import Own
+from nodedb_node.transport.carrier import CarrierStats, NetworkPath, QuicEventHandler
+from nodedb_node.transport.credentials.live import OwnCertificate
 
 VERSION = "1.7.2"
 CID_BYTES = 8
@@ -81,7 +81,7 @@ class LaneConnection(QuicConnection):
 
     @property
     def ended(self) -> bool:
-        """Closing, or closed: nothing is sent any more."""
+        """Whether the connection is closing or closed, so that nothing more is sent."""
         return self._state in ENDED
 
     @property
@@ -101,15 +101,15 @@ class LaneConnection(QuicConnection):
         chain = [self.tls._peer_certificate, *self.tls._peer_certificate_chain]
         return [certificate.public_bytes(Encoding.DER) for certificate in chain]
 
-    def stream_of(self, kind: Kind) -> int:
+    def stream_id_for_traffic_class(self, kind: Kind) -> int:
         return (2 if self._is_client else 3) + 4 * kind
 
-    def kind_of(self, stream: int) -> Kind | None:
+    def traffic_class_of_stream(self, stream: int) -> Kind | None:
         """Returns the traffic class of a peer's stream, or None if the stream is not allowed."""
         return Kind(stream // 4) if stream % 4 == (3 if self._is_client else 2) and stream // 4 < STREAMS else None
 
     def backlog(self, kind: Kind) -> int:
-        stream = self._streams.get(self.stream_of(kind))
+        stream = self._streams.get(self.stream_id_for_traffic_class(kind))
         return 0 if stream is None else len(stream.sender._buffer)
 
     def rtt_s(self) -> float:
@@ -147,7 +147,7 @@ class Conn:
         self.over = False  # the owner knows that the connection has ended
         self.cids: set[bytes] = set()
         self.heard = 0.0
-        self.due = float("inf")  # when its _timer() has something to do
+        self.due = float("inf")  # when the connection's next timer expires
         self.until = self.ping_at = float("inf")
         self.suspect = 0.0  # when ICMP last reported the peer's port as unreachable
         self.closing: list[bytes] = []
@@ -155,33 +155,37 @@ class Conn:
 
 
 class PyQuic:
-    """One socket and its connections."""
+    """A QUIC carrier on aioquic, with one UDP socket and its connections."""
 
     name = "aioquic"
 
-    def __init__(self, udp: Udp, reset_key: bytes, owner: Owner) -> None:
+    def __init__(self, udp: UdpSocket, reset_key: bytes, owner: QuicEventHandler) -> None:
         self._udp = udp
         self._reset_key = reset_key
         self._owner = owner
-        self._own: Own | None = None
+        self._own: OwnCertificate | None = None
         self._demand = True
+        self._idle_s = IDLE_S
         self._last = 0
         self._conns: dict[int, Conn] = {}
         self._by_cid: dict[bytes, Conn] = {}
         self._touched: dict[int, Conn] = {}
-        self._tells = True  # False within receive()
+        self._tells = True  # False within receive(), which keeps events for later
         self._untold: list[Callable[[], None]] = []  # events that receive() has kept for the next read()
         self._strangers: deque[tuple[bytes, tuple[str, int]]] = deque()  # initial packets that wait for a handshake
         self._stats = CarrierStats()
         self._resets_at = 0.0
 
-    def show(self, own: Own, demand: bool) -> None:
+    def set_peer_timeout(self, seconds: float) -> None:
+        self._idle_s = seconds
+
+    def set_certificate(self, own: OwnCertificate, demand: bool) -> None:
         self._own, self._demand = own, demand
 
     def dial(self, address: tuple[str, int]) -> int:
         now = time.monotonic()
         quic = LaneConnection(self._configuration(True), self._reset_token, False)
-        conn = self._add(quic, address, True, quic.host_cid)
+        conn = self._add_connection(quic, address, True, quic.host_cid)
         conn.until = now + DIAL_S
         quic.connect(address, now)
         return conn.number
@@ -189,13 +193,13 @@ class PyQuic:
     def admit(self, conn: int) -> None:
         """Does nothing, because events are delivered in order and on_open precedes all data."""
 
-    def quiet(self, conn: int, quiet: bool) -> None:
+    def set_slow_keepalive(self, conn: int, quiet: bool) -> None:
         """Does nothing, because IDLE_S is too short for rare keep-alives."""
 
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         found = self._conns.get(conn)
         if found is not None and not found.quic.ended:
-            found.quic.send_stream_data(found.quic.stream_of(kind), b"".join(pieces))
+            found.quic.send_stream_data(found.quic.stream_id_for_traffic_class(kind), b"".join(pieces))
             self._touched[conn] = found
 
     def backlog(self, conn: int, kind: Kind) -> int:
@@ -213,13 +217,13 @@ class PyQuic:
             self._transmit(found, time.monotonic())
             self._touched[conn] = found
         else:
-            self._drop(found)
+            self._drop_connection(found)
 
     def table(self) -> Any:
         """Returns None, because this carrier has no C interface."""
         return None
 
-    def tell(self, events: Any, count: int) -> None:
+    def deliver_events(self, events: Any, count: int) -> None:
         raise AssertionError("nobody reads beside this")
 
     def read(self) -> None:
@@ -228,39 +232,39 @@ class PyQuic:
             tell()
         self._receive_datagrams()
         for conn in list(self._touched.values()):
-            self._tell(conn)
+            self._dispatch_events(conn)
 
     def receive(self) -> None:
         self._tells = False
         self._receive_datagrams()
         self._tells = True
-        self._untold += [partial(self._tell, conn) for conn in self._touched.values()]
+        self._untold += [partial(self._dispatch_events, conn) for conn in self._touched.values()]
 
     def _receive_datagrams(self) -> None:
         now = time.monotonic()
         for _ in range(READS_TURN):  # existing connections are served before any new handshake
             received = self._udp.receive()
             for data, addr in received:
-                conn = self._route(data, addr, now)
+                conn = self._route_datagram(data, addr, now)
                 if conn is not None:
-                    self._feed(conn, data, addr, now)
+                    self._feed_datagram(conn, data, addr, now)
             if not received:
                 break
         for _ in range(min(HANDSHAKES_TURN, len(self._strangers))):
             data, addr = self._strangers.popleft()
-            conn = self._by_cid.get(_long_cid(data)) or self._accept(data, addr, now)
+            conn = self._by_cid.get(_long_header_connection_id(data)) or self._accept(data, addr, now)
             if conn is not None:
-                self._feed(conn, data, addr, now)
+                self._feed_datagram(conn, data, addr, now)
         for addr in self._udp.unreachable():
-            self._unreachable(addr, now)
+            self._on_port_unreachable(addr, now)
         for conn in [conn for conn in self._conns.values() if conn.due <= now]:
-            self._timer(conn, now)
+            self._run_timers(conn, now)
 
     def send(self) -> float:
         now = time.monotonic()
         for conn in list(self._touched.values()):
             self._transmit(conn, now)
-            conn.due = _due(conn)
+            conn.due = _next_deadline(conn)
         self._touched.clear()
         return 0.0 if self._strangers else min((conn.due for conn in self._conns.values()), default=float("inf"))
 
@@ -286,7 +290,7 @@ class PyQuic:
         return QuicConfiguration(
             alpn_protocols=[ALPN],
             connection_id_length=CID_BYTES,
-            idle_timeout=IDLE_S,
+            idle_timeout=self._idle_s,
             is_client=is_client,
             max_data=CONNECTION_WINDOW,
             max_datagram_frame_size=65535,  # accepts and discards the MTU probes of ngtcp2.py
@@ -298,27 +302,27 @@ class PyQuic:
             verify_mode=ssl.CERT_NONE,
         )
 
-    def _add(self, quic: LaneConnection, addr: tuple[str, int], dialled: bool, cid: bytes) -> Conn:
+    def _add_connection(self, quic: LaneConnection, addr: tuple[str, int], dialled: bool, cid: bytes) -> Conn:
         assert self._own is not None
         self._last += 1
         conn = self._conns[self._last] = Conn(self._last, quic, addr, dialled, self._own.certificate)
-        self._name(conn, cid)
+        self._register_connection_id(conn, cid)
         self._touched[conn.number] = conn
         return conn
 
-    def _name(self, conn: Conn, cid: bytes) -> None:
+    def _register_connection_id(self, conn: Conn, cid: bytes) -> None:
         conn.cids.add(cid)
         self._by_cid[cid] = conn
 
-    def _drop(self, conn: Conn) -> None:
+    def _drop_connection(self, conn: Conn) -> None:
         self._conns.pop(conn.number, None)
         self._touched.pop(conn.number, None)
         for cid in conn.cids:
             self._by_cid.pop(cid, None)
 
-    def _lost(self, conn: Conn, code: int | None, text: str) -> None:
+    def _on_connection_lost(self, conn: Conn, code: int | None, text: str) -> None:
         """Drops the connection, and notifies the owner if it knows of it."""
-        self._drop(conn)
+        self._drop_connection(conn)
         if not conn.over and (conn.dialled or conn.done):
             conn.over = True
             if self._tells:
@@ -326,7 +330,7 @@ class PyQuic:
             else:
                 self._untold.append(partial(self._owner.on_closed, conn.number, code, text))
 
-    def _feed(self, conn: Conn, data: bytes, addr: tuple[str, int], now: float) -> None:
+    def _feed_datagram(self, conn: Conn, data: bytes, addr: tuple[str, int], now: float) -> None:
         if conn.closing:
             if conn.repeats < CLOSE_REPEATS:
                 conn.repeats += 1
@@ -340,13 +344,13 @@ class PyQuic:
             conn.quic.receive_datagram(data, addr, now)
         except Exception as error:  # noqa: BLE001 - whatever a peer's bytes do to the library ends that peer only
             log.exception("a connection failed", peer=f"{addr[0]}:{addr[1]}", error=error)
-            self._lost(conn, None, "the connection failed")
+            self._on_connection_lost(conn, None, "the connection failed")
 
-    def _timer(self, conn: Conn, now: float) -> None:
+    def _run_timers(self, conn: Conn, now: float) -> None:
         self._touched[conn.number] = conn
         if now >= conn.until:
             self._stats.handshakes_late += not conn.closing
-            self._lost(conn, None, "nothing was heard")
+            self._on_connection_lost(conn, None, "nothing was heard")
             return
         at = conn.quic.get_timer()
         if at is not None and at <= now:
@@ -375,11 +379,11 @@ class PyQuic:
 
     # ---- events ----
 
-    def _tell(self, conn: Conn) -> None:
+    def _dispatch_events(self, conn: Conn) -> None:
         while (event := conn.quic.next_event()) is not None:
             match event:
                 case events.ConnectionIdIssued():
-                    self._name(conn, event.connection_id)
+                    self._register_connection_id(conn, event.connection_id)
                 case events.ConnectionIdRetired():
                     self._by_cid.pop(event.connection_id, None)
                     conn.cids.discard(event.connection_id)
@@ -387,11 +391,11 @@ class PyQuic:
                     application = event.frame_type is None
                     text = event.reason_phrase or f"QUIC error {event.error_code:#x}"
                     text = "nothing was heard" if text == "Idle timeout" else text
-                    self._lost(conn, event.error_code if application else None, text[:200])
+                    self._on_connection_lost(conn, event.error_code if application else None, text[:200])
                 case _ if conn.over:
                     continue
                 case events.StreamDataReceived():
-                    kind = conn.quic.kind_of(event.stream_id)
+                    kind = conn.quic.traffic_class_of_stream(event.stream_id)
                     if kind is None or event.end_stream:
                         self._owner.on_flood(conn.number)
                     else:
@@ -407,12 +411,12 @@ class PyQuic:
         self._stats.handshakes += 1
         conn.done, conn.until = True, float("inf")
         for kind in Kind:  # open them in order: aioquic treats a skipped stream as finished
-            conn.quic.send_stream_data(conn.quic.stream_of(kind), b"")
+            conn.quic.send_stream_data(conn.quic.stream_id_for_traffic_class(kind), b"")
         self._owner.on_open(conn.number, conn.quic.peer_chain(), not conn.dialled, conn.shown)
 
     # ---- routing datagrams ----
 
-    def _route(self, data: bytes, addr: tuple[str, int], now: float) -> Conn | None:
+    def _route_datagram(self, data: bytes, addr: tuple[str, int], now: float) -> Conn | None:
         if len(data) < 1 + CID_BYTES:
             return None
         if not data[0] & 0x80:
@@ -420,7 +424,7 @@ class PyQuic:
             if conn is None:
                 self._on_unknown_connection(data, addr, now)
             return conn
-        conn = self._by_cid.get(_long_cid(data))
+        conn = self._by_cid.get(_long_header_connection_id(data))
         if conn is None:
             self._stats.strangers += 1
             if len(data) >= SMALLEST_MAX_DATAGRAM_SIZE and len(self._strangers) < HANDSHAKES_MAX:
@@ -448,9 +452,9 @@ class PyQuic:
         if header.packet_type != QuicPacketType.INITIAL:
             return None
         quic = LaneConnection(config, self._reset_token, self._demand, header.destination_cid)
-        conn = self._add(quic, addr, False, header.destination_cid)
+        conn = self._add_connection(quic, addr, False, header.destination_cid)
         conn.until = now + HANDSHAKE_S
-        self._name(conn, quic.host_cid)
+        self._register_connection_id(conn, quic.host_cid)
         return conn
 
     def _on_unknown_connection(self, data: bytes, addr: tuple[str, int], now: float) -> None:
@@ -460,7 +464,7 @@ class PyQuic:
         for conn in list(self._conns.values()):
             if conn.addr == addr and conn.dialled and conn.done and conn.quic.peer_reset_token == data[-16:]:
                 self._stats.resets_in += 1
-                self._lost(conn, None, "the peer has started anew")
+                self._on_connection_lost(conn, None, "the peer has started anew")
                 return
         if len(data) < RESET_ANSWERS_MIN or now < self._resets_at:
             return
@@ -473,25 +477,25 @@ class PyQuic:
     def _reset_token(self, cid: bytes) -> bytes:
         return hmac.digest(self._reset_key, cid, hashlib.sha256)[:16]
 
-    def _unreachable(self, addr: tuple[str, int], now: float) -> None:
+    def _on_port_unreachable(self, addr: tuple[str, int], now: float) -> None:
         """Handles ICMP "port unreachable". A dial fails at once. An established connection is pinged, and ends only if
         the error repeats without a response, because ICMP can be forged."""
         for conn in [conn for conn in self._conns.values() if conn.addr == addr and not conn.over]:
             if not conn.done or (conn.suspect > conn.heard and now - conn.suspect >= SUSPECT_S):
-                self._lost(conn, None, "nobody listens there")
+                self._on_connection_lost(conn, None, "nobody listens there")
             elif not conn.quic.ended and conn.suspect <= conn.heard:
                 conn.suspect, conn.ping_at = now, now + SUSPECT_S
                 conn.quic.send_ping(0)
                 self._touched[conn.number] = conn
 
 
-def _due(conn: Conn) -> float:
+def _next_deadline(conn: Conn) -> float:
     at = conn.quic.get_timer()
     ping_at = conn.ping_at if conn.done and not conn.quic.ended else float("inf")
     return min(conn.until, ping_at, float("inf") if at is None else at)
 
 
-def _long_cid(data: bytes) -> bytes:
+def _long_header_connection_id(data: bytes) -> bytes:
     """Returns the destination connection id of a packet with a long header (RFC 9000, 17.2)."""
     return data[6 : 6 + data[5]]
 
@@ -502,7 +506,7 @@ RELIED_ON = (
 )
 
 
-def missing() -> list[str]:
+def missing_aioquic_attributes() -> list[str]:
     """Returns the private attributes that this module needs and the installed aioquic lacks."""
     lacks = [] if aioquic.__version__ == VERSION else [f"version {VERSION}, found {aioquic.__version__}"]
     made = QuicConnection(configuration=QuicConfiguration(is_client=True))

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 
 from nodedb_node.config import KIB, MIB
 from nodedb_node.ids import NodeId, Process
-from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, Frame, Kind, encoded_bytes
+from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, Frame, Kind, encoded_size
 from nodedb_node.rpc.status import AnyStatus, DeadlineExceeded, OutcomeUnknown
 from nodedb_node.transport.interface import Done
 
@@ -45,10 +45,10 @@ class QueuedFrame:
         self.frame = frame
         self.number = number
         self.deadline_us = deadline_us
-        self.size = encoded_bytes(frame)
+        self.size = encoded_size(frame)
 
 
-class ClassQueue:
+class TrafficClassQueue:
     """A FIFO queue of frames, bounded in bytes."""
 
     def __init__(self, kind: Kind) -> None:
@@ -92,7 +92,7 @@ class ClassQueue:
         self.bytes = sum(waiting.size for waiting in kept)
 
 
-class Call:
+class PendingCall:
     """An outgoing request. `link` is its connection, or 0 while it is queued. `sent_us` is 0 until it is first sent."""
 
     __slots__ = ("again", "deadline_us", "done", "frame", "lane", "link", "number", "peer", "sent_us")
@@ -110,19 +110,19 @@ class Call:
         self.link = 0
         self.sent_us = 0
 
-    def unanswered(self, why: str) -> AnyStatus:
+    def status_without_reply(self, why: str) -> AnyStatus:
         """Returns the status of a call that gets no answer. One that was ever sent may have been executed."""
         return OutcomeUnknown(why) if self.sent_us else DeadlineExceeded()
 
 
-class Calls:
+class PendingCalls:
     """The pending calls of a process. Numbers are never reused, so (generation, number) identifies a call
     permanently."""
 
     def __init__(self) -> None:
-        self._open: dict[int, Call] = {}
+        self._open: dict[int, PendingCall] = {}
         # An index for drains, which check for remaining calls after each reply.
-        self._by_link: dict[int, set[Call]] = {}
+        self._by_link: dict[int, set[PendingCall]] = {}
         self._deadlines: list[tuple[int, int]] = []
         self._last = 0
 
@@ -133,15 +133,15 @@ class Calls:
         self._last += 1
         return self._last
 
-    def add(self, call: Call) -> None:
+    def add(self, call: PendingCall) -> None:
         assert len(self._open) < CALLS_MAX
         self._open[call.number] = call
         heapq.heappush(self._deadlines, (call.deadline_us, call.number))
 
-    def get(self, number: int) -> Call | None:
+    def get(self, number: int) -> PendingCall | None:
         return self._open.get(number)
 
-    def end(self, number: int) -> Call | None:
+    def end(self, number: int) -> PendingCall | None:
         """Removes and returns the call, or None if it has already ended."""
         call = self._take(number)
         if len(self._deadlines) > 64 and len(self._deadlines) > 4 * len(self._open):
@@ -149,7 +149,7 @@ class Calls:
             heapq.heapify(self._deadlines)
         return call
 
-    def expired(self, now_us: int) -> list[Call]:
+    def expired(self, now_us: int) -> list[PendingCall]:
         """Removes and returns the calls whose deadlines have passed."""
         found = []
         while self._deadlines and self._deadlines[0][0] <= now_us:
@@ -163,27 +163,27 @@ class Calls:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
-    def assign(self, call: Call, link: int) -> None:
+    def assign_to_link(self, call: PendingCall, link: int) -> None:
         """Records that the call was sent on this link, or that it is queued again (0)."""
-        self._unassign(call)
+        self._detach_from_link(call)
         call.link = link
         if link:
             self._by_link.setdefault(link, set()).add(call)
 
-    def on_link(self, link: int) -> Collection[Call]:
+    def on_link(self, link: int) -> Collection[PendingCall]:
         """Returns the pending calls that were sent on this link."""
         return self._by_link.get(link, ())
 
-    def to(self, peer: NodeId) -> list[Call]:
+    def calls_to_peer(self, peer: NodeId) -> list[PendingCall]:
         return [call for call in self._open.values() if call.peer == peer]
 
-    def _take(self, number: int) -> Call | None:
+    def _take(self, number: int) -> PendingCall | None:
         call = self._open.pop(number, None)
         if call is not None:
-            self._unassign(call)
+            self._detach_from_link(call)
         return call
 
-    def _unassign(self, call: Call) -> None:
+    def _detach_from_link(self, call: PendingCall) -> None:
         given = self._by_link.get(call.link)
         if given is not None:
             given.discard(call)

@@ -21,17 +21,17 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.config import MIB
 from nodedb_node.ids import ClusterId, NodeId, Process
-from nodedb_node.lograte import LineRate
-from nodedb_node.native.udp import Udp, bound
+from nodedb_node.lograte import LogRateLimiter
+from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import ANY_LANE, Local, Why
-from nodedb_node.transport.carrier import Carrier, NetworkPath, Owner
-from nodedb_node.transport.credentials.live import Own
-from nodedb_node.transport.credentials.reasons import Reason, Refusal
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity
-from nodedb_node.transport.hub import Hub
-from nodedb_node.transport.interface import Address, Handlers
-from nodedb_node.transport.names import Names
+from nodedb_node.rpc.hello import ANY_LANE, CloseReason, LocalIdentity
+from nodedb_node.transport.carrier import NetworkPath, QuicBackend, QuicEventHandler
+from nodedb_node.transport.credentials.live import OwnCertificate
+from nodedb_node.transport.credentials.reasons import Refusal, RefusalReason
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity
+from nodedb_node.transport.hub import PeerTransport
+from nodedb_node.transport.interface import Address, TransportHandlers
+from nodedb_node.transport.names import HostResolver
 
 monotonic = time.monotonic
 REFUSED_LINE, JOINING_LINE = 0, 1  # keys for rate limiting, so that unknown peers cannot flood the log
@@ -40,29 +40,29 @@ NEWCOMERS_MAX = 256
 OTHER_CA_ADVICE = "a node from before a recovery must join again, with an empty data directory"
 NEVER = float("inf")
 NEVER_NS = 2**64 - 1
-CODES = {why.value: why for why in Why}
+CODES = {why.value: why for why in CloseReason}
 
-WHY_OF_REASON: dict[Reason, Why] = {
-    Reason.NO_CERTIFICATE: Why.NO_CERTIFICATE,
-    Reason.OTHER_CLUSTER: Why.CLUSTER_MISMATCH,
-    Reason.REMOVED_NODE: Why.REMOVED,
-    Reason.UNKNOWN_NODE: Why.NOT_MEMBER,
+WHY_OF_REASON: dict[RefusalReason, CloseReason] = {
+    RefusalReason.NO_CERTIFICATE: CloseReason.NO_CERTIFICATE,
+    RefusalReason.OTHER_CLUSTER: CloseReason.CLUSTER_MISMATCH,
+    RefusalReason.REMOVED_NODE: CloseReason.REMOVED,
+    RefusalReason.UNKNOWN_NODE: CloseReason.NOT_MEMBER,
 }
 
 
-class Make(Protocol):
-    """A class that implements Carrier."""
+class CarrierFactory(Protocol):
+    """A class that implements QuicBackend."""
 
     name: str
 
-    def __call__(self, udp: Udp, reset_key: bytes, owner: Owner) -> Carrier: ...
+    def __call__(self, udp: UdpSocket, reset_key: bytes, owner: QuicEventHandler) -> QuicBackend: ...
 
 
 class Credentials(Protocol):
     """This process's certificate, and the verifier of its peers. Both may change at any time."""
 
-    def own(self) -> Own: ...
-    def judge(self, chain_der: Sequence[bytes], expected: Expected) -> PeerIdentity | Refusal: ...
+    def own(self) -> OwnCertificate: ...
+    def verify_peer_chain(self, chain_der: Sequence[bytes], expected: ExpectedPeer) -> PeerIdentity | Refusal: ...
 
     @property
     def insecure(self) -> bool:
@@ -91,7 +91,7 @@ class Conn:
         self.until = NEVER  # when the peer's certificate expires, on the monotonic clock
 
 
-class Newcomers:
+class NewPeerTracker:
     """Remembers when each peer was first seen that has a valid certificate of this cluster, but is no known member."""
 
     def __init__(self) -> None:
@@ -105,16 +105,16 @@ class Newcomers:
 
 
 class Endpoint:
-    """The connections of one process; implements links.Links and carrier.Owner."""
+    """The connections of one process; implements links.ConnectionSet and carrier.QuicEventHandler."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        udp: Udp,
+        udp: UdpSocket,
         credentials: Credentials,
-        local: Local,
-        handlers: Handlers,
-        make: Make | None = None,
+        local: LocalIdentity,
+        handlers: TransportHandlers,
+        make: CarrierFactory | None = None,
     ) -> None:
         """`make` is the carrier's class. It defaults to the fastest one available."""
         self.udp = udp
@@ -130,18 +130,18 @@ class Endpoint:
         self._hub_due_us: int | None = None
         self._more = False  # the carrier needs another turn immediately
         self._unread = False  # keep_alive has received something, and a turn is queued for it
-        self._lines = LineRate()
-        self._newcomers = Newcomers()
+        self._lines = LogRateLimiter()
+        self._newcomers = NewPeerTracker()
         self._closed = False
         self._deferred: list[Callable[[], None]] = []
         self._on_datagram: Callable[[bytes, Address], None] | None = None
-        self._names = Names(loop, udp.address[0])
-        self.carrier = (make or best())(udp, credentials.reset_key(), self)
+        self._names = HostResolver(loop, udp.address[0])
+        self.carrier = (make or fastest_carrier())(udp, credentials.reset_key(), self)
         self.table: Any = self.carrier.table() or ffi.new("nd_carrier *")  # the carrier's functions, if they are in C
         self.table.timer, self.table.armed = lib.nd_timer_open(), NEVER_NS
         udp.watch(self.table.timer)
         self._present_certificate()
-        self.hub = Hub(local, self, handlers, now_us, random.random, self.schedule_turn)
+        self.hub = PeerTransport(local, self, handlers, now_us, random.random, self.schedule_turn)
         loop.add_reader(udp.fileno(), self.turn)
 
     def hand_over_polling(self) -> int:
@@ -154,23 +154,23 @@ class Endpoint:
 
     def listen(self, prefix: bytes, on_datagram: Callable[[bytes, Address], None]) -> None:
         """Shares the socket with another protocol, which gets all datagrams with this prefix, unauthenticated."""
-        self.udp.divert(prefix)
+        self.udp.divert_datagrams_with_prefix(prefix)
         self._on_datagram = on_datagram
 
     def send_datagram(self, address: Address, datagram: bytes) -> None:
         """Sends a datagram outside of any connection. It is dropped if the host cannot be resolved."""
 
-        def found(host: str, _: str) -> None:
+        def on_resolved(host: str, _: str) -> None:
             if host and not self._closed:
                 self.udp.send((host, address.port), datagram, len(datagram))
 
-        self._names.find(address.host, found)
+        self._names.find(address.host, on_resolved)
 
     def schedule_turn(self) -> None:
         """Schedules a turn, unless one is running or already scheduled."""
         if not (self._turn_queued or self._in_turn or self._closed):
             self._turn_queued = True
-            self._loop.call_soon(self._queued)
+            self._loop.call_soon(self._run_queued_turn)
 
     def defer(self, work: Callable[[], None]) -> None:
         """Runs `work` after this turn's arrivals and before it sends. Outside of a turn, it schedules it on the
@@ -202,11 +202,11 @@ class Endpoint:
         self._present_certificate()
         ended = 0
         for conn in self.connections() if not self._credentials.insecure else ():
-            found = self._credentials.judge(conn.chain, Expected(conn.expected))
+            found = self._credentials.verify_peer_chain(conn.chain, ExpectedPeer(conn.expected))
             if isinstance(found, Refusal):
                 ended += 1
                 log.warning("peer cut off", peer=self._address_text(conn.number), reason=found)
-                self._refuse(conn, Why.CERTIFICATE_CHANGED, str(found))
+                self._refuse_connection(conn, CloseReason.CERTIFICATE_CHANGED, str(found))
             else:
                 self._set_identity(conn, found)
         self.schedule_turn()
@@ -219,7 +219,7 @@ class Endpoint:
         current = self._credentials.own().certificate
         older = [conn for conn in self.connections() if conn.shown != current]
         for conn in older:
-            self.hub.sessions.replace(conn.link)
+            self.hub.sessions.retire_session_for_replacement(conn.link)
         self.schedule_turn()
         return len(older)
 
@@ -239,20 +239,20 @@ class Endpoint:
         """Returns the paths of all open connections."""
         return [self.path(conn) for conn in self.connections()]
 
-    # ---- links.Links ----
+    # ---- links.ConnectionSet ----
 
     def dial(self, link: int, address: Address, expected: NodeId) -> None:
-        def found(host: str, why: str) -> None:
+        def on_resolved(host: str, why: str) -> None:
             if self._closed:
                 return
             number = self.carrier.dial((host, address.port)) if host else 0
             if number:
-                self._add(Conn(number, link, expected or None))
+                self._add_connection(Conn(number, link, expected or None))
                 self.schedule_turn()
             else:
                 self._loop.call_soon(self._on_dial_failed, link, why or "no such address, or too many connections")
 
-        self._names.find(address.host, found)
+        self._names.find(address.host, on_resolved)
 
     def write(self, link: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         conn = self._by_link.get(link)
@@ -272,25 +272,25 @@ class Endpoint:
         conn = self._by_link.get(link)
         return 0 if conn is None else conn.number
 
-    def quiet(self, link: int, quiet: bool) -> None:
+    def set_slow_keepalive(self, link: int, quiet: bool) -> None:
         conn = self._by_link.get(link)
         if conn is not None:
-            self.carrier.quiet(conn.number, quiet)
+            self.carrier.set_slow_keepalive(conn.number, quiet)
             self.schedule_turn()
 
-    def end(self, link: int, why: Why, text: str) -> None:
+    def end(self, link: int, why: CloseReason, text: str) -> None:
         conn = self._by_link.get(link)
         if conn is not None:
-            self._forget(conn)
+            self._remove_connection(conn)
             self.carrier.end(conn.number, why.value, text)
             self.schedule_turn()
 
     # ---- turns ----
 
-    def _queued(self) -> None:
+    def _run_queued_turn(self) -> None:
         """Runs a scheduled turn to send what was written. It need not read, because the socket is polled."""
         if self._turn_queued:  # otherwise another turn has already done the work
-            self.turn(read=self._more or bool(lib.nd_carrier_late(self.table)))
+            self.turn(read=self._more or bool(lib.nd_carrier_timer_expired(self.table)))
 
     def turn(self, read: bool = True, told: tuple[Any, int] | None = None) -> None:
         """Receives, runs the hub, and sends. `told` has the events that C code has already read and not handled."""
@@ -300,11 +300,11 @@ class Endpoint:
         hub, now = self.hub, monotonic()
         try:
             if told is not None:
-                self.carrier.tell(*told)
+                self.carrier.deliver_events(*told)
             elif read:
                 self.carrier.read()
             if self._on_datagram is not None:
-                for datagram, source in self.udp.diverted():
+                for datagram, source in self.udp.take_diverted_datagrams():
                     self._on_datagram(datagram, Address(*source))
             if now >= self._timers_due:
                 self._run_timers(now)
@@ -323,8 +323,8 @@ class Endpoint:
         if hub.next_deadline_us() != self._hub_due_us:
             self._run_timers(now)
         if not self._closed:
-            self.table.own = _ns(self._timers_due)
-            lib.nd_carrier_arm(self.table, _ns(at))
+            self.table.own = _to_nanoseconds(self._timers_due)
+            lib.nd_carrier_arm_timer(self.table, _to_nanoseconds(at))
 
     def keep_alive(self, write: Callable[[], None]) -> None:
         """Keeps the connections open while the process is busy, also within a turn, and sends what `write` gives to the
@@ -348,7 +348,7 @@ class Endpoint:
         if now >= self._until:
             for conn in self.connections():
                 if conn.until <= now:
-                    self._refuse(conn, Why.CERTIFICATE_CHANGED, "the certificate has ended")
+                    self._refuse_connection(conn, CloseReason.CERTIFICATE_CHANGED, "the certificate has ended")
             self._until = min((conn.until for conn in self._conns.values()), default=NEVER)
         hub, clock_us = self.hub, now_us()
         due_us = hub.next_deadline_us()
@@ -359,7 +359,7 @@ class Endpoint:
         left = NEVER if due_us is None else max(0, due_us - clock_us) / 1e6
         self._timers_due = min(self._until, now + left)
 
-    # ---- carrier.Owner ----
+    # ---- carrier.QuicEventHandler ----
 
     def on_open(self, conn: int, chain: list[bytes], inbound: bool, shown: x509.Certificate) -> None:
         """Verifies the peer's certificate, and only then passes the connection to the hub."""
@@ -367,13 +367,13 @@ class Endpoint:
         if known is None and not inbound:
             return
         expected = None if known is None else known.expected
-        found = self._judge(chain, expected)
+        found = self._verify_chain(chain, expected)
         if isinstance(found, Refusal):
             self._refuse_certificate(conn, known, found)
             return
         if known is None:
             known = Conn(conn, self.hub.dialler.new_link(), None)
-            self._add(known)
+            self._add_connection(known)
         known.opened, known.chain, known.shown = True, chain, shown
         if found is not None:
             self._set_identity(known, found)
@@ -393,12 +393,12 @@ class Endpoint:
     def on_flood(self, conn: int) -> None:
         known = self._conns.get(conn)
         if known is not None:
-            self._refuse(known, Why.FLOOD, "a stream of no class, or one that ends or is reset")
+            self._refuse_connection(known, CloseReason.FLOOD, "a stream of no class, or one that ends or is reset")
 
     def on_closed(self, conn: int, code: int | None, text: str) -> None:
         known = self._conns.get(conn)
         if known is not None:
-            self._forget(known)
+            self._remove_connection(known)
             self.hub.sessions.on_closed(known.link, None if code is None else CODES.get(code), text)
 
     # ---- helpers ----
@@ -414,10 +414,12 @@ class Endpoint:
         self.schedule_turn()
 
     def _present_certificate(self) -> None:
-        self.carrier.show(self._credentials.own(), not self._credentials.insecure)
+        self.carrier.set_certificate(self._credentials.own(), not self._credentials.insecure)
 
-    def _judge(self, chain: list[bytes], expected: NodeId | None) -> PeerIdentity | Refusal | None:
-        return None if self._credentials.insecure else self._credentials.judge(chain, Expected(expected))
+    def _verify_chain(self, chain: list[bytes], expected: NodeId | None) -> PeerIdentity | Refusal | None:
+        return (
+            None if self._credentials.insecure else self._credentials.verify_peer_chain(chain, ExpectedPeer(expected))
+        )
 
     def _set_identity(self, conn: Conn, identity: PeerIdentity) -> None:
         conn.identity = identity
@@ -427,28 +429,32 @@ class Endpoint:
 
     def _refuse_certificate(self, number: int, known: Conn | None, refusal: Refusal) -> None:
         self.refused += 1
-        joining = refusal.reason is Reason.UNKNOWN_NODE and self._newcomers.is_recent(refusal.detail, monotonic())
+        joining = refusal.reason is RefusalReason.UNKNOWN_NODE and self._newcomers.is_recent(
+            refusal.detail, monotonic()
+        )
         unsaid = self._lines.take(JOINING_LINE if joining else REFUSED_LINE, now_us())
         if unsaid is not None:
             write, line = (log.info, "peer is not known as a member yet") if joining else (log.warning, "peer refused")
-            advice: dict[str, Any] = {"advice": OTHER_CA_ADVICE} if refusal.reason is Reason.OTHER_AUTHORITY else {}
+            advice: dict[str, Any] = (
+                {"advice": OTHER_CA_ADVICE} if refusal.reason is RefusalReason.OTHER_AUTHORITY else {}
+            )
             write(line, peer=self._address_text(number), reason=refusal, others_not_logged=unsaid, **advice)
-        why = WHY_OF_REASON.get(refusal.reason, Why.IDENTITY)
+        why = WHY_OF_REASON.get(refusal.reason, CloseReason.IDENTITY)
         if known is not None:
-            self._refuse(known, why, str(refusal))
+            self._refuse_connection(known, why, str(refusal))
         else:
             self.carrier.end(number, why.value, str(refusal))
 
-    def _refuse(self, conn: Conn, why: Why, text: str) -> None:
+    def _refuse_connection(self, conn: Conn, why: CloseReason, text: str) -> None:
         """Closes a connection that the hub knows, and reports that to the hub."""
-        self._forget(conn)
+        self._remove_connection(conn)
         self.carrier.end(conn.number, why.value, text)
         self.hub.sessions.on_closed(conn.link, None, text)
 
-    def _add(self, conn: Conn) -> None:
+    def _add_connection(self, conn: Conn) -> None:
         self._conns[conn.number] = self._by_link[conn.link] = conn
 
-    def _forget(self, conn: Conn) -> None:
+    def _remove_connection(self, conn: Conn) -> None:
         self._conns.pop(conn.number, None)
         self._by_link.pop(conn.link, None)
 
@@ -457,11 +463,11 @@ class Endpoint:
         return f"{host}:{port}"
 
 
-def tool_endpoint(
-    credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: Handlers
+def open_cli_endpoint(
+    credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: TransportHandlers
 ) -> Endpoint:
     """Opens an endpoint for a command-line tool. It uses the node's credentials without displacing its sessions."""
-    local = Local(
+    local = LocalIdentity(
         cluster_id=cluster_id,
         node_id=node_id,
         generation=wall_ms(),
@@ -469,11 +475,11 @@ def tool_endpoint(
         lane=ANY_LANE,
         software=__version__,
     )
-    udp = Udp(bound("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
+    udp = UdpSocket(bind_socket("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
     return Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
 
 
-def best() -> Make:
+def fastest_carrier() -> CarrierFactory:
     """Returns the ngtcp2 carrier if it was built, and otherwise the aioquic one."""
     try:
         from nodedb_node.transport.ngtcp2 import NativeQuic
@@ -484,6 +490,6 @@ def best() -> Make:
     return NativeQuic
 
 
-def _ns(at: float) -> int:
+def _to_nanoseconds(at: float) -> int:
     """Converts a time.monotonic() value to nanoseconds, for C."""
     return NEVER_NS if at == NEVER else int(at * 1e9)

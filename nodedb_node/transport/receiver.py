@@ -12,16 +12,16 @@ from msgspec.structs import astuple
 
 from nodedb_node.rpc import status
 from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, BadBytes, Flag, Frame, FrameError, Kind
-from nodedb_node.rpc.hello import Why
+from nodedb_node.rpc.hello import CloseReason
 from nodedb_node.rpc.messages import BULK_TYPES, Type
 from nodedb_node.rpc.status import AnyStatus, Internal, OutcomeUnknown, Overloaded
 from nodedb_node.transport import legacy_bulk
-from nodedb_node.transport.interface import Answer, Arrival, Handlers, Spoofed
-from nodedb_node.transport.lane import Lanes, Schedule, Stats
-from nodedb_node.transport.queues import FULL_RETRY_MS, REPLY_RESERVE_BYTES, Calls, QueuedFrame
-from nodedb_node.transport.session import Session, State
-from nodedb_node.transport.sessions import Sessions
-from nodedb_node.transport.writer import Writer
+from nodedb_node.transport.interface import Answer, ReceivedMessage, Spoofed, TransportHandlers
+from nodedb_node.transport.lane import FlushSchedule, PeerProcessTable, TransportStats
+from nodedb_node.transport.queues import FULL_RETRY_MS, REPLY_RESERVE_BYTES, PendingCalls, QueuedFrame
+from nodedb_node.transport.session import Session, SessionState
+from nodedb_node.transport.sessions import SessionManager
+from nodedb_node.transport.writer import FrameWriter
 
 # These are compared for every message, and plain numbers are faster than an Enum's members.
 REPLY, ONEWAY, ERROR, CANCEL = int(Flag.REPLY), int(Flag.ONEWAY), int(Flag.ERROR), int(Flag.CANCEL)
@@ -29,17 +29,17 @@ FAREWELL = int(Type.FAREWELL)
 REQUESTS_MAX = 4096  # unanswered requests of one session
 
 
-class Receiver:
+class FrameReceiver:
     def __init__(
         self,
-        handlers: Handlers,
+        handlers: TransportHandlers,
         now_us: Callable[[], int],
-        stats: Stats,
-        lanes: Lanes,
-        schedule: Schedule,
-        sessions: Sessions,
-        writer: Writer,
-        calls: Calls,
+        stats: TransportStats,
+        lanes: PeerProcessTable,
+        schedule: FlushSchedule,
+        sessions: SessionManager,
+        writer: FrameWriter,
+        calls: PendingCalls,
     ) -> None:
         self._handlers, self._now_us = handlers, now_us
         self._stats, self._lanes, self._schedule = stats, lanes, schedule
@@ -49,7 +49,7 @@ class Receiver:
     def on_data(self, link: int, kind: Kind, data: bytes) -> None:
         """Handles the next bytes of a stream. The buffer is valid only during the call."""
         session = self._sessions.by_link.get(link)
-        if session is None or session.state is State.CLOSED:
+        if session is None or session.state is SessionState.CLOSED:
             return
         self._stats.bytes_in += len(data)
         try:
@@ -58,16 +58,16 @@ class Receiver:
             else:
                 self._read_greeting(session, kind, data)
         except BadBytes as error:
-            self._sessions.close(session, Why.GARBLED, str(error), self._now_us())
+            self._sessions.close(session, CloseReason.GARBLED, str(error), self._now_us())
         except Spoofed as error:
-            self._sessions.close(session, Why.SPOOFED, str(error), self._now_us())
+            self._sessions.close(session, CloseReason.SPOOFED, str(error), self._now_us())
 
     def _read_greeting(self, session: Session, kind: Kind, data: bytes) -> None:
         if kind is not Kind.CONTROL:
-            self._sessions.greetings.keep(session.link, kind, data)
+            self._sessions.greetings.buffer_early_data(session.link, kind, data)
             return
         for frame in session.readers[Kind.CONTROL].feed(data, 1):
-            self._sessions.greet(session, frame)
+            self._sessions.handle_greeting(session, frame)
         if session.greeted:
             self._read(session, Kind.CONTROL, b"")
             for early_kind, part in self._sessions.greetings.take_early(session.link):
@@ -79,7 +79,7 @@ class Receiver:
             raise FrameError(f"class {kind.name} has no place on this connection")
         frames, begun = reader.feed(data), reader.waiting_bytes > 0
         if begun != (kind in session.begun):
-            self._set_partial(session, kind, begun)
+            self._set_partial_message_flag(session, kind, begun)
         for frame in frames:
             if not session.greeted:
                 return
@@ -87,9 +87,9 @@ class Receiver:
             if frame.flags == ONEWAY and frame.type > FAREWELL and not session.bulk:  # the common case
                 self._deliver(session, frame)
             else:
-                self._frame(session, frame)
+                self._dispatch_frame(session, frame)
 
-    def _set_partial(self, session: Session, kind: Kind, begun: bool) -> None:
+    def _set_partial_message_flag(self, session: Session, kind: Kind, begun: bool) -> None:
         """Records whether a message of this class is partly received. The C code that also reads the stream must
         know."""
         (session.begun.add if begun else session.begun.discard)(kind)
@@ -97,13 +97,13 @@ class Receiver:
         if lane is not None and lane.link == session.link:
             lane.begin(kind, begun)
 
-    def _frame(self, session: Session, frame: Frame) -> None:
+    def _dispatch_frame(self, session: Session, frame: Frame) -> None:
         flags = frame.flags
         if frame.type <= FAREWELL:
             self._sessions.on_goodbye(session, frame)
         elif session.bulk:
             self._stats.bulk_bytes_in += len(frame.body)
-            if reply := legacy_bulk.reply_to(frame):
+            if reply := legacy_bulk.reply_to_bulk_frame(frame):
                 self._writer.write(session, reply)
         elif flags & REPLY:
             self._on_reply(session, frame)
@@ -130,7 +130,7 @@ class Receiver:
             caller = (key.peer, key.lane, session.generation)
             if len(session.requests) >= REQUESTS_MAX:
                 body = status.encode(Overloaded(FULL_RETRY_MS, "requests"))
-                self._answer(session, Frame(frame.type, Flag.REPLY | Flag.ERROR, frame.kind, frame.id, 0, body))
+                self._send_reply(session, Frame(frame.type, Flag.REPLY | Flag.ERROR, frame.kind, frame.id, 0, body))
                 return
             session.requests.add(frame.id)
             before = self._answers.begin(caller, frame.id)
@@ -145,10 +145,12 @@ class Receiver:
         if isinstance(before, tuple):
             session.requests.discard(frame.id)
             type_, flags, body = before
-            self._answer(session, Frame(type_, flags, frame.kind, frame.id, 0, body))
+            self._send_reply(session, Frame(type_, flags, frame.kind, frame.id, 0, body))
         else:
             assert session.key is not None
-            self._answers.redirect((session.key.peer, session.key.lane, session.generation), frame.id, session.link)
+            self._answers.note_resent_request(
+                (session.key.peer, session.key.lane, session.generation), frame.id, session.link
+            )
 
     def _deliver(self, session: Session, frame: Frame) -> None:
         key, number = session.key, frame.id
@@ -156,7 +158,7 @@ class Receiver:
         if frame.type in BULK_TYPES:
             self._stats.bulk_bytes_in += len(frame.body)
         deadline_us = self._now_us() + frame.deadline_ms * 1000 if frame.deadline_ms else 0
-        arrival = Arrival(
+        arrival = ReceivedMessage(
             key.peer,
             key.lane,
             session.generation,
@@ -175,7 +177,7 @@ class Receiver:
             if number:
                 self.reply(arrival, Internal(f"{type(error).__name__}: {error}"[: status.TEXT_MAX]))
 
-    def reply(self, arrival: Arrival, result: Answer | AnyStatus) -> None:
+    def reply(self, arrival: ReceivedMessage, result: Answer | AnyStatus) -> None:
         if isinstance(result, Answer):
             flags, body = REPLY, result.body
         else:
@@ -187,10 +189,10 @@ class Receiver:
         session = self._sessions.by_link.get(link)
         if session is not None and session.greeted and arrival.id in session.requests:
             session.requests.discard(arrival.id)
-            self._answer(session, Frame(arrival.type, flags, arrival.kind, arrival.id, 0, body))
+            self._send_reply(session, Frame(arrival.type, flags, arrival.kind, arrival.id, 0, body))
         # Otherwise the request was cancelled or its session ended, and a retry gets the cached reply.
 
-    def _answer(self, session: Session, frame: Frame) -> None:
+    def _send_reply(self, session: Session, frame: Frame) -> None:
         """Sends a reply. On the session in use, it keeps its order with the other frames of its class."""
         assert session.key is not None
         lane = self._lanes.get((session.key.peer, session.key.lane))

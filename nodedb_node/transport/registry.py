@@ -11,20 +11,20 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nodedb_node.ids import NodeId, Process
-from nodedb_node.rpc.hello import Refusal, Why
+from nodedb_node.rpc.hello import CloseReason, Refusal
 
 LANES_MAX = 65_536  # the most lanes whose starts are remembered
 CONFIRM_US = 5_000_000  # a connection that survives this long has a live peer: keep-alives detect a dead one in 2 s
 
 
-class Key(Struct, frozen=True):
+class PeerProcessKey(Struct, frozen=True):
     """Identifies one process of a peer."""
 
     peer: NodeId
     lane: Process
 
 
-class Start(Struct, frozen=True, gc=False):
+class ProcessStart(Struct, frozen=True, gc=False):
     """Identifies one run of a peer's process."""
 
     generation: int
@@ -35,55 +35,57 @@ class Admission(Struct, frozen=True):
     """The link is accepted as a session. `close` has the links of earlier starts, with the reason, and `drain` the
     duplicate links of the same start. If `active` is false, this link is the duplicate and must be drained itself."""
 
-    close: tuple[tuple[int, Why], ...] = ()
+    close: tuple[tuple[int, CloseReason], ...] = ()
     drain: tuple[int, ...] = ()
     active: bool = True
 
 
-class Registry:
+class ConnectionRegistry:
     """The latest known start of each peer's lane, and its link in use."""
 
     def __init__(self, us: NodeId) -> None:
         self._us = us
-        self._starts: dict[Key, Start] = {}
-        self._rivals: dict[Key, tuple[Start, int, int]] = {}  # a refused start, the holder's link, and since when
-        self._links: dict[Key, tuple[int, bool]] = {}
+        self._starts: dict[PeerProcessKey, ProcessStart] = {}
+        self._rivals: dict[
+            PeerProcessKey, tuple[ProcessStart, int, int]
+        ] = {}  # a refused start, the holder's link, and since when
+        self._links: dict[PeerProcessKey, tuple[int, bool]] = {}
 
-    def admit(self, key: Key, start: Start, link: int, dialled: bool) -> Admission | Refusal:
+    def admit(self, key: PeerProcessKey, start: ProcessStart, link: int, dialled: bool) -> Admission | Refusal:
         """Registers a connection whose greeting is valid, or refuses it as stale or cloned."""
         known = self._starts.get(key)
         if known is not None and start.generation < known.generation:
-            return Refusal(Why.STALE_GENERATION, f"generation {start.generation} after {known.generation}")
+            return Refusal(CloseReason.STALE_GENERATION, f"generation {start.generation} after {known.generation}")
         if known is not None and start.generation == known.generation and start.nonce != known.nonce:
-            return Refusal(Why.CLONE, f"another process is generation {start.generation} of this lane")
+            return Refusal(CloseReason.CLONE, f"another process is generation {start.generation} of this lane")
         if known is None and len(self._starts) >= LANES_MAX:
-            return Refusal(Why.BUSY, "too many lanes are known")
-        close: tuple[tuple[int, Why], ...] = ()
+            return Refusal(CloseReason.BUSY, "too many lanes are known")
+        close: tuple[tuple[int, CloseReason], ...] = ()
         if known is not None and start.generation > known.generation and key in self._links:
-            close = ((self._links.pop(key)[0], Why.REPLACED),)
+            close = ((self._links.pop(key)[0], CloseReason.REPLACED),)
         self._starts[key] = start
-        return self._choose(key, link, dialled, close)
+        return self._choose_active_link(key, link, dialled, close)
 
-    def holder(self, key: Key, start: Start) -> int | None:
+    def holder(self, key: PeerProcessKey, start: ProcessStart) -> int | None:
         """Returns the link of another process that holds the lane, and that `start` would compete with."""
         known = self._starts.get(key)
         if known is None or known == start or start.generation < known.generation:
             return None
         return self.active(key)
 
-    def contest(self, key: Key, start: Start, holder: int, now_us: int) -> bool:
+    def record_rival(self, key: PeerProcessKey, start: ProcessStart, holder: int, now_us: int) -> bool:
         """Notes that `start` wants the holder's lane. Returns true once the holder has proved to be alive."""
         if self._rivals.get(key, ())[:2] != (start, holder):
             self._rivals[key] = (start, holder, now_us)
         return now_us - self._rivals[key][2] >= CONFIRM_US
 
-    def gone(self, key: Key, link: int) -> None:
+    def remove_link(self, key: PeerProcessKey, link: int) -> None:
         """Forgets a link that has ended."""
         if self._links.get(key, (None, False))[0] == link:
             del self._links[key]
             self._rivals.pop(key, None)
 
-    def active(self, key: Key) -> int | None:
+    def active(self, key: PeerProcessKey) -> int | None:
         found = self._links.get(key)
         return None if found is None else found[0]
 
@@ -92,7 +94,9 @@ class Registry:
         for key in [key for key in self._starts if key.peer == peer]:
             del self._starts[key]
 
-    def _choose(self, key: Key, link: int, dialled: bool, close: tuple[tuple[int, Why], ...]) -> Admission:
+    def _choose_active_link(
+        self, key: PeerProcessKey, link: int, dialled: bool, close: tuple[tuple[int, CloseReason], ...]
+    ) -> Admission:
         old = self._links.get(key)
         if old is None:
             self._links[key] = (link, dialled)

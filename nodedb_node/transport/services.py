@@ -10,21 +10,25 @@ from functools import partial
 
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, Unsupported
-from nodedb_node.transport.interface import Answer, Arrival, PeerDown, PeerUp, Transport
+from nodedb_node.transport.interface import Answer, PeerDown, PeerUp, ReceivedMessage, Transport
 
 
-class Services:
-    """Implements interface.Handlers for a process of a node."""
+class RequestDispatcher:
+    """Implements interface.TransportHandlers for a process of a node."""
 
     def __init__(self) -> None:
         self.transport: Transport | None = None
         self.changed: Callable[[PeerUp | PeerDown], None] = lambda event: None
-        self.raft: Callable[[Arrival], bool] | None = None  # handles one-way messages; false if it knows none such
-        self.answers: Mapping[int, Callable[[Arrival], bytes]] = {}  # by type, handlers that return their reply
-        self.later: Mapping[int, Callable[[Arrival, Callable[[bytes], None]], None]] = {}  # those that call back
+        self.raft: Callable[[ReceivedMessage], bool] | None = (
+            None  # handles one-way messages; false if it knows none such
+        )
+        self.answers: Mapping[int, Callable[[ReceivedMessage], bytes]] = {}  # by type, handlers that return their reply
+        self.later: Mapping[
+            int, Callable[[ReceivedMessage, Callable[[bytes], None]], None]
+        ] = {}  # handlers that reply later
         self.dropped = 0  # one-way messages of unknown types
 
-    def on_frame(self, arrival: Arrival) -> None:
+    def on_frame(self, arrival: ReceivedMessage) -> None:
         if arrival.id == 0:
             if self.raft is None or not self.raft(arrival):
                 self.dropped += 1
@@ -33,15 +37,15 @@ class Services:
         if arrival.type in self.later:
             self.later[arrival.type](arrival, partial(self._reply, self.transport, arrival))
             return
-        self.transport.reply(arrival, self._answer(arrival))
+        self.transport.reply(arrival, self._compute_reply(arrival))
 
-    def _reply(self, transport: Transport, arrival: Arrival, body: bytes) -> None:
+    def _reply(self, transport: Transport, arrival: ReceivedMessage, body: bytes) -> None:
         transport.reply(arrival, Answer(body))
 
     def on_peer(self, event: PeerUp | PeerDown) -> None:
         self.changed(event)
 
-    def _answer(self, arrival: Arrival) -> Answer | AnyStatus:
+    def _compute_reply(self, arrival: ReceivedMessage) -> Answer | AnyStatus:
         match arrival.type:
             case Type.ECHO:
                 return Answer(arrival.body)

@@ -10,13 +10,13 @@ from enum import Enum, auto
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import GREETING_LIMITS, FrameReader, Kind
-from nodedb_node.transport.registry import Key
+from nodedb_node.transport.registry import PeerProcessKey
 
 GREETING_US = 2_000_000  # the time limit for both greetings, from the end of the TLS handshake
 DRAIN_US = 5_000_000  # the time limit for the pending requests of a draining session
 
 
-class State(Enum):
+class SessionState(Enum):
     GREETING = auto()  # we dialled, and wait for WELCOME
     AWAITING = auto()  # the peer dialled, and we wait for HELLO
     UP = auto()
@@ -24,7 +24,7 @@ class State(Enum):
     CLOSED = auto()
 
 
-class Event(Enum):
+class SessionEvent(Enum):
     HELLO = auto()
     WELCOME = auto()
     GOAWAY = auto()
@@ -32,21 +32,21 @@ class Event(Enum):
     LOST = auto()
 
 
-TABLE: dict[tuple[State, Event], State] = {
-    (State.GREETING, Event.WELCOME): State.UP,
-    (State.GREETING, Event.DRAIN): State.CLOSED,
-    (State.GREETING, Event.LOST): State.CLOSED,
-    (State.AWAITING, Event.HELLO): State.UP,
-    (State.AWAITING, Event.DRAIN): State.CLOSED,
-    (State.AWAITING, Event.LOST): State.CLOSED,
-    (State.UP, Event.GOAWAY): State.DRAINING,
-    (State.UP, Event.DRAIN): State.DRAINING,
-    (State.UP, Event.LOST): State.CLOSED,
-    (State.DRAINING, Event.GOAWAY): State.DRAINING,
-    (State.DRAINING, Event.DRAIN): State.DRAINING,
-    (State.DRAINING, Event.LOST): State.CLOSED,
-    (State.CLOSED, Event.LOST): State.CLOSED,
-    (State.CLOSED, Event.DRAIN): State.CLOSED,
+TABLE: dict[tuple[SessionState, SessionEvent], SessionState] = {
+    (SessionState.GREETING, SessionEvent.WELCOME): SessionState.UP,
+    (SessionState.GREETING, SessionEvent.DRAIN): SessionState.CLOSED,
+    (SessionState.GREETING, SessionEvent.LOST): SessionState.CLOSED,
+    (SessionState.AWAITING, SessionEvent.HELLO): SessionState.UP,
+    (SessionState.AWAITING, SessionEvent.DRAIN): SessionState.CLOSED,
+    (SessionState.AWAITING, SessionEvent.LOST): SessionState.CLOSED,
+    (SessionState.UP, SessionEvent.GOAWAY): SessionState.DRAINING,
+    (SessionState.UP, SessionEvent.DRAIN): SessionState.DRAINING,
+    (SessionState.UP, SessionEvent.LOST): SessionState.CLOSED,
+    (SessionState.DRAINING, SessionEvent.GOAWAY): SessionState.DRAINING,
+    (SessionState.DRAINING, SessionEvent.DRAIN): SessionState.DRAINING,
+    (SessionState.DRAINING, SessionEvent.LOST): SessionState.CLOSED,
+    (SessionState.CLOSED, SessionEvent.LOST): SessionState.CLOSED,
+    (SessionState.CLOSED, SessionEvent.DRAIN): SessionState.CLOSED,
 }
 
 
@@ -59,10 +59,10 @@ class Session:
         self.dialled = dialled
         self.certified = certified
         self.bulk = False  # an older version's bulk connection (legacy_bulk.py); it has no key
-        self.state = State.GREETING if dialled else State.AWAITING
+        self.state = SessionState.GREETING if dialled else SessionState.AWAITING
         self.greeted = False  # true in the states UP and DRAINING
         self.deadline_us: int | None = now_us + GREETING_US
-        self.key: Key | None = None
+        self.key: PeerProcessKey | None = None
         self.generation = 0
         self.version = 0
         self.software = ""
@@ -74,29 +74,31 @@ class Session:
         self.begun: set[Kind] = set()  # the classes with a partly received message
         self.readers: dict[Kind, FrameReader] = {Kind.CONTROL: FrameReader(Kind.CONTROL, GREETING_LIMITS)}
 
-    def move(self, event: Event, now_us: int) -> bool:
+    def apply_state_event(self, event: SessionEvent, now_us: int) -> bool:
         """Applies an event. Returns false if the current state does not allow it."""
         following = TABLE.get((self.state, event))
         if following is None:
             return False
-        if following is State.UP and self.state is not State.UP:
+        if following is SessionState.UP and self.state is not SessionState.UP:
             self.deadline_us = None
-            self.readers[Kind.CONTROL].greeted()
-        elif following is State.DRAINING and self.state is State.UP:
+            self.readers[Kind.CONTROL].lift_greeting_limit()
+        elif following is SessionState.DRAINING and self.state is SessionState.UP:
             self.deadline_us = now_us + DRAIN_US
         self.state = following
-        self.greeted = following is State.UP or following is State.DRAINING
+        self.greeted = following is SessionState.UP or following is SessionState.DRAINING
         return True
 
     @property
     def may_send_farewell(self) -> bool:
         """Whether FAREWELL is due as soon as our own calls on this session are answered."""
-        return self.state is State.DRAINING and self.sent_goaway and not self.sent_farewell
+        return self.state is SessionState.DRAINING and self.sent_goaway and not self.sent_farewell
 
     @property
     def drained(self) -> bool:
         """Whether both sides have received all their replies."""
-        return self.state is State.DRAINING and self.sent_farewell and self.received_farewell and not self.requests
+        return (
+            self.state is SessionState.DRAINING and self.sent_farewell and self.received_farewell and not self.requests
+        )
 
     def reader(self, kind: Kind) -> FrameReader | None:
         """Returns the frame reader of a class's stream, or None if this connection may not carry the class."""

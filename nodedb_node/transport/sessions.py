@@ -9,45 +9,45 @@ from collections.abc import Callable, Iterable
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import Flag, Frame, FrameError, Kind
-from nodedb_node.rpc.hello import ANY_LANE, ANYONE, Local, Refusal, Why
+from nodedb_node.rpc.hello import ANY_LANE, ANYONE, CloseReason, LocalIdentity, Refusal
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, OutcomeUnknown
-from nodedb_node.transport.answers import AnswerCache
+from nodedb_node.transport.answers import RequestDeduplicator
 from nodedb_node.transport.dialler import Dialler
-from nodedb_node.transport.greetings import Greeted, Greetings
-from nodedb_node.transport.interface import Answer, Handlers, PeerDown, PeerUp
-from nodedb_node.transport.lane import Lane, Lanes, Schedule, Stats
-from nodedb_node.transport.links import Links
-from nodedb_node.transport.queues import Call, Calls, QueuedFrame
-from nodedb_node.transport.registry import Key, Registry
-from nodedb_node.transport.session import DRAIN_US, GREETING_US, Event, Session, State
-from nodedb_node.transport.writer import Writer
+from nodedb_node.transport.greetings import AcceptedGreeting, Handshaker
+from nodedb_node.transport.interface import Answer, PeerDown, PeerUp, TransportHandlers
+from nodedb_node.transport.lane import FlushSchedule, PeerProcess, PeerProcessTable, TransportStats
+from nodedb_node.transport.links import ConnectionSet
+from nodedb_node.transport.queues import PendingCall, PendingCalls, QueuedFrame
+from nodedb_node.transport.registry import ConnectionRegistry, PeerProcessKey
+from nodedb_node.transport.session import DRAIN_US, GREETING_US, Session, SessionEvent, SessionState
+from nodedb_node.transport.writer import FrameWriter
 
 GREETINGS_MAX = 64  # connections that are not sessions yet
 
 
-class Sessions:
+class SessionManager:
     def __init__(
         self,
-        local: Local,
-        links: Links,
-        handlers: Handlers,
+        local: LocalIdentity,
+        links: ConnectionSet,
+        handlers: TransportHandlers,
         now_us: Callable[[], int],
-        stats: Stats,
-        lanes: Lanes,
-        schedule: Schedule,
+        stats: TransportStats,
+        lanes: PeerProcessTable,
+        schedule: FlushSchedule,
         dialler: Dialler,
-        writer: Writer,
-        calls: Calls,
+        writer: FrameWriter,
+        calls: PendingCalls,
     ) -> None:
         self.by_link: dict[int, Session] = {}
         self.was_removed = False  # a peer that we dialled and verified has refused this node as a removed one
         self.in_use = ""  # the reason given by a verified peer that knows another live holder of our identity
         self.superseded = False  # a verified peer has a later cluster epoch
         self.draining = False
-        self.answers = AnswerCache()
-        self._registry = Registry(local.node_id)
-        self.greetings = Greetings(local, self._registry, links)
+        self.answers = RequestDeduplicator()
+        self._registry = ConnectionRegistry(local.node_id)
+        self.greetings = Handshaker(local, self._registry, links)
         self._local, self._links, self._handlers, self._now_us = local, links, handlers, now_us
         self._stats, self._lanes, self._schedule = stats, lanes, schedule
         self._dialler, self._writer, self._calls = dialler, writer, calls
@@ -60,28 +60,30 @@ class Sessions:
         now = self._now_us()
         key = self._dialler.pending.get(link)
         session = Session(link, key is not None, certified, now)
-        if self.draining or (key is None and self._awaiting() >= GREETINGS_MAX):
-            self._refuse(session, Refusal(Why.GOODBYE if self.draining else Why.BUSY, "no new sessions now"))
+        if self.draining or (key is None and self._count_awaiting_hello() >= GREETINGS_MAX):
+            self._refuse_session(
+                session, Refusal(CloseReason.GOODBYE if self.draining else CloseReason.BUSY, "no new sessions now")
+            )
             return
         if certified is not None and key is not None and self._is_known(certified, key):
-            self._refuse(session, Refusal(Why.GOODBYE, "this node is known"))
+            self._refuse_session(session, Refusal(CloseReason.GOODBYE, "this node is known"))
             return
         self.by_link[link] = session
         self._schedule.wake_at(now + GREETING_US)
         if key is not None:
             self._writer.write(session, self.greetings.hello(key))
 
-    def on_closed(self, link: int, why: Why | None, text: str) -> None:
+    def on_closed(self, link: int, why: CloseReason | None, text: str) -> None:
         """The connection has ended. `why` is the peer's reason, or None if the connection was lost."""
         now = self._now_us()
         key = self._dialler.pending.pop(link, None)
         session = self.by_link.get(link)
-        if why is not None and why is not Why.GOODBYE:
+        if why is not None and why is not CloseReason.GOODBYE:
             self._stats.refused_out += 1
             self._stats.count(f"out.{why.name.lower()}")
-        self.was_removed |= why is Why.REMOVED and key is not None and session is not None
-        self.superseded |= why is Why.EARLIER_EPOCH and session is not None
-        if why is Why.IN_USE and session is not None:
+        self.was_removed |= why is CloseReason.REMOVED and key is not None and session is not None
+        self.superseded |= why is CloseReason.EARLIER_EPOCH and session is not None
+        if why is CloseReason.IN_USE and session is not None:
             self.in_use = text
         reason = f"{why.name.lower()}: {text}" if why is not None else text
         if session is not None:
@@ -94,7 +96,7 @@ class Sessions:
         session = self.by_link.get(link)
         if session is None or session.key is None:
             return
-        if session.state is State.DRAINING:
+        if session.state is SessionState.DRAINING:
             self.close_drained(session)
         lane = self._lanes.get((session.key.peer, session.key.lane))
         if lane is not None and lane.queued_bytes:
@@ -102,31 +104,31 @@ class Sessions:
 
     # ---- sessions begin ----
 
-    def greet(self, session: Session, frame: Frame) -> None:
+    def handle_greeting(self, session: Session, frame: Frame) -> None:
         """Handles the peer's first frame, which either begins the session or closes the connection."""
         found = self.greetings.validate(session, frame, self._dialler.pending.get(session.link), self._now_us())
         if isinstance(found, Refusal):
-            self.superseded |= found.why is Why.LATER_EPOCH
-            self._refuse(session, found)
+            self.superseded |= found.why is CloseReason.LATER_EPOCH
+            self._refuse_session(session, found)
         else:
-            self._begin(session, found)
+            self._begin_session(session, found)
 
-    def _awaiting(self) -> int:
-        return sum(one.state is State.AWAITING for one in self.by_link.values())
+    def _count_awaiting_hello(self) -> int:
+        return sum(one.state is SessionState.AWAITING for one in self.by_link.values())
 
-    def _is_known(self, peer: NodeId, sought: Key) -> bool:
+    def _is_known(self, peer: NodeId, sought: PeerProcessKey) -> bool:
         """Returns true if the peer that seek() found is this process itself, or was reached already."""
         if sought.peer != ANYONE or sought.lane == ANY_LANE:
             return False
         lane = self._lanes.get((peer, sought.lane))
         return (peer, sought.lane) == (self._local.node_id, self._local.lane) or bool(lane and lane.link)
 
-    def _begin(self, session: Session, found: Greeted) -> None:
+    def _begin_session(self, session: Session, found: AcceptedGreeting) -> None:
         """Begins the session after an accepted greeting, and ends those that it replaces."""
         now, peer, key, admission = self._now_us(), found.peer, found.key, found.admission
         if not session.dialled:
-            self._writer.write(session, self.greetings.welcome(peer))
-        moved = session.move(Event.WELCOME if session.dialled else Event.HELLO, now)
+            self._writer.write(session, self.greetings.reply_to_hello(peer))
+        moved = session.apply_state_event(SessionEvent.WELCOME if session.dialled else SessionEvent.HELLO, now)
         assert moved
         self._dialler.pending.pop(session.link, None)
         session.generation, session.version, session.software = peer.generation, found.version, peer.software
@@ -139,18 +141,18 @@ class Sessions:
             self.close(self.by_link[old], why, "a newer start of this process is here", now)
         self.answers.forget(key.peer, key.lane, peer.generation)
         if admission.active:
-            self._activate(session, key)
+            self._use_session_for_sending(session, key)
         for old in admission.drain if admission.active else (session.link,):
-            self.drain(self.by_link[old], now)
+            self.close_session_gracefully(self.by_link[old], now)
 
-    def _activate(self, session: Session, key: Key) -> None:
+    def _use_session_for_sending(self, session: Session, key: PeerProcessKey) -> None:
         """Makes this session the one that its lane sends on."""
         now = self._now_us()
         lane = self._lanes.ensure(key.peer, key.lane)
         was = (lane.link is not None, lane.generation)
-        lane.use(session.link, self._links.number(session.link))
+        lane.set_session(session.link, self._links.number(session.link))
         if lane.quiet:
-            self._links.quiet(session.link, True)
+            self._links.set_slow_keepalive(session.link, True)
         lane.generation, lane.version = session.generation, session.version
         lane.backoff.up(now)
         lane.breaker.connected()
@@ -160,23 +162,23 @@ class Sessions:
 
     # ---- sessions end ----
 
-    def replace(self, link: int) -> None:
+    def retire_session_for_replacement(self, link: int) -> None:
         """Drains a session so that a new one can take its place. Its pending requests are still answered."""
         session = self.by_link.get(link)
-        if session is not None and session.state is not State.DRAINING:
-            self.drain(session, self._now_us())
+        if session is not None and session.state is not SessionState.DRAINING:
+            self.close_session_gracefully(session, self._now_us())
 
-    def forget(self, peer: NodeId) -> None:
+    def close_sessions_of_node(self, peer: NodeId) -> None:
         """Closes the sessions of a removed node."""
         now = self._now_us()
         for session in [one for one in self.by_link.values() if one.key is not None and one.key.peer == peer]:
-            self.close(session, Why.REMOVED, "this node was removed", now)
+            self.close(session, CloseReason.REMOVED, "this node was removed", now)
         self._registry.forget(peer)
 
     def close_overdue(self, now: int) -> None:
         """Closes the connections whose greeting or drain has taken too long."""
         for session in [one for one in self.by_link.values() if one.deadline_us is not None and one.deadline_us <= now]:
-            why = Why.GOODBYE if session.greeted else Why.GARBLED
+            why = CloseReason.GOODBYE if session.greeted else CloseReason.GARBLED
             self.close(session, why, "drained" if session.greeted else "no greeting in time", now)
 
     def on_goodbye(self, session: Session, frame: Frame) -> None:
@@ -190,18 +192,18 @@ class Sessions:
             return
         session.received_goaway = True
         now = self._now_us()
-        session.move(Event.GOAWAY, now)
-        self._deactivate(session, "the peer ends", now)
-        self.drain(session, now)
+        session.apply_state_event(SessionEvent.GOAWAY, now)
+        self._stop_sending_on_session(session, "the peer ends", now)
+        self.close_session_gracefully(session, now)
 
-    def drain(self, session: Session, now: int) -> None:
+    def close_session_gracefully(self, session: Session, now: int) -> None:
         """Sends GOAWAY and stops using the session. It closes when both sides are done, or after DRAIN_US."""
         if not session.greeted:
-            self.close(session, Why.GOODBYE, "not needed any more", now)
+            self.close(session, CloseReason.GOODBYE, "not needed any more", now)
             return
-        session.move(Event.DRAIN, now)
+        session.apply_state_event(SessionEvent.DRAIN, now)
         self._schedule.wake_at(now + DRAIN_US)
-        self._deactivate(session, "drained", now)
+        self._stop_sending_on_session(session, "drained", now)
         if not session.sent_goaway:
             session.sent_goaway = True
             self._writer.write(session, Frame(Type.GOAWAY, Flag.ONEWAY, Kind.CONTROL, 0, 0, b""))
@@ -214,31 +216,31 @@ class Sessions:
             session.sent_farewell = True
             self._writer.write(session, Frame(Type.FAREWELL, Flag.ONEWAY, Kind.CONTROL, 0, 0, b""))
         if session.drained and not any(self._links.backlog(session.link, kind) for kind in Kind):
-            self.close(session, Why.GOODBYE, "drained", self._now_us())
+            self.close(session, CloseReason.GOODBYE, "drained", self._now_us())
 
-    def _deactivate(self, session: Session, why: str, now: int) -> None:
+    def _stop_sending_on_session(self, session: Session, why: str, now: int) -> None:
         """Stops sending on the session. Queued calls wait for the next one."""
         key = session.key
         if key is None:
             return
-        self._registry.gone(key, session.link)
+        self._registry.remove_link(key, session.link)
         lane = self._lanes.get((key.peer, key.lane))
         if lane is not None and lane.link == session.link:
-            if session.state is State.DRAINING:
+            if session.state is SessionState.DRAINING:
                 self._writer.flush_rest(lane, session)
-            lane.use(None, 0)
+            lane.set_session(None, 0)
             lane.backoff.lost(now, why)
             self._schedule.wake_at(lane.backoff.due_us())
             for queue in lane.queues.values():
                 queue.drop_oneway()
             self._handlers.on_peer(PeerDown(key.peer, key.lane, session.generation, why))
 
-    def close(self, session: Session, why: Why, text: str, now: int) -> None:
+    def close(self, session: Session, why: CloseReason, text: str, now: int) -> None:
         """Closes the session from this side."""
-        if session.state is State.CLOSED:
+        if session.state is SessionState.CLOSED:
             return
         self._links.end(session.link, why, text)
-        if why is not Why.GOODBYE:
+        if why is not CloseReason.GOODBYE:
             self._stats.count(f"in.{why.name.lower()}")
             self._stats.refused_in += 1
         key = self._dialler.pending.pop(session.link, None)
@@ -246,14 +248,14 @@ class Sessions:
         if key is not None:
             self._dialler.failed(key, text, now)
 
-    def _refuse(self, session: Session, refusal: Refusal) -> None:
+    def _refuse_session(self, session: Session, refusal: Refusal) -> None:
         self.by_link.setdefault(session.link, session)
         self.close(session, refusal.why, refusal.text, self._now_us())
 
     def _on_ended(self, session: Session, why: str, now: int) -> None:
         """Cleans up after a session, whichever side ended it. Its pending calls are queued again or fail as unknown."""
-        session.move(Event.LOST, now)
-        session.state = State.CLOSED
+        session.apply_state_event(SessionEvent.LOST, now)
+        session.state = SessionState.CLOSED
         self.by_link.pop(session.link, None)
         self.greetings.take_early(session.link)
         key = session.key
@@ -263,15 +265,15 @@ class Sessions:
         lane = self._lanes.get((key.peer, key.lane))
         if lane is not None and lane.link == session.link:
             lane.breaker.unreachable(now)
-        self._deactivate(session, why, now)
+        self._stop_sending_on_session(session, why, now)
         self._retry_or_fail(lane, self._calls.on_link(session.link), why)
         self.answers.forget_link(session.link)
         self.drop_unused_lane(lane)
 
-    def _retry_or_fail(self, lane: Lane | None, calls: Iterable[Call], why: str) -> None:
+    def _retry_or_fail(self, lane: PeerProcess | None, calls: Iterable[PendingCall], why: str) -> None:
         for call in sorted(calls, key=lambda one: one.number, reverse=True):
             if call.again and lane is not None:
-                self._calls.assign(call, 0)
+                self._calls.assign_to_link(call, 0)
                 lane.queues[call.frame.kind].put_back(QueuedFrame(call.frame, call.number, call.deadline_us))
             else:
                 self._stats.calls_unknown += 1
@@ -283,10 +285,10 @@ class Sessions:
             return
         call.done(result)
         session = self.by_link.get(call.link)
-        if session is not None and session.state is State.DRAINING:
+        if session is not None and session.state is SessionState.DRAINING:
             self.close_drained(session)
 
-    def drop_unused_lane(self, lane: Lane | None) -> None:
+    def drop_unused_lane(self, lane: PeerProcess | None) -> None:
         """Forgets a lane that has no address to dial, once its last session has ended."""
         if lane is None or lane.link is not None or lane.address is not None:
             return
@@ -294,5 +296,5 @@ class Sessions:
         if not any((key.peer, key.lane) == (lane.peer, lane.lane) for key in keys):
             for call in [self._calls.get(waiting.number) for queue in lane.queues.values() for waiting in queue]:
                 if call is not None:
-                    self.end_call(call.number, call.unanswered("the peer is gone"))
+                    self.end_call(call.number, call.status_without_reply("the peer is gone"))
             self._lanes.pop((lane.peer, lane.lane), None)

@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 from nodedb_node.rpc.frame import FRAME_HEADER_BYTES, HEADER, LIMITS, Frame, Kind, encode
-from nodedb_node.transport.lane import Lane, Stats
-from nodedb_node.transport.links import Links
-from nodedb_node.transport.queues import WINDOW_BYTES, Calls, QueuedFrame
+from nodedb_node.transport.lane import PeerProcess, TransportStats
+from nodedb_node.transport.links import ConnectionSet
+from nodedb_node.transport.queues import WINDOW_BYTES, PendingCalls, QueuedFrame
 from nodedb_node.transport.session import Session
 
 
-class Writer:
-    def __init__(self, links: Links, stats: Stats, calls: Calls) -> None:
+class FrameWriter:
+    def __init__(self, links: ConnectionSet, stats: TransportStats, calls: PendingCalls) -> None:
         self._links = links
         self._stats = stats
         self._calls = calls
 
     def try_write(
-        self, lane: Lane, link: int, type_: int, flags: int, kind: Kind, number: int, deadline_ms: int, body: bytes
+        self,
+        lane: PeerProcess,
+        link: int,
+        type_: int,
+        flags: int,
+        kind: Kind,
+        number: int,
+        deadline_ms: int,
+        body: bytes,
     ) -> bool:
         """Writes a frame directly, if none is queued and the window has room. Otherwise it returns false, and this
         frame and all later ones must be queued."""
@@ -39,7 +47,7 @@ class Writer:
         self._stats.bytes_out += sum(map(len, pieces))
         self._links.write(session.link, frame.kind, pieces)
 
-    def flush(self, lane: Lane, link: int, now: int) -> None:
+    def flush(self, lane: PeerProcess, link: int, now: int) -> None:
         for kind, queue in lane.queues.items():
             if not len(queue):
                 continue
@@ -53,7 +61,7 @@ class Writer:
                 self._links.write(link, kind, pieces)
             lane.room[kind] = 0 if len(queue) else max(0, room - size)
 
-    def flush_rest(self, lane: Lane, session: Session) -> None:
+    def flush_rest(self, lane: PeerProcess, session: Session) -> None:
         """Writes the queued one-way messages and replies before a drain. Calls wait for the next session."""
         for kind, queue in lane.queues.items():
             pieces = [piece for waiting in queue if not waiting.number for piece in encode(waiting.frame)]
@@ -67,7 +75,7 @@ class Writer:
             call = self._calls.get(waiting.number)
             if call is None:
                 return
-            self._calls.assign(call, link)
+            self._calls.assign_to_link(call, link)
             call.sent_us = now
             left = max(1, (waiting.deadline_us - now) // 1000)
             frame = Frame(frame.type, frame.flags, frame.kind, frame.id, left, frame.body)

@@ -1,1 +1,1 @@
-"""Users of the node as workers know them: rules, passwords, the compiled form that C checks commands by."""
+"""Access control in a worker: users, their ACL rules and passwords, and the compiled rules that C enforces."""

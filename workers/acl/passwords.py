@@ -1,4 +1,4 @@
-"""Passwords: how new ones are kept, how given ones are compared, what was verified lately.
+"""Hashes and verifies passwords, and caches recent successful checks.
 
 Invariant: a comparison looks at every stored password and compares in constant time, so that its duration tells nothing
 about how near a guess was; a wrong name costs as much as a wrong password. New passwords are kept as argon2id, which is
@@ -25,7 +25,7 @@ VERIFIED_MAX = 4_096
 WAITING_MAX = 64
 
 
-class Busy(Exception):
+class HashQueueFull(Exception):
     """Too many passwords wait to be hashed or compared."""
 
 
@@ -38,7 +38,7 @@ def is_argon2(stored: str) -> bool:
 
 
 class Argon2Hasher:
-    """rules.Hasher; slow, for the thread."""
+    """Implements rules.Hasher with argon2id. It is slow, so it runs in the password thread."""
 
     def hash(self, password: bytes) -> str:
         # Imported where it is needed first: most starts of a node hash nothing.
@@ -54,14 +54,14 @@ class Argon2Hasher:
         from cryptography.exceptions import InvalidKey
         from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-        with contextlib.suppress(InvalidKey):  # the answer is no
+        with contextlib.suppress(InvalidKey):  # the password does not match
             Argon2id.verify_phc_encoded(password, stored)
             return True
         return False
 
 
-class Passwords:
-    """The passwords that one worker process checks."""
+class PasswordVerifier:
+    """Verifies passwords for one worker, with a cache of successful checks and a thread for slow hashes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -72,10 +72,10 @@ class Passwords:
         self._hasher = Argon2Hasher()
         self._decoy = ""
 
-    async def slow(self, work: Callable[[], T]) -> T:
-        """Run something that hashes in the thread; raises Busy."""
+    async def run_in_thread(self, work: Callable[[], T]) -> T:
+        """Runs a hashing function in the password thread. Raises HashQueueFull."""
         if self._waiting >= WAITING_MAX:
-            raise Busy
+            raise HashQueueFull
         self._waiting += 1
         try:
             return await self._loop.run_in_executor(self._thread, work)
@@ -83,9 +83,10 @@ class Passwords:
             self._waiting -= 1
 
     async def check(self, user: User | None, password: bytes, hides: bool) -> bool:
-        """Whether this password lets the user in. `hides`: some user's password is slow to compare, so all must be."""
+        """Whether the password is valid for the user. `hides`: some user has a slow hash, so every check must
+        be slow."""
         stored = user.passwords if user is not None and user.enabled else ()
-        mark = self._mark(user, password)
+        mark = self._cache_key(user, password)
         if stored and mark in self._verified:
             self._verified.move_to_end(mark)
             return True
@@ -95,21 +96,22 @@ class Passwords:
             good |= not is_argon2(secret) and hmac.compare_digest(digest, secret)
         slow = [secret for secret in stored if is_argon2(secret)]
         if not good and (slow or hides):
-            good = await self.slow(lambda: self._compare(slow, password))
+            good = await self.run_in_thread(lambda: self._compare_with_hashes(slow, password))
         if good:
             self._verified[mark] = None
             if len(self._verified) > VERIFIED_MAX:
                 self._verified.popitem(last=False)
         return good
 
-    def _compare(self, secrets: list[str], password: bytes) -> bool:
+    def _compare_with_hashes(self, secrets: list[str], password: bytes) -> bool:
         if not secrets:
             self._decoy = self._decoy or self._hasher.hash(os.urandom(16))
         found = [self._hasher.matches(password, secret) for secret in secrets or [self._decoy]]
         return bool(secrets) and any(found)
 
-    def _mark(self, user: User | None, password: bytes) -> bytes:
-        """The mark of a user's present passwords and this one; it says nothing without the process's key."""
+    def _cache_key(self, user: User | None, password: bytes) -> bytes:
+        """Returns the cache key for this password and the user's stored ones: an HMAC under the process's
+        secret key."""
         parts = (user.name if user else b"", ",".join(user.passwords if user else ()).encode(), password)
         text = b"".join(len(part).to_bytes(4, "little") + part for part in parts)
         return hmac.digest(self._key, text, "sha256")

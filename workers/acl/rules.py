@@ -1,4 +1,4 @@
-"""Rules of ACL SETUSER, applied to a user: the words of Redis 7.0 and its errors.
+"""Applies the rules of ACL SETUSER to a user, with the syntax and errors of Redis 7.0.
 
 Invariant: all rules or none: the first that cannot be applied raises, and the user that was given is unchanged.
 Passwords are hashed and compared by what the caller gives, which may take its time. Pure.
@@ -43,24 +43,24 @@ class BadRule(Exception):
         self.rule, self.why = rule, why
 
 
-class Unmatched(Exception):
-    """A selector that is not closed."""
+class UnmatchedParenthesis(Exception):
+    """A selector's opening parenthesis is never closed."""
 
 
 class Hasher(Protocol):
-    """How passwords become what is stored."""
+    """Hashes passwords for storage, and verifies them."""
 
     def hash(self, password: bytes) -> str: ...
     def matches(self, password: bytes, stored: str) -> bool: ...
 
 
-def merged(words: list[bytes]) -> list[bytes]:
-    """Words of a selector, (+get ~a*), joined into one word; raises Unmatched with how it begins."""
+def join_selector_words(words: list[bytes]) -> list[bytes]:
+    """Joins the arguments of each selector, such as (+get ~a*), into one. Raises UnmatchedParenthesis."""
     found: list[bytes] = []
     opened: list[bytes] = []
     for word in words:
         if word[:1] == b"(" and word[-1:] != b")":
-            opened = [word]  # as in Redis: what an earlier one opened is forgotten
+            opened = [word]  # as in Redis, an earlier unclosed selector is dropped
         elif opened:
             opened.append(word)
         else:
@@ -70,23 +70,23 @@ def merged(words: list[bytes]) -> list[bytes]:
             found.append(b" ".join(opened))
             opened = []
     if opened:
-        raise Unmatched(opened[0].decode("latin-1"))
+        raise UnmatchedParenthesis(opened[0].decode("latin-1"))
     return found
 
 
-def hashes(words: list[bytes]) -> bool:
+def needs_hashing(words: list[bytes]) -> bool:
     """Whether applying the words needs the hasher, which is slow."""
     return any(word[:1] in (b">", b"<") for word in words)
 
 
-def apply(user: User, words: list[bytes], hasher: Hasher) -> User:
+def apply_rules(user: User, words: list[bytes], hasher: Hasher) -> User:
     """The user with the rules applied in order."""
     for word in words:
-        user = _apply(user, word, hasher)
+        user = _apply_user_rule(user, word, hasher)
     return user
 
 
-def _apply(user: User, word: bytes, hasher: Hasher) -> User:
+def _apply_user_rule(user: User, word: bytes, hasher: Hasher) -> User:
     if not word:
         return user
     simple = _SIMPLE.get(word.lower())
@@ -98,38 +98,38 @@ def _apply(user: User, word: bytes, hasher: Hasher) -> User:
         selector = Selector()
         for inner in word[1:-1].split():
             try:
-                selector = select(selector, inner)
+                selector = apply_selector_rule(selector, inner)
             except BadRule as error:
                 raise BadRule(word, error.why) from error
-        return _with(user, selectors=(*user.selectors, selector))
-    return _with(user, selectors=(select(user.selectors[0], word), *user.selectors[1:]))
+        return _replace_user(user, selectors=(*user.selectors, selector))
+    return _replace_user(user, selectors=(apply_selector_rule(user.selectors[0], word), *user.selectors[1:]))
 
 
-def _with(user: User, **fields: object) -> User:
+def _replace_user(user: User, **fields: object) -> User:
     return msgspec.structs.replace(user, **fields)
 
 
-def _reset(user: User) -> User:
+def _reset_user(user: User) -> User:
     return User(user.name, sanitize="sanitize-payload")
 
 
 _SIMPLE: dict[bytes, Callable[[User], User]] = {
-    b"on": lambda user: _with(user, enabled=True),
-    b"off": lambda user: _with(user, enabled=False),
-    b"nopass": lambda user: _with(user, nopass=True, passwords=()),
-    b"resetpass": lambda user: _with(user, nopass=False, passwords=()),
-    b"sanitize-payload": lambda user: _with(user, sanitize="sanitize-payload"),
-    b"skip-sanitize-payload": lambda user: _with(user, sanitize="skip-sanitize-payload"),
-    b"clearselectors": lambda user: _with(user, selectors=user.selectors[:1]),
-    b"reset": _reset,
+    b"on": lambda user: _replace_user(user, enabled=True),
+    b"off": lambda user: _replace_user(user, enabled=False),
+    b"nopass": lambda user: _replace_user(user, nopass=True, passwords=()),
+    b"resetpass": lambda user: _replace_user(user, nopass=False, passwords=()),
+    b"sanitize-payload": lambda user: _replace_user(user, sanitize="sanitize-payload"),
+    b"skip-sanitize-payload": lambda user: _replace_user(user, sanitize="skip-sanitize-payload"),
+    b"clearselectors": lambda user: _replace_user(user, selectors=user.selectors[:1]),
+    b"reset": _reset_user,
 }
 
 
 # ---- passwords ----
 
 
-def _valid(word: bytes) -> str:
-    """A stored password as it is given behind # or !."""
+def _require_valid_hash(word: bytes) -> str:
+    """Validates and returns the password hash that follows # or ! in a rule."""
     text = word[1:].decode("latin-1")
     argon2 = ARGON2.fullmatch(text)
     if not SHA256.fullmatch(text) and not (argon2 and int(argon2[1]) <= ARGON2_MEMORY_KIB_MAX):
@@ -140,57 +140,57 @@ def _valid(word: bytes) -> str:
 def _add_password(user: User, word: bytes, hasher: Hasher) -> User:
     known = any(hasher.matches(word[1:], stored) for stored in user.passwords)
     passwords = user.passwords if known else (*user.passwords, hasher.hash(word[1:]))
-    return _with(user, nopass=False, passwords=passwords)
+    return _replace_user(user, nopass=False, passwords=passwords)
 
 
-def _add_hash(user: User, word: bytes, hasher: Hasher) -> User:
-    stored = _valid(word)
+def _add_password_hash(user: User, word: bytes, hasher: Hasher) -> User:
+    stored = _require_valid_hash(word)
     passwords = user.passwords if stored in user.passwords else (*user.passwords, stored)
-    return _with(user, nopass=False, passwords=passwords)
+    return _replace_user(user, nopass=False, passwords=passwords)
 
 
 def _remove_password(user: User, word: bytes, hasher: Hasher) -> User:
-    return _without(user, word, [stored for stored in user.passwords if hasher.matches(word[1:], stored)])
+    return _without_passwords(user, word, [stored for stored in user.passwords if hasher.matches(word[1:], stored)])
 
 
-def _remove_hash(user: User, word: bytes, hasher: Hasher) -> User:
-    stored = _valid(word)
-    return _without(user, word, [known for known in user.passwords if known == stored])
+def _remove_password_hash(user: User, word: bytes, hasher: Hasher) -> User:
+    stored = _require_valid_hash(word)
+    return _without_passwords(user, word, [known for known in user.passwords if known == stored])
 
 
-def _without(user: User, word: bytes, removed: list[str]) -> User:
+def _without_passwords(user: User, word: bytes, removed: list[str]) -> User:
     if not removed:
         raise BadRule(word, NO_SUCH_PASSWORD)
-    return _with(user, passwords=tuple(known for known in user.passwords if known not in removed))
+    return _replace_user(user, passwords=tuple(known for known in user.passwords if known not in removed))
 
 
 _PASSWORD: dict[bytes, Callable[[User, bytes, Hasher], User]] = {
     b">": _add_password,
-    b"#": _add_hash,
+    b"#": _add_password_hash,
     b"<": _remove_password,
-    b"!": _remove_hash,
+    b"!": _remove_password_hash,
 }
 
 
 # ---- selectors ----
 
 
-def select(selector: Selector, word: bytes) -> Selector:
-    """The selector with one rule more about commands, keys or channels."""
+def apply_selector_rule(selector: Selector, word: bytes) -> Selector:
+    """Returns the selector with one rule about commands, keys or channels applied."""
     fixed = _FIXED.get(word.lower())
     if fixed is not None:
-        return _change(selector, **fixed)
+        return _replace_selector(selector, **fixed)
     match word[:1]:
         case b"~" | b"%":
-            return _key(selector, word)
+            return _add_key_pattern(selector, word)
         case b"&":
-            return _channel(selector, word)
+            return _add_channel_pattern(selector, word)
         case b"+" | b"-":
-            return _change(selector, commands=_command(selector.commands, word))
+            return _replace_selector(selector, commands=_add_command_rule(selector.commands, word))
     raise BadRule(word, SYNTAX)
 
 
-def _change(selector: Selector, **fields: object) -> Selector:
+def _replace_selector(selector: Selector, **fields: object) -> Selector:
     return msgspec.structs.replace(selector, **fields)
 
 
@@ -208,7 +208,7 @@ _FIXED: dict[bytes, dict[str, object]] = {
 }
 
 
-def _key(selector: Selector, word: bytes) -> Selector:
+def _add_key_pattern(selector: Selector, word: bytes) -> Selector:
     if selector.all_keys:
         raise BadRule(word, AFTER_ALL_KEYS)
     access, glob = READ | WRITE, word[1:]
@@ -229,41 +229,41 @@ def _key(selector: Selector, word: bytes) -> Selector:
             break
     else:
         patterns.append(Pattern(access, glob))
-    return _change(selector, patterns=tuple(patterns))
+    return _replace_selector(selector, patterns=tuple(patterns))
 
 
-def _channel(selector: Selector, word: bytes) -> Selector:
+def _add_channel_pattern(selector: Selector, word: bytes) -> Selector:
     if selector.all_channels:
         raise BadRule(word, AFTER_ALL_CHANNELS)
     channel = word[1:]
     if SPACES.search(channel):
         raise BadRule(word, SYNTAX)
     channels = selector.channels if channel in selector.channels else (*selector.channels, channel)
-    return _change(selector, channels=channels)
+    return _replace_selector(selector, channels=channels)
 
 
-def _command(rules: tuple[str, ...], word: bytes) -> tuple[str, ...]:
+def _add_command_rule(rules: tuple[str, ...], word: bytes) -> tuple[str, ...]:
     rule = word.decode("latin-1")
     target = rule[1:]
-    command = commandset.find(target)
+    command = commandset.find_command(target)
     if target.startswith("@"):
         rule = rule.lower()
     elif command is not None:
         rule = rule[0] + command.name
     elif "|" in target and rule[0] == "+":
-        rule = _first_argument(word, target)
+        rule = _first_argument_rule(word, target)
     try:
         if command is None and rule[0] == "-" and not target.startswith("@"):
-            raise commandset.Unknown(rule)
-        return commandset.added(rules, rule)
-    except commandset.Unknown as error:
+            raise commandset.UnknownCommandError(rule)
+        return commandset.append_rule(rules, rule)
+    except commandset.UnknownCommandError as error:
         raise BadRule(word, UNKNOWN) from error
 
 
-def _first_argument(word: bytes, target: str) -> str:
-    """A rule like +select|0, checked: the command must be known and have no subcommands."""
+def _first_argument_rule(word: bytes, target: str) -> str:
+    """Validates and normalizes a rule like +select|0. The command must be known and have no subcommands."""
     name, _, first = target.rpartition("|")
-    command = commandset.find(name)
+    command = commandset.find_command(name)
     if command is None:
         raise BadRule(word, UNKNOWN)
     if command.container is not None:

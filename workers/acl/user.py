@@ -1,4 +1,4 @@
-"""One user: what ACL SETUSER made of it, as it is stored and as ACL LIST and GETUSER show it.
+"""An ACL user: its rules, its stored form, and its text in ACL LIST and GETUSER.
 
 Invariant: a user is a value; rules make a new one (rules.py). The words that describe a user, given to ACL SETUSER of a
 fresh user, make the same user again. Pure.
@@ -7,7 +7,7 @@ fresh user, make the same user again. Pure.
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.native.kernels import glob
+from nodedb_node.native.kernels import glob_matches
 from workers.acl import commandset
 
 READ, WRITE = 1, 2
@@ -17,12 +17,12 @@ NONE = "-@all"
 
 
 class Pattern(Struct, frozen=True, array_like=True):
-    """Keys that match `glob` may be read, written or both."""
+    """A key pattern, with the access that it grants: read, write or both."""
 
     access: int
     glob: bytes
 
-    def word(self) -> bytes:
+    def as_rule(self) -> bytes:
         prefix = {READ: b"%R~", WRITE: b"%W~", READ | WRITE: b"~"}[self.access]
         return prefix + self.glob
 
@@ -37,7 +37,7 @@ class Selector(Struct, frozen=True, array_like=True):
     channels: tuple[bytes, ...] = ()
 
     def keys_text(self) -> bytes:
-        return b"~*" if self.all_keys else b" ".join(pattern.word() for pattern in self.patterns)
+        return b"~*" if self.all_keys else b" ".join(pattern.as_rule() for pattern in self.patterns)
 
     def channels_text(self) -> bytes:
         return b"&*" if self.all_channels else b" ".join(b"&" + channel for channel in self.channels)
@@ -45,7 +45,7 @@ class Selector(Struct, frozen=True, array_like=True):
     def commands_text(self) -> bytes:
         return " ".join(self.commands).encode("latin-1")
 
-    def words(self) -> list[bytes]:
+    def as_rules(self) -> list[bytes]:
         channels = self.channels_text()
         if not self.all_channels:
             channels = b"resetchannels " + channels
@@ -53,13 +53,12 @@ class Selector(Struct, frozen=True, array_like=True):
 
 
 class User(Struct, frozen=True, array_like=True):
-    """`passwords` are 64 hex digits (SHA-256) or argon2id in its usual text form. The first selector is the root
-    one."""
+    """An ACL user. `passwords` are SHA-256 hex digests or argon2id strings. The first selector is the root selector."""
 
     name: bytes
     enabled: bool = False
     nopass: bool = False
-    sanitize: str = ""  # a word of Redis's that is kept and shown: dumps are not part of this node
+    sanitize: str = ""  # Redis's sanitize-payload flag, which is stored and shown but has no effect
     passwords: tuple[str, ...] = ()
     selectors: tuple[Selector, ...] = (Selector(),)
 
@@ -68,44 +67,44 @@ class User(Struct, frozen=True, array_like=True):
         words = ["on" if self.enabled else "off"]
         return words + ["nopass"] * self.nopass + ([self.sanitize] if self.sanitize else [])
 
-    def _with(self, command: str) -> list[Selector]:
-        """The selectors that allow it: another one's keys are for other commands."""
-        found = commandset.find(command)
+    def _selectors_allowing(self, command: str) -> list[Selector]:
+        """Returns the selectors that allow the command. The key patterns of the others do not apply to it."""
+        found = commandset.find_command(command)
         assert found is not None, command
-        return [one for one in self.selectors if commandset.allowed(one.commands) >> found.bit & 1]
+        return [one for one in self.selectors if commandset.allowed_commands(one.commands) >> found.bit & 1]
 
-    def reads(self, key: bytes, command: str) -> bool:
+    def may_read(self, key: bytes, command: str) -> bool:
         """Whether the command may read the key."""
         return any(
-            selector.all_keys or any(p.access & READ and glob(p.glob, key) for p in selector.patterns)
-            for selector in self._with(command)
+            selector.all_keys or any(p.access & READ and glob_matches(p.glob, key) for p in selector.patterns)
+            for selector in self._selectors_allowing(command)
         )
 
-    def reaches_all(self, prefix: bytes, access: int, command: str) -> bool:
-        """Whether the command may read, or write, all keys that begin so, by one rule."""
-        selectors = self._with(command)
+    def may_access_prefix(self, prefix: bytes, access: int, command: str) -> bool:
+        """Whether a single rule gives the command this access to all keys with the prefix."""
+        selectors = self._selectors_allowing(command)
         if any(selector.all_keys for selector in selectors):
             return True
         globs = [p.glob for selector in selectors for p in selector.patterns if p.access & access]
         plain = [glob[:-1] for glob in globs if glob.endswith(b"*") and not set(glob[:-1]) & set(b"*?[\\")]
         return any(map(prefix.startswith, plain))
 
-    def line(self) -> bytes:
+    def acl_list_line(self) -> bytes:
         """ACL LIST's line."""
         secrets = [f"#{password}" for password in self.passwords]
         head = " ".join([*self.flags, *secrets]).encode()
         root, *others = self.selectors
-        words = [b"user", self.name, head, *root.words()]
-        return b" ".join(words + [b"(" + b" ".join(other.words()) + b")" for other in others])
+        words = [b"user", self.name, head, *root.as_rules()]
+        return b" ".join(words + [b"(" + b" ".join(other.as_rules()) + b")" for other in others])
 
 
 def default_user() -> User:
-    """As Redis has it: everything, for everyone who gets in."""
+    """Returns Redis's default user, who needs no password and may do everything."""
     everything = Selector((ALL,), all_keys=True, all_channels=True)
     return User(DEFAULT, enabled=True, nopass=True, selectors=(everything,))
 
 
-RECORD = 1  # form of a stored user
+RECORD = 1  # the format version of a stored user
 
 
 def encode(user: User) -> bytes:

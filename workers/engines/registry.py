@@ -10,12 +10,13 @@ from collections.abc import Sequence
 
 from msgspec import structs
 
-from workers.engines.arrays.service import Arrays
-from workers.engines.graph.service import Graphs
+from workers.engines.arrays.service import ArrayService
+from workers.engines.graph.service import GraphService
 from workers.engines.search.schema import IndexCatalog
-from workers.engines.search.service import Search
-from workers.engines.sql.service import Sql
-from workers.engines.sql.table import Table
+from workers.engines.search.service import SearchService
+from workers.engines.sql.schema.claims import Claims
+from workers.engines.sql.schema.table import Table
+from workers.engines.sql.service import SqlService
 from workers.sidecar.router import Service
 
 
@@ -23,10 +24,11 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
     """Everything that clients have declared, as one document that all nodes share. Field names are stored."""
 
     tables: list[Table] = []  # noqa: RUF012 - msgspec copies the default
+    claims: Claims = {}  # noqa: RUF012 - likewise
 
-    def emptied(self) -> EngineCatalog:
+    def after_flush(self) -> EngineCatalog:
         """The catalog after all keys were deleted: indexes are dropped, as in Redis, and tables stay."""
-        return EngineCatalog(next_number=self.next_number, tables=self.tables)
+        return EngineCatalog(next_number=self.next_number, tables=self.tables, claims=self.claims)
 
     def table(self, name: str) -> Table | None:
         return next((table for table in self.tables if table.name == name), None)
@@ -35,8 +37,9 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
         numbered = structs.replace(table, number=self.next_number)
         return structs.replace(self, tables=[*self.tables, numbered], next_number=self.next_number + 1)
 
-    def with_version(self, table: Table) -> EngineCatalog:
-        """With a new owned table, or its next version. Another layout needs another number, which reloads the rows."""
+    def with_table_version(self, table: Table) -> EngineCatalog:
+        """Returns a copy with an owned table added or replaced. A changed layout gets a new number, which reloads
+        the rows."""
         old = self.table(table.name)
         is_same = old is not None and old.layout == table.layout
         number = old.number if old is not None and is_same else self.next_number
@@ -48,5 +51,9 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
         return structs.replace(self, tables=[table for table in self.tables if table.name not in names])
 
 
-ENGINES: tuple[type[Service[EngineCatalog]], ...] = (Search, Sql)
-REQUESTS = (*(request for engine in ENGINES for request in engine.REQUESTS), *Graphs.REQUESTS, *Arrays.REQUESTS)
+ENGINES: tuple[type[Service[EngineCatalog]], ...] = (SearchService, SqlService)
+REQUESTS = (
+    *(request for engine in ENGINES for request in engine.REQUESTS),
+    *GraphService.REQUESTS,
+    *ArrayService.REQUESTS,
+)

@@ -502,8 +502,8 @@ Argument = dict[Value, Value]
 
 
 @cache
-def _lines() -> dict[str, tuple[str, str]]:
-    """Command -> order of its time, arguments."""
+def _syntax_by_command() -> dict[str, tuple[str, str]]:
+    """Maps each command to its time complexity and its argument syntax."""
     found = {}
     for line in _SYNTAX.replace("\n    ", " ").strip().splitlines():
         name, _, rest = line.partition(" ")
@@ -513,57 +513,57 @@ def _lines() -> dict[str, tuple[str, str]]:
 
 
 def complexity(command: str) -> str:
-    """O(…), or empty when that takes more than an expression."""
-    return _lines().get(command, ("", ""))[0]
+    """Returns the command's time complexity as O(…), or "" if no single expression describes it."""
+    return _syntax_by_command().get(command, ("", ""))[0]
 
 
 def arguments(command: str) -> list[Value]:
-    """As COMMAND DOCS has them."""
-    return list(_Reader(_lines().get(command, ("", ""))[1]).all(""))
+    """Returns the command's arguments in the format of COMMAND DOCS."""
+    return list(_SyntaxParser(_syntax_by_command().get(command, ("", ""))[1]).parse_arguments(""))
 
 
-class _Reader:
-    """The reader of one line's arguments."""
+class _SyntaxParser:
+    """Parses the argument syntax of one command."""
 
     def __init__(self, text: str) -> None:
         self._text, self._at = text, 0
 
-    def all(self, end: str) -> list[Argument]:
-        """Up to the bracket."""
+    def parse_arguments(self, end: str) -> list[Argument]:
+        """Parses arguments up to the closing bracket `end`."""
         found = []
         while self._text[self._at : self._at + 1] != end:
             if self._text[self._at] in " |":
                 self._at += 1
             else:
-                found.append(self._one())
+                found.append(self._parse_argument())
         self._at += 1
         return found
 
-    def _one(self) -> Argument:
-        """An argument with its flags."""
-        optional = self._takes("[")
+    def _parse_argument(self) -> Argument:
+        """Parses one argument with its flags."""
+        optional = self._accept("[")
         word = WORD.match(self._text, self._at)
         token = None
         if word is not None:
             self._at, token = word.end(), word[1].strip('"')
         made: Argument = {"name": (token or "empty").lower(), "type": "pure-token"}
-        if token is None or self._takes("="):
-            made = self._value()
+        if token is None or self._accept("="):
+            made = self._parse_value()
         if token is not None:
             made["token"] = token
-        each = self._takes("+")
-        several = self._takes("*")
+        each = self._accept("+")
+        several = self._accept("*")
         if optional:
-            assert self._takes("]"), self._text
+            assert self._accept("]"), self._text
         flags = ["optional"] * optional + ["multiple"] * several + ["multiple_token"] * each
         if flags:
             made["flags"] = Flags(flags)
         return made
 
-    def _value(self) -> Argument:
+    def _parse_value(self) -> Argument:
         for begin, end, kind in (("(", ")", "oneof"), ("{", "}", "block")):
-            if self._takes(begin):
-                parts = self.all(end)
+            if self._accept(begin):
+                parts = self.parse_arguments(end)
                 name = "_".join(str(part["name"]) for part in parts)
                 return {"name": name if len(name) <= NAME_MAX else kind, "type": kind, "arguments": list(parts)}
         plain = PLAIN.match(self._text, self._at)
@@ -574,7 +574,7 @@ class _Reader:
             made["key_spec_index"] = int(plain[3] or 0)
         return made
 
-    def _takes(self, sign: str) -> bool:
+    def _accept(self, sign: str) -> bool:
         taken = self._text.startswith(sign, self._at)
         self._at += taken
         return taken

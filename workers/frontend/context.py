@@ -1,49 +1,49 @@
-"""The world as a handler sees it: the connection it answers, the node it is part of, calls to workers.
+"""The interface that command handlers use: their connection, the node's state, and calls to workers.
 
-Invariant: handlers see the world through this protocol only, so they run in tests without a node.
+Invariant: handlers use only this protocol, so tests can run them without a node.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from nodedb_node.native.scripts import Scripts
-from nodedb_node.native.tracking import Receiver, Tracks
+from nodedb_node.native.scripts import ScriptCache
+from nodedb_node.native.tracking import InvalidationReceiver, TrackingMode
 from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
 from nodedb_node.routing.view import Member
-from workers.acl.access import Access
-from workers.engines.arrays.service import Arrays
-from workers.engines.graph.service import Graphs
+from workers.acl.access import AccessControl
+from workers.engines.arrays.service import ArrayService
+from workers.engines.graph.service import GraphService
 from workers.engines.registry import EngineCatalog
-from workers.engines.search.service import Search
-from workers.engines.sql.service import Sql
-from workers.frontend.function_libraries import Functions, Libraries
+from workers.engines.search.service import SearchService
+from workers.engines.sql.service import SqlService
+from workers.frontend.function_libraries import FunctionRegistry, Libraries
 from workers.frontend.requests import Request
-from workers.frontend.server_info import Figures
+from workers.frontend.server_info import WorkerStats
 from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.wire import Routed
 
 
 @dataclass(slots=True)
 class Session:
-    """The names and choices that CLIENT and HELLO set; the connection's number and generation find them."""
+    """The per-connection state that CLIENT and HELLO set, found by the connection's number and generation."""
 
     gen: int
     name: bytes = b""
     lib_name: bytes = b""
     lib_ver: bytes = b""
-    told: int = 0  # the client that hears of changes in its place
-    prefixes: list[bytes] = field(default_factory=list)  # of keys that it follows
-    functions_only: bool = False  # of a copy that it is about to take
-    sql_begun: str = ""  # the statement SQL BEGIN, until its COMMIT or ROLLBACK
+    told: int = 0  # id of the client to which invalidations are redirected
+    prefixes: list[bytes] = field(default_factory=list)  # the key prefixes that the client tracks
+    functions_only: bool = False  # the next SYNC sends only functions
+    sql_begun: str = ""  # the client's SQL BEGIN statement, kept until COMMIT or ROLLBACK
 
 
 class Login(Protocol):
     """The part of a connection that AUTH and HELLO need. The Sentinel port has it too."""
 
     session: Session
-    access: Access  # the worker's users
+    access: AccessControl  # the worker's users
 
     @property
     def resp(self) -> int: ...
@@ -51,31 +51,31 @@ class Login(Protocol):
     @property
     def authenticated(self) -> bool: ...
     async def authenticate(self, name: bytes, password: bytes, where: str) -> None:
-        """Act as this user from now on; raises Denied."""
+        """Authenticates the connection as this user. Raises Denied."""
 
 
-class Context(Login, Protocol):
-    """One command of one connection."""
+class HandlerContext(Login, Protocol):
+    """The context in which one command of one connection runs."""
 
     conn: int
-    node: int  # this one's number
+    node: int  # this node's number
     worker: int
     workers: int
     groups: int
-    output_bytes_max: int  # a client is owed no more
-    scripts: Scripts  # that the worker keeps
-    search: Search  # the way to the worker's index process
-    sql: Sql  # the way to its SQL process
-    graphs: Graphs  # the way to its graph process
-    arrays: Arrays  # the way to its array process
-    indexes: SharedDocument[EngineCatalog]  # the declared ones
-    functions: Functions  # that the worker knows
+    output_bytes_max: int  # limit on a client's pending output
+    scripts: ScriptCache  # the worker's script cache
+    search: SearchService  # interface to the worker's index process
+    sql: SqlService  # interface to the SQL process
+    graphs: GraphService  # interface to the graph process
+    arrays: ArrayService  # interface to the array process
+    indexes: SharedDocument[EngineCatalog]  # the catalog of declared indexes and tables
+    functions: FunctionRegistry  # the functions loaded in this worker
     libraries: SharedDocument[Libraries]
     closing: bool  # set by the handler: close once the reply is written
 
     @property
     def stale_ms(self) -> int:
-        """How old the values may be that a connection reads which is READONLY and says no more."""
+        """The maximum staleness of reads after READONLY without an argument."""
 
     def set_readonly(self, readonly: bool, stale_ms: int = 0) -> None: ...
     @property
@@ -83,84 +83,86 @@ class Context(Login, Protocol):
         """The connection's database."""
 
     def select(self, db: int) -> None: ...
-    def set_quiet(self, quiet: int) -> None:
-        """Replies that the connection wants: nodedb_node.native.clients.QUIET_…, 0 = all."""
+    def set_reply_mode(self, quiet: int) -> None:
+        """Suppresses replies by a mode of nodedb_node.native.clients.QUIET_*, or enables them with 0."""
 
-    def tracks(self) -> Tracks:
-        """How the connection follows keys."""
+    def tracking_flags(self) -> TrackingMode:
+        """Returns the connection's CLIENT TRACKING flags."""
 
-    def track(self, how: Tracks, to: Receiver, prefixes: list[bytes]) -> None:
-        """Follow keys so from now on, with these prefixes too."""
+    def set_tracking(self, how: TrackingMode, to: InvalidationReceiver, prefixes: list[bytes]) -> None:
+        """Sets the connection's tracking mode, and adds these prefixes."""
 
-    def cache_next(self) -> None:
-        """CLIENT CACHING: the next command counts otherwise."""
+    def apply_client_caching(self) -> None:
+        """Applies CLIENT CACHING, which overrides OPTIN or OPTOUT for the next command."""
 
     @property
     def user(self) -> bytes: ...
     @property
-    def of_graphs(self) -> bool:
-        """The connection belongs to the graph process."""
+    def is_graph_process(self) -> bool:
+        """Whether the connection belongs to the graph process."""
 
-    def forget_user(self) -> None:
-        """Act as a new connection does."""
+    def reset_authentication(self) -> None:
+        """Resets the connection's authentication to that of a new connection."""
 
     @property
     def shared_port(self) -> bool:
-        """The client came by the port that all workers share."""
+        """Whether the client connected to the port that all workers share."""
 
-    def scope(self) -> range:
+    def workers_in_scope(self) -> range:
         """Workers that node-wide commands cover: all on the shared port, this one on its own port."""
 
     def routes(self) -> Sequence[Route]:
         """The node's routing table, by vShard."""
 
     @property
-    def families(self) -> tuple[str, ...]:
+    def key_families(self) -> tuple[str, ...]:
         """The table of key families."""
 
-    def covered(self) -> Sequence[range]:
+    def covered_groups(self) -> Sequence[range]:
         """The vShards of each group that commands about all keys cover, in key order: all groups on the shared port,
         and on a worker's port those that it leads."""
 
-    def served(self) -> Sequence[range]:
-        """Those of them that somebody leads now."""
+    def served_groups(self) -> Sequence[range]:
+        """Returns the groups of `covered_groups` that currently have a leader."""
 
-    def copies(self) -> int:
-        """Other nodes that have every write that was answered."""
+    def replica_count(self) -> int:
+        """Returns the number of other nodes that have every acknowledged write."""
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
-        """Run an internal command in a worker; its RESP2 reply."""
+        """Runs an internal command in a worker, and returns its RESP2 reply."""
 
     async def transact(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
-        """The same of a client's transaction; the reply is in the client's version of the protocol."""
+        """Like `call`, for a client's transaction. The reply uses the client's protocol version."""
 
-    async def answer(self, name: str, argv: list[bytes], db: int) -> bytes:
-        """The reply to another command of this connection, of which this one is made, in a database."""
+    async def run_nested(self, name: str, argv: list[bytes], db: int) -> bytes:
+        """Runs a nested command of this connection in database `db`, and returns its reply."""
 
-    async def say(self, part: bytes) -> bool:
-        """The next part of a long reply, once the client has taken most of what came before; False: it has gone."""
+    async def send_reply_part(self, part: bytes) -> bool:
+        """Sends the next part of a long reply, once the client has read most of the earlier ones. Returns False if the
+        client has disconnected."""
 
-    async def ask_all(self, question: Request | Routed, answer: Any) -> list[Any]:
-        """The answers of the node's workers, each one of this type; an error of one is raised."""
+    async def query_all_workers(self, question: Request | Routed, answer: Any) -> list[Any]:
+        """Sends a request to all of the node's workers. Returns their replies as type `answer`, or raises an error
+        reply."""
 
-    async def ask_one(self, worker: int, question: Request | Routed, answer: Any) -> Any:
-        """The answer of one of them."""
+    async def query_worker(self, worker: int, question: Request | Routed, answer: Any) -> Any:
+        """Like `query_all_workers`, for one worker."""
 
-    async def ask_scope(self, question: Request | Routed, answer: Any) -> list[Any]:
-        """The same of the workers that node-wide commands cover."""
+    async def query_workers_in_scope(self, question: Request | Routed, answer: Any) -> list[Any]:
+        """Like `query_all_workers`, for the workers in `workers_in_scope`."""
 
     def members(self) -> list[Member]: ...
     @property
-    def is_new(self) -> bool:
-        """The worker has just started: it may not have heard yet who leads what."""
+    def started_recently(self) -> bool:
+        """Whether the worker started so recently that it may not know all leaders yet."""
 
     @property
-    def myself(self) -> str:
+    def member_id(self) -> str:
         """The id of the member that accepted the connection."""
 
     def role(self) -> view.Role:
-        """The answer of ROLE: the shared port is a master, as it takes every write, a worker's port has its own
-        role. All ports of a mirror are replicas."""
+        """Returns the reply to ROLE. The shared port is a master, since it accepts every write, and a worker's port
+        has its own role. All ports of a mirror are replicas."""
 
     def client_line(self) -> str:
         """CLIENT INFO's line."""
@@ -168,8 +170,10 @@ class Context(Login, Protocol):
     def settings(self) -> Mapping[str, str]:
         """The settings that CONFIG GET knows, by Redis's names."""
 
-    def info(self, figures: list[Figures], databases: list[tuple[int, int, int]]) -> Mapping[str, Mapping[str, object]]:
-        """INFO's sections, in order, from what workers count and how many keys each database has."""
+    def info(
+        self, figures: list[WorkerStats], databases: list[tuple[int, int, int]]
+    ) -> Mapping[str, Mapping[str, object]]:
+        """Builds INFO's sections from the workers' statistics and each database's key counts."""
 
     def stop_node(self) -> None:
-        """End the node as SIGTERM does: what was acknowledged is on the disk, and clients are answered."""
+        """Stops the node as SIGTERM does: acknowledged writes are on disk, and clients get their replies."""

@@ -11,44 +11,44 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.native.rdb import VERSION, Bytes, Malformed, checksum, knows
-from nodedb_node.native.scripts import Function, Scripts
+from nodedb_node.native.rdb import VERSION, Malformed, RdbReader, dump_payload_crc64, supports_version
+from nodedb_node.native.scripts import LuaFunction, ScriptCache
 from workers import resp
 
-BYTES_MAX = 16 << 20  # all together: one entry of the log has them
-MARK = 0xF5  # of a library in a dump
+BYTES_MAX = 16 << 20  # limit for all libraries together, since they share one log entry
+MARK = 0xF5  # the RDB opcode of a function library
 SUM_BYTES, VERSION_BYTES = 8, 2
 BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
 
 
 class LibraryError(resp.ReplyError):
-    """Why it cannot be; the text is the reply."""
+    """A library is invalid or cannot be added. The message is the error reply."""
 
 
 class Library(Struct, frozen=True, array_like=True):
-    """A text, and the functions that it registers."""
+    """A library's source code, and the functions that it registers."""
 
     name: str
     code: bytes
-    functions: tuple[Function, ...]
+    functions: tuple[LuaFunction, ...]
 
 
 class Libraries(Struct, frozen=True, array_like=True):
-    """FUNCTIONS of nodedb_node/membership/documents.py."""
+    """All function libraries, as stored in the shared document FUNCTIONS (nodedb_node/membership/documents.py)."""
 
     all: tuple[Library, ...] = ()
 
     def find(self, name: str) -> Library | None:
         return next((library for library in self.all if library.name == name), None)
 
-    def without(self, name: str) -> Libraries:
+    def without_library(self, name: str) -> Libraries:
         if self.find(name) is None:
             raise LibraryError("ERR Library not found")
         return Libraries(tuple(library for library in self.all if library.name != name))
 
-    def adding(self, libraries: Iterable[Library], replace: bool, quote: str = "'") -> Libraries:
-        """These libraries beside those there are, or an error that says why not; quote: around the name of one that is
-        there."""
+    def with_libraries(self, libraries: Iterable[Library], replace: bool, quote: str = "'") -> Libraries:
+        """Returns a copy with these libraries added, or raises LibraryError. `quote` surrounds the name in the error
+        for an existing library."""
         found = {library.name: library for library in self.all}
         for library in libraries:
             if library.name in found and not replace:
@@ -64,8 +64,8 @@ class Libraries(Struct, frozen=True, array_like=True):
         return Libraries(tuple(found.values()))
 
 
-def name_of(code: bytes) -> str:
-    """The name that the first line gives the library; LibraryError when there is none."""
+def parse_library_name(code: bytes) -> str:
+    """Parses the library's name from its `#!lua name=…` line. Raises LibraryError."""
     if not code.startswith(b"#!"):
         raise LibraryError("ERR Missing library metadata")
     line, newline, _ = code[2:].partition(b"\n")
@@ -91,9 +91,9 @@ def name_of(code: bytes) -> str:
     return names[0]
 
 
-def read(code: bytes, scripts: Scripts) -> Library:
-    """Runs the text to learn its functions."""
-    name, functions = name_of(code), scripts.functions(code)
+def load_library(code: bytes, scripts: ScriptCache) -> Library:
+    """Runs a library's code to find the functions that it registers."""
+    name, functions = parse_library_name(code), scripts.functions(code)
     if isinstance(functions, str):
         raise LibraryError(functions)
     if not functions:
@@ -101,46 +101,46 @@ def read(code: bytes, scripts: Scripts) -> Library:
     return Library(name, code, functions)
 
 
-def records(libraries: Libraries) -> bytes:
-    """The libraries as they stand in dump.rdb."""
-    return b"".join(bytes([MARK]) + length(len(library.code)) + library.code for library in libraries.all)
+def rdb_records(libraries: Libraries) -> bytes:
+    """Encodes the libraries as records of an RDB file."""
+    return b"".join(bytes([MARK]) + encode_rdb_length(len(library.code)) + library.code for library in libraries.all)
 
 
-def dump(libraries: Libraries) -> bytes:
+def dump_libraries(libraries: Libraries) -> bytes:
     """The libraries in the form that FUNCTION RESTORE reads."""
-    payload = records(libraries) + VERSION.to_bytes(VERSION_BYTES, "little")
-    return payload + checksum(payload).to_bytes(SUM_BYTES, "little")
+    payload = rdb_records(libraries) + VERSION.to_bytes(VERSION_BYTES, "little")
+    return payload + dump_payload_crc64(payload).to_bytes(SUM_BYTES, "little")
 
 
-def length(size: int) -> bytes:
+def encode_rdb_length(size: int) -> bytes:
     if size < 1 << 6:
         return bytes([size])
     return (size | 1 << 14).to_bytes(2, "big") if size < 1 << 14 else b"\x80" + size.to_bytes(4, "big")
 
 
-def codes(payload: bytes) -> list[bytes]:
-    """The texts in a dump of any Redis since 7.0, or of Valkey."""
+def parse_dump(payload: bytes) -> list[bytes]:
+    """Returns the libraries' source code from a FUNCTION DUMP of Redis 7.0 or later, or of Valkey."""
     body, sums = payload[: -SUM_BYTES - VERSION_BYTES], payload[-SUM_BYTES:]
     version = int.from_bytes(payload[-SUM_BYTES - VERSION_BYTES : -SUM_BYTES], "little")
-    good = len(payload) >= SUM_BYTES + VERSION_BYTES and knows(version)
-    if not good or checksum(payload[:-SUM_BYTES]).to_bytes(SUM_BYTES, "little") != sums:
+    good = len(payload) >= SUM_BYTES + VERSION_BYTES and supports_version(version)
+    if not good or dump_payload_crc64(payload[:-SUM_BYTES]).to_bytes(SUM_BYTES, "little") != sums:
         raise LibraryError("ERR DUMP payload version or checksum are wrong")
-    data, at, found = Bytes(body), 0, list[bytes]()
+    data, at, found = RdbReader(body), 0, list[bytes]()
     while at < len(body):
         if body[at] != MARK:
             raise LibraryError("ERR given type is not a function")
         try:
-            code, at = data.string(at + 1)
+            code, at = data.read_string(at + 1)
         except Malformed:
             raise LibraryError("ERR Failed loading library payload") from None
         found.append(code)
     return found
 
 
-class Functions:
+class FunctionRegistry:
     """The functions that FCALL finds at one worker."""
 
-    def __init__(self, scripts: Scripts) -> None:
+    def __init__(self, scripts: ScriptCache) -> None:
         self._scripts = scripts
         self.version, self.libraries = -1, Libraries()
 
@@ -150,10 +150,10 @@ class Functions:
         self.version = version
         self.libraries = msgspec.msgpack.decode(data, type=Libraries) if version else Libraries()
         every = self.libraries.all
-        self._scripts.know((library.code, one.name) for library in every for one in library.functions)
+        self._scripts.set_functions((library.code, one.name) for library in every for one in library.functions)
 
 
-def described(library: Library, code: bool, version: int) -> bytes:
+def describe_library(library: Library, code: bool, version: int) -> bytes:
     """The library's entry in FUNCTION LIST."""
     functions: list[resp.Value] = [
         {"name": one.name, "description": one.description, "flags": resp.Flags(list(one.flags))}

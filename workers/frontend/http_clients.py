@@ -15,55 +15,55 @@ from contextlib import suppress
 
 import msgspec
 
-from nodedb_node.acl.messages import Visit
+from nodedb_node.acl.messages import HttpLoginRequest
 from nodedb_node.errors import Kind
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.native.engine import Engine
-from workers.acl.access import Access
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.wire import Enter
+from workers.acl.access import AccessControl
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.wire import Authenticate
 from workers.tasks import Tasks
 
 VISIT_BYTES_MAX = 64 << 10
-TOO_OFTEN = "53300"  # the code of auth.py for who is to come again later
+TOO_OFTEN = "53300"  # the SQLSTATE that auth.py returns when the client should retry later
 
 
 class HttpClients:
-    """The visitors of one worker. enter: says who somebody is, as workers/engines/sql/pgwire/auth.py does."""
+    """The HTTP clients of one worker. enter: authenticates a client, as workers/engines/sql/pgwire/auth.py does."""
 
     def __init__(
         self,
-        boot: Boot,
+        boot: BootParams,
         engine: Engine,
-        access: Access,
-        enter: Callable[[Enter], Awaitable[str]],
+        access: AccessControl,
+        enter: Callable[[Authenticate], Awaitable[str]],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self._door = socket.socket(fileno=os.dup(boot.door_fds[1]))
         self._engine, self._access, self._enter, self._loop = engine, access, enter, loop
         self._tasks = Tasks()
-        loop.add_reader(self._door.fileno(), self._come)
+        loop.add_reader(self._door.fileno(), self._accept_client)
 
     def close(self) -> None:
-        """The other workers take them from now on."""
+        """Stops accepting HTTP clients, which then go to the other workers."""
         self._loop.remove_reader(self._door.fileno())
 
-    def _come(self) -> None:
+    def _accept_client(self) -> None:
         try:
             data, sockets, _, _ = socket.recv_fds(self._door, VISIT_BYTES_MAX, 1)
         except BlockingIOError:  # another worker was faster
             return
-        if not sockets:  # no descriptor is free: the visitor sees its connection end
+        if not sockets:  # out of file descriptors, so the client's connection closes
             return
-        visit = msgspec.msgpack.decode(data, type=Visit)
+        visit = msgspec.msgpack.decode(data, type=HttpLoginRequest)
         visitor = socket.socket(fileno=sockets[0])
-        visitor.set_inheritable(False)  # or processes that this one starts would keep it open
-        self._tasks.start(self._let_in(visit, visitor))
+        visitor.set_inheritable(False)  # otherwise child processes would keep the socket open
+        self._tasks.start(self._log_in(visit, visitor))
 
-    async def _let_in(self, visit: Visit, visitor: socket.socket) -> None:
-        with visitor, suppress(ConnectionError):  # it may have given up long ago, while this worker started
+    async def _log_in(self, visit: HttpLoginRequest, visitor: socket.socket) -> None:
+        with visitor, suppress(ConnectionError):  # the client may have disconnected while this worker was starting
             try:
-                name = await self._enter(Enter(visit.user, visit.password, visit.address, visit.local))
+                name = await self._enter(Authenticate(visit.user, visit.password, visit.address, visit.local))
                 if not name:
                     raise SqlError("28000", "a password is needed")
                 visitor.setblocking(False)
@@ -74,5 +74,5 @@ class HttpClients:
             except OSError:
                 visitor.send(f"-{Kind.MAXCLIENTS.value}\r\n".encode())
             else:
-                self._access.admit(conn, gen, name.encode())
-                os.write(visitor.detach(), b"+OK\r\n")  # the descriptor is the engine's, whether this arrives or not
+                self._access.mark_authenticated(conn, gen, name.encode())
+                os.write(visitor.detach(), b"+OK\r\n")  # the engine owns the descriptor even if this write fails

@@ -1,8 +1,8 @@
 """A worker's listening sockets for clients, and the certificates of its TLS ports. Does I/O.
 
-Invariant: the ports come from Boot, and each speaks either TLS or plain text. Certificates and revocation lists are
-checked once a second and reloaded when a file has changed. Open connections keep their certificates unless a new list
-revokes them. Unusable files change nothing.
+Invariant: the ports come from BootParams, and each speaks either TLS or plain text. Certificates and revocation lists
+are checked once a second and reloaded when a file has changed. Open connections keep their certificates unless a new
+list revokes them. Unusable files change nothing.
 """
 
 import asyncio
@@ -10,10 +10,10 @@ import socket
 from typing import Any
 
 from nodedb_node import log
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.files import Watched
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.ports import keep_alive
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.files import WatchedFiles
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.ports import enable_tcp_keepalive
 from nodedb_node.native import engine as native
 from nodedb_node.native import tls
 from nodedb_node.native.engine import Engine
@@ -23,54 +23,54 @@ BACKLOG = 1024
 
 
 class Listeners:
-    """The TLS ports of one worker. Raises StartError when the certificate of the configuration cannot be used."""
+    """The listening sockets of one worker. Raises StartError if the configured TLS certificate cannot be used."""
 
-    def __init__(self, boot: Boot, engine: Engine, metrics: Any, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, boot: BootParams, engine: Engine, metrics: Any, loop: asyncio.AbstractEventLoop) -> None:
         self._boot, self._engine, self._metrics, self._loop = boot, engine, metrics, loop
         self._clients = clients = boot.config.clients
-        self._files = Watched([clients.tls_cert, clients.tls_key, clients.tls_ca, clients.tls_crl])
+        self._files = WatchedFiles([clients.tls_cert, clients.tls_key, clients.tls_ca, clients.tls_crl])
         if clients.tls == "off":
             return
         for worker, port in enumerate(boot.ports.tls_workers or boot.ports.workers):
-            tls.advertise(engine, worker, port)
+            tls.set_advertised_address(engine, worker, port)
         try:
-            self._show()
+            self._load_certificates()
         except tls.TlsError as error:
-            raise StartError(Exit.CONFIG, f"[clients] TLS cannot be served: {error}") from error
-        loop.call_later(LOOK_S, self._look)
+            raise StartError(ExitCode.CONFIG, f"[clients] TLS cannot be served: {error}") from error
+        loop.call_later(LOOK_S, self._reload_certificates)
 
     def listen(self) -> None:
-        """Let clients come."""
+        """Opens the ports for clients."""
         ports, own = self._boot.ports, self._boot.worker
         first = tls.LISTEN_TLS if self._clients.tls == "only" else 0
-        self._open(ports.clients, native.PORT_SHARED | first)
-        self._open(ports.workers[own], native.PORT_WORKER | first)
+        self._open_port(ports.clients, native.PORT_SHARED | first)
+        self._open_port(ports.workers[own], native.PORT_WORKER | first)
         if ports.tls_workers:
-            self._open(ports.tls, native.PORT_SHARED | tls.LISTEN_TLS)
-            self._open(ports.tls_workers[own], native.PORT_WORKER | tls.LISTEN_TLS)
+            self._open_port(ports.tls, native.PORT_SHARED | tls.LISTEN_TLS)
+            self._open_port(ports.tls_workers[own], native.PORT_WORKER | tls.LISTEN_TLS)
 
-    def _open(self, port: int, kind: int) -> None:
+    def _open_port(self, port: int, kind: int) -> None:
         host = self._boot.ports.clients_host
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        keep_alive(sock, self._clients.keepalive_s)
+        enable_tcp_keepalive(sock, self._clients.keepalive_s)
         sock.bind((host, port))
         sock.listen(BACKLOG)
         self._engine.listen(sock.detach(), kind)
 
-    def _show(self) -> tls.Shown:
-        shown = tls.show(self._engine, self._clients)
+    def _load_certificates(self) -> tls.LoadedCertificates:
+        shown = tls.load_certificates(self._engine, self._clients)
         self._metrics.tls_not_after, self._metrics.tls_lists_end = shown.ends_s, shown.lists_end_s
         return shown
 
-    def _look(self) -> None:
-        self._loop.call_later(LOOK_S, self._look)
+    def _reload_certificates(self) -> None:
+        self._loop.call_later(LOOK_S, self._reload_certificates)
         if not self._files.changed():
             return
         try:
-            shown = self._show()
+            shown = self._load_certificates()
             log.info("certificate read again", **shown._asdict())
         except tls.TlsError as error:
             log.error("certificate cannot be used; keeping the previous one", reason=error)

@@ -8,38 +8,38 @@ from typing import NamedTuple
 
 from nodedb_node.config import GIB, MIB
 from nodedb_node.native.engine import POLICIES
-from workers.commands.events import Class
+from workers.commands.events import EventClass
 
 UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1024, "m": 1000**2, "mb": MIB, "g": 1000**3, "gb": GIB}
 FOREVER = (1 << 63) - 1
 
 
 EVENTS = "notify-keyspace-events"
-# Letters of that setting, in the order in which CONFIG GET has them.
+# The letters of notify-keyspace-events, in the order in which CONFIG GET lists them.
 LETTERS = {
-    "g": Class.GENERIC,
-    "$": Class.STRING,
-    "l": Class.LIST,
-    "s": Class.SET,
-    "h": Class.HASH,
-    "z": Class.ZSET,
-    "x": Class.EXPIRED,
-    "e": Class.EVICTED,
-    "t": Class.STREAM,
-    "d": Class.MODULE,
-    "n": Class.NEW,
-    "K": Class.KEYSPACE,
-    "E": Class.KEYEVENT,
-    "m": Class.MISS,
+    "g": EventClass.GENERIC,
+    "$": EventClass.STRING,
+    "l": EventClass.LIST,
+    "s": EventClass.SET,
+    "h": EventClass.HASH,
+    "z": EventClass.ZSET,
+    "x": EventClass.EXPIRED,
+    "e": EventClass.EVICTED,
+    "t": EventClass.STREAM,
+    "d": EventClass.MODULE,
+    "n": EventClass.NEW,
+    "K": EventClass.KEYSPACE,
+    "E": EventClass.KEYEVENT,
+    "m": EventClass.MISS,
 }
-ALL = "g$lshzxetd"  # what A stands for
+ALL = "g$lshzxetd"  # the event classes that the letter A stands for
 
 
 MAXMEMORY, POLICY = "maxmemory", "maxmemory-policy"
 
 
 class Setting(NamedTuple):
-    """Bounds, and whether units may stand behind the number."""
+    """A setting's default and bounds, and whether its value may have a size unit."""
 
     default: int
     least: int
@@ -54,12 +54,12 @@ SETTINGS = {
     "slowlog-max-len": Setting(128, 0),
     "latency-monitor-threshold": Setting(0, 0),
     "tracking-table-max-keys": Setting(1_000_000, 0),
-    MAXMEMORY: Setting(0, 0, size=True),  # the defaults of these two are the configuration's
+    MAXMEMORY: Setting(0, 0, size=True),  # the configuration sets the defaults of this and the policy
     POLICY: Setting(POLICIES["noeviction"], 0),
     EVENTS: Setting(0, 0),  # the default is the configuration's
 }
 
-# Where the others are set; they are read at the start.
+# The configuration keys of the settings that are read only at startup.
 CONFIGURED = {
     "maxclients": "[clients] connections_max",
     "tcp-keepalive": "[clients] keepalive_s",
@@ -75,20 +75,21 @@ USERS = {
 
 
 class Refused(Exception):
-    """The text says what to do."""
+    """CONFIG SET was rejected. The message says what to do instead."""
 
 
-def parse(name: str, text: str, present: Mapping[str, str]) -> int | None:
-    """The new value of a live setting; None: the parameter has this value already, whatever it is. Raises Refused."""
+def parse_setting(name: str, text: str, present: Mapping[str, str]) -> int | None:
+    """Parses a live setting's new value. Returns None for another parameter that already has this value. Raises
+    Refused."""
     setting = SETTINGS.get(name)
     if name == EVENTS:
-        return parse_events(text)
+        return parse_keyspace_events(text)
     if name == POLICY:
         if text.lower() not in POLICIES:
             raise Refused(f"argument(s) must be one of the following: {', '.join(POLICIES)}")
         return POLICIES[text.lower()]
     if setting is not None:
-        return _number(setting, text)
+        return _parse_number(setting, text)
     if present.get(name, "").lower() == text.lower() and name in present:
         return None
     if name in CONFIGURED:
@@ -98,16 +99,16 @@ def parse(name: str, text: str, present: Mapping[str, str]) -> int | None:
     raise Refused(f"this node supports no other value than '{present[name]}'")
 
 
-def parse_events(text: str) -> int:
-    """Which events the letters name, as bits of Class. Raises Refused."""
+def parse_keyspace_events(text: str) -> int:
+    """Parses the letters of notify-keyspace-events into bits of EventClass. Raises Refused."""
     letters = text.replace("A", ALL)
     if set(letters) - set(LETTERS):
         raise Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
     return sum(LETTERS[letter] for letter in set(letters))
 
 
-def shown(name: str, value: int) -> str:
-    """A live setting as CONFIG GET has it."""
+def format_value(name: str, value: int) -> str:
+    """Formats a live setting's value for CONFIG GET."""
     if name == POLICY:
         return next(policy for policy, number in POLICIES.items() if number == value)
     if name != EVENTS:
@@ -116,10 +117,10 @@ def shown(name: str, value: int) -> str:
     return letters.replace(ALL + "n", "A").replace(ALL, "A")
 
 
-def _number(setting: Setting, text: str) -> int:
+def _parse_number(setting: Setting, text: str) -> int:
     digits = text.rstrip("kmgbKMGB") if setting.size else text
     unit = text[len(digits) :].lower()
-    if not digits.removeprefix("-").isdigit() or len(digits) > 20 or unit not in UNITS:
+    if not digits.removeprefix("-").isdecimal() or len(digits) > 20 or unit not in UNITS:
         raise Refused(
             "argument must be a memory value" if setting.size else "argument couldn't be parsed into an integer"
         )

@@ -16,28 +16,28 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
-from nodedb_node.native.clients import ClientsEngine, Connection, Slow
+from nodedb_node.native.clients import ClientConnections, Connection, SlowCommand
 from nodedb_node.native.engine import PORT_SHARED
-from nodedb_node.native.metrics import bucket_start
-from nodedb_node.native.scripts import Scripts
-from nodedb_node.native.tracking import Tracking, Tracks
-from nodedb_node.rpc.orders import Check, Checked
+from nodedb_node.native.metrics import CommandRow, bucket_lower_bound
+from nodedb_node.native.scripts import ScriptCache
+from nodedb_node.native.tracking import ClientTracking, TrackingMode
+from nodedb_node.rpc.orders import CheckCollections, CheckReply, Scrub, ScrubState
 from workers import resp
-from workers.acl.access import Access
+from workers.acl.access import AccessControl
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
-from workers.frontend.server_info import Calls, Figures, since
+from workers.frontend.server_info import CommandStats, WorkerStats, stats_since
 from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.wire import Routed
 
-SAMPLES_MAX = 160  # of an event of LATENCY, as in Redis
-ARGUMENTS_MAX = 32  # of a slow command, as in Redis
+SAMPLES_MAX = 160  # samples kept per LATENCY event, as in Redis
+ARGUMENTS_MAX = 32  # arguments kept per SLOWLOG entry, as in Redis
 SECOND_US = 1_000_000
-LISTED_MAX = 200  # connections in one go: some milliseconds
+LISTED_MAX = 200  # connections listed per request, which takes a few milliseconds
 
 
-def address(fd: int, local: bool) -> tuple[str, int]:
-    """The address and port of a socket's end; ("", 0) when it has gone, ("http", 0) for who came that way."""
+def socket_address(fd: int, local: bool) -> tuple[str, int]:
+    """Returns a socket's local or peer (host, port): ("", 0) if it has closed, and ("http", 0) for an HTTP client."""
     try:
         with socket.socket(fileno=os.dup(fd)) as sock:
             name = sock.getsockname() if local else sock.getpeername()
@@ -46,24 +46,24 @@ def address(fd: int, local: bool) -> tuple[str, int]:
         return "", 0
 
 
-def spelled(fd: int, local: bool) -> str:
-    """The same as host:port."""
-    host, port = address(fd, local)
+def format_address(fd: int, local: bool) -> str:
+    """Returns a socket's local or peer address as host:port."""
+    host, port = socket_address(fd, local)
     return f"{host}:{port}"
 
 
 def client_id(worker: int, gen: int) -> int:
-    """The number that CLIENT ID gives: of all connections to the node."""
+    """Returns the connection's CLIENT ID, which is unique within the node."""
     return (worker << 40) | (gen & 0xFFFFFFFF)
 
 
-def flags(client: Connection, readonly: bool, tracks: Tracks) -> str:
-    """One letter for each thing that a connection is, as in Redis."""
+def client_flags(client: Connection, readonly: bool, tracks: TrackingMode) -> str:
+    """Returns the `flags` field of CLIENT LIST, with Redis's letters."""
     found = "O" if client.monitors else ""
     found += "P" if any(client.subscriptions) else ""
     found += "t" if tracks else ""
-    found += "R" if Tracks.BROKEN in tracks else ""
-    found += "B" if Tracks.BCAST in tracks else ""
+    found += "R" if TrackingMode.BROKEN in tracks else ""
+    found += "B" if TrackingMode.BCAST in tracks else ""
     found += "x" if client.queued >= 0 else ""
     found += "b" if client.blocked else ""
     found += "c" if client.closing else ""
@@ -71,19 +71,19 @@ def flags(client: Connection, readonly: bool, tracks: Tracks) -> str:
 
 
 class LocalAdmin:
-    """The answers of one worker to operators' commands."""
+    """Runs one worker's part of the administrative commands."""
 
     def __init__(
         self,
-        engine: ClientsEngine,
-        scripts: Scripts,
-        tracking: Tracking,
-        access: Access,
+        engine: ClientConnections,
+        scripts: ScriptCache,
+        tracking: ClientTracking,
+        access: AccessControl,
         worker: int,
         session: Callable[[int, int], Session],
         now_us: Callable[[], int],
-        figures: Callable[[], Figures],
-        commands: Callable[[], dict[str, Calls]],
+        figures: Callable[[], WorkerStats],
+        commands: Callable[[], dict[str, CommandRow]],
         configured: Mapping[str, int],
     ) -> None:
         self.engine, self.scripts, self.tracking = engine, scripts, tracking
@@ -91,50 +91,52 @@ class LocalAdmin:
         self._figures, self._commands = figures, commands
         self.live = {name: setting.default for name, setting in live_settings.SETTINGS.items()} | dict(configured)
         self._at_start = dict(self.live)
-        self.wanted = 0, self.live[live_settings.EVENTS]  # since when, in ms; 0 = as configured
+        self.wanted = 0, self.live[live_settings.EVENTS]  # (time set in ms, classes); time 0 = as configured
         self._slow = deque[requests.SlowCommand]()
         self._slow_count = 0
         self._events: dict[str, deque[tuple[int, int]]] = {}
         self._largest: dict[str, int] = {}
         self._syncs: list[int] = []
-        self._counted: Figures | None = None  # when CONFIG RESETSTAT came
-        self._commands_counted: dict[str, Calls] = {}
-        # maxmemory and its policy, each behind the time in ms when it was set; 0 = as configured
+        self._counted: WorkerStats | None = None  # the statistics at the last CONFIG RESETSTAT
+        self._commands_counted: dict[str, CommandRow] = {}
+        # maxmemory and its policy, each preceded by the time in ms when it was set; 0 = as configured
         self.memory = 0, self.live[live_settings.MAXMEMORY], 0, self.live[live_settings.POLICY]
         self._bound: Callable[[int, int], None] = lambda most, policy: None
         self.shared = dict[int, SharedDocument[Any]]()  # by the document's number
         self.defer: Callable[[requests.Request | Routed, int], None] = lambda question, number: None  # replies later
-        self.check: Callable[[Check], Checked]  # set by the worker
-        self._apply()
+        self.check: Callable[[CheckCollections], CheckReply]  # set by the worker
+        self.scrub: Callable[[Scrub], ScrubState]  # set by the worker
+        self._apply_settings()
 
     # ---- connections ----
 
     def clients(self, first: int = 0) -> Iterator[Connection]:
-        """From this number on; they may end meanwhile."""
+        """Yields the open connections from number `first` on. They may close during the iteration."""
         while client := self.engine.next(first):
             yield client
             first = client.conn + 1
 
-    def line(self, client: Connection) -> str:
-        """The line of CLIENT LIST about it."""
+    def client_line(self, client: Connection) -> str:
+        """Returns the connection's line in CLIENT LIST."""
         info = self.engine.info(client)
         now_us, session = self._now_us(), self._session(client.conn, client.gen)
         channels, patterns, shard_channels = client.subscriptions
-        tracks = self.tracking.of(client.conn, client.gen)
+        tracks = self.tracking.connection_tracking_mode(client.conn, client.gen)
         fields = {
             "id": client_id(self._worker, client.gen),
-            "addr": spelled(info.fd, local=False),
-            "laddr": spelled(info.fd, local=True),
+            "addr": format_address(info.fd, local=False),
+            "laddr": format_address(info.fd, local=True),
             "fd": info.fd,
             "name": session.name.decode("latin-1"),
             "age": (now_us - info.opened_us) // SECOND_US,
             "idle": (now_us - info.last_us) // SECOND_US,
-            "flags": flags(client, info.readonly, tracks),
+            "flags": client_flags(client, info.readonly, tracks),
             "db": info.db,
             "sub": channels,
             "psub": patterns,
             "ssub": shard_channels,
             "multi": client.queued,
+            "watch": client.watched,
             "qbuf": client.input,
             "qbuf-free": client.input_room,
             "argv-mem": client.arguments,
@@ -147,7 +149,7 @@ class LocalAdmin:
             "tot-mem": client.memory,
             "events": "rw" if client.writing else "r",
             "cmd": client.command or "NULL",
-            "user": self._access.user_of(client.conn, client.gen)[0].decode("latin-1"),
+            "user": self._access.user_of_client(client.conn, client.gen)[0].decode("latin-1"),
             "redir": session.told if tracks else -1,
             "resp": info.resp,
             "lib-name": session.lib_name.decode("latin-1"),
@@ -155,13 +157,13 @@ class LocalAdmin:
         }
         return " ".join(f"{name}={value}" for name, value in fields.items())
 
-    def _meets(self, client: Connection, wanted: requests.Filter) -> bool:
+    def _client_matches_filter(self, client: Connection, wanted: requests.ClientFilter) -> bool:
         number = client_id(self._worker, client.gen)
         if number == wanted.but or (wanted.ids is not None and number not in wanted.ids):
             return False
         if wanted.kind and wanted.kind != ("pubsub" if any(client.subscriptions) else "normal"):
             return False
-        if wanted.user is not None and wanted.user != self._access.user_of(client.conn, client.gen)[0]:
+        if wanted.user is not None and wanted.user != self._access.user_of_client(client.conn, client.gen)[0]:
             return False
         if not wanted.address and not wanted.local_address and not wanted.age_s:
             return True
@@ -169,34 +171,34 @@ class LocalAdmin:
         if self._now_us() - info.opened_us < wanted.age_s * SECOND_US:
             return False
         fd = info.fd
-        return (not wanted.address or wanted.address == spelled(fd, local=False)) and (
-            not wanted.local_address or wanted.local_address == spelled(fd, local=True)
+        return (not wanted.address or wanted.address == format_address(fd, local=False)) and (
+            not wanted.local_address or wanted.local_address == format_address(fd, local=True)
         )
 
-    def _end(self, question: requests.EndClients) -> tuple[int, bool]:
-        ended = [client for client in self.clients() if self._meets(client, question.wanted)]
+    def _kill_clients(self, question: requests.KillClients) -> tuple[int, bool]:
+        ended = [client for client in self.clients() if self._client_matches_filter(client, question.wanted)]
         others = [client for client in ended if client_id(self._worker, client.gen) != question.own]
         for client in others:
-            self.engine.end(client.conn, client.gen)
+            self.engine.kill_connection(client.conn, client.gen)
         return len(ended), others != ended
 
-    def _dismiss(self, question: requests.Dismiss) -> int:
+    def _close_shared_port_clients(self, question: requests.Dismiss) -> int:
         closed = 0
         for client in self.clients():
             info, is_busy = self.engine.info(client), client.output or client.owed > client.blocked
             is_meant = info.port_kind == PORT_SHARED and info.opened_us < question.before_us
             if is_meant and (question.busy_too or not is_busy):
-                self.engine.end(client.conn, client.gen)
+                self.engine.kill_connection(client.conn, client.gen)
                 closed += 1
         return closed
 
-    def _unblock(self, question: requests.Unblock) -> bool:
+    def _unblock_client(self, question: requests.Unblock) -> bool:
         waiting = (c for c in self.clients() if client_id(self._worker, c.gen) == question.id and c.blocked)
         return any(self.engine.unblock(client.conn, client.gen, question.error) for client in waiting)
 
     # ---- live settings ----
 
-    def _change(self, values: dict[str, int]) -> None:
+    def _change_settings(self, values: dict[str, int]) -> None:
         self.live |= values
         if live_settings.EVENTS in values:
             self.wanted = wall_ms(), values[live_settings.EVENTS]
@@ -206,69 +208,70 @@ class LocalAdmin:
         if live_settings.POLICY in values:
             policy_ms, policy = now_ms, values[live_settings.POLICY]
         self.memory = most_ms, most, policy_ms, policy
-        self._apply()
+        self._apply_settings()
         log.info(
             "settings changed by CONFIG SET, until the node stops",
             **{k.replace("-", "_"): v for k, v in values.items()},
         )
 
-    def hear(self, since_ms: int, classes: int) -> None:
-        """Notes the changes of keys that clients of another node want to be told of: the last one who asked has it."""
+    def merge_keyspace_events(self, since_ms: int, classes: int) -> None:
+        """Adopts the keyspace event classes that were set on another node, if they are newer."""
         if since_ms > self.wanted[0]:
             self.wanted = since_ms, classes
             self.live[live_settings.EVENTS] = classes
-            self._apply()
+            self._apply_settings()
 
-    def bound_memory(self, bound: Callable[[int, int], None]) -> None:
-        """The function is told what rows may take, now and when it changes."""
+    def on_maxmemory_change(self, bound: Callable[[int, int], None]) -> None:
+        """Registers a callback that receives `maxmemory` and its policy, now and after each change."""
         self._bound = bound
         bound(self.live[live_settings.MAXMEMORY], self.live[live_settings.POLICY])
 
-    def hear_memory(self, told: tuple[int, int, int, int]) -> None:
-        """Takes over what clients of another node set: the last one who asked has it on all nodes."""
+    def merge_memory_settings(self, told: tuple[int, int, int, int]) -> None:
+        """Adopts `maxmemory` and its policy from another node. For each, the latest change wins."""
         own = self.memory
         self.memory = max(own[:2], told[:2]) + max(own[2:], told[2:])
         if self.memory != own:
             self.live |= {live_settings.MAXMEMORY: self.memory[1], live_settings.POLICY: self.memory[3]}
-            self._apply()
+            self._apply_settings()
 
-    def _apply(self) -> None:
+    def _apply_settings(self) -> None:
         self._bound(self.live[live_settings.MAXMEMORY], self.live[live_settings.POLICY])
-        self.engine.set_idle(self.live["timeout"] * SECOND_US)
+        self.engine.set_idle_timeout(self.live["timeout"] * SECOND_US)
         self.engine.set_query_max(self.live["client-query-buffer-limit"])
         slow_us, latency_ms = self.live["slowlog-log-slower-than"], self.live["latency-monitor-threshold"]
         bounds = [slow_us] * (slow_us >= 0) + [latency_ms * 1000] * (latency_ms > 0)
-        self.engine.set_slow(min(bounds, default=-1))
+        self.engine.set_slowlog_threshold(min(bounds, default=-1))
         self.engine.set_notify(self.live[live_settings.EVENTS])
-        self.tracking.limit(self.live["tracking-table-max-keys"])
-        self._shorten()
+        self.tracking.set_max_keys(self.live["tracking-table-max-keys"])
+        self._trim_slowlog()
 
     # ---- slow commands ----
 
-    def take_slow(self) -> None:
-        """Takes the slow commands that C has noted since the last call."""
-        while slow := self.engine.next_slow():
+    def collect_slow_commands(self) -> None:
+        """Moves the slow commands that C has recorded into the slow log and the LATENCY samples."""
+        while slow := self.engine.next_slow_command():
             at_s = int(time.time())
             if 0 <= self.live["slowlog-log-slower-than"] <= slow.took_us:
-                self._slow.appendleft(self._told(slow, at_s))
+                self._slow.appendleft(self._slowlog_entry(slow, at_s))
                 self._slow_count += 1
-                self._shorten()
+                self._trim_slowlog()
             if 0 < self.live["latency-monitor-threshold"] * 1000 <= slow.took_us:
-                self._sample("fast-command" if slow.fast else "command", at_s, slow.took_us // 1000)
+                self._record_latency("fast-command" if slow.fast else "command", at_s, slow.took_us // 1000)
 
-    def look_at_syncs(self, histogram: Any) -> None:
-        """An nd_hist of how long syncs of the log took, in µs: the longest one since the last look, within 25 %."""
+    def record_sync_latency(self, histogram: Any) -> None:
+        """Records the slowest log sync since the last call, accurate to 25%, as a LATENCY event. `histogram` is an
+        nd_hist of sync durations in µs."""
         threshold_ms, before = self.live["latency-monitor-threshold"], self._syncs
         self._syncs = list(histogram.bucket) if threshold_ms else []
         grown = [i for i, (old, new) in enumerate(zip(before, self._syncs, strict=False)) if new > old]
-        if grown and (ms := bucket_start(grown[-1]) // 1000) >= threshold_ms:
-            self._sample("aof-fsync-always", int(time.time()), ms)
+        if grown and (ms := bucket_lower_bound(grown[-1]) // 1000) >= threshold_ms:
+            self._record_latency("aof-fsync-always", int(time.time()), ms)
 
-    def _shorten(self) -> None:
+    def _trim_slowlog(self) -> None:
         while len(self._slow) > self.live["slowlog-max-len"]:
             self._slow.pop()
 
-    def _told(self, slow: Slow, at_s: int) -> requests.SlowCommand:
+    def _slowlog_entry(self, slow: SlowCommand, at_s: int) -> requests.SlowCommand:
         arguments = [
             part if length == len(part) else b"%s... (%d more bytes)" % (part, length - len(part))
             for length, part in slow.arguments
@@ -276,88 +279,88 @@ class LocalAdmin:
         if slow.argc > ARGUMENTS_MAX:
             arguments[-1] = b"... (%d more arguments)" % (slow.argc - ARGUMENTS_MAX + 1)
         where, name = "", b""
-        if slow.gen and slow.worker == self._worker and (info := self.engine.info_of(slow.conn, slow.gen)):
-            where, name = spelled(info.fd, local=False), self._session(slow.conn, slow.gen).name
+        if slow.gen and slow.worker == self._worker and (info := self.engine.connection_info(slow.conn, slow.gen)):
+            where, name = format_address(info.fd, local=False), self._session(slow.conn, slow.gen).name
         client = client_id(slow.worker, slow.gen) if slow.gen else 0
         number = self._slow_count << 8 | self._worker
         return requests.SlowCommand(number, at_s, slow.took_us, arguments, client, where, name)
 
-    def _sample(self, event: str, at_s: int, ms: int) -> None:
-        """The largest of a second counts, as in Redis."""
+    def _record_latency(self, event: str, at_s: int, ms: int) -> None:
+        """Records a LATENCY sample, keeping only the largest of each second, as Redis does."""
         samples = self._events.setdefault(event, deque(maxlen=SAMPLES_MAX))
         if samples and samples[-1][0] == at_s:
             ms = max(ms, samples.pop()[1])
         samples.append((at_s, ms))
         self._largest[event] = max(ms, self._largest.get(event, 0))
 
-    def _forget_events(self, names: list[str]) -> None:
+    def _reset_latency_events(self, names: list[str]) -> None:
         for name in names or list(self._events):
             self._events.pop(name, None)
             self._largest.pop(name, None)
 
-    # ---- questions ----
+    # ---- requests from workers ----
 
-    def answer_all(self) -> None:
-        while (data := self.engine.question()) is not None:
+    def handle_pending_requests(self) -> None:
+        while (data := self.engine.next_request()) is not None:
             question = requests.DECODER.decode(data)
-            if isinstance(question, requests.Request) and not isinstance(question, requests.TellShared):
-                self.engine.answer(resp.bulk(msgspec.msgpack.encode(self.answer(question))))
+            if isinstance(question, requests.Request) and not isinstance(question, requests.BroadcastSharedDocument):
+                self.engine.answer(resp.bulk(msgspec.msgpack.encode(self.handle_request(question))))
             else:
-                self.defer(question, self.engine.defer())
+                self.defer(question, self.engine.defer_request())
 
-    def answer(self, question: requests.Request) -> Any:
-        """As workers/frontend/requests.py has it."""
+    def handle_request(self, question: requests.Request) -> Any:
+        """Returns the reply to a request, as workers/frontend/requests.py specifies it."""
         match question:
             case requests.ListClients(wanted, first):
                 looked = list(itertools.islice(self.clients(first), LISTED_MAX))
-                met = [client for client in looked if self._meets(client, wanted)]
-                lines = [(client_id(self._worker, client.gen), self.line(client)) for client in met]
+                met = [client for client in looked if self._client_matches_filter(client, wanted)]
+                lines = [(client_id(self._worker, client.gen), self.client_line(client)) for client in met]
                 return lines, looked[-1].conn + 1 if len(looked) == LISTED_MAX else 0
-            case requests.EndClients():
-                return self._end(question)
+            case requests.KillClients():
+                return self._kill_clients(question)
             case requests.Dismiss():
-                return self._dismiss(question)
+                return self._close_shared_port_clients(question)
             case requests.FindClient(number):
                 return next((c.conn for c in self.clients() if client_id(self._worker, c.gen) == number), -1)
             case requests.Unblock():
-                return self._unblock(question)
+                return self._unblock_client(question)
             case requests.Pause(what, until_us):
                 return self.engine.pause(what, until_us)
-            case requests.Change(values):
-                return self._change(values)
-            case requests.Changed():
+            case requests.ChangeSettings(values):
+                return self._change_settings(values)
+            case requests.GetChangedSettings():
                 return {name: value for name, value in self.live.items() if value != self._at_start[name]}
-            case requests.SlowCommands(reset):
+            case requests.GetSlowlog(reset):
                 told = list(self._slow)
                 if reset:
                     self._slow.clear()
                 return told
-            case requests.Latency(reset):
+            case requests.GetLatencyEvents(reset):
                 told_events = {name: (self._largest[name], list(samples)) for name, samples in self._events.items()}
                 if reset is not None:
-                    self._forget_events(reset)
+                    self._reset_latency_events(reset)
                 return told_events
-            case requests.Count():
-                return since(self._figures(), self._counted) if self._counted else self._figures()
-            case requests.CountCommands():
-                before, none = self._commands_counted, Calls(0, 0)
+            case requests.GetStats():
+                return stats_since(self._figures(), self._counted) if self._counted else self._figures()
+            case requests.GetCommandStats():
+                rows = {name: row.since(self._commands_counted.get(name)) for name, row in self._commands().items()}
                 return {
-                    name: Calls(now.calls - before.get(name, none).calls, now.us - before.get(name, none).us)
-                    for name, now in self._commands().items()
-                    if now.calls > before.get(name, none).calls
+                    name: CommandStats(row.calls, int(row.seconds * 1e6)) for name, row in rows.items() if row.calls
                 }
-            case requests.CountAnew():
+            case requests.ResetStats():
                 self._counted, self._commands_counted = self._figures(), self._commands()
                 return None
             case requests.ScriptText(sha):
                 return self.scripts.text(sha)
-            case requests.KnownScripts(hashes):
+            case requests.ScriptsExist(hashes):
                 return [self.scripts.text(sha) is not None for sha in hashes]
-            case Check():
+            case CheckCollections():
                 return self.check(question)
-            case requests.ForgetScripts():
-                return self.scripts.forget()
-            case requests.Shared(number, applied):
+            case Scrub():
+                return self.scrub(question)
+            case requests.FlushScripts():
+                return self.scripts.flush_cache()
+            case requests.GetSharedDocument(number, applied):
                 return self.shared[number].document(applied)
-            case requests.AdoptShared(number, version, data):
+            case requests.ApplySharedDocument(number, version, data):
                 return self.shared[number].holder.adopt(version, data)

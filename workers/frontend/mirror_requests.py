@@ -1,4 +1,4 @@
-"""Answers the mirror process: where the groups stand, copies and hashes of vShards, and internal commands.
+"""Serves the mirror process's requests: groups' log positions, copies and hashes of vShards, and internal commands.
 
 Invariant: no request holds the worker's loop for longer than one small step, and a copy leaves the disk's floor free.
 Does I/O: it writes spool files.
@@ -19,46 +19,46 @@ from typing import Any
 
 import msgspec
 
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import GroupId
 from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
-from nodedb_node.mirror.replica.comparison import Sample
-from nodedb_node.mirror.stream.copying import Piece
+from nodedb_node.mirror.replica.comparison import VShardHash
+from nodedb_node.mirror.stream.copying import RowBatch
 from nodedb_node.mirror.stream.records import LENGTH
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot.files import SPOOL
 from nodedb_node.native.engine import Engine
-from nodedb_node.native.move import Cut
+from nodedb_node.native.move import VShardSnapshot
 from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import Store
 from workers import resp
-from workers.frontend.sessions import Sessions
-from workers.frontend.shared_documents import asks_leader
-from workers.shard.backup_barrier import find_places
+from workers.frontend.sessions import CommandDispatcher
+from workers.frontend.shared_documents import can_read_from_leader
+from workers.shard.backup_barrier import barrier_indexes
 from workers.shard.checkpoint import Checkpointer
-from workers.shard.cluster_documents import Documents
+from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.data_hash import data_hash
 
 STEP_BYTES = 256 << 10
-SPOOL_BYTES = 4 << 20  # no further vShard is begun beyond them
-UNCLAIMED_S = 30.0  # by then the mirror process has opened the file, or has died
+SPOOL_BYTES = 4 << 20  # a spool file of this size takes no further vShard
+UNCLAIMED_S = 30.0  # a spool file is deleted after this time; the mirror process has opened it by then, or has died
 APPLIED_S = 5.0
 LOOK_S = 0.005
 
 
 @dataclass(kw_only=True)
-class MirrorRequests:
-    """The part of one worker."""
+class MirrorRequestHandler:
+    """Handles the mirror process's requests in one worker."""
 
-    boot: Callable[[], Boot]  # with the current member list
+    boot: Callable[[], BootParams]  # returns the worker's BootParams, with the current member list
     store: Store
     engine: Engine
     log: RaftLog
     checkpointer: Checkpointer
-    documents: Documents | None
-    sessions: Sessions
+    documents: SharedDocumentSync | None
+    sessions: CommandDispatcher
     time_ms: Callable[[], int]
     committed: Callable[[], None]  # begins a checkpoint that is due
 
@@ -67,60 +67,67 @@ class MirrorRequests:
 
     async def answer(self, body: bytes) -> wire.WorkerReply:
         try:
-            found = await self._answer(msgspec.msgpack.decode(body, type=wire.ToWorker))
+            found = await self._dispatch_request(msgspec.msgpack.decode(body, type=wire.ToWorker))
             return wire.WorkerReply(msgspec.msgpack.encode(found))
         except Refused as error:
             return wire.WorkerReply(b"", str(error))
 
-    async def _answer(self, request: wire.ToWorker) -> Any:
+    async def _dispatch_request(self, request: wire.ToWorker) -> Any:
         match request:
-            case wire.Positions():
-                return self._positions()
-            case wire.Spool():
-                return await self._spool(request)
-            case wire.Hashes(vshards):
-                return await self._hashes(vshards)
+            case wire.GetLogPositions():
+                return self._log_positions()
+            case wire.SpoolRowsToFile():
+                return await self._write_spool_file(request)
+            case wire.GetVShardHashes(vshards):
+                return await self._hash_vshards(vshards)
             case wire.ReadDocument(number):
-                return await self._document(number)
+                return await self._read_shared_document(number)
             case wire.ReadFence():
-                await self._catch_up()
-                return self.store.fence(0)
-            case wire.Call(argv):
+                await self._wait_until_applied()
+                return self.store.mirror_fence_state(0)
+            case wire.RunInternalCommand(argv):
                 reply = await self.sessions.call(0, 0, argv)
-                self._tell_documents()
+                self._publish_shared_documents()
                 return reply
 
-    def _tell_documents(self) -> None:
-        """Control and the other workers hear of changed documents before the mirror process gets its reply."""
+    def _publish_shared_documents(self) -> None:
+        """Sends changed documents to control and the other workers, before the mirror process gets its reply."""
         assert self.documents is not None, "only worker 0 is asked"
-        self.documents.look()
+        self.documents.publish_changes()
         for shared in self.sessions.local_admin.shared.values():
-            shared.look()
+            shared.broadcast_if_changed()
 
-    def _positions(self) -> list[wire.Position]:
+    def _log_positions(self) -> list[wire.LogPosition]:
         engine, time_ms, found = self.engine, self.time_ms(), []
         for group in self.log.groups:
-            rows, (index, term) = self._splits.rows(group), engine.applied(group)
+            rows, (index, term) = self._splits.stored_vshards(group), engine.applied(group)
             closed_ms = time_ms if engine.is_closed(group) else 0
-            found.append(wire.Position(group, rows.start, rows.stop, index, term, closed_ms))
+            found.append(wire.LogPosition(group, rows.start, rows.stop, index, term, closed_ms))
         return found
 
-    async def _hashes(self, vshards: list[int]) -> dict[int, Sample]:
-        """Those of each group that is led here are taken in one step, and so at one index."""
-        found = dict[int, Sample]()
+    async def _hash_vshards(self, vshards: list[int]) -> dict[int, VShardHash]:
+        """Hashes the vShards that are led here. Those of one group are hashed in one step, and so at one log index."""
+        found = dict[int, VShardHash]()
         for group in list(self.log.groups):
             if group in self.log.groups and self.engine.is_closed(group):
-                rows, (index, _) = self._splits.rows(group), self.engine.applied(group)
-                found |= {one: Sample(index, data_hash(self.store, one)) for one in vshards if one in rows}
+                rows, (index, _) = self._splits.stored_vshards(group), self.engine.applied(group)
+                # A mirror may free deleted collections in another order than its source. It frees none by itself, so it
+                # always answers.
+                settled = (
+                    v
+                    for v in vshards
+                    if v in rows and (self.store.mirror_fence_state(v) or not self.store.has_orphans(v))
+                )
+                found |= {one: VShardHash(index, data_hash(self.store, one)) for one in settled}
                 await asyncio.sleep(0)
         return found
 
-    async def _document(self, number: int) -> tuple[int, bytes]:
-        """At least as new as the leader's is now."""
+    async def _read_shared_document(self, number: int) -> tuple[int, bytes]:
+        """Returns a version of the shared document that is at least as new as the leader's current one."""
         documents = self.documents
         assert documents is not None, "only worker 0 is asked"
-        if self.log.holds(GroupId(SEQUENCER)) or not asks_leader(self.boot()):
-            await self._catch_up()
+        if self.log.has_member_replica(GroupId(SEQUENCER)) or not can_read_from_leader(self.boot()):
+            await self._wait_until_applied()
         else:
             try:
                 await documents.fetch(number)
@@ -128,9 +135,9 @@ class MirrorRequests:
                 raise Refused(str(error)) from error
         return documents.copies.document(number)
 
-    async def _catch_up(self) -> None:
-        """Until the replica of vShard 0 has what its leader has now."""
-        places = await find_places(partial(self.sessions.call, 0, 0), vshards=1)
+    async def _wait_until_applied(self) -> None:
+        """Waits until the local replica of vShard 0 reaches its leader's current index."""
+        places = await barrier_indexes(partial(self.sessions.call, 0, 0), vshards=1)
         if places.why:
             raise Refused(places.why)
         end_s = time.monotonic() + APPLIED_S
@@ -138,17 +145,18 @@ class MirrorRequests:
             if time.monotonic() > end_s:
                 raise Refused("this node has not caught up with the cluster yet: try again in a moment")
             await asyncio.sleep(LOOK_S)
-        self._tell_documents()
+        self._publish_shared_documents()
 
-    def _led_group(self, vshard: int) -> wire.Position:
-        """A leader's rows are not being deleted or replaced."""
-        for at in self._positions():
+    def _require_group_leadership(self, vshard: int) -> wire.LogPosition:
+        """Returns the position of the vShard's group, which must be led here: a leader's rows are never being deleted
+        or replaced."""
+        for at in self._log_positions():
             if at.closed_ms and at.first <= vshard < at.stop:
                 return at
         raise Refused(f"vShard {vshard} is led elsewhere")
 
-    async def _spool(self, asked: wire.Spool) -> str:
-        boot, at = self.boot(), self._led_group(asked.first)
+    async def _write_spool_file(self, asked: wire.SpoolRowsToFile) -> str:
+        boot, at = self.boot(), self._require_group_leadership(asked.first)
         held = self.store.group(at.group).applied_index
         if held < asked.floor or (self.log.children is not None and not self.log.children.settled):
             self.checkpointer.requested |= not self.checkpointer.running
@@ -157,7 +165,7 @@ class MirrorRequests:
         path = os.path.join(boot.worker_dir, "snapshots", f"{SPOOL}mirror-{next(self._numbers)}")
         try:
             with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
-                for piece in self._pieces(range(asked.first, min(asked.stop, at.stop)), held):
+                for piece in self._read_row_batches(range(asked.first, min(asked.stop, at.stop)), held):
                     disk, data = os.fstatvfs(file.fileno()), msgspec.msgpack.encode(piece)
                     if piece.rows and disk.f_bavail * disk.f_frsize < boot.config.wal.floor_bytes + len(data):
                         raise OSError(errno.ENOSPC, "the source has no disk space for a copy")
@@ -165,25 +173,25 @@ class MirrorRequests:
                     if not piece.rows and file.tell() >= SPOOL_BYTES:
                         break
                     await asyncio.sleep(0)
-                    if not self.engine.is_closed(at.group) or self._splits.rows(at.group).stop != at.stop:
+                    if not self.engine.is_closed(at.group) or self._splits.stored_vshards(at.group).stop != at.stop:
                         raise Refused(f"group {at.group} has changed its leader or was split")
         except (OSError, Refused) as error:
-            _remove(path)
+            _remove_spool_file(path)
             if isinstance(error, OSError) and error.errno == errno.EAGAIN:
                 return ""  # a checkpoint is merging the vShard
             raise Refused(str(error)) from error
-        asyncio.get_running_loop().call_later(UNCLAIMED_S, _remove, path)
+        asyncio.get_running_loop().call_later(UNCLAIMED_S, _remove_spool_file, path)
         return path
 
-    def _pieces(self, vshards: range, held: int) -> Iterator[Piece]:
+    def _read_row_batches(self, vshards: range, held: int) -> Iterator[RowBatch]:
         for vshard in vshards:
-            with Cut(self.store, vshard) as cut:
+            with VShardSnapshot(self.store, vshard) as cut:
                 index = max(held, cut.seal.applied_index)
                 while rows := cut.read(STEP_BYTES):
-                    yield Piece(vshard, index, rows)
-            yield Piece(vshard, index)
+                    yield RowBatch(vshard, index, rows)
+            yield RowBatch(vshard, index)
 
 
-def _remove(path: str) -> None:
+def _remove_spool_file(path: str) -> None:
     with suppress(FileNotFoundError):
         os.unlink(path)

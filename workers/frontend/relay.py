@@ -1,4 +1,4 @@
-"""Serves the requests between workers whose reply takes time: those for an engine, and news of a shared document.
+"""Serves the requests between workers that cannot be answered at once: engine requests and shared document updates.
 
 A request for another node's share is relayed to the worker that leads it there. Invariant: every request gets
 exactly one reply. Does I/O: it waits.
@@ -12,69 +12,70 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 import msgspec
 
 from nodedb_node.errors import Kind
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import documents
 from workers import resp
 from workers.engines.registry import EngineCatalog
 from workers.frontend.local_admin import LocalAdmin
-from workers.frontend.requests import DECODER, AdoptShared, Request, TellShared, Versioned
-from workers.frontend.shared_documents import all_told
-from workers.frontend.versioned_requests import answered
+from workers.frontend.requests import DECODER, ApplySharedDocument, BroadcastSharedDocument, Request, VersionedRequest
+from workers.frontend.shared_documents import await_notifications
+from workers.frontend.versioned_requests import serve_versioned
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 from workers.tasks import Tasks
 
 if TYPE_CHECKING:
     from nodedb_node.rpc.messages import Type
-    from nodedb_node.transport.interface import Arrival
+    from nodedb_node.transport.interface import ReceivedMessage
 
 
-class Asks(Protocol):
-    """The part of Sessions that the relay needs."""
+class RelaySessions(Protocol):
+    """The part of CommandDispatcher that the relay needs."""
 
     local_admin: LocalAdmin
 
     def flush(self) -> None: ...
 
 
-class Reach(Protocol):
-    """The workers of other nodes that share vShards with this one."""
+class RemoteWorkers(Protocol):
+    """Sends requests to the workers of other nodes that share vShards with this one."""
 
     async def ask(self, node: int, worker: int, type_: Type, body: bytes, deadline_ms: int) -> bytes: ...
 
 
-class Host(Protocol):
+class OwningWorker(Protocol):
     """The part of the worker that the relay needs."""
 
-    boot: Boot
-
     @property
-    def reach(self) -> Reach | None: ...
+    def boot(self) -> BootParams: ...
+    def remote_workers(self) -> RemoteWorkers | None: ...
 
 
-class Relay:
-    """The deferred requests of one worker."""
+class RequestRelay:
+    """Serves one worker's asynchronous requests, and forwards those for other nodes."""
 
-    def __init__(self, host: Host, sessions: Asks, router: Router[EngineCatalog]) -> None:
+    def __init__(self, host: OwningWorker, sessions: RelaySessions, router: Router[EngineCatalog]) -> None:
         self._host, self._sessions, self._router = host, sessions, router
         self._tasks = Tasks()
-        sessions.local_admin.defer = self._on_question
+        sessions.local_admin.defer = self._on_request
 
-    def _on_question(self, question: Request | Routed, number: int) -> None:
-        """Answers the question of a worker of this node."""
+    def _on_request(self, question: Request | Routed, number: int) -> None:
+        """Serves a request from a worker of this node."""
 
         def reply(error: str, answer: bytes) -> None:
-            self._sessions.local_admin.engine.settle(number, resp.error(error) if error else resp.bulk(answer))
+            self._sessions.local_admin.engine.answer_deferred(number, resp.error(error) if error else resp.bulk(answer))
             self._sessions.flush()
 
-        self._tasks.start(self._answer(self._said(question), reply))
+        self._tasks.start(self._await_and_reply(self._handle_request(question), reply))
 
-    def on_lane(self, arrival: Arrival, reply: Callable[[bytes], None]) -> None:
-        """Answers the question of a worker on another node."""
-        said = self._said(DECODER.decode(arrival.body))
-        self._tasks.start(self._answer(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer)))))
+    def on_remote_request(self, arrival: ReceivedMessage, reply: Callable[[bytes], None]) -> None:
+        """Serves a request from a worker of another node."""
+        said = self._handle_request(DECODER.decode(arrival.body))
+        self._tasks.start(
+            self._await_and_reply(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
+        )
 
-    async def _answer(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
+    async def _await_and_reply(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
         error, answer = Kind.INTERNAL.value.format(what="an engine request failed"), b""
         try:
             answer = msgspec.msgpack.encode(await said)
@@ -84,28 +85,33 @@ class Relay:
         finally:
             reply(error, answer)
 
-    async def _said(self, question: Request | Routed) -> Any:
+    async def _handle_request(self, question: Request | Routed) -> Any:
         match question:
-            case TellShared(number, version, data):
+            case BroadcastSharedDocument(number, version, data):
                 others = [node.number for node in self._host.boot.others]
-                return await all_told(self._relayed(node, 0, AdoptShared(number, version, data)) for node in others)
-            case AdoptShared(number, version, data):
-                return await self._sessions.local_admin.shared[number].tell(version, data)
+                return await await_notifications(
+                    self._forward_to_worker(node, 0, ApplySharedDocument(number, version, data)) for node in others
+                )
+            case ApplySharedDocument(number, version, data):
+                return await self._sessions.local_admin.shared[number].send_to_workers(version, data)
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
-            return await self._relayed(request.share.node, request.share.worker, request)
-        if isinstance(request, Versioned):
-            return await answered(request, self._sessions.local_admin.shared[documents.SCHEMAS], self._router.answer)
+            return await self._forward_to_worker(request.share.node, request.share.worker, request)
+        if isinstance(request, VersionedRequest):
+            return await serve_versioned(
+                request, self._sessions.local_admin.shared[documents.SCHEMAS], self._router.answer
+            )
         return await self._router.answer(request)
 
-    async def _relayed(self, node: int, worker: int, question: Request | Routed) -> msgspec.Raw:
-        """The answer of a worker of another node; raises ReplyError."""
-        if self._host.reach is None:
+    async def _forward_to_worker(self, node: int, worker: int, question: Request | Routed) -> msgspec.Raw:
+        """Forwards a request to a worker of another node, and returns its reply. Raises ReplyError."""
+        remote = self._host.remote_workers()
+        if remote is None:
             raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
-        from nodedb_node.rpc.messages import Type  # a node that is alone does without
+        from nodedb_node.rpc.messages import Type  # imported late: a single node never needs it
 
         deadline_ms = self._host.boot.config.clients.deadline_ms
-        body = await self._host.reach.ask(node, worker, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
+        body = await remote.ask(node, worker, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
         error, answer = msgspec.msgpack.decode(body, type=tuple[str, bytes])
         if error:
             raise resp.ReplyError(error)

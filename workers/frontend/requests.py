@@ -8,152 +8,155 @@ from typing import Union
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 
-from nodedb_node.rpc.orders import Check
+from nodedb_node.rpc.orders import CheckCollections, Scrub
 from workers.engines import registry as engines
 from workers.sidecar.wire import Routed, Share
 
 
-class Filter(Struct, frozen=True, omit_defaults=True):
-    """Clients that meet all of these; what is left out is met by everyone."""
+class ClientFilter(Struct, frozen=True, omit_defaults=True):
+    """Selects the clients that match all given fields. An omitted field matches every client."""
 
     ids: list[int] | None = None
-    kind: str = ""  # normal, pubsub; nobody is master or replica
+    kind: str = ""  # normal or pubsub; master and replica match no client
     address: str = ""
     local_address: str = ""
     user: bytes | None = None
-    but: int = 0  # not this one
-    age_s: int = 0  # at least
+    but: int = 0  # a client id to exclude
+    age_s: int = 0  # minimum age of the connection
 
 
 class ListClients(Struct, frozen=True, tag="list"):
-    """Some connections from number `first` on. Answer: [[[id, line], …], first of the next ones; 0 = that were all]."""
+    """Lists a batch of connections from number `first` on. Reply: [[[id, line], …], the next `first`, or 0 at
+    the end]."""
 
-    wanted: Filter
+    wanted: ClientFilter
     first: int = 0
 
 
-class EndClients(Struct, frozen=True, tag="end"):
-    """Answer: [how many, whether `own` is among them]: the asking client, which ends once it has its answer."""
+class KillClients(Struct, frozen=True, tag="end"):
+    """Closes the matching clients. `own` is the requesting client, which closes only after its reply. Reply: [count,
+    whether `own` matched]."""
 
-    wanted: Filter
+    wanted: ClientFilter
     own: int
 
 
 class Dismiss(Struct, frozen=True, tag="dismiss"):
-    """Closes the connections of the shared ports that were opened before a time, by CLOCK_BOOTTIME. Those that are owed
-    a reply stay, unless `busy_too`. Answer: how many were closed."""
+    """Closes the shared ports' connections that were opened before a time, by CLOCK_BOOTTIME. Those with a pending
+    reply stay open, unless `busy_too`. Reply: the number closed."""
 
     before_us: int
     busy_too: bool
 
 
 class FindClient(Struct, frozen=True, tag="find"):
-    """Answer: the connection's number in its worker; -1: there is none."""
+    """Finds a client by id. Reply: its connection number in the worker, or -1."""
 
     id: int
 
 
 class Unblock(Struct, frozen=True, tag="unblock"):
-    """Answer: whether it waited."""
+    """Unblocks a client. Reply: whether it was blocked."""
 
     id: int
     error: bool
 
 
 class Pause(Struct, frozen=True, tag="pause"):
-    """Answer: null. until_us: CLOCK_BOOTTIME, which all workers share."""
+    """Pauses clients until `until_us`, by CLOCK_BOOTTIME, which all workers share. Reply: null."""
 
     what: int
     until_us: int
 
 
-class Change(Struct, frozen=True, tag="change"):
-    """Live settings by Redis's names. Answer: null."""
+class ChangeSettings(Struct, frozen=True, tag="change"):
+    """Changes live settings, given by Redis's names. Reply: null."""
 
     values: dict[str, int]
 
 
-class Changed(Struct, frozen=True, tag="changed"):
-    """Answer: the live settings that are not as they were at the start."""
+class GetChangedSettings(Struct, frozen=True, tag="changed"):
+    """Requests the live settings that have changed since startup. Reply: {name: value}."""
 
 
-class SlowCommands(Struct, frozen=True, tag="slow"):
-    """Answer: [SlowCommand, …], the newest first. reset: forget them."""
+class GetSlowlog(Struct, frozen=True, tag="slow"):
+    """Reads the slow log, and clears it if `reset`. Reply: [SlowCommand, …], newest first."""
 
     reset: bool = False
 
 
 class SlowCommand(Struct, frozen=True, array_like=True):
-    """One that took long."""
+    """An entry of the slow log."""
 
     id: int
     at_s: int
     took_us: int
     arguments: list[bytes]
-    client: int  # 0 = nobody's
-    address: str  # empty: another worker knows it
+    client: int  # 0 if no client sent the command
+    address: str  # empty if the client is connected to another worker
     name: bytes
 
 
-class Latency(Struct, frozen=True, tag="latency"):
-    """Answer: {event: [largest ms, [[time in s, ms], …]]}. reset: forget these events, [] = all."""
+class GetLatencyEvents(Struct, frozen=True, tag="latency"):
+    """Reads LATENCY events, and clears those in `reset` ([] = all). Reply: {event: [largest ms, [[time in s,
+    ms], …]]}."""
 
     reset: list[str] | None = None
 
 
-class Count(Struct, frozen=True, tag="count"):
-    """Answer: Figures of this worker."""
+class GetStats(Struct, frozen=True, tag="count"):
+    """Reads the worker's statistics for INFO. Reply: WorkerStats."""
 
 
-class CountCommands(Struct, frozen=True, tag="commands"):
-    """Answer: {command: Calls} of this worker."""
+class GetCommandStats(Struct, frozen=True, tag="commands"):
+    """Reads the worker's command statistics. Reply: {command: CommandStats}."""
 
 
-class CountAnew(Struct, frozen=True, tag="anew"):
-    """Answer: null. From now on Count and CountCommands tell what was counted since."""
+class ResetStats(Struct, frozen=True, tag="anew"):
+    """Resets the statistics that GetStats and GetCommandStats return. Reply: null."""
 
 
 class ScriptText(Struct, frozen=True, tag="script"):
-    """Answer: the text of the script with this hash, or null."""
+    """Looks up a cached script by its hash. Reply: its source, or null."""
 
     sha: bytes
 
 
-class KnownScripts(Struct, frozen=True, tag="known"):
-    """Answer: of each hash whether its script is kept."""
+class ScriptsExist(Struct, frozen=True, tag="known"):
+    """Checks which of these scripts are cached. Reply: a boolean for each hash."""
 
     hashes: list[bytes]
 
 
-class ForgetScripts(Struct, frozen=True, tag="forget"):
-    """Answer: null."""
+class FlushScripts(Struct, frozen=True, tag="forget"):
+    """Clears the script cache. Reply: null."""
 
 
-class Shared(Struct, frozen=True, tag="shared"):
-    """To worker 0. Answer: [version, bytes] of a document of nodedb_node/membership/documents.py."""
+class GetSharedDocument(Struct, frozen=True, tag="shared"):
+    """Reads a shared document (nodedb_node/membership/documents.py) from worker 0. Reply: [version, bytes]."""
 
     number: int
     applied: int = 0  # the version is -1 until the replica has applied its log up to this index
 
 
-class AdoptShared(Struct, frozen=True, tag="adopt"):
-    """Answer: null. The document is this now."""
+class ApplySharedDocument(Struct, frozen=True, tag="adopt"):
+    """Delivers a new version of a shared document. Reply: null."""
 
     number: int
     version: int
     data: bytes
 
 
-class TellShared(Struct, frozen=True, tag="tell"):
-    """To worker 0. Answer: null, once the other nodes that can be reached have this document."""
+class BroadcastSharedDocument(Struct, frozen=True, tag="tell"):
+    """Makes worker 0 send a shared document to other nodes. Reply: null, once all reachable nodes have it."""
 
     number: int
     version: int
     data: bytes
 
 
-class Versioned(Struct, frozen=True, tag="versioned"):
-    """A request of search or SQL, with the version of its sender's catalog: versioned_requests.py has the answer."""
+class VersionedRequest(Struct, frozen=True, tag="versioned"):
+    """A search or SQL request with its sender's catalog version. versioned_requests.py describes the reply."""
 
     version: int
     share: Share
@@ -162,26 +165,27 @@ class Versioned(Struct, frozen=True, tag="versioned"):
 
 Request = (
     ListClients
-    | EndClients
+    | KillClients
     | Dismiss
     | FindClient
     | Unblock
     | Pause
-    | Change
-    | Changed
-    | SlowCommands
-    | Latency
-    | Count
-    | CountCommands
-    | CountAnew
+    | ChangeSettings
+    | GetChangedSettings
+    | GetSlowlog
+    | GetLatencyEvents
+    | GetStats
+    | GetCommandStats
+    | ResetStats
     | ScriptText
-    | KnownScripts
-    | ForgetScripts
-    | Shared
-    | AdoptShared
-    | TellShared
-    | Check  # answer: Checked
+    | ScriptsExist
+    | FlushScripts
+    | GetSharedDocument
+    | ApplySharedDocument
+    | BroadcastSharedDocument
+    | CheckCollections  # reply: Checked
+    | Scrub  # reply: ScrubState
 )
 
 # Decodes any request between workers, including those that an engine declares.
-DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, Versioned, *engines.REQUESTS)])
+DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, VersionedRequest, *engines.REQUESTS)])

@@ -5,16 +5,16 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from nodedb_node.config import VALUE_BYTES_MAX
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.routing.view import Role
 
-REDIS_VERSION = "7.4.0"  # clients that keep what they read ask for it
-# The modules of Redis whose commands the node has itself, as clients ask for them, with their versions: 2.8 and 1.12.
+REDIS_VERSION = "7.4.0"  # client libraries require this version for client-side caching
+# The Redis modules whose commands are built in, with the names and versions that clients check (20800 is 2.8.0).
 MODULES = {"ReJSON": 20800, "search": 20810, "timeseries": 11200, "graph": 41800, "bf": 20800}
 
 
-class Figures(NamedTuple):
-    """The figures of one worker. All but those before `clients` can be added up."""
+class WorkerStats(NamedTuple):
+    """One worker's statistics for INFO. The fields from `clients` on can be summed across workers."""
 
     pid: int
     uptime_s: int
@@ -35,6 +35,8 @@ class Figures(NamedTuple):
     errors: int
     hits: int
     misses: int
+    copied_bytes: int
+    page_requests: int
     cpu_system_us: int
     cpu_user_us: int
     tracking_clients: int
@@ -44,19 +46,28 @@ class Figures(NamedTuple):
     data_bytes: int
     maxmemory: int
     evicted: int
+    subscribed: int
+    watching: int
+    expired_fields: int
+    query_limit_closed: int
+    output_limit_closed: int
+    denied_logins: int
+    denied_commands: int
+    denied_keys: int
+    denied_channels: int
 
 
-class Machine(NamedTuple):
-    """The machine, as INFO tells of it."""
+class MachineInfo(NamedTuple):
+    """Facts about the machine for INFO."""
 
     memory_bytes: int
-    now_s: int  # all is saved by then
+    now_s: int  # also the time of the last save, since every write is durable
 
 
-def total(figures: list[Figures]) -> Figures:
-    """The sum of several workers' figures: process and version are those of the first."""
+def sum_stats(figures: list[WorkerStats]) -> WorkerStats:
+    """Sums several workers' statistics. The process and version fields come from the first."""
     first = figures[0]
-    return Figures(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
+    return WorkerStats(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
 
 
 COUNTED = (
@@ -70,21 +81,30 @@ COUNTED = (
     "errors",
     "hits",
     "misses",
+    "copied_bytes",
+    "page_requests",
+    "expired_fields",
+    "query_limit_closed",
+    "output_limit_closed",
+    "denied_logins",
+    "denied_commands",
+    "denied_keys",
+    "denied_channels",
 )
 
 
-def since(now: Figures, then: Figures) -> Figures:
-    """The counts between the two; all else as it is now."""
+def stats_since(now: WorkerStats, then: WorkerStats) -> WorkerStats:
+    """Returns `now` with its counters relative to `then`."""
     return now._replace(**{name: getattr(now, name) - getattr(then, name) for name in COUNTED})
 
 
-def human(size: int) -> str:
-    """Bytes as people read them, in the form of Redis."""
+def human_size(size: int) -> str:
+    """Formats a size as Redis does, such as 1.50M."""
     power = min(4, max(0, size.bit_length() - 1) // 10)
     return f"{size / 1024**power:.2f}{' KMGT'[power]}" if power else f"{size}B"
 
 
-def settings(boot: Boot) -> dict[str, str]:
+def config_get_values(boot: BootParams) -> dict[str, str]:
     """The settings that clients and tools ask for at connect; live_settings.py has those that CONFIG SET changes."""
     clients = boot.config.clients
     return {
@@ -106,7 +126,7 @@ def settings(boot: Boot) -> dict[str, str]:
     }
 
 
-def _replication(role: Role) -> dict[str, object]:
+def _replication_section(role: Role) -> dict[str, object]:
     if role[0] == "master":
         return {"role": "master", "connected_slaves": len(role[2]) if isinstance(role[2], list) else 0}
     _, host, port, link, _ = role
@@ -114,7 +134,18 @@ def _replication(role: Role) -> dict[str, object]:
     return {"role": "slave", "master_host": host, "master_port": port, "master_link_status": status}
 
 
-def _stats(f: Figures) -> dict[str, object]:
+def _clients_section(f: WorkerStats) -> dict[str, object]:
+    return {
+        "connected_clients": f.clients,
+        "maxclients": f.connections_max,
+        "blocked_clients": f.blocked,
+        "tracking_clients": f.tracking_clients,
+        "pubsub_clients": f.subscribed,
+        "watching_clients": f.watching,
+    }
+
+
+def _stats_section(f: WorkerStats) -> dict[str, object]:
     return {
         "total_connections_received": f.connections_accepted,
         "total_commands_processed": f.commands,
@@ -125,53 +156,62 @@ def _stats(f: Figures) -> dict[str, object]:
         "evicted_keys": f.evicted,
         "keyspace_hits": f.hits,
         "keyspace_misses": f.misses,
+        "transactions_copied_bytes": f.copied_bytes,
+        "transactions_page_requests": f.page_requests,
         "tracking_total_keys": f.tracked_keys,
         "tracking_total_items": f.tracked_items,
         "tracking_total_prefixes": f.tracked_prefixes,
         "total_error_replies": f.errors,
+        "expired_subkeys": f.expired_fields,
+        "client_query_buffer_limit_disconnections": f.query_limit_closed,
+        "client_output_buffer_limit_disconnections": f.output_limit_closed,
+        "acl_access_denied_auth": f.denied_logins,
+        "acl_access_denied_cmd": f.denied_commands,
+        "acl_access_denied_key": f.denied_keys,
+        "acl_access_denied_channel": f.denied_channels,
     }
 
 
-class Calls(NamedTuple):
-    """The calls of one command."""
+class CommandStats(NamedTuple):
+    """One command's number of calls and their total duration."""
 
     calls: int
     us: int
 
 
-def command_stats(workers: list[dict[str, Calls]]) -> dict[str, str]:
-    """INFO's section of that name, of these workers together."""
-    sums: dict[str, Calls] = {}
+def command_stats(workers: list[dict[str, CommandStats]]) -> dict[str, str]:
+    """Returns INFO's commandstats section, summed over these workers."""
+    sums: dict[str, CommandStats] = {}
     for found in workers:
         for name, more in found.items():
-            before = sums.get(name, Calls(0, 0))
-            sums[name] = Calls(before.calls + more.calls, before.us + more.us)
+            before = sums.get(name, CommandStats(0, 0))
+            sums[name] = CommandStats(before.calls + more.calls, before.us + more.us)
     return {
         f"cmdstat_{name}": f"calls={count},usec={us},usec_per_call={us / count:.2f}"
         for name, (count, us) in sorted(sums.items())
     }
 
 
-def mode(shared_port: bool) -> str:
+def redis_mode(shared_port: bool) -> str:
     """How the server presents itself: on the shared port any client reaches every key, as on a single Redis."""
     return "standalone" if shared_port else "cluster"
 
 
 def info(
-    boot: Boot,
-    workers: list[Figures],
+    boot: BootParams,
+    workers: list[WorkerStats],
     databases: list[tuple[int, int, int]],
     role: Role,
     shared_port: bool,
-    machine: Machine,
+    machine: MachineInfo,
 ) -> Mapping[str, Mapping[str, object]]:
-    """INFO's sections, of these workers together; databases: keys of each, how many of them have an expiry,
-    and how many ms these still live on average."""
-    f = total(workers)
+    """Returns INFO's sections, summed over these workers. databases: for each, the number of keys, the number with an
+    expiry, and their average TTL in ms."""
+    f = sum_stats(workers)
     return {
         "server": {
             "redis_version": REDIS_VERSION,
-            "redis_mode": mode(shared_port),
+            "redis_mode": redis_mode(shared_port),
             "os": f"{platform.system()} {platform.release()} {platform.machine()}",
             "arch_bits": 64,
             "nodedb_version": f.version,
@@ -184,22 +224,17 @@ def info(
             "nodedb_workers": boot.workers,
             "nodedb_http_port": boot.ports.http,
         },
-        "clients": {
-            "connected_clients": f.clients,
-            "maxclients": f.connections_max,
-            "blocked_clients": f.blocked,
-            "tracking_clients": f.tracking_clients,
-        },
+        "clients": _clients_section(f),
         "memory": {
             "used_memory": f.memory_bytes,
-            "used_memory_human": human(f.memory_bytes),
+            "used_memory_human": human_size(f.memory_bytes),
             "used_memory_rss": f.resident_bytes,
-            "used_memory_rss_human": human(f.resident_bytes),
+            "used_memory_rss_human": human_size(f.resident_bytes),
             "used_memory_dataset": f.data_bytes,
             "total_system_memory": machine.memory_bytes,
-            "total_system_memory_human": human(machine.memory_bytes),
+            "total_system_memory_human": human_size(machine.memory_bytes),
             "maxmemory": f.maxmemory // len(workers),
-            "maxmemory_human": human(f.maxmemory // len(workers)),
+            "maxmemory_human": human_size(f.maxmemory // len(workers)),
             "maxmemory_policy": f.maxmemory_policy,
         },
         "persistence": {
@@ -212,8 +247,8 @@ def info(
             "aof_last_write_status": "ok",
             "aof_last_bgrewrite_status": "ok",
         },
-        "stats": _stats(f),
-        "replication": _replication(role),
+        "stats": _stats_section(f),
+        "replication": _replication_section(role),
         "cpu": {
             "used_cpu_sys": f"{f.cpu_system_us / 1e6:.6f}",
             "used_cpu_user": f"{f.cpu_user_us / 1e6:.6f}",

@@ -1,4 +1,4 @@
-"""Attends to the thread that writes checkpoints: its priority, its cores and its end. Does I/O: timer and scheduler."""
+"""Manages the checkpoint thread: its priority, its cores and its completion. Does I/O: timer and scheduler."""
 
 from typing import Any
 
@@ -11,40 +11,40 @@ from nodedb_node.native.timer import LatenessTimer
 from workers.shard.checkpoint import Checkpointer
 
 TICK_US = 1_000  # how often the loop's latency is sampled during a checkpoint
-TICK_ROWS = 500  # what a checkpoint left is cleared before the next one
+TICK_ROWS = 500  # rows cleaned up per tick, so that one checkpoint's leftovers are gone before the next
 
 
 class CheckpointThread:
-    def __init__(self, checkpointer: Checkpointer, store: Store, place: child.Place, metrics: Any) -> None:
+    def __init__(self, checkpointer: Checkpointer, store: Store, place: child.CpuAffinity, metrics: Any) -> None:
         self._checkpointer, self._store, self._place, self._metrics = checkpointer, store, place, metrics
-        self.timer = LatenessTimer(native.histogram(metrics, "loop_stall_us"))
+        self.timer = LatenessTimer(native.histogram_pointer(metrics, "loop_stall_us"))
         self._hurried = False
 
     def on_begin(self) -> None:
         self.timer.start(TICK_US)
 
     def on_timer(self) -> None:
-        """Measures how late the loop is, and clears what the checkpoint has left."""
+        """Samples the event loop's latency, and cleans up after the checkpoint."""
         self.timer.observe()
         if not self._store.housekeep(TICK_ROWS) and not self._checkpointer.running:
             self.timer.stop()
 
     def on_readable(self) -> None:
-        """The thread may have finished."""
-        duration_ms = self._checkpointer.on_thread(now_us())
+        """Completes the checkpoint if the thread has finished."""
+        duration_ms = self._checkpointer.on_thread_wakeup(now_us())
         if not self._checkpointer.running:
-            self.hurry(False)
+            self.set_priority_boost(False)
         if duration_ms is not None:
-            native.observe(self._metrics, "checkpoint_ms", duration_ms)
+            native.record_in_histogram(self._metrics, "checkpoint_ms", duration_ms)
             log.info("checkpoint", ms=duration_ms, rows=self._store.read_stats().rows)
 
-    def hurry(self, hurry: bool) -> None:
-        """Changed rows must not pile up behind a checkpoint that the other cores have no time for."""
+    def set_priority_boost(self, hurry: bool) -> None:
+        """Boosts the thread or ends the boost, so that dirty rows do not pile up while the other cores are busy."""
         if hurry != self._hurried:
             self._hurried = hurry
-            child.hurry_thread(self._store.checkpoint_thread(), hurry)
-            self.pin()
+            child.set_thread_priority(self._store.checkpoint_thread(), hurry)
+            self.pin_to_other_cores()
 
-    def pin(self) -> None:
-        """Keeps the thread off the worker's present core, unless it is hurried."""
-        self._place.put_thread(self._store.checkpoint_thread(), own_core=self._hurried)
+    def pin_to_other_cores(self) -> None:
+        """Pins the checkpoint thread away from the worker's current core, unless it is boosted."""
+        self._place.pin_background_thread(self._store.checkpoint_thread(), own_core=self._hurried)

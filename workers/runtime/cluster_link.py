@@ -10,67 +10,76 @@ from typing import TYPE_CHECKING, Any
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Kind
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import GroupId
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.snapshot.limits import share
+from nodedb_node.multiraft.snapshot.limits import worker_bandwidth_share
 from nodedb_node.native import engine as native
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.rpc import hashes
-from nodedb_node.transport.nodelane import NodeLane
-from workers.frontend.sessions import Sessions
-from workers.shard.cluster_documents import Documents
+from nodedb_node.transport.nodelane import ProcessTransport
+from workers.frontend.sessions import CommandDispatcher
+from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.eviction import Eviction
 from workers.shard.transaction_drain import TransactionDrain
-from workers.shard.turn import Turns
+from workers.shard.turn import TurnRunner
+from workers.tasks import Tasks
 
 if TYPE_CHECKING:
     from workers.shard.member_lanes import MemberLanes
-    from workers.shard.reconciler import Reconciler
+    from workers.shard.reconciler import PlacementReconciler
 
 TICK_S = 1.0
-FETCH_MS = 30_000  # for a shared document, which may have 16 MiB
+FETCH_MS = 30_000  # deadline for fetching a shared document, which can be 16 MiB
 
 
 @dataclass(kw_only=True)
 class ClusterLink:
-    """`members` and `reconciler` are None until the lane is open and the node belongs to a cluster."""
+    """One worker's connection to the cluster. `members` and `reconciler` are None until the lane is open and the
+    node belongs to a cluster."""
 
-    boot: Callable[[], Boot]  # with the current member list
+    boot: Callable[[], BootParams]  # returns the worker's BootParams, with the current member list
     loop: asyncio.AbstractEventLoop
     shm: SharedMemory
     metrics: Any
     store: Store
     engine: Engine
     log: RaftLog
-    turns: Turns
-    sessions: Sessions
+    turns: TurnRunner
+    sessions: CommandDispatcher
     eviction: Eviction
-    documents: Documents | None
+    documents: SharedDocumentSync | None
     tell_control: Callable[[int, int, bytes], bool]
     again: Callable[[], None]  # schedules a turn
-    lane: NodeLane | None = field(default=None, init=False)
+    lane: ProcessTransport | None = field(default=None, init=False)
     members: MemberLanes | None = field(default=None, init=False)
-    reconciler: Reconciler | None = field(default=None, init=False)
-    _clock_differs: bool = field(default=False, init=False)  # as last logged
+    reconciler: PlacementReconciler | None = field(default=None, init=False)
+    _clock_differs: bool = field(default=False, init=False)  # the state that was last logged
+    _tasks: Tasks = field(default_factory=Tasks, init=False)
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the node is much slower than its peers (workers/shard/health_monitor.py)."""
+        verdict = self.shm.metrics(1)
+        return bool(verdict.slow_disk or verdict.slow_links)
 
     def open(self) -> None:
         boot = self.boot()
-        self.lane = NodeLane(boot, self.loop, self.metrics)
-        self.lane.share = self.turns.share
+        self.lane = ProcessTransport(boot, self.loop, self.metrics)
+        self.lane.share = self.turns.share_lanes_with_c
         if boot.cluster is not None:
-            self._join(boot.cluster, self.lane)
+            self._build_cluster_components(boot.cluster, self.lane)
 
-    def follow(self, cluster: Cluster) -> None:
+    def update_cluster(self, cluster: Cluster) -> None:
         if self.members is not None and self.reconciler is not None:
-            self.members.follow(cluster)
-            self.reconciler.follow(cluster)
+            self.members.update_cluster(cluster)
+            self.reconciler.update_cluster(cluster)
         elif self.lane is not None:
-            self._join(cluster, self.lane)
+            self._build_cluster_components(cluster, self.lane)
 
     def schedule_tick(self) -> None:
         self.loop.call_later(TICK_S, self._tick)
@@ -92,25 +101,25 @@ class ClusterLink:
         if self.members is not None:
             boot = self.boot()
             sending = [self.shm.metrics(number + 1).snapshots_sending for number in range(boot.workers)]
-            rate = share(boot.config.placement.copy_bytes_per_s, sending, boot.worker)
+            rate = worker_bandwidth_share(boot.config.placement.copy_bytes_per_s, sending, boot.worker)
             self.metrics.snapshots_sending = self.log.pace_snapshots(rate)
 
     def _tick(self) -> None:
         assert self.lane is not None
         self.lane.tick()
-        self.sessions.rules.look()  # this worker may lead groups that others have led
+        self.sessions.rules.deliver_pending()  # this worker may have become the leader of more groups
         self.schedule_tick()
 
-    def _join(self, cluster: Cluster, lane: NodeLane) -> None:
-        """The groups of this worker have members on other nodes."""
+    def _build_cluster_components(self, cluster: Cluster, lane: ProcessTransport) -> None:
+        """Builds the components that a worker needs when its groups have members on other nodes."""
         from nodedb_node.rpc.messages import Type
         from nodedb_node.transport.rdma.devices import Devices
-        from workers.shard.member_lanes import MemberLanes  # with them comes what a node that is alone never needs
-        from workers.shard.reconciler import Reconciler
-        from workers.shard.reporter import Reporter
+        from workers.shard.member_lanes import MemberLanes  # imported late: a single node never needs these
+        from workers.shard.reconciler import PlacementReconciler
+        from workers.shard.reporter import StatusReporter
 
         boot, engine = self.boot(), self.engine
-        engine.member(boot.member)
+        engine.set_member_number(boot.member)
         self.members = members = MemberLanes(
             cluster,
             boot.node_number,
@@ -122,35 +131,53 @@ class ClusterLink:
             self._explain_no_leader,
             engine,
             self.sessions.local_admin,
-            Devices.of(boot.config, boot.announced).open,
+            Devices.of(boot.config, boot.announced_host).open,
             self.metrics,
         )
         if (shared := self.documents) is not None:
             members.documents = shared
             shared.ask = lambda node, body: members.ask(node, 0, Type.DOCUMENTS, body, FETCH_MS)
-            lane.answers[Type.DOCUMENTS] = lambda arrival: shared.answer(arrival.body)
-        way, send, search = members.carrier.way, self.tell_control, self.sessions.search
-        reporter = Reporter(
+            lane.answers[Type.DOCUMENTS] = lambda arrival: shared.handle_fetch_request(arrival.body)
+        way, send, search = members.carrier.transport_in_use, self.tell_control, self.sessions.search
+        reporter = StatusReporter(
             self.log, self.store, engine, self.eviction, self.metrics, send, way, lambda: search.vectors
         )
         idle, lost, loop = self.turns.when_idle, self._lost_nodes, self.loop
         drain = TransactionDrain(SequencerEngine(engine, self.again), loop, idle, boot.config.clients.deadline_ms)
-        self.reconciler = Reconciler(cluster, boot.node_number, self.log, idle, lost, loop, now_us, reporter, drain)
+        self.reconciler = PlacementReconciler(
+            cluster, boot.node_number, self.log, idle, lost, loop, now_us, reporter, drain
+        )
         lane.answers[Type.STATE_HASHES] = self._state_hashes
-        lane.answers[Type.CLOCK] = members.witnesses.reading
-        lane.later[Type.INDEX] = self.sessions.relay.on_lane
+        lane.answers[Type.CLOCK] = members.witnesses.clock_reply
+        lane.later[Type.INDEX] = self.sessions.relay.on_remote_request
         lane.transfers = members.transfers
+        if boot.worker == 0:
+            self._monitor_health(lane, members)
         lane.join(members)
         lane.tick()
+
+    def _monitor_health(self, lane: ProcessTransport, members: MemberLanes) -> None:
+        from nodedb_node.rpc.messages import Type
+        from workers.shard.health_monitor import REQUEST_MS, HealthMonitor
+
+        monitor = HealthMonitor(
+            self.boot,
+            self.shm,
+            lane.shortest_round_trip_us,
+            unreachable=lambda: members.unreachable_nodes(0),
+            request=lambda node: members.ask(node, 0, Type.HEALTH, b"", REQUEST_MS),
+        )
+        lane.answers[Type.HEALTH] = monitor.encode_health_reply
+        self._tasks.start(monitor.run())
 
     def _lost_nodes(self) -> frozenset[int]:
         cluster = self.boot().cluster
         assert self.members is not None and cluster is not None
-        return self.members.silent(cluster.replace_after_s * 1_000_000)
+        return self.members.unreachable_nodes(cluster.replace_after_s * 1_000_000)
 
     def _state_hashes(self, _: object) -> bytes:
-        held = [group for group in self.log.groups if self.log.holds(GroupId(group))]
+        held = [group for group in self.log.groups if self.log.has_member_replica(GroupId(group))]
         return hashes.encode({int(group): self.engine.state_hashes(group) for group in held})
 
     def _explain_no_leader(self, why: str) -> None:
-        self.engine.text(native.TEXT_CLUSTERDOWN, Kind.NO_LEADER.value.format(why=why))
+        self.engine.set_error_text(native.TEXT_CLUSTERDOWN, Kind.NO_LEADER.value.format(why=why))

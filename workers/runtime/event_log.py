@@ -2,15 +2,15 @@
 
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
-from nodedb_node.lograte import LineRate
+from nodedb_node.lograte import LogRateLimiter
 from nodedb_node.native.engine import EVENT_MESSAGES, Engine
 
 
 class EventLog:
     def __init__(self, engine: Engine) -> None:
-        self._engine, self._lines = engine, LineRate()
+        self._engine, self._lines = engine, LogRateLimiter()
 
-    def write_new(self) -> None:
+    def write_new_events(self) -> None:
         while event := self._engine.next_event():
             suppressed = self._lines.take(event.kind, now_us())
             if suppressed is not None:
@@ -20,6 +20,6 @@ class EventLog:
         for kind, count in self._engine.dropped_events().items():
             self._lines.suppress(kind, count)
 
-    def write_suppressed(self) -> None:
-        for kind, suppressed in self._lines.overdue(now_us()):
+    def write_suppressed_counts(self) -> None:
+        for kind, suppressed in self._lines.unreported_suppressed_counts(now_us()):
             log.warning(EVENT_MESSAGES[kind], suppressed=suppressed)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from nodedb_node.native.store import Store
 from workers.runtime.checkpoint_thread import CheckpointThread
-from workers.runtime.expiry import Expiry
+from workers.runtime.expiry import KeyExpirer
 from workers.shard.checkpoint import Checkpointer
 from workers.shard.reclaim import Reclaimer
 
@@ -17,17 +17,17 @@ class Housekeeping:
     checkpointer: Checkpointer
     checkpoint_thread: CheckpointThread
     dirty_bytes_max: int
-    expiry: Expiry
+    expiry: KeyExpirer
     reclaimer: Reclaimer
 
     def step(self, now_us: int) -> bool:
-        """Returns true if there may be more to do."""
+        """Runs one step of expiry and memory reclamation. Returns true if there may be more to do."""
         stats = self.store.read_stats()
         expiring = stats.rows_with_expiry + stats.answers
         if self.checkpointer.running and stats.dirty_bytes > self.dirty_bytes_max:
-            self.checkpoint_thread.hurry(True)  # another one is due
+            self.checkpoint_thread.set_priority_boost(True)  # the next checkpoint is already due
         if expiring:
             self.expiry.sweep()
-        self.reclaimer.look(now_us, stats.memory_bytes, self.store.data_bytes())
+        self.reclaimer.reclaim_if_due(now_us, stats.memory_bytes, self.store.data_bytes())
         worked = self.store.housekeep(ROWS) > 0
         return expiring > 0 or worked

@@ -9,7 +9,7 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
-from nodedb_node.host.child import Place
+from nodedb_node.host.child import CpuAffinity
 from nodedb_node.native import engine as native
 from nodedb_node.native.engine import Engine
 from workers.runtime.checkpoint_thread import CheckpointThread
@@ -21,11 +21,11 @@ NO_SPACE_RETRY_TICKS = 10
 
 
 @dataclass(kw_only=True)
-class Ticker:
+class PeriodicWork:
     loop: asyncio.AbstractEventLoop
     metrics: Any
     engine: Engine
-    place: Place
+    place: CpuAffinity
     checkpoint_thread: CheckpointThread
     poll: Callable[[int, bool], None]  # runs on every tick, with the time and whether the tick is late
     background: Callable[[int], bool]  # runs on every CALM_TICKS-th tick while idle; returns whether work is left
@@ -37,18 +37,18 @@ class Ticker:
         self._unfinished = False
 
     def refuse_writes(self) -> None:
-        """The disk is full: writes are refused for some ticks, and then the next one finds out whether it still is."""
+        """Refuses writes for a few ticks because the disk is full. The first write after that tests the disk again."""
         if self._refused_ticks == 0:
             log.warning("writes refused: no disk space")
         self._refused_ticks = NO_SPACE_RETRY_TICKS
         self.engine.refuse_writes(native.TEXT_NOSPACE)
 
     def tick(self) -> None:
-        """Schedules itself: ten times a second, and less often while the worker is calm."""
+        """Runs one tick and schedules the next: ten times a second, or less often while the worker is idle."""
         metrics, now = self.metrics, now_us()
         metrics.heartbeat_us = now
         late_us = max(0, now - self._due_us)
-        native.observe(metrics, "loop_stall_us", late_us)
+        native.record_in_histogram(metrics, "loop_stall_us", late_us)
         if self._refused_ticks:
             self._refused_ticks -= 1
             if self._refused_ticks == 0:
@@ -57,9 +57,9 @@ class Ticker:
         turns, self._turns_seen = self._turns_seen, metrics.turns
         calm = turns == self._turns_seen and not (self._unfinished or self.stopping() or self._refused_ticks)
         self._calm_ticks = self._calm_ticks + 1 if calm else 0
-        if (not calm or self.place.away) and self.place.look(now):
+        if (not calm or self.place.is_off_own_core) and self.place.move_if_contended(now):
             metrics.core_moves += 1
-            self.checkpoint_thread.pin()
+            self.checkpoint_thread.pin_to_other_cores()
         if self._calm_ticks % CALM_TICKS == 0:
             self._unfinished = self.background(now)
         wait_s = CALM_TICK_S if calm else TICK_S

@@ -14,17 +14,17 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.config import outer_ports
-from nodedb_node.host.boot import Boot
+from nodedb_node.config import parse_announced_ports
+from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.mirrors import SourceLink
 from nodedb_node.routing.table import Route
 
-CUT_OFF_MS = 1500  # without a lane, before a node counts as unreachable
+CUT_OFF_MS = 1500  # a node that has been disconnected for this long counts as unreachable
 
 
-class Condition(StrEnum):
+class NodeCondition(StrEnum):
     """Whether this node can serve. The value completes "this node …"."""
 
     SERVING = "serves"
@@ -33,35 +33,36 @@ class Condition(StrEnum):
     DRAINING = "is being drained"
     WORKER_DOWN = "has a worker that does not run"
     CUT_OFF = "cannot reach a majority of its cluster"
+    SLOW = "is much slower than its peers"
     MIRROR = "belongs to a mirror"
 
 
 class Offer(Struct, frozen=True):
-    """How clients reach a node, and whether they should. It is the reply to Type.SENTINEL."""
+    """A node's client addresses, and whether it can serve. This is the reply to Type.SENTINEL."""
 
     node_id: str
     host: str  # empty: the address by which the client has reached this node
     port: int  # the shared port without TLS; 0 = there is none
-    tls_port: int  # likewise, with TLS
+    tls_port: int  # the shared port with TLS; 0 = there is none
     sentinel_port: int
     serves: bool
-    since_ms: int = 0  # when it began to serve, by its own clock
+    since_ms: int = 0  # when the node began to serve, by its own clock
 
     def address(self, tls: bool, local_host: str) -> tuple[str, int]:
         return self.host or local_host, self.tls_port if tls else self.port
 
 
-class Switch(NamedTuple):
-    """Clients of one node are to use another."""
+class MasterSwitch(NamedTuple):
+    """A change of master: clients of the node `old` should move to `new`."""
 
     old: Offer
     new: Offer
 
 
-class View(NamedTuple):
-    """What this node tells clients. `peers` are the other nodes that answer."""
+class TopologyView(NamedTuple):
+    """The state from which Sentinel replies are built. `peers` are the other nodes that answer."""
 
-    condition: Condition
+    condition: NodeCondition
     own: Offer
     peers: Sequence[Offer] = ()
     one_master: bool = False
@@ -69,23 +70,26 @@ class View(NamedTuple):
     @property
     def master(self) -> Offer | None:
         if self.one_master:
-            return min(self._serving, key=lambda node: (node.since_ms, node.node_id), default=None)
-        return next(iter(self._serving), None)
+            return min(self._serving_nodes, key=lambda node: (node.since_ms, node.node_id), default=None)
+        return next(iter(self._serving_nodes), None)
 
     @property
     def replicas(self) -> list[Offer]:
-        """With one master there are none: clients check that a replica's ROLE is slave, and every node's is master."""
-        return [] if self.one_master else self._serving[1:]
+        """The nodes to list as replicas. With one master there are none, because clients check that a replica's ROLE is
+        slave, and every node's is master."""
+        return [] if self.one_master else self._serving_nodes[1:]
 
     @property
-    def listens(self) -> bool:
-        """Some clients take "no such master" as final, and ask the next Sentinel only if they cannot connect."""
+    def should_listen(self) -> bool:
+        """Whether the Sentinel port should accept connections. Some clients take "no such master" as final, and try the
+        next Sentinel only if they cannot connect."""
         return not self.one_master or self.master is not None
 
     @property
-    def _serving(self) -> list[Offer]:
-        """This node, then its peers in a ring, so that different nodes send their clients to different ones."""
-        if self.condition in (Condition.MIRROR, Condition.STARTING):
+    def _serving_nodes(self) -> list[Offer]:
+        """The nodes that can serve: this one first, then its peers in ring order, so that nodes prefer different
+        peers."""
+        if self.condition in (NodeCondition.MIRROR, NodeCondition.STARTING):
             return []
         own = self.own
         ring = sorted(self.peers, key=lambda peer: (peer.node_id < own.node_id, peer.node_id))
@@ -99,14 +103,14 @@ def has_one_master(setting: str, cluster: Cluster | None) -> bool:
     return setting == "one"
 
 
-def own_offer(boot: Boot, condition: Condition, since_ms: int = 0) -> Offer:
+def local_master_offer(boot: BootParams, condition: NodeCondition, since_ms: int = 0) -> Offer:
     clients, ports = boot.config.clients, boot.ports
     bound = "" if ports.clients_host in ("0.0.0.0", "::") else ports.clients_host
-    host = clients.sentinel_announce or boot.config.node.announce or bound or boot.announced
+    host = clients.sentinel_announce or boot.config.node.announce or bound or boot.announced_host
     plain, tls = (0, ports.clients) if clients.tls == "only" else (ports.clients, ports.tls)
-    outer = outer_ports(clients.sentinel_announce_ports)
+    outer = parse_announced_ports(clients.sentinel_announce_ports)
     plain, tls, sentinel = (outer.get(port, port) for port in (plain, tls, ports.sentinel))
-    return Offer(boot.node_id, host, plain, tls, sentinel, condition is Condition.SERVING, since_ms)
+    return Offer(boot.node_id, host, plain, tls, sentinel, condition is NodeCondition.SERVING, since_ms)
 
 
 def is_cut_off(nodes: int, unreachable: Collection[int], routes: Sequence[Route]) -> bool:
@@ -118,12 +122,12 @@ def is_cut_off(nodes: int, unreachable: Collection[int], routes: Sequence[Route]
     return 2 * sum(route.serving and route.node not in unreachable for route in routes) <= len(routes)
 
 
-def strands_clients(before: Condition, after: Condition) -> bool:
+def must_disconnect_clients(before: NodeCondition, after: NodeCondition) -> bool:
     """Whether the clients that were sent here would get errors from now on, without losing their connections.
 
     A drained or stopping node serves until it ends, and closes them then."""
-    stranding = Condition.CUT_OFF, Condition.MIRROR, Condition.WORKER_DOWN
-    return before in (Condition.SERVING, Condition.DRAINING) and after in stranding
+    stranding = NodeCondition.CUT_OFF, NodeCondition.MIRROR, NodeCondition.WORKER_DOWN, NodeCondition.SLOW
+    return before in (NodeCondition.SERVING, NodeCondition.DRAINING) and after in stranding
 
 
 class Announcer:
@@ -133,9 +137,9 @@ class Announcer:
         self._named: Offer | None = None  # where clients were sent last
         self._peers: Iterable[Offer] = ()
 
-    def switches(self, view: View, source: SourceLink | None) -> list[Switch]:
-        """Where each node names itself, the loss of a peer is announced too. The peer may be unable to, and some
-        clients only move when they are told."""
+    def master_changes(self, view: TopologyView, source: SourceLink | None) -> list[MasterSwitch]:
+        """Returns the master changes to announce. Where each node names itself, the loss of a peer is one too, because
+        some clients move only after an announcement, which that peer may be unable to send."""
         serving = {peer.node_id for peer in view.peers if peer.serves}
         left = {peer.node_id: peer for peer in self._peers if peer.serves and peer.node_id not in serving}
         self._peers, master = () if view.one_master else view.peers, view.master
@@ -146,4 +150,4 @@ class Announcer:
         if self._named is not None and self._named.node_id != master.node_id:
             left[self._named.node_id] = self._named
         self._named = master
-        return [Switch(old, master) for old in left.values()]
+        return [MasterSwitch(old, master) for old in left.values()]

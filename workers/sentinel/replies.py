@@ -11,7 +11,7 @@ from nodedb_node import __version__
 from nodedb_node.errors import Kind
 from workers import resp
 from workers.frontend.server_info import REDIS_VERSION
-from workers.sentinel.discovery import CUT_OFF_MS, Offer, Switch, View
+from workers.sentinel.discovery import CUT_OFF_MS, MasterSwitch, Offer, TopologyView
 
 Fields = dict[str, object]
 
@@ -30,18 +30,18 @@ HELP = (
 )
 
 
-class Asker(NamedTuple):
-    """What replies depend on, besides the view."""
+class ClientContext(NamedTuple):
+    """The properties of a client's connection that Sentinel replies depend on."""
 
-    name: str  # of the master
+    name: str  # the configured master name
     tls: bool
-    local_host: str  # by which the client has reached this node
+    local_host: str  # the address at which the client reached this node
 
     def address(self, node: Offer) -> tuple[str, int]:
         return node.address(self.tls, self.local_host)
 
 
-def sentinel(asker: Asker, view: View, argv: list[bytes], version: int) -> bytes:
+def sentinel_command_reply(asker: ClientContext, view: TopologyView, argv: list[bytes], version: int) -> bytes:
     """The reply to SENTINEL with a subcommand."""
     word = argv[1].lower()
     if word in REFUSED:
@@ -52,13 +52,15 @@ def sentinel(asker: Asker, view: View, argv: list[bytes], version: int) -> bytes
     if len(argv) != 2 + (word in BY_NAME):
         return resp.error(Kind.WRONG_ARITY.value.format(name=f"sentinel|{word.decode()}"))
     if word in BY_NAME:
-        return _by_name(asker, view, word, argv[2] == asker.name.encode(), version)
+        return _reply_for_master_name(asker, view, word, argv[2] == asker.name.encode(), version)
     if word == b"masters":
-        return resp.encode([_master(asker, view, view.master)] if view.master else [], version)
-    return resp.status_set(list(HELP), 2) if word == b"help" else resp.encode(view.own.node_id, version)
+        return resp.encode([_master_fields(asker, view, view.master)] if view.master else [], version)
+    return resp.encode_status_set(list(HELP), 2) if word == b"help" else resp.encode(view.own.node_id, version)
 
 
-def _by_name(asker: Asker, view: View, word: bytes, is_known: bool, version: int) -> bytes:
+def _reply_for_master_name(
+    asker: ClientContext, view: TopologyView, word: bytes, is_known: bool, version: int
+) -> bytes:
     master = view.master if is_known else None
     if word == b"get-master-addr-by-name":
         if master is None:
@@ -67,17 +69,17 @@ def _by_name(asker: Asker, view: View, word: bytes, is_known: bool, version: int
     if not is_known:
         return resp.error(NO_MASTER)
     if word == b"sentinels":
-        return resp.encode([_sentinel(peer) for peer in view.peers], version)
+        return resp.encode([_sentinel_fields(peer) for peer in view.peers], version)
     if word in (b"replicas", b"slaves"):
-        return resp.encode([_replica(asker, node, master) for node in view.replicas] if master else [], version)
+        return resp.encode([_replica_fields(asker, node, master) for node in view.replicas] if master else [], version)
     if master is None:
         return resp.error(f"{NO_MASTER if word == b'master' else 'NOQUORUM no master'}: this node {view.condition}")
     if word == b"ckquorum":
         return b"+OK %d usable Sentinels. A node can serve\r\n" % (1 + len(view.peers))
-    return resp.encode(_master(asker, view, master), version)
+    return resp.encode(_master_fields(asker, view, master), version)
 
 
-def _entry(name: str, address: tuple[str, int], node: Offer, flags: str, more: Fields) -> resp.Value:
+def _node_fields(name: str, address: tuple[str, int], node: Offer, flags: str, more: Fields) -> resp.Value:
     fields: Fields = {"name": name, "ip": address[0], "port": address[1], "runid": node.node_id, "flags": flags}
     fields |= {"link-pending-commands": 0, "link-refcount": 1}
     fields |= {"last-ping-sent": 0, "last-ok-ping-reply": 0, "last-ping-reply": 0}
@@ -85,27 +87,27 @@ def _entry(name: str, address: tuple[str, int], node: Offer, flags: str, more: F
     return {key: str(value) for key, value in fields.items()}
 
 
-def _master(asker: Asker, view: View, master: Offer) -> resp.Value:
+def _master_fields(asker: ClientContext, view: TopologyView, master: Offer) -> resp.Value:
     more: Fields = {"info-refresh": 0, "role-reported": "master", "role-reported-time": 0, "config-epoch": 0}
     more |= {"num-slaves": len(view.replicas), "num-other-sentinels": len(view.peers)}
     more |= {"quorum": 1, "failover-timeout": 0, "parallel-syncs": 0}
-    return _entry(asker.name, asker.address(master), master, "master", more)
+    return _node_fields(asker.name, asker.address(master), master, "master", more)
 
 
-def _replica(asker: Asker, node: Offer, master: Offer) -> resp.Value:
+def _replica_fields(asker: ClientContext, node: Offer, master: Offer) -> resp.Value:
     (host, port), (master_host, master_port) = asker.address(node), asker.address(master)
     more: Fields = {"info-refresh": 0, "role-reported": "slave", "role-reported-time": 0, "master-link-down-time": 0}
     more |= {"master-link-status": "ok", "master-host": master_host, "master-port": master_port}
     more |= {"slave-priority": 100, "slave-repl-offset": 0, "replica-announced": 1}
-    return _entry(f"[{host}]:{port}" if ":" in host else f"{host}:{port}", (host, port), node, "slave", more)
+    return _node_fields(f"[{host}]:{port}" if ":" in host else f"{host}:{port}", (host, port), node, "slave", more)
 
 
-def _sentinel(node: Offer) -> resp.Value:
+def _sentinel_fields(node: Offer) -> resp.Value:
     more: Fields = {"last-hello-message": 0, "voted-leader": "?", "voted-leader-epoch": 0}
-    return _entry(node.node_id, (node.host, node.sentinel_port), node, "sentinel", more)
+    return _node_fields(node.node_id, (node.host, node.sentinel_port), node, "sentinel", more)
 
 
-def info(asker: Asker, view: View, wanted: list[bytes], version: int) -> bytes:
+def info_reply(asker: ClientContext, view: TopologyView, wanted: list[bytes], version: int) -> bytes:
     server: Fields = {"redis_version": REDIS_VERSION, "redis_mode": "sentinel", "nodedb_version": __version__}
     server |= {"run_id": view.own.node_id, "tcp_port": view.own.sentinel_port}
     masters: Fields = {"sentinel_masters": int(view.master is not None), "sentinel_tilt": 0}
@@ -124,5 +126,5 @@ def info(asker: Asker, view: View, wanted: list[bytes], version: int) -> bytes:
     return resp.verbatim("\r\n".join(sections), version)
 
 
-def switch_text(asker: Asker, switch: Switch) -> bytes:
+def switch_master_payload(asker: ClientContext, switch: MasterSwitch) -> bytes:
     return " ".join(map(str, (asker.name, *asker.address(switch.old), *asker.address(switch.new)))).encode()

@@ -20,28 +20,28 @@ from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
 from nodedb_node.config import ClientsSection
 from nodedb_node.errors import Kind
-from nodedb_node.native.scanner import ProtocolError, Scanner
-from nodedb_node.routing.view import host_for
+from nodedb_node.native.scanner import CommandScanner, ProtocolError
+from nodedb_node.routing.view import advertised_host
 from workers import resp
-from workers.acl.access import PROTECTED, Access, Client
+from workers.acl.access import PROTECTED, AccessControl, ClientDescription
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.sentinel.conversation import Conversation, is_open_to_all
-from workers.sentinel.discovery import Switch, View
-from workers.sentinel.replies import Asker
+from workers.sentinel.conversation import SentinelSession, allows_anonymous_access
+from workers.sentinel.discovery import MasterSwitch, TopologyView
+from workers.sentinel.replies import ClientContext
 from workers.tasks import Tasks
 
 COMMAND_BYTES_MAX = 32 << 10
-UNREAD_BYTES_MAX = 1 << 20  # of a subscriber
+UNREAD_BYTES_MAX = 1 << 20  # a subscriber with more unread output is disconnected
 READ_BYTES = 4096
 TLS_HANDSHAKE = b"\x16"
-ACCEPT_AGAIN_S = 0.1  # after the descriptors have run out
+ACCEPT_AGAIN_S = 0.1  # pause before accepting again after the file descriptors ran out
 
 
 @dataclass(eq=False)
 class Connection:
     """A client that has passed the handshake."""
 
-    conversation: Conversation
+    conversation: SentinelSession
     writer: asyncio.StreamWriter
     certificate: x509.Certificate | None
     opened_s: float = field(default_factory=time.monotonic)
@@ -57,7 +57,9 @@ class _StreamProtocol(asyncio.StreamReaderProtocol):
 class Server:
     """Serves a listening socket."""
 
-    def __init__(self, clients: ClientsSection, connections_max: int, access: Access, view: Callable[[], View]) -> None:
+    def __init__(
+        self, clients: ClientsSection, connections_max: int, access: AccessControl, view: Callable[[], TopologyView]
+    ) -> None:
         self._clients, self._connections_max, self._access, self._view = clients, connections_max, access, view
         self._certificate = Certificate(clients, "Sentinel")
         self.listening: socket.socket | None = None
@@ -85,25 +87,25 @@ class Server:
         except OSError:
             loop = asyncio.get_running_loop()
             loop.remove_reader(listening.fileno())
-            loop.call_later(ACCEPT_AGAIN_S, self._resume, listening)
+            loop.call_later(ACCEPT_AGAIN_S, self._resume_accepting, listening)
             return
         sock.setblocking(False)
         self._tasks.start(self._serve_client(sock))
 
-    def _resume(self, listening: socket.socket) -> None:
+    def _resume_accepting(self, listening: socket.socket) -> None:
         if self.listening is listening:
             self.listen(listening)
 
-    def announce(self, switch: Switch) -> None:
+    def announce_master_switch(self, switch: MasterSwitch) -> None:
         for one in self._connections:
             if one.writer.is_closing() or not one.conversation.subscriptions:
                 continue
             if one.writer.transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
                 one.writer.transport.abort()
-            elif messages := one.conversation.announce(switch):
+            elif messages := one.conversation.switch_master_messages(switch):
                 one.writer.write(messages)
 
-    def close_unwelcome(self) -> None:
+    def close_unauthorized(self) -> None:
         """Closes connections that have not logged in in time, or whose certificate is revoked."""
         overdue_s = time.monotonic() - self._clients.auth_ms / 1000 if self._clients.auth_ms else 0
         for one in self._connections:
@@ -112,13 +114,13 @@ class Server:
             if is_overdue or is_revoked:
                 one.writer.transport.abort()
 
-    def close_of_user(self, name: bytes) -> None:
+    def close_user_connections(self, name: bytes) -> None:
         for one in self._connections:
             if one.conversation.user == name:
                 one.writer.transport.abort()
 
-    def close_older(self, seconds: float) -> None:
-        """Closes the connections of that age, except those of subscribers."""
+    def close_connections_older_than(self, seconds: float) -> None:
+        """Closes the connections older than `seconds`, except those of subscribers."""
         before_s = time.monotonic() - seconds
         for one in self._connections:
             if one.opened_s < before_s and not one.conversation.subscriptions:
@@ -127,39 +129,39 @@ class Server:
     async def _serve_client(self, sock: socket.socket) -> None:
         try:
             with sock, suppress(OSError):  # the client has gone, is too slow, or has failed the handshake
-                if refusal := self._refusal(sock):
+                if refusal := self._admission_error(sock):
                     sock.send(b"" if self._clients.tls == "only" else refusal)
                 else:
-                    await self._admit(sock)
+                    await self._run_connection(sock)
         except Exception as error:  # noqa: BLE001 - one client must not end the worker
             log.exception("a connection of the Sentinel port failed", error=error)
 
-    def _refusal(self, sock: socket.socket) -> bytes:
-        address = host_for("", sock.getpeername()[0])
+    def _admission_error(self, sock: socket.socket) -> bytes:
+        address = advertised_host("", sock.getpeername()[0])
         is_local = address == "::1" or address.startswith("127.")
-        if self._clients.protected_mode and not is_local and is_open_to_all(self._access):
+        if self._clients.protected_mode and not is_local and allows_anonymous_access(self._access):
             return PROTECTED.encode()
         return resp.error(Kind.MAXCLIENTS.value) if len(self._tasks) > self._connections_max else b""
 
-    async def _admit(self, sock: socket.socket) -> None:
-        address, local_host = sock.getpeername()[0], host_for("", sock.getsockname()[0])
+    async def _run_connection(self, sock: socket.socket) -> None:
+        address, local_host = sock.getpeername()[0], advertised_host("", sock.getsockname()[0])
         tls = self._clients.tls == "only"
         if self._clients.tls == "both":
             async with asyncio.timeout(self._clients.auth_ms / 1000 or None):
-                await _readable(sock)
+                await _wait_readable(sock)
             tls = sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE
-        reader, writer = await self._streams(sock, tls)
+        reader, writer = await self._open_streams(sock, tls)
         shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True) if tls else None
 
-        def client() -> Client:
-            return Client(address, f"addr={address}", wall_ms())
+        def client() -> ClientDescription:
+            return ClientDescription(address, f"addr={address}", wall_ms())
 
-        asker = Asker(self._clients.sentinel_name, tls, local_host)
-        conversation = Conversation(next(self._numbers), asker, self._access, self._view, client)
+        asker = ClientContext(self._clients.sentinel_name, tls, local_host)
+        conversation = SentinelSession(next(self._numbers), asker, self._access, self._view, client)
         connection = Connection(conversation, writer, x509.load_der_x509_certificate(shown) if shown else None)
         self._connections.add(connection)
         try:
-            await _converse(conversation, reader, writer)
+            await _serve_commands(conversation, reader, writer)
             writer.close()
             async with asyncio.timeout(self._clients.deadline_ms / 1000):
                 await writer.wait_closed()
@@ -167,8 +169,9 @@ class Server:
             self._connections.discard(connection)
             writer.transport.abort()
 
-    async def _streams(self, sock: socket.socket, tls: bool) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Detaches the socket's descriptor, which belongs to the transport from then on."""
+    async def _open_streams(self, sock: socket.socket, tls: bool) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Wraps the socket in asyncio streams, with a TLS handshake if needed. The transport takes over its
+        descriptor."""
         loop, reader = asyncio.get_running_loop(), asyncio.StreamReader(READ_BYTES)
         protocol = _StreamProtocol(reader)
         if not tls:
@@ -184,9 +187,11 @@ class Server:
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-async def _converse(conversation: Conversation, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve_commands(
+    conversation: SentinelSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     """Answers one command in each round of the loop, so that the worker's other clients do not wait for a pipeline."""
-    scanner = Scanner(COMMAND_BYTES_MAX)
+    scanner = CommandScanner(COMMAND_BYTES_MAX)
     while not conversation.closing:
         try:
             argv = scanner.next(conversation.authenticated)
@@ -196,7 +201,7 @@ async def _converse(conversation: Conversation, reader: asyncio.StreamReader, wr
             if argv is None:
                 scanner.feed(data := await reader.read(READ_BYTES))
                 conversation.closing = not data
-            reply = await conversation.answer(argv) if argv else b""
+            reply = await conversation.handle_command(argv) if argv else b""
         if writer.is_closing():
             return
         if reply:
@@ -205,7 +210,7 @@ async def _converse(conversation: Conversation, reader: asyncio.StreamReader, wr
         await asyncio.sleep(0)
 
 
-async def _readable(sock: socket.socket) -> None:
+async def _wait_readable(sock: socket.socket) -> None:
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(sock.fileno(), ready.set)
     try:

@@ -17,21 +17,21 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.host import descriptors
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.ports import keep_alive, listener
-from nodedb_node.membership.cluster import Intent, Node
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
+from nodedb_node.membership.cluster import DesiredNodeState, Node
 from nodedb_node.native import shm
-from nodedb_node.native.page import Page
+from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.rpc.messages import Type
 from workers import resp
-from workers.acl.access import Access
+from workers.acl.access import AccessControl
 from workers.frontend.requests import Dismiss
-from workers.frontend.sessions import Sessions
+from workers.frontend.sessions import CommandDispatcher
 from workers.runtime.cluster_link import ClusterLink
-from workers.runtime.control_mail import ControlMail
+from workers.runtime.control_mail import ControlMessageHandler
 from workers.sentinel import discovery
-from workers.sentinel.discovery import CUT_OFF_MS, Announcer, Condition, Offer, View
+from workers.sentinel.discovery import CUT_OFF_MS, Announcer, NodeCondition, Offer, TopologyView
 from workers.sentinel.server import Server
 from workers.tasks import Tasks
 
@@ -40,122 +40,130 @@ TIDY_S = 1.0
 POLL_S = 1.0
 POLLS_PER_SECOND = 16  # a larger cluster is polled less often
 POLL_MS = 2000
-WORKER_DOWN_US = 5_000_000  # longer than a restart takes
+WORKER_DOWN_US = 5_000_000  # a worker counts as down after this long, which exceeds a normal restart
 # Connections that are opened a moment after the change are closed too: the address may have been handed out before it.
 # A peer may even name this node until its next poll, unless it has become a mirror as well.
 LATE_US, MIRROR_LATE_US = 1_500_000, 250_000
-DISMISS_PAUSES_S = (0, 0.1, 0.2, 0.4, 0.8, 2.5)  # only the last round closes connections that are owed a reply
+DISMISS_PAUSES_S = (0, 0.1, 0.2, 0.4, 0.8, 2.5)  # only the last round closes connections with a pending reply
 USELESS_S = 2.0
-HEARING_US = 3_000_000  # for which a node that begins to serve waits for its peers' answers
+HEARING_US = 3_000_000  # how long a node that begins to serve waits for its peers' replies
 
 
 @dataclass(kw_only=True)
 class Sentinel:
-    """Runs from its creation until the worker ends."""
+    """The node's Sentinel service, which runs from its creation until the worker exits."""
 
-    boot: Callable[[], Boot]  # with the current member list
+    boot: Callable[[], BootParams]  # returns the settings with the current member list
     client_files: int  # the descriptors that the worker reserves for its other clients
-    access: Access
+    access: AccessControl
     shm: SharedMemory
-    page: Page
+    page: RoutingTableReader
     link: ClusterLink
-    control: ControlMail
-    sessions: Sessions
+    control: ControlMessageHandler
+    sessions: CommandDispatcher
 
     def __post_init__(self) -> None:
         boot = self.boot()
-        self._view = View(Condition.STARTING, discovery.own_offer(boot, Condition.STARTING))
+        self._view = TopologyView(NodeCondition.STARTING, discovery.local_master_offer(boot, NodeCondition.STARTING))
         self._announcer = Announcer()
-        self._peers: dict[int, Offer] = {}  # by node number, those that have answered the last poll
+        self._peers: dict[int, Offer] = {}  # the peers' replies to the last poll, by node number
         self._polled: set[int] = set()
         self._stopping = False
         self._able_us = 0  # since when this node could serve; 0 = it cannot
-        self._since_ms = 0  # when it last began to serve
-        self._workers_seen_us = 0  # when all of them last served
+        self._since_ms = 0  # when this node last began to serve
+        self._workers_seen_us = 0  # when all workers were last seen ready
         self._tasks = Tasks()
         self._dismissing: asyncio.Task[None] | None = None
         clients = boot.config.clients
-        spare_files = descriptors.allowed() - self.client_files
+        spare_files = descriptors.open_files_limit() - self.client_files
         self._server = Server(
-            clients, descriptors.clients(clients.connections_max, spare_files), self.access, self.look
+            clients, descriptors.max_clients(clients.connections_max, spare_files), self.access, self.refresh_view
         )
-        self.access.on_deleted.append(self._server.close_of_user)
+        self.access.on_deleted.append(self._server.close_user_connections)
         if not discovery.has_one_master(clients.sentinel_master, boot.cluster):
             self._listen()
         assert self.link.lane is not None, "it is made before the worker listens"
         self.link.lane.answers[Type.SENTINEL] = lambda _: msgspec.msgpack.encode(self._view.own)
-        for work in (self._watch(), self._poll_peers(), self._tidy()):
+        for work in (self._watch_node_state(), self._poll_peers(), self._close_stale_connections()):
             self._tasks.start(work)
 
-    def leave(self) -> None:
-        """The node is stopping."""
+    def withdraw_for_shutdown(self) -> None:
+        """Stops sending clients to this node, because it is shutting down."""
         self._stopping = True
-        self.look()
+        self.refresh_view()
 
-    def look(self) -> View:
-        """Brings the view up to date, and acts on what has changed."""
-        boot, before, condition = self.boot(), self._view.condition, self._condition()
+    def refresh_view(self) -> TopologyView:
+        """Recomputes which node is the master, announces a change, and disconnects clients if this node cannot
+        serve."""
+        boot, before, condition = self.boot(), self._view.condition, self._node_condition()
         peers = [self._peers[node.number] for node in boot.others if node.number in self._peers]
         one_master = discovery.has_one_master(boot.config.clients.sentinel_master, boot.cluster)
-        self._able_us = (self._able_us or now_us()) if condition is Condition.SERVING else 0
-        if condition is Condition.SERVING and before is not Condition.SERVING:
+        self._able_us = (self._able_us or now_us()) if condition is NodeCondition.SERVING else 0
+        if condition is NodeCondition.SERVING and before is not NodeCondition.SERVING:
             self._since_ms = wall_ms()
             if one_master and len(peers) < len(boot.others) and now_us() < self._able_us + HEARING_US:
-                condition = Condition.STARTING  # it would name itself beside the master that it has not heard of yet
-        self._view = View(condition, discovery.own_offer(boot, condition, self._since_ms), peers, one_master)
-        for switch in self._announcer.switches(self._view, self.control.source):
-            self._server.announce(switch)
+                condition = NodeCondition.STARTING  # otherwise it would name itself before it learns of the master
+        self._view = TopologyView(
+            condition, discovery.local_master_offer(boot, condition, self._since_ms), peers, one_master
+        )
+        for switch in self._announcer.master_changes(self._view, self.control.source):
+            self._server.announce_master_switch(switch)
         if condition is not before:
             log.info("the Sentinel port has a new answer", this_node=condition.value)
-            if self._dismissing is not None and condition is Condition.SERVING:
+            if self._dismissing is not None and condition is NodeCondition.SERVING:
                 self._dismissing.cancel()
-            if discovery.strands_clients(before, condition):
-                self._dismissing = self._tasks.start(self._dismiss(condition))
+            if discovery.must_disconnect_clients(before, condition):
+                self._dismissing = self._tasks.start(self._disconnect_clients(condition))
         return self._view
 
-    def _condition(self) -> Condition:
+    def _node_condition(self) -> NodeCondition:
         boot, now = self.boot(), now_us()
         if all(self.shm.info(number + 1).state == shm.READY for number in range(boot.workers)):
             self._workers_seen_us = now
         if self.control.source is not None:
-            return Condition.MIRROR
+            return NodeCondition.MIRROR
         if not self.control.knows_source:
-            return Condition.STARTING
+            return NodeCondition.STARTING
         if self._stopping:
-            return Condition.STOPPING
+            return NodeCondition.STOPPING
         if self.link.members is not None:
-            unreachable = self.link.members.silent(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
+            unreachable = self.link.members.unreachable_nodes(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
             if discovery.is_cut_off(1 + len(boot.others), unreachable, self.page.routes()):
-                return Condition.CUT_OFF
+                return NodeCondition.CUT_OFF
         if not self._workers_seen_us or now - self._workers_seen_us > WORKER_DOWN_US:
-            return Condition.WORKER_DOWN
+            return NodeCondition.WORKER_DOWN
+        if self.link.is_slow:
+            return NodeCondition.SLOW
         nodes = boot.cluster.nodes if boot.cluster is not None else ()
-        stays = not nodes or any(node.node_id == boot.node_id and node.intent is Intent.MEMBER for node in nodes)
-        return Condition.SERVING if stays else Condition.DRAINING
+        stays = not nodes or any(
+            node.node_id == boot.node_id and node.intent is DesiredNodeState.MEMBER for node in nodes
+        )
+        return NodeCondition.SERVING if stays else NodeCondition.DRAINING
 
-    async def _watch(self) -> None:
+    async def _watch_node_state(self) -> None:
         while True:
-            if not self.look().listens:
+            if not self.refresh_view().should_listen:
                 self._server.stop_listening()
-                self._server.close_older(0)
+                self._server.close_connections_older_than(0)
             elif self._server.listening is None:
-                with suppress(OSError):  # the descriptors have run out, and the next look tries again
+                with suppress(OSError):  # the descriptors have run out; the next iteration retries
                     self._listen()
             await asyncio.sleep(LOOK_S)
 
     def _listen(self) -> None:
         boot = self.boot()
-        listening = listener(boot.ports.clients_host, boot.ports.sentinel)
-        keep_alive(listening, boot.config.clients.keepalive_s)
+        listening = open_listening_socket(boot.ports.clients_host, boot.ports.sentinel)
+        enable_tcp_keepalive(listening, boot.config.clients.keepalive_s)
         self._server.listen(listening)
 
-    async def _tidy(self) -> None:
-        """A client that reaches all Sentinel ports by one load balancer must not stay with a port that is of no use."""
+    async def _close_stale_connections(self) -> None:
+        """Periodically closes unauthorized connections. While no master is known it closes old ones too, so that a
+        client behind a load balancer tries another Sentinel."""
         while True:
             await asyncio.sleep(TIDY_S)
-            self._server.close_unwelcome()
-            if self._view.master is None and self._view.condition is not Condition.MIRROR:
-                self._server.close_older(USELESS_S)
+            self._server.close_unauthorized()
+            if self._view.master is None and self._view.condition is not NodeCondition.MIRROR:
+                self._server.close_connections_older_than(USELESS_S)
 
     async def _poll_peers(self) -> None:
         while not self._stopping:
@@ -163,11 +171,11 @@ class Sentinel:
             for node in others:
                 if node.number not in self._polled:
                     self._polled.add(node.number)
-                    self._tasks.start(self._poll(node))
+                    self._tasks.start(self._poll_peer(node))
             await asyncio.sleep(max(POLL_S, len(others) / POLLS_PER_SECOND))
 
-    async def _poll(self, node: Node) -> None:
-        """An older version does not answer, nor does a node without a Sentinel port."""
+    async def _poll_peer(self, node: Node) -> None:
+        """Fetches a peer's addresses and state. Older versions and nodes without a Sentinel port do not reply."""
         members = self.link.members
         assert members is not None, "a worker that listens has joined its cluster's members"
         try:
@@ -178,15 +186,17 @@ class Sentinel:
         finally:
             self._polled.discard(node.number)
 
-    async def _dismiss(self, condition: Condition) -> None:
+    async def _disconnect_clients(self, condition: NodeCondition) -> None:
         """Closes the clients' connections. Each gets time for its replies, so that it need not repeat a write."""
-        before_us = now_us() + (MIRROR_LATE_US if condition is Condition.MIRROR else LATE_US)
+        before_us = now_us() + (MIRROR_LATE_US if condition is NodeCondition.MIRROR else LATE_US)
         for number, pause_s in enumerate(DISMISS_PAUSES_S, 1):
             await asyncio.sleep(pause_s)
             request = Dismiss(before_us, busy_too=number == len(DISMISS_PAUSES_S))
-            await asyncio.gather(*(self._dismiss_at(worker, request) for worker in range(self.boot().workers)))
+            await asyncio.gather(
+                *(self._disconnect_worker_clients(worker, request) for worker in range(self.boot().workers))
+            )
 
-    async def _dismiss_at(self, worker: int, request: Dismiss) -> None:
+    async def _disconnect_worker_clients(self, worker: int, request: Dismiss) -> None:
         with suppress(resp.ReplyError):  # a worker that is down has no clients
             (closed,) = await self.sessions.ask([worker], request, int)
             if closed:

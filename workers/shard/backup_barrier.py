@@ -7,17 +7,20 @@ a backup never contains half of one. Pure, apart from the call.
 import struct
 from collections.abc import Awaitable, Callable
 
-from nodedb_node.membership.documents import Places
+from nodedb_node.membership.documents import BackupIndexesReply
 from nodedb_node.partition import VSHARDS
 from workers.commands.table import BY_NAME
 
-HEAD = struct.Struct("<IB")  # csrc/groups/txn/txn.h: commands, how
+HEAD = struct.Struct("<IB")  # csrc/groups/txn/txn.h: command count, flags
 COMMAND = struct.Struct("<HHI")  # csrc/groups/batch.c: id, vShard, arguments
 LENGTH = struct.Struct("<I")
 
 
-async def find_places(call: Callable[[list[bytes]], Awaitable[bytes]], vshards: int = VSHARDS) -> Places:
-    """call: runs an internal command on vShard 0 and gives its raw reply; vshards: only so many, from 0 on."""
+async def barrier_indexes(
+    call: Callable[[list[bytes]], Awaitable[bytes]], vshards: int = VSHARDS
+) -> BackupIndexesReply:
+    """Returns the log index at the barrier for each of the first `vshards` vShards. `call` runs an internal command on
+    vShard 0 and returns its raw reply."""
     words = [b"nd.place", b"-"]
     number = BY_NAME["nd.place"].id
     arguments = b"".join(LENGTH.pack(len(word)) + word for word in words)
@@ -25,5 +28,5 @@ async def find_places(call: Callable[[list[bytes]], Awaitable[bytes]], vshards: 
     reply = await call([b"nd.spread", HEAD.pack(vshards, 0), b"", b"".join(commands)])
     lines = reply.split(b"\r\n")
     if lines[0] != b"*%d" % vshards:
-        return Places([], lines[0][1:].decode(errors="replace"))
-    return Places([int(line[1:]) for line in lines[1:-1]])
+        return BackupIndexesReply([], lines[0][1:].decode(errors="replace"))
+    return BackupIndexesReply([int(line[1:]) for line in lines[1:-1]])

@@ -1,14 +1,20 @@
-"""When a worker's rows are written to its environment, and when its log may forget.
+"""Decides when a worker writes its dirty rows to the store, and when its log may be compacted.
 
-Invariant: the log is told of an applied index only after the checkpoint that carries it is durable. At most one
-checkpoint runs. It is started by the bytes of changed rows, by the bytes of log that it would let go (at their bound,
-or any while disk space is short), by a split, by a member's snapshot that needs a newer one, and by a start that
-applied entries, or found more log than its bound and has applied it since: so a node that crashes again and again, or
-writes the same few rows, keeps no more log than its bound. The less space the disk has above its floor, the fewer bytes
-of either there may be: the floor must suffice for writing what is changed. Below it any change starts one: what was
-deleted takes its space until then. Never by time: an idle worker writes nothing. A checkpoint that finds the disk full
-is tried again later, with what `make_room` gives; any other failure ends the worker. The writing itself is a C thread's
-part (csrc/store/store.h).
+Invariant: the log is compacted up to an applied index only after the checkpoint with that index is durable. At most one
+checkpoint runs at a time. A checkpoint starts when:
+
+- the dirty rows reach their size limit;
+- the log that it would free reaches its size limit, or any size while disk space is short;
+- a split or a follower's snapshot needs a newer checkpoint;
+- startup replayed entries, or found an oversized log that has since been applied.
+
+So the log stays within its limit even if the node crashes repeatedly or keeps writing the same few rows. Both limits
+shrink as free space nears the floor, because the floor must suffice to write the dirty rows. Below the floor, any
+change starts a checkpoint, since deleted rows take space until then. Time alone never starts one, so an idle worker
+writes nothing.
+
+A checkpoint that finds the disk full calls `make_room` and is retried later. Any other failure stops the worker. A C
+thread does the writing (csrc/store/store.h).
 """
 
 from collections.abc import Callable, Sequence
@@ -19,12 +25,12 @@ from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native.store import GroupCut
 
 RETRY_US = 2_000_000
-DISK_PER_CHANGED = 4  # bytes of disk that a byte of a changed row may take: half-full pages, and old ones beside new
+DISK_PER_CHANGED = 4  # disk bytes that one dirty byte may need: pages are half full, and old ones remain
 ROOM_UNLIMITED = (1 << 64) - 1
-ROOM_SHARE = 16  # of the floor, for changed rows when there is nothing above it
+ROOM_SHARE = 16  # dirty rows may use 1/16 of the free-space floor when no space is left above it
 
 
-class Rows(Protocol):
+class CheckpointStore(Protocol):
     """The part of nodedb_node.native.store.Store that a checkpoint needs."""
 
     def wants_checkpoint(self, asked: bool) -> bool: ...
@@ -34,42 +40,42 @@ class Rows(Protocol):
     def checkpoint_end(self) -> bool | None: ...
 
 
-class KeptLog(Protocol):
+class CheckpointLog(Protocol):
     """The part of the worker's log that a checkpoint needs."""
 
-    replayed: int  # entries that the start applied
+    replayed: int  # number of entries replayed at startup
 
     def closed_bytes(self) -> int:
-        """The size of all segments closed so far, those found at the start and those that died since included."""
+        """Returns the total size of all closed segments, including those found at startup or freed since."""
 
     def last(self, group: int) -> tuple[int, int]:
         """The index and the term of the group's last entry."""
 
     def nospace(self) -> bool:
-        """The disk is below its floor of free space."""
+        """Whether the disk's free space is below the configured floor."""
 
     def may_checkpoint(self) -> bool:
-        """False: the log is about to learn of an installed snapshot; begin when it has."""
+        """Returns False while the log has yet to record an installed snapshot. A checkpoint must wait for that."""
 
     def spare_bytes(self) -> int:
-        """Free disk space above that floor."""
+        """Returns the free disk space above the free-space floor."""
 
     def wants_checkpoint(self) -> bool:
-        """Something waits for one that is newer than the last."""
+        """Whether an operation is waiting for a newer checkpoint."""
 
-    def carried(self, group: int, applied: int) -> bytes:
-        """The bytes that the checkpoint must hold of the group beside its rows: its configuration, term and vote."""
+    def raft_state_for_checkpoint(self, group: int, applied: int) -> bytes:
+        """Returns the Raft state that the checkpoint stores with the group's rows: configuration, term and vote."""
 
     def compact(self, applied: dict[int, int]) -> None:
-        """A durable checkpoint holds each group's entries up to applied[group]."""
+        """Frees each group's log up to applied[group], which a durable checkpoint now covers."""
 
 
 class Limits(NamedTuple):
-    """The figures that the bounds of rows and log depend on."""
+    """The settings from which the limits on dirty rows and log size are computed."""
 
     log_bytes_max: int
     floor_bytes: int
-    workers: int  # that share the disk
+    workers: int  # number of workers that share the disk
 
 
 class Checkpointer:
@@ -77,8 +83,8 @@ class Checkpointer:
 
     def __init__(
         self,
-        rows: Rows,
-        kept: KeptLog,
+        rows: CheckpointStore,
+        kept: CheckpointLog,
         groups: Sequence[int],
         applied: Callable[[int], tuple[int, int]],
         limits: Limits,
@@ -94,14 +100,15 @@ class Checkpointer:
         self._applied = applied
         self._limits = limits
         self._make_room = make_room
-        self.requested = False  # set by whoever wants one to begin soon
+        self.requested = False  # set by other components to start a checkpoint soon
         self._after_replay = kept.replayed > 0
-        # The last entries of a log that was too long at the start, until a checkpoint has them. A member applies them
-        # only when it hears what is committed, which is after the checkpoint that the log's size begins.
+        # Each group's last index, if the log was oversized at startup, until a checkpoint covers it. A follower applies
+        # these entries only when it learns the commit index, which is after the checkpoint that the log's size
+        # triggers.
         too_long = kept.closed_bytes() > limits.log_bytes_max
         self._found = {group: kept.last(group)[0] for group in groups if too_long}
-        self._closed = 0  # bytes of log that the last durable checkpoint may have let go
-        self._closed_cut = 0  # and the running one will
+        self._closed = 0  # log bytes that the last durable checkpoint allowed to be freed
+        self._closed_cut = 0  # log bytes that the running checkpoint will allow to be freed
         self._cut: dict[int, int] = {}
         self._began_us = 0
         self._retry_us = 0
@@ -111,23 +118,24 @@ class Checkpointer:
         return bool(self._cut)
 
     def maybe_begin(self, now_us: int) -> bool:
-        """Start one if rows or log ask for it and none runs."""
-        self._rows.room(self._room())
+        """Starts a checkpoint if one is due and none is running. Returns whether it did."""
+        self._rows.room(self._dirty_bytes_limit())
         if self._cut or now_us < self._retry_us or not self._kept.may_checkpoint():
             return False
-        if not self._rows.wants_checkpoint(self.requested or self._log_asks() or self._deletes_ask(now_us)):
+        if not self._rows.wants_checkpoint(self.requested or self._due_by_log() or self._due_by_deletes(now_us)):
             return False
         self.begin(now_us)
         return True
 
-    def _room(self) -> int:
-        """Bytes of changed rows that the disk can take. Below the floor writes are refused, and deletes never wait."""
+    def _dirty_bytes_limit(self) -> int:
+        """Returns how many dirty bytes the disk can take. Below the free-space floor there is no limit, because writes
+        are refused and deletes must not wait."""
         if self._kept.nospace():
             return ROOM_UNLIMITED
         least = self._limits.floor_bytes // ROOM_SHARE
         return max(least, self._kept.spare_bytes() // DISK_PER_CHANGED) // self._limits.workers
 
-    def _log_asks(self) -> bool:
+    def _due_by_log(self) -> bool:
         closed = self._kept.closed_bytes() - self._closed
         if self._after_replay or self._kept.wants_checkpoint():
             return True
@@ -136,24 +144,25 @@ class Checkpointer:
         spare = self._kept.spare_bytes() // (2 * self._limits.workers)
         return closed > min(self._limits.log_bytes_max, spare)
 
-    def _deletes_ask(self, now_us: int) -> bool:
-        """Nothing else is written below the floor, and deletes are too small to close a segment of the log."""
+    def _due_by_deletes(self, now_us: int) -> bool:
+        """Whether deletes need a checkpoint. Below the free-space floor they are the only writes, and are too small to
+        fill a log segment."""
         return self._kept.nospace() and now_us >= self._began_us + RETRY_US and self._rows.changed()
 
     def begin(self, now_us: int) -> None:
-        """Freeze what is applied now and start writing it."""
+        """Freezes the applied state and starts writing it."""
         assert not self._cut
         cuts = []
         for group in self._groups:
             index, term = self._applied(group)
-            cuts.append(GroupCut(group, index, term, self._kept.carried(group, index)))
+            cuts.append(GroupCut(group, index, term, self._kept.raft_state_for_checkpoint(group, index)))
             self._cut[group] = index
         self._closed_cut = self._kept.closed_bytes()
         self._began_us, self.requested = now_us, False
-        self._rows.checkpoint_begin(cuts + self._splits.cuts())
+        self._rows.checkpoint_begin(cuts + self._splits.checkpoint_headers())
 
-    def on_thread(self, now_us: int) -> int | None:
-        """The thread's descriptor is readable; the duration in ms when a checkpoint has become durable."""
+    def on_thread_wakeup(self, now_us: int) -> int | None:
+        """Handles a wake-up from the checkpoint thread. Returns the duration in ms if a checkpoint became durable."""
         done = self._rows.checkpoint_end()
         if done is False:
             return None
@@ -165,6 +174,6 @@ class Checkpointer:
             return None
         self._after_replay, self._closed = False, self._closed_cut
         self._found = {group: index for group, index in self._found.items() if cut[group] < index}
-        self._splits.checkpointed()
+        self._splits.on_checkpoint_durable()
         self._kept.compact(cut)
         return (now_us - self._began_us) // 1000

@@ -21,8 +21,8 @@ WITNESSES = 4  # with the worker's own clock, enough to outvote two wrong ones
 ASK_US = 5_000_000
 
 
-class ClockWitnesses:
-    """`ask` sends a request for the time on a lane, and calls back with the reply if one comes."""
+class PeerClockPoller:
+    """Polls other nodes' clocks. `ask` sends the request on a lane, and calls back with the reply if one comes."""
 
     def __init__(
         self,
@@ -35,19 +35,19 @@ class ClockWitnesses:
         self._due_us = 0
 
     def tick(self, lanes: Iterable[NodeNumber]) -> None:
-        """lanes: those that are up."""
+        """Requests clock readings if they are due. `lanes` are the connected lanes."""
         now_us = self._now_us()
         if now_us < self._due_us:
             return
         by_node = {node_of(lane): lane for lane in lanes}
         self._due_us = now_us + (ASK_US if len(by_node) >= WITNESSES else ASK_US // 5)
         for node in sorted(by_node, key=lambda node: (node < self._own, node))[:WITNESSES]:
-            self._ask(by_node[node], partial(self._hear, node, now_us))
+            self._ask(by_node[node], partial(self._on_clock_reading, node, now_us))
 
-    def reading(self, _: object) -> bytes:
-        """The reply to another worker's request."""
-        return msgspec.msgpack.encode(self._clock.told_ms(self._now_us()))
+    def clock_reply(self, _: object) -> bytes:
+        """Returns this worker's clock reading, as the reply to another worker's request."""
+        return msgspec.msgpack.encode(self._clock.own_time_ms(self._now_us()))
 
-    def _hear(self, node: int, asked_us: int, reply: bytes) -> None:
+    def _on_clock_reading(self, node: int, asked_us: int, reply: bytes) -> None:
         with suppress(msgspec.DecodeError):
-            self._clock.hear(node, msgspec.msgpack.decode(reply, type=int), self._now_us(), asked_us)
+            self._clock.record_reading(node, msgspec.msgpack.decode(reply, type=int), self._now_us(), asked_us)

@@ -18,20 +18,21 @@ import msgspec
 from nodedb_node.acl.messages import encode
 from nodedb_node.membership import documents
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.documents import Document, Replace, Replaced
+from nodedb_node.membership.documents import MetadataDocument, ReplaceDocument, ReplaceDocumentReply
 from workers import resp
 from workers.shard import document_copies
-from workers.shard.backup_barrier import find_places
+from workers.shard.backup_barrier import barrier_indexes
 from workers.shard.document_copies import DocumentCopies
 
-NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY, documents.MIRRORS)  # those that control reads
-APPLIED_S = 2.0  # from the leader's answer until the replica here has the document too
+# The documents that control reads.
+NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY, documents.MIRRORS)
+APPLIED_S = 2.0  # longest wait, after the leader's reply, for the local replica to apply the document
 AGAIN_S = 0.1
 
 Call = Callable[[list[bytes]], Awaitable[bytes]]  # runs an internal command on vShard 0, and returns its raw reply
 
 
-async def newest(call: Call, number: int, known: int) -> tuple[int, bytes]:
+async def read_from_leader(call: Call, number: int, known: int) -> tuple[int, bytes]:
     """The leader's version of a document, with its contents if that version is above `known`. Raises ReplyError."""
     reply = await call([b"nd.state.get", b"%d" % number, b"%d" % known])
     if reply.startswith(b"-"):
@@ -40,7 +41,7 @@ async def newest(call: Call, number: int, known: int) -> tuple[int, bytes]:
     return int(version[1:]), data[:-2]
 
 
-class Documents:
+class SharedDocumentSync:
     """The shared documents, as worker 0 keeps them. `changed` is called when `versions` has risen."""
 
     def __init__(
@@ -52,30 +53,30 @@ class Documents:
         changed: Callable[[], None],
     ) -> None:
         self.copies, self._cluster, self._send, self._call, self._on_changed = copies, cluster, send, call, changed
-        self.versions: tuple[int, ...] = ()  # by number, in a large cluster
+        self.versions: tuple[int, ...] = ()  # indexed by document number; set only in a large cluster
         self._announced: dict[int, dict[int, int]] = {}  # by node, the version of each document
-        self.ask: Callable[[int, bytes], Awaitable[bytes]]  # worker 0 of a node, for a document; set with the lanes
+        self.ask: Callable[[int, bytes], Awaitable[bytes]]  # requests a document from a node; set once lanes exist
         self._fetching: asyncio.Task[None] | None = None
         self._told: dict[int, int] = {}
         self._changed = asyncio.Event()
-        self.awaited = False  # somebody waits for the replica here: look after every turn
+        self.awaited = False  # a task is waiting for the local replica, so check after every turn
 
-    def begin(self) -> None:
-        """Control is a new one, or we are: it is told everything."""
+    def resend_all(self) -> None:
+        """Sends all documents to control, after control or this worker has restarted."""
         self._told.clear()
-        self.look()
+        self.publish_changes()
 
-    def look(self) -> None:
-        """Tell control what changed."""
+    def publish_changes(self) -> None:
+        """Sends control the documents whose version has changed."""
         if (cluster := self._cluster()) is not None and cluster.is_large:
-            self.copies.copy_rows(cluster)
+            self.copies.copy_from_replica(cluster)
             before, self.versions = self.versions, tuple(map(self.copies.version, document_copies.NUMBERS))
             if self.versions != before:
                 self._on_changed()
         for number in NUMBERS:
             if self.copies.version(number) != self._told.get(number):
                 version, data = self.copies.document(number)
-                if self._send(documents.DOCUMENT, 0, encode(Document(number, version, data))):
+                if self._send(documents.DOCUMENT, 0, encode(MetadataDocument(number, version, data))):
                     self._told[number] = version
                     self._changed.set()
 
@@ -83,78 +84,79 @@ class Documents:
 
     def is_current(self, nodes: Iterable[int]) -> bool:
         """Whether one of these nodes has announced its versions, and nothing that was announced is missing here."""
-        return not self._announced.keys().isdisjoint(nodes) and not self._lacking()
+        return not self._announced.keys().isdisjoint(nodes) and not self._newer_versions()
 
-    def hear(self, node: int, versions: Sequence[int]) -> None:
-        """The node has these versions; none if its lane is down."""
+    def record_versions(self, node: int, versions: Sequence[int]) -> None:
+        """Records the document versions that a node has announced. `versions` is empty if its lane is down."""
         self._announced[node] = dict(zip(document_copies.NUMBERS, versions, strict=False))
         if not versions:
             del self._announced[node]
-        elif self._lacking() and (self._fetching is None or self._fetching.done()):
-            self._fetching = asyncio.ensure_future(self._fetch_lacking())
+        elif self._newer_versions() and (self._fetching is None or self._fetching.done()):
+            self._fetching = asyncio.ensure_future(self._fetch_newer_documents())
 
-    def _lacking(self) -> list[tuple[int, int, int]]:
+    def _newer_versions(self) -> list[tuple[int, int, int]]:
         """The announcements of higher versions than those here, as (number, version, node)."""
         own = [self.copies.version(number) for number in document_copies.NUMBERS]
         told = ((n, version, node) for node, versions in self._announced.items() for n, version in versions.items())
         return [row for row in told if row[1] > own[row[0]]]
 
-    async def _fetch_lacking(self) -> None:
-        """From the announcers, because a node that was away may not know the leader yet, nor trust it."""
-        while lacking := self._lacking():
+    async def _fetch_newer_documents(self) -> None:
+        """Fetches newer documents from the nodes that announced them. A node that was offline may not yet know or trust
+        the leader."""
+        while lacking := self._newer_versions():
             for number, version, node in lacking:
                 if version > self.copies.version(number):
                     with suppress(resp.ReplyError, msgspec.DecodeError):
                         reply = await self.ask(node, msgspec.msgpack.encode(number))
-                        self._keep(number, *msgspec.msgpack.decode(reply, type=tuple[int, bytes]))
-            if self._lacking():
+                        self._store_document_copy(number, *msgspec.msgpack.decode(reply, type=tuple[int, bytes]))
+            if self._newer_versions():
                 await asyncio.sleep(AGAIN_S)
 
-    def answer(self, body: bytes) -> bytes:
-        """The reply to another node's `ask`."""
+    def handle_fetch_request(self, body: bytes) -> bytes:
+        """Returns the reply to another node's request for a document."""
         number = msgspec.msgpack.decode(body, type=Annotated[int, msgspec.Meta(ge=0, lt=documents.BOOKMARK)])
         return msgspec.msgpack.encode(self.copies.document(number))
 
     async def fetch(self, number: int) -> None:
         """Makes the copy here as new as the leader's document. Raises ReplyError."""
         known = self.copies.version(number)
-        version, data = await newest(self._call, number, known)
+        version, data = await read_from_leader(self._call, number, known)
         if version > known:
-            self._keep(number, version, data)
+            self._store_document_copy(number, version, data)
 
-    def _keep(self, number: int, version: int, data: bytes) -> None:
+    def _store_document_copy(self, number: int, version: int, data: bytes) -> None:
         cluster = self._cluster()
         assert cluster is not None, "a node that is alone has the only replica"
-        self.copies.keep(cluster, number, version, data)
-        self.look()
+        self.copies.store_if_newer(cluster, number, version, data)
+        self.publish_changes()
 
     # ---- for control ----
 
-    async def replace(self, request: int, wanted: Replace) -> None:
+    async def replace(self, request: int, wanted: ReplaceDocument) -> None:
         reply = await self._call([b"nd.state.set", b"%d" % wanted.number, b"%d" % wanted.expected, wanted.data])
         done = reply.startswith(b":1")
         why = reply[1:].decode(errors="replace").strip() if reply.startswith(b"-") else ""
         if (cluster := self._cluster()) is not None and cluster.is_large:
             if done:
-                self._keep(wanted.number, wanted.expected + 1, wanted.data)
+                self._store_document_copy(wanted.number, wanted.expected + 1, wanted.data)
             elif not why:
                 with suppress(resp.ReplyError):
                     await self.fetch(wanted.number)
-        self.look()  # a change that came too late hears of the first one, before it is refused
-        if done and not await self._applied(wanted):
+        self.publish_changes()  # if another update won, control receives that one before the refusal
+        if done and not await self._wait_applied(wanted):
             why = "it was applied, but this node has not received it yet"
-        self._send(documents.REPLACED, request, encode(Replaced(done and not why, why)))
+        self._send(documents.REPLACED, request, encode(ReplaceDocumentReply(done and not why, why)))
 
-    async def find_places(self, request: int) -> None:
-        self._send(documents.PLACES, request, encode(await find_places(self._call)))
+    async def send_barrier_indexes(self, request: int) -> None:
+        self._send(documents.PLACES, request, encode(await barrier_indexes(self._call)))
 
-    async def _applied(self, wanted: Replace) -> bool:
+    async def _wait_applied(self, wanted: ReplaceDocument) -> bool:
         self.awaited = True
         try:
             async with asyncio.timeout(APPLIED_S):
                 while self._told.get(wanted.number, 0) <= wanted.expected:
                     self._changed.clear()
-                    self.look()
+                    self.publish_changes()
                     if self._told.get(wanted.number, 0) <= wanted.expected:
                         await self._changed.wait()
             return True

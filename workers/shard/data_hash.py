@@ -21,7 +21,7 @@ EPOCH_BYTES = 8
 
 
 def data_hash(store: Store, vshard: int) -> int:
-    total = store.hash(vshard) - sum(store.page_hash(vshard, name) for name in _own_pages(store, vshard))
+    total = store.hash(vshard) - sum(store.page_hash(vshard, name) for name in _cluster_local_pages(store, vshard))
     if vshard == 0:  # the mirrored documents count without their versions
         for number, empty in DATA_DOCUMENTS.items():
             content = store.page(0, STATE + b"%d" % number)[VERSION_BYTES:] or empty
@@ -29,16 +29,16 @@ def data_hash(store: Store, vshard: int) -> int:
     return total & MASK
 
 
-def _own_pages(store: Store, vshard: int) -> Iterator[bytes]:
-    def existing(names: Iterator[bytes]) -> Iterator[bytes]:
+def _cluster_local_pages(store: Store, vshard: int) -> Iterator[bytes]:
+    def existing_page_names(names: Iterator[bytes]) -> Iterator[bytes]:
         return itertools.takewhile(lambda name: store.page_hash(vshard, name), names)
 
     yield b"claim"
-    if store.fence(vshard) != FENCE_OPEN:
+    if store.mirror_fence_state(vshard) != FENCE_OPEN:
         yield b"fence"
-    yield from existing(b"staged/%d" % number for number in itertools.count())
+    yield from existing_page_names(b"staged/%d" % number for number in itertools.count())
     if vshard == 0:
         yield from (STATE + b"%d" % number for number in range(documents.BOOKMARK + 1))
         yield b"orders"
         for (tx,) in KEPT_ORDER.iter_unpack(store.page(0, b"orders")[EPOCH_BYTES:]):
-            yield from existing(ORDER + tx + LENGTH.pack(part) for part in itertools.count())
+            yield from existing_page_names(ORDER + tx + LENGTH.pack(part) for part in itertools.count())

@@ -19,15 +19,15 @@ from nodedb_node import log
 from nodedb_node.host.datadir import COPIES, make_dirs, replace_file
 from nodedb_node.membership import documents
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.native.store import Store
+from nodedb_node.native.store import DAMAGED, Store
 
-NUMBERS: Final = range(documents.BOOKMARK)  # only the leader of group 0 reads the bookmark
+NUMBERS: Final = range(documents.BOOKMARK)  # all documents but the bookmark, which only the leader of group 0 reads
 DIGEST_BYTES = 32
-AGAIN_S = 5.0  # after a write has failed
+AGAIN_S = 5.0  # the delay before a failed write is retried
 
 
 class Copy(Struct, frozen=True, array_like=True):
-    """The content of a file, behind its SHA-256. Versions may begin anew after a recovery, so it names the last one."""
+    """A file's contents after its SHA-256. It includes the recovery count, since a recovery can reset versions."""
 
     cluster_id: str
     recoveries: int
@@ -68,27 +68,37 @@ class DocumentCopies:
     def __init__(self, store: Store, data_dir: str, cluster: Cluster | None) -> None:
         self._store, self._data_dir = store, data_dir
         self._copies = read_copies(data_dir, cluster)
+        self._has_peers = cluster is not None
         self._unwritten: set[int] = set()
         self._writing: asyncio.Task[None] | None = None
 
+    def _stored_version(self, number: int) -> int:
+        """Returns the document's version in the local replica. In a cluster, a damaged document counts as version 0."""
+        try:
+            return self._store.document_version(number)
+        except OSError as error:
+            if error.errno != DAMAGED or not self._has_peers:
+                raise
+            return 0
+
     def version(self, number: int) -> int:
         copy = self._copies.get(number)
-        return max(self._store.document_version(number), copy.version if copy else 0)
+        return max(self._stored_version(number), copy.version if copy else 0)
 
     def document(self, number: int) -> tuple[int, bytes]:
-        """The version and the contents; version 0 if there is none."""
+        """Returns the newest local version of a document and its contents, or version 0 if there is none."""
         copy = self._copies.get(number)
-        if copy is not None and copy.version >= self._store.document_version(number):
+        if copy is not None and copy.version >= self._stored_version(number):
             return copy.version, copy.data
-        return self._store.document(number)
+        return self._store.document(number) if self._stored_version(number) else (0, b"")
 
-    def copy_rows(self, cluster: Cluster) -> None:
-        """Copies what the replica here has, because the replica may move to another node."""
+    def copy_from_replica(self, cluster: Cluster) -> None:
+        """Copies the documents out of the local replica, because the replica may move to another node."""
         for number in NUMBERS:
-            if self._is_newer(number, self._store.document_version(number)):
-                self.keep(cluster, number, *self._store.document(number))
+            if self._is_newer(number, self._stored_version(number)):
+                self.store_if_newer(cluster, number, *self._store.document(number))
 
-    def keep(self, cluster: Cluster, number: int, version: int, data: bytes) -> None:
+    def store_if_newer(self, cluster: Cluster, number: int, version: int, data: bytes) -> None:
         if self._is_newer(number, version):
             self._copies[number] = Copy(cluster.cluster_id, cluster.recoveries, version, data)
             self._unwritten.add(number)

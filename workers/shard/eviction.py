@@ -9,11 +9,11 @@ from nodedb_node.native.store import Store
 
 
 class Eviction:
-    """The settings of one worker."""
+    """The eviction settings of one worker."""
 
     def __init__(self, engine: Engine, store: Store, shm: SharedMemory, metrics: Any) -> None:
         self._engine, self._store, self._metrics = engine, store, metrics
-        engine.evict_together(shm)
+        engine.share_maxmemory(shm)
         self._most, self._policy = 0, 0
         self._counted: list[range] | None = None
 
@@ -21,24 +21,24 @@ class Eviction:
     def maxmemory(self) -> int:
         return self._most
 
-    def count_only(self, vshards: Iterable[range]) -> None:
+    def set_counted_vshards(self, vshards: Iterable[range]) -> None:
         """Only these vShards count for the limit. A learner's rows do not, so a copy in progress evicts nothing."""
         counted = list(vshards)
         if counted != self._counted:
             self._counted = counted
-            self._engine.evict_counts(counted)
+            self._engine.set_counted_vshards(counted)
 
-    def limit(self, most: int, policy: int) -> None:
-        """The node's rows may take so many bytes, 0 = any; native.engine.POLICIES has the policies."""
+    def set_limit(self, most: int, policy: int) -> None:
+        """Sets the node's `maxmemory` in bytes (0: no limit) and its policy, one of native.engine.POLICIES."""
         if (most, policy) != (self._most, self._policy):
             self._most, self._policy = most, policy
-            self.look()
+            self.refresh()
             if not most:
-                self._engine.evict(policy, 0)
+                self._engine.set_maxmemory(policy, 0)
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Updates the metrics, and lets the engine grow its access history."""
         self._metrics.store_data_bytes = self._store.data_bytes()
         if self._most:
             self._metrics.maxmemory_counted_bytes = self._engine.evict_counted_bytes()
-            self._engine.evict(self._policy, self._most)
+            self._engine.set_maxmemory(self._policy, self._most)

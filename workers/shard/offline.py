@@ -1,19 +1,19 @@
-"""What the programs share that open a worker's directory while no node runs. Does I/O: clock and descriptors."""
+"""Helpers for programs that open a worker's directory while the node is stopped. Does I/O: clock and descriptors."""
 
 import select
 
 from nodedb_node._native import ffi
 from nodedb_node.clocks.system import now_us
 from nodedb_node.config import MIB
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.store import Store
 from workers.commands.table import build_cmdtab
 from workers.shard.checkpoint import Checkpointer
 
 
-def engine_for_replay(boot: Boot, store: Store) -> Engine:
-    """For replay alone: no clients, no rings."""
+def engine_for_replay(boot: BootParams, store: Store) -> Engine:
+    """Returns an engine that only replays the log, without clients or rings."""
     config = EngineConfig(
         worker=boot.worker,
         workers=boot.workers,
@@ -35,5 +35,5 @@ def checkpoint_now(checkpointer: Checkpointer, store: Store) -> None:
     checkpointer.begin(now_us())
     while checkpointer.running:
         select.select([store.checkpoint_fd()], [], [])
-        if checkpointer.on_thread(now_us()) is None and not checkpointer.running:
+        if checkpointer.on_thread_wakeup(now_us()) is None and not checkpointer.running:
             raise OSError("no disk space for a checkpoint")

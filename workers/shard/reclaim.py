@@ -1,4 +1,4 @@
-"""When a worker returns memory and disk space that deleted rows have left. Pure.
+"""Decides when a worker releases the memory and disk space of deleted rows. Pure.
 
 Neither comes back by itself: malloc keeps the holes in its heap, and LMDB keeps the free pages of its file, which also
 stay mapped. Returning them costs time and makes the next growth slower, so it happens only after a large drop.
@@ -8,11 +8,11 @@ from typing import Protocol
 
 MEMORY_DROP_BYTES = 32 << 20
 DATA_DROP_BYTES = 32 << 20
-DATA_DROP_SHARE = 4  # the data must also have lost this part of its peak
+DATA_DROP_SHARE = 4  # the data must also have shrunk by a quarter of its peak
 SETTLE_US = 1_000_000  # the data must have stopped shrinking for this long
 
 
-class Rows(Protocol):
+class ReclaimableStore(Protocol):
     """The part of nodedb_node.native.store.Store that this needs."""
 
     def trim_heap(self) -> None: ...
@@ -29,15 +29,16 @@ class Checkpoints(Protocol):
 
 
 class Reclaimer:
-    """Watches the sizes of one worker's store."""
+    """Releases memory and disk space after one worker's store has shrunk."""
 
-    def __init__(self, rows: Rows, checkpoints: Checkpoints) -> None:
+    def __init__(self, rows: ReclaimableStore, checkpoints: Checkpoints) -> None:
         self._rows, self._checkpoints = rows, checkpoints
         self._memory_peak = self._data_peak = self._data = self._shrank_us = 0
         self._awaits_checkpoint = False
 
-    def look(self, now_us: int, memory_bytes: int, data_bytes: int) -> None:
-        """memory_bytes: that the rows take in memory; data_bytes: of all keys and values."""
+    def reclaim_if_due(self, now_us: int, memory_bytes: int, data_bytes: int) -> None:
+        """Reclaims space if the sizes have dropped enough. memory_bytes: the rows' memory use; data_bytes: the total
+        size of all keys and values."""
         self._memory_peak, self._data_peak = max(self._memory_peak, memory_bytes), max(self._data_peak, data_bytes)
         if self._memory_peak - memory_bytes >= MEMORY_DROP_BYTES:
             self._memory_peak = memory_bytes
@@ -52,4 +53,4 @@ class Reclaimer:
         dropped = self._data_peak - data_bytes >= max(DATA_DROP_BYTES, self._data_peak // DATA_DROP_SHARE)
         if dropped and now_us - self._shrank_us >= SETTLE_US:
             self._data_peak = data_bytes
-            self._checkpoints.requested = self._awaits_checkpoint = True  # deletions reach the file only by one
+            self._checkpoints.requested = self._awaits_checkpoint = True  # only a checkpoint deletes from the file

@@ -1,47 +1,52 @@
-"""From a worker's directory to rows that hold all of its log.
+"""Opens a worker's directory and replays its log into the store.
 
-Invariant: rows of the last checkpoint plus the entries after it, each applied exactly once: an entry's command is
-passed over where its vShard's rows hold it already (csrc/groups/apply.h, replay). Does I/O: it opens the directory.
+Invariant: the result is the last checkpoint plus each later entry, applied exactly once. Replay skips a command that
+its vShard's rows already include (csrc/groups/apply.h). Does I/O: it opens the directory.
 """
 
 import os
 import select
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from nodedb_node import log
 from nodedb_node.config import GIB, MIB
+from nodedb_node.errors import StartError
 from nodedb_node.host import cgroup, child, reserve
-from nodedb_node.host.boot import Boot
-from nodedb_node.host.budget import Budget, budget
-from nodedb_node.ids import Group, NodeNumber
+from nodedb_node.host.boot import BootParams
+from nodedb_node.host.budget import WorkerMemoryBudget, compute_worker_limits
+from nodedb_node.ids import Group, GroupId, NodeNumber
 from nodedb_node.membership import levels
+from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.multiraft import start
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.names import ClusterNames
+from nodedb_node.multiraft.names import ClusterMemberMap
 from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.splits import SplitTable
-from nodedb_node.multiraft.start import Held, LogConfig
+from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.splits import SplitEngine
-from nodedb_node.native.store import SPLITS_HEADER, GroupCut, Store, StoreConfig
+from nodedb_node.native.store import SPLITS_HEADER, GroupCut, Store, StoreConfig, StoreDamaged
 from nodedb_node.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
-from nodedb_node.system import process_bytes, read_text
+from nodedb_node.system import process_data_limit_bytes, read_text
 from workers.shard.checkpoint import Checkpointer, Limits
+from workers.shard.rebuild import rebuild_store, set_aside_damaged_store, store_path
 
-SEGMENT_BYTES_MIN = 20 * MIB  # holds the largest entry
+SEGMENT_BYTES_MIN = 20 * MIB  # large enough for the largest log entry
 SEGMENT_DISK_SHARE = 16
 HOUSEKEEP_ROWS = 10_000
 MAP_BYTES = 64 * GIB  # address space, not memory; the store enlarges it between transactions
 
 
-def open_store(boot: Boot, splits: Mapping[int, int] | None = None) -> Store:
-    """The rows as of the last checkpoint; every vShard of the worker is owned. splits: those of a store that is about
-    to be filled; None: those that it holds."""
-    config, memory = boot.config.store, memory_of(boot)
-    path = os.path.join(boot.worker_dir, "store")
+def open_store(boot: BootParams, splits: Mapping[int, int] | None = None) -> Store:
+    """Opens the store at its last checkpoint, owning all of the worker's vShards. Pass `splits` for a store that is
+    about to be filled; by default the stored splits apply."""
+    config, memory = boot.config.store, worker_memory_budget(boot)
+    path = store_path(boot.worker_dir)
     os.makedirs(path, exist_ok=True)
     store = Store(
         StoreConfig(
@@ -55,51 +60,88 @@ def open_store(boot: Boot, splits: Mapping[int, int] | None = None) -> Store:
             pause_us=config.pause_us,
         )
     )
-    store.adjacent_pages(boot.cluster is None or boot.cluster.level >= levels.ADJACENT_PAGES)
+    store.set_adjacent_pages(boot.cluster is None or boot.cluster.level >= levels.ADJACENT_PAGES)
+    if splits is not None:
+        enable_page_checksums(boot, store)
     store.start_fetching(config.fetch_threads, config.fetch_delay_us)
-    child.Place(boot).put_thread(store.checkpoint_thread(), own_core=False)
-    for group, vshards in own_groups(boot, splits_of(store).own if splits is None else splits).items():
+    child.CpuAffinity(boot).pin_background_thread(store.checkpoint_thread(), own_core=False)
+    for group, vshards in worker_groups_after_splits(
+        boot, read_checkpointed_splits(store).own if splits is None else splits
+    ).items():
         for vshard in vshards:
-            store.own(vshard, group, group_of_vshard(vshard, boot.groups))
+            store.assign_vshard(vshard, group, group_of_vshard(vshard, boot.groups))
     return store
 
 
-def splits_of(store: Store) -> SplitTable:
+def open_or_rebuild_store(boot: BootParams) -> Store:
+    """As open_store, but a damaged file is first replaced by what is readable of it. A node that no other can refill
+    does so only if the file cannot be opened, and no row is lost."""
+    with suppress(StoreDamaged):
+        store = open_store(boot)
+        if not (store.file_damaged() and boot.others):
+            return store
+        store.close()
+    try:
+        damaged = rebuild_store(boot.worker_dir, accepts_loss=False, only_whole=not boot.others)
+        log.warning("damaged store rebuilt", damaged_vshards=len(damaged))
+    except (OSError, StartError) as error:
+        log.error("damaged store not rebuilt", error=error)
+        if isinstance(error, StartError) and len(boot.others) >= REPLICAS - 1:
+            log.error(
+                "the worker starts empty, and the other nodes refill it",
+                old_files=set_aside_damaged_store(boot.worker_dir),
+            )
+    return open_store(boot)
+
+
+def enable_page_checksums(boot: BootParams, store: Store) -> bool:
+    """Has the store write checksums unless the node may still go back to an older version. Returns whether it does."""
+    return (boot.cluster is None or boot.cluster.level >= levels.CHECKSUMS) and store.use_checksums()
+
+
+def read_checkpointed_splits(store: Store) -> SplitTable:
     """The splits that the store's last checkpoint holds."""
     return SplitTable(store.group(SPLITS_HEADER).state)
 
 
-def own_groups(boot: Boot, splits: Mapping[int, int]) -> dict[Group, range]:
+def worker_groups_after_splits(boot: BootParams, splits: Mapping[int, int]) -> dict[Group, range]:
     """The worker's groups after these splits, with their vShards."""
     return groups_of_worker(boot.worker, boot.groups, boot.workers, boot.bound_splits | dict(splits))
 
 
-def memory_of(boot: Boot) -> Budget:
+def worker_memory_budget(boot: BootParams) -> WorkerMemoryBudget:
     """The memory that this worker may use."""
-    return budget(cgroup.memory_bytes(read_text), process_bytes(), boot.workers, boot.config.store, boot.config.index)
+    return compute_worker_limits(
+        cgroup.memory_limit_bytes(read_text),
+        process_data_limit_bytes(),
+        boot.workers,
+        boot.config.store,
+        boot.config.index,
+    )
 
 
-def checkpointer(boot: Boot, store: Store, kept: RaftLog, engine: Engine) -> Checkpointer:
-    """The checkpointer of the worker's rows and log; a full disk is given the node's reserve."""
+def build_checkpointer(boot: BootParams, store: Store, kept: RaftLog, engine: Engine) -> Checkpointer:
+    """Builds the worker's checkpointer, which releases the node's reserved space if the disk fills up."""
     limits = Limits(boot.config.store.log_bytes_max, boot.config.wal.floor_bytes, boot.workers)
     assert kept.children is not None
-    make_room = partial(reserve.give_up, boot.data_dir)
+    make_room = partial(reserve.delete_reserve_file, boot.data_dir)
     return Checkpointer(store, kept, kept.groups, engine.applied, limits, make_room, kept.children.table)
 
 
-def segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
-    """The size of a log's segments on a disk of that size: each worker keeps three or four, and rows need room as
-    well."""
+def log_segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
+    """Returns the log's segment size for this disk. Each worker keeps three or four, and the store needs space too."""
     return min(wanted, max(SEGMENT_BYTES_MIN, disk_bytes // (SEGMENT_DISK_SHARE * workers) // 4096 * 4096))
 
 
-def write_rows(groups: list[Group], store: Store, engine: Engine, table: SplitTable) -> bool:
-    """A checkpoint in the middle of a replay, so that no log can hold more than memory does; False: the disk is full.
-    Its facts about the groups, beside their rows, are as old as the last one: the log knows better, and keeps them."""
+def checkpoint_during_replay(groups: list[Group], store: Store, engine: Engine, table: SplitTable) -> bool:
+    """Writes a checkpoint during replay, so that a log can be larger than memory. Returns False if the disk is full.
+
+    The groups' Raft state is copied from the last checkpoint. The log keeps the newer state.
+    """
     cuts = [GroupCut(group, *engine.applied(group), store.group(group).state) for group in groups]
-    done = write_checkpoint(store, cuts + table.cuts())
+    done = write_checkpoint(store, cuts + table.checkpoint_headers())
     if done:
-        table.checkpointed()
+        table.on_checkpoint_durable()
     return done
 
 
@@ -113,21 +155,21 @@ def write_checkpoint(store: Store, cuts: list[GroupCut]) -> bool:
     return done is not None
 
 
-def open_log(boot: Boot, store: Store, engine: Engine, now_us: Callable[[], int], sync_us: Any) -> RaftLog:
-    """The worker's log, ready to write, with everything it holds applied to the rows."""
-    held, table, split = {}, splits_of(store), SplitEngine(engine.handle)
+def open_log(boot: BootParams, store: Store, engine: Engine, now_us: Callable[[], int], sync_us: Any) -> RaftLog:
+    """Opens the worker's log, replays it into the store, and returns it ready for writing."""
+    held, table, split = {}, read_checkpointed_splits(store), SplitEngine(engine.handle)
     for number, first in table.own.items():
-        split.narrow(number, first)
-    for group in own_groups(boot, table.own):
+        split.transfer_vshards_to_child(number, first)
+    for group in worker_groups_after_splits(boot, table.own):
         header = store.group(group)
-        held[int(group)] = Held(header.applied_index, header.applied_term, header.state)
+        held[int(group)] = CheckpointedGroup(header.applied_index, header.applied_term, header.state)
         engine.set_applied(group, header.applied_index, header.applied_term)
     path = os.path.join(boot.worker_dir, "wal")
     os.makedirs(path, exist_ok=True)
     wal, disk = boot.config.wal, os.statvfs(path)
     config = LogConfig(
         backend=wal.backend,
-        segment_bytes=segment_bytes(wal.segment_bytes, disk.f_blocks * disk.f_frsize, boot.workers),
+        segment_bytes=log_segment_bytes(wal.segment_bytes, disk.f_blocks * disk.f_frsize, boot.workers),
         floor_bytes=wal.floor_bytes,
         generation=boot.life,
         node=NodeNumber(boot.member),
@@ -135,20 +177,20 @@ def open_log(boot: Boot, store: Store, engine: Engine, now_us: Callable[[], int]
         may_found=boot.cluster is None,
         forsakes_others=boot.forsakes_others,
         began_us=boot.spawned_us,
-        names=ClusterNames(NodeNumber(boot.member), boot.cluster, split.first),
+        names=ClusterMemberMap(NodeNumber(boot.member), boot.cluster, split.first_vshard),
     )
-    snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.rows, wal.floor_bytes)
+    snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.stored_vshards, wal.floor_bytes)
     for number in table.own:  # the last process may have ended before it had deleted the rows of an empty child
         if not held[number].index and split.has_rows(number):
             deque(snapshots.clear(number), maxlen=0)
-    may_write = True  # while this starts, and until the disk is full
+    may_write = True  # checkpoints are allowed during startup, until the disk is full
 
     def make_room() -> None:
         nonlocal may_write
-        groups = own_groups(boot, table.own)
+        groups = worker_groups_after_splits(boot, table.own)
         # A child that the engine has just made is not in the log yet, and no checkpoint may be ahead of the log.
-        if all(split.rows(group) == vshards for group, vshards in groups.items()):
-            may_write = may_write and write_rows(list(groups), store, engine, table)
+        if all(split.stored_vshards(group) == vshards for group, vshards in groups.items()):
+            may_write = may_write and checkpoint_during_replay(list(groups), store, engine, table)
 
     def apply(records: Any, n: int) -> dict[int, int]:
         return engine.replay(records, n, make_room)
@@ -156,5 +198,13 @@ def open_log(boot: Boot, store: Store, engine: Engine, now_us: Callable[[], int]
     directory = LogDirectory(path)
     opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table)
     snapshots.splits = opened.children
+
+    def damaged_groups() -> list[GroupId]:
+        vshards = set(store.damaged())
+        return (
+            [group for group in opened.groups if not vshards.isdisjoint(split.stored_vshards(group))] if vshards else []
+        )
+
+    opened.damaged.marked = damaged_groups
     may_write = False
     return opened

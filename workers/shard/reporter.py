@@ -1,7 +1,7 @@
-"""Tells control the state of this worker's groups: their members, learners' progress, sizes and loads.
+"""Reports the state of this worker's groups to control: their members, learners' progress, sizes and loads.
 
-Invariant: control has the newest state that differs from the one before; a new control process is told again. Sizes
-and loads are sampled every few seconds, members each time the reconciler looks. Does I/O: the thread's CPU clock.
+Invariant: every change of the state is sent, and a restarted control process gets the state again. Sizes and loads are
+sampled every few seconds, and members on each run of the reconciler. Does I/O: the thread's CPU clock.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from nodedb_node.ids import GroupId
 from nodedb_node.membership import documents
 from nodedb_node.membership.cluster import Cluster, node_of
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.snapshot.carrier import Way
+from nodedb_node.multiraft.snapshot.carrier import TransportChoice
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import LEADER
 from nodedb_node.raft.progress import Progress
-from nodedb_node.rpc.reports import GroupState, Learner, WorkerState
+from nodedb_node.rpc.reports import GroupState, LearnerProgress, WorkerState
 from workers.shard.eviction import Eviction
 
 SAMPLE_S = 2.0
@@ -36,15 +36,15 @@ class _Counters(NamedTuple):
 
 
 class _Sample(NamedTuple):
-    """Figures of a group, by vShard."""
+    """A group's measurements, by vShard."""
 
     bytes: tuple[int, ...] = ()
     rates: tuple[int, ...] = ()
     vectors: tuple[int, ...] = ()
 
 
-class Reporter:
-    """The reporter of one worker in a cluster; `send` delivers a message to control."""
+class StatusReporter:
+    """Reports one worker's groups and load. `send` delivers a message to control."""
 
     def __init__(
         self,
@@ -54,37 +54,37 @@ class Reporter:
         eviction: Eviction,
         metrics: Any,
         send: Callable[[int, int, bytes], bool],
-        way: Callable[[int, int], Way],
+        way: Callable[[int, int], TransportChoice],
         vectors: Callable[[], Mapping[int, int]],
     ) -> None:
         self._log, self._store, self._engine, self._eviction = raft_log, store, engine, eviction
         self._metrics, self._send, self._way, self._vectors = metrics, send, way, vectors
         self._told: WorkerState | None = None
-        self._counters = self._count()
-        self._commands: dict[int, int] = {}  # by vShard, at the last sample
-        self._samples: dict[int, _Sample] = {}  # by group
+        self._counters = self._read_counters()
+        self._commands: dict[int, int] = {}  # each vShard's command count at the last sample
+        self._samples: dict[int, _Sample] = {}  # the last sample of each group
         self._cores = self._write_share = self._forwarded = 0.0
 
-    def begin(self) -> None:
-        """Control is a new process and knows nothing."""
+    def force_next_report(self) -> None:
+        """Makes the next report unconditional, because control has restarted."""
         self._told = None
 
     def report(self, cluster: Cluster, groups: Iterable[GroupId], refusals: Mapping[GroupId, str]) -> None:
-        """refusals: why Raft refused a group's change of members."""
+        """Sends the worker's state to control if it has changed. refusals: why Raft refused each membership change."""
         ranges = cluster.ranges()
         vshards = {group: range(ranges[group][0], ranges[group][1] + 1) for group in groups if group < len(ranges)}
         if self._samples.keys() != vshards.keys() or time.monotonic() >= self._counters.at_s + SAMPLE_S:
-            self._sample(vshards)
-        held = [group for group in vshards if self._log.holds(group)]
-        states = tuple(self._state(group, refusals.get(group, "")) for group in held)
+            self._sample_load(vshards)
+        held = [group for group in vshards if self._log.has_member_replica(group)]
+        states = tuple(self._group_state(group, refusals.get(group, "")) for group in held)
         voting = {state.group for state in states if state.votes}
-        self._eviction.count_only(run for group, run in vshards.items() if group in voting)
+        self._eviction.set_counted_vshards(run for group, run in vshards.items() if group in voting)
         load = self._cores, self._write_share, self._forwarded
         state = WorkerState(states, *load, self._eviction.maxmemory, self._metrics.orders_busy_permille / 1000)
         if state != self._told and self._send(documents.WORKER_STATE, 0, encode(state)):
             self._told = state
 
-    def _state(self, group: GroupId, refusal: str) -> GroupState:
+    def _group_state(self, group: GroupId, refusal: str) -> GroupState:
         raft = self._log.raft(group)
         index, configuration = raft.configs[-1]
         leads = raft.role is LEADER
@@ -99,25 +99,25 @@ class Reporter:
             learners=tuple(sorted(node_of(member.node) for member in configuration.learners)),
             outgoing=tuple(sorted(node_of(member.node) for member in configuration.outgoing)),
             changing=index > raft.commit or bool(configuration.outgoing),
-            catching_up=tuple(self._learner(raft, peer) for peer in behind),
+            catching_up=tuple(self._learner_progress(raft, peer) for peer in behind),
             refusal=refusal,
             bytes=sample.bytes,
             commands_per_second=sample.rates,
             vectors=sample.vectors,
         )
 
-    def _learner(self, raft: Raft, peer: Progress) -> Learner:
+    def _learner_progress(self, raft: Raft, peer: Progress) -> LearnerProgress:
         last = max(1, raft.log.last_index)
         sent, size = self._log.snapshot_progress(raft.group, peer.node)
-        way = self._way(node_of(peer.node), raft.group) if size else Way()
-        return Learner(node_of(peer.node), last - peer.match, peer.match / last, sent, size, *way)
+        way = self._way(node_of(peer.node), raft.group) if size else TransportChoice()
+        return LearnerProgress(node_of(peer.node), last - peer.match, peer.match / last, sent, size, *way)
 
-    def _count(self) -> _Counters:
+    def _read_counters(self) -> _Counters:
         m = self._metrics
         return _Counters(time.monotonic(), time.thread_time(), m.commands_read, m.commands_write, m.commands_forwarded)
 
-    def _sample(self, vshards: Mapping[GroupId, range]) -> None:
-        before, self._counters = self._counters, self._count()
+    def _sample_load(self, vshards: Mapping[GroupId, range]) -> None:
+        before, self._counters = self._counters, self._read_counters()
         seconds, cpu_s, reads, writes, forwarded = (new - old for new, old in zip(self._counters, before, strict=True))
         seconds = max(seconds, SAMPLE_S)
         self._cores, self._forwarded = round(cpu_s / seconds, 2), round(forwarded / seconds)

@@ -12,19 +12,19 @@ SAMPLE_S = 2.0
 
 
 class SequencerLoad:
-    """Keeps `orders_busy_permille` in the worker's metrics."""
+    """Maintains the metric `orders_busy_permille`: the share of a core that the sequencer uses."""
 
     def __init__(self, metrics: Any) -> None:
         self._metrics = metrics
-        self._counters = self._count()
+        self._counters = self._read_counters()
 
-    def look(self) -> None:
+    def sample_if_due(self) -> None:
         if time.monotonic() >= self._counters[0] + SAMPLE_S:
-            before, self._counters = self._counters, self._count()
+            before, self._counters = self._counters, self._read_counters()
             seconds, cpu_s, steps, commands = (new - old for new, old in zip(self._counters, before, strict=True))
             self._metrics.orders_busy_permille = round(1000 * cpu_s / seconds * steps / max(1, steps, commands))
 
-    def _count(self) -> tuple[float, ...]:
+    def _read_counters(self) -> tuple[float, ...]:
         m = self._metrics
         commands = m.commands_read + m.commands_write + m.commands_forwarded
         return time.monotonic(), time.thread_time(), m.orders_steps, commands

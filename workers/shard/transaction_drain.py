@@ -12,13 +12,13 @@ from collections.abc import Callable
 
 from nodedb_node.native.sequencer import SequencerEngine
 
-TOKEN = (1 << 64) - 1  # of the pause; SQL queries use lower ones
+TOKEN = (1 << 64) - 1  # identifies this pause of the sequencer; SQL queries use lower tokens
 POLL_S = 0.002
 RESUME_S = 0.5  # a coordinator that steps down ends the pause sooner
 
 
 class TransactionDrain:
-    """The wait of one worker. It is short, so that a participant that is down cannot prevent a hand-over."""
+    """Waits for running transactions, but only briefly, so that a dead participant cannot block a hand-over."""
 
     def __init__(
         self,
@@ -27,31 +27,31 @@ class TransactionDrain:
         idle: Callable[[Callable[[], None]], None],
         deadline_ms: int,
     ) -> None:
-        """idle: runs what it is given when no append is in flight; deadline_ms: of clients' commands."""
+        """idle: runs a callback when no append is in flight; deadline_ms: the deadline of client commands."""
         self._sequencer, self._loop, self._idle = sequencer, loop, idle
         self._pause_ms, self._patience_s = deadline_ms // 2, deadline_ms / 4000
         self._hand_over: Callable[[], object] | None = None
         self._until = 0.0
 
-    def then(self, hand_over: Callable[[], object]) -> None:
-        """Calls `hand_over` when no transaction is under way, in place of one that still waits for that. It returns
-        None, or why it was refused."""
+    def run_when_drained(self, hand_over: Callable[[], object]) -> None:
+        """Calls `hand_over` once no transaction is running, replacing any callback that still waits. `hand_over`
+        returns None, or the reason why the transfer was refused."""
         waits, self._hand_over = self._hand_over is not None, hand_over
         if not waits:
             self._until = self._loop.time() + self._patience_s
-            self._look()
+            self._poll_drained()
 
-    def _look(self) -> None:
+    def _poll_drained(self) -> None:
         if self._sequencer.pause(TOKEN, self._pause_ms) is None and self._loop.time() < self._until:
-            self._loop.call_later(POLL_S, self._look)
+            self._loop.call_later(POLL_S, self._poll_drained)
             return
         hand_over, self._hand_over = self._hand_over, None
         assert hand_over is not None
         is_refused = hand_over() is not None
-        self._idle(lambda: None)  # in that turn the engine learns that it leads no more
-        self._loop.call_later(0 if is_refused else RESUME_S, self._resume)
+        self._idle(lambda: None)  # forces a turn, in which the engine learns that it is no longer the leader
+        self._loop.call_later(0 if is_refused else RESUME_S, self._resume_sequencer)
 
-    def _resume(self) -> None:
-        """If this worker still leads group 0, the waiting transactions run here."""
+    def _resume_sequencer(self) -> None:
+        """Ends the sequencer's pause. If this worker still leads group 0, the waiting transactions run here."""
         if self._hand_over is None:
             self._sequencer.resume(TOKEN)

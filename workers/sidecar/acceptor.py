@@ -6,20 +6,24 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from nodedb_node.native.engine import Adopted, Engine
+from nodedb_node.native.engine import AdoptedKind, Engine
 
 
 class Acceptor:
-    """It outlives the processes of one kind, each of which inherits `door`."""
+    """Accepts connections from one kind of sidecar. Each such process inherits the socket `door`, and sends them
+    over it."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, engine: Engine, kind: Adopted = Adopted.SIDECAR) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, engine: Engine, kind: AdoptedKind = AdoptedKind.SIDECAR
+    ) -> None:
         self._engine, self._kind = engine, kind
         self._own, self.door = socket.socketpair(type=socket.SOCK_DGRAM)
         self._own.setblocking(False)
-        loop.add_reader(self._own.fileno(), self._adopt)
+        loop.add_reader(self._own.fileno(), self._accept_connection)
 
-    def _adopt(self) -> None:
-        """If there is no room for the connection, the process sees it close."""
+    def _accept_connection(self) -> None:
+        """Receives a socket from the sidecar, and serves it as a client. At the connection limit, the socket is
+        closed."""
         with suppress(OSError):
             for fd in socket.recv_fds(self._own, 1, 1)[1]:
                 with socket.socket(fileno=fd) as client:

@@ -13,10 +13,10 @@ import msgspec
 import uvloop
 
 from nodedb_node import log
-from nodedb_node.errors import Exit
-from nodedb_node.imports import without_collection
+from nodedb_node.errors import ExitCode
+from nodedb_node.imports import without_garbage_collection
 from nodedb_node.native import pin
-from nodedb_node.native.kernels import use_families
+from nodedb_node.native.kernels import set_key_family_table
 from workers.sidecar import dependencies, link
 from workers.sidecar.wire import Begin
 
@@ -28,16 +28,16 @@ def run(module: str) -> int:
     begin = msgspec.msgpack.decode(rest, type=Begin)
     log.setup(begin.name, begin.log_level, begin.log_format)
     try:
-        with without_collection():
+        with without_garbage_collection():
             serve = import_module(module).serve
     except ImportError as error:
         log.error("an import failed", error=error)
-        link.say_why(fd, dependencies.text(error.name or str(error)))
-        return Exit.UNAVAILABLE.value
-    use_families(begin.families)
+        link.send_startup_error(fd, dependencies.install_message(error.name or str(error)))
+        return ExitCode.UNAVAILABLE.value
+    set_key_family_table(begin.families)
     pin.die_with_parent(parent)
-    pin.set_name(f"nodedb-{begin.name}")
-    with suppress(OSError):  # slower there, not wrong
+    pin.set_process_name(f"nodedb-{begin.name}")
+    with suppress(OSError):  # without pinning the process is only slower
         os.sched_setaffinity(0, begin.cores)
     uvloop.run(serve(fd, begin))
     return 0

@@ -15,14 +15,14 @@ from workers.sidecar.wire import Begin
 
 
 @cache
-def _door(fd: int) -> socket.socket:
+def _handoff_socket(fd: int) -> socket.socket:
     return socket.socket(fileno=fd)
 
 
 def connect(begin: Begin) -> socket.socket:
-    """A new blocking connection, for a process that was given a door. Any thread may call it.
-    If the worker has no room for another client, the connection ends at once. Raises OSError."""
+    """Opens a blocking connection to the worker, through `begin.door`. Any thread may call this. At the worker's
+    client limit, the connection closes at once. Raises OSError."""
     own, other = socket.socketpair()
     with other:
-        socket.send_fds(_door(begin.door), [b"\0"], [other.fileno()])
+        socket.send_fds(_handoff_socket(begin.door), [b"\0"], [other.fileno()])
     return own

@@ -7,14 +7,14 @@ from importlib.util import find_spec
 
 from nodedb_node.host import extras
 
-PACKAGES = {"Stemmer": "PyStemmer"}  # by what they are imported as
+PACKAGES = {"Stemmer": "PyStemmer"}  # module name → package name
 (SHAPES,) = extras.SHAPES.modules
 SQL = extras.SQL.modules
 ARRAYS = extras.ARRAYS.modules
 
 
-def text(module: str) -> str:
-    """The error for clients of a node that lacks it."""
+def install_message(module: str) -> str:
+    """Returns the error that clients get if this module is not installed."""
     package = PACKAGES.get(module, module)
     extra = next((extra for extra in extras.EXTRAS if module in extra.modules), None)
     what, advice = (extra.feature, extra.advice) if extra else ("search", "install it where it is missing")
@@ -22,7 +22,6 @@ def text(module: str) -> str:
     return f"{line}, and restart that node" if module == SHAPES else line
 
 
-def lacking(*more: str, always: Iterable[str] = PACKAGES) -> str:
-    """The same for the first one that this node lacks now, of those that are always needed and `more`; nothing when all
-    are there."""
-    return next((text(module) for module in (*always, *more) if find_spec(module) is None), "")
+def missing_package_error(*more: str, always: Iterable[str] = PACKAGES) -> str:
+    """Returns the error for the first missing module among `always` and `more`, or "" if all are installed."""
+    return next((install_message(module) for module in (*always, *more) if find_spec(module) is None), "")

@@ -24,8 +24,8 @@ HEAD = struct.Struct("<IBI")
 RECORDS, CALL, ANSWER, REFUSAL, END = range(5)
 
 
-def say_why(fd: int, why: str) -> None:
-    """Tells the other side why nobody will answer at this end."""
+def send_startup_error(fd: int, why: str) -> None:
+    """Sends the other side the reason why this process cannot serve."""
     body = why.encode()
     with socket.socket(fileno=fd) as stream:
         stream.sendall(HEAD.pack(len(body), END, 0) + body)
@@ -38,20 +38,20 @@ _decoder = cache(msgspec.msgpack.Decoder)
 
 
 def decode(body: bytes, kind: Any) -> Any:
-    """Keeps a decoder for each type: to analyse a union takes longer than to decode most messages."""
+    """Decodes MessagePack with a cached decoder, because building one for a union takes longer than most messages."""
     return _decoder(kind).decode(body)
 
 
 class Refused(resp.ReplyError):
-    """The other side could not do it; the text is an error for the client."""
+    """The other side failed the request. The message is an error for the client."""
 
 
-class Ended(Refused):
-    """The other side has gone."""
+class ProcessExited(Refused):
+    """The process at the other end of the link has exited."""
 
 
 class Link(asyncio.Protocol):
-    """One end."""
+    """One end of the stream between a worker and a sidecar."""
 
     def __init__(
         self,
@@ -59,18 +59,18 @@ class Link(asyncio.Protocol):
         records: Callable[[bytes], None],
         ended: Callable[[], None],
     ) -> None:
-        """answer: what to say to a call, at once or later, raises Refused; records: takes changed rows; ended: the
-        other side has gone."""
+        """answer: returns a request's reply or an awaitable for it, or raises Refused; records: receives changed rows;
+        ended: called when the stream closes."""
         self._answer, self._records, self._ended = answer, records, ended
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray()
         # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
-        self._calls: dict[int, tuple[asyncio.Future[Any], Any, Callable[[Any], Any] | None]] = {}
+        self._calls: dict[int, tuple[asyncio.Future[Any], Any]] = {}
         self._number = 0
         self._tasks = Tasks()
-        self.full = False  # the other side takes no more now
+        self.full = False  # the send buffer is full
         self.drained: Callable[[], None] = lambda: None
-        self.why = ""  # the other side cannot work: an error for clients
+        self.why = ""  # the error for clients if the other side cannot serve
 
     # ---- what asyncio calls ----
 
@@ -88,16 +88,16 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         calls, self._calls = self._calls, {}
-        for future, _, _ in calls.values():
+        for future, _ in calls.values():
             if not future.done():
-                future.set_result(Ended(self.why or ENDED))
+                future.set_result(ProcessExited(self.why or ENDED))
         self._ended()
 
     def data_received(self, data: bytes) -> None:
         if not self._buffer and len(data) >= HEAD.size:
             size, kind, number = HEAD.unpack_from(data)
             if len(data) == HEAD.size + size:  # mostly one whole frame arrives
-                self._take(kind, number, data[HEAD.size :])
+                self._dispatch_frame(kind, number, data[HEAD.size :])
                 return
         self._buffer += data
         at = 0
@@ -107,27 +107,27 @@ class Link(asyncio.Protocol):
                 break
             body = bytes(memoryview(self._buffer)[at + HEAD.size : at + HEAD.size + size])
             at += HEAD.size + size
-            self._take(kind, number, body)
+            self._dispatch_frame(kind, number, body)
         del self._buffer[:at]
 
     # ---- calls ----
 
-    def _take(self, kind: int, number: int, body: bytes) -> None:
+    def _dispatch_frame(self, kind: int, number: int, body: bytes) -> None:
         if kind == RECORDS:
             self._records(body)
         elif kind == CALL:
-            self._begin(number, body)
+            self._begin_request(number, body)
         elif kind == END:
             self.why = body.decode()
         elif (call := self._calls.pop(number, None)) is not None and not call[0].done():
-            call[0].set_result(_outcome(kind, body, *call[1:]))
+            call[0].set_result(_decode_reply(kind, body, call[1]))
 
-    def _begin(self, number: int, body: bytes) -> None:
-        """A call is begun before anything behind it is looked at; one that waits goes on as a task."""
+    def _begin_request(self, number: int, body: bytes) -> None:
+        """Starts a request before any later frame is processed. A request that must wait continues as a task."""
         try:
             answer = self._answer(body)
         except Exception as error:  # noqa: BLE001 - nobody may wait for ever, whatever is wrong
-            self._refuse(number, error)
+            self._send_error(number, error)
             return
         if hasattr(answer, "__await__"):
             self._tasks.start(self._reply(number, answer))
@@ -138,9 +138,9 @@ class Link(asyncio.Protocol):
         try:
             self._send(ANSWER, number, msgspec.msgpack.encode(await answer))
         except Exception as error:  # noqa: BLE001 - as above
-            self._refuse(number, error)
+            self._send_error(number, error)
 
-    def _refuse(self, number: int, error: Exception) -> None:
+    def _send_error(self, number: int, error: Exception) -> None:
         if not isinstance(error, resp.ReplyError):
             log.exception("a request between a worker and its sidecar failed", error=error)
             error = Refused(Kind.INTERNAL.value.format(what=type(error).__name__))
@@ -151,26 +151,25 @@ class Link(asyncio.Protocol):
             self._transport.writelines((HEAD.pack(len(body), kind, number), body))
 
     def close(self) -> None:
-        """Ends the stream at once; open calls fail with Ended."""
+        """Ends the stream at once; open calls fail with ProcessExited."""
         if self._transport is not None:
             self._transport.abort()
 
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
 
-    def call(self, question: Any, answer: Any, then: Callable[[Any], Any] | None = None) -> Coroutine[Any, Any, Any]:
-        """Sends the question at once. Returns the other side's answer, of the type `answer`; raises Refused.
-        then: turns the answer into the result as it arrives, before any later frame is processed."""
+    def call(self, question: Any, answer: Any) -> Coroutine[Any, Any, Any]:
+        """Sends a request at once. The coroutine returns its reply as type `answer`, or raises Refused."""
         self._number = self._number % 0xFFFFFFFF + 1
         future = asyncio.get_running_loop().create_future()
         if self._transport is None:
-            future.set_result(Ended(self.why or ENDED))
+            future.set_result(ProcessExited(self.why or ENDED))
         else:
-            self._calls[self._number] = future, answer, then
+            self._calls[self._number] = future, answer
             self._send(CALL, self._number, msgspec.msgpack.encode(question))
-        return self._said(self._number, future)
+        return self._await_reply(self._number, future)
 
-    async def _said(self, number: int, future: asyncio.Future[Any]) -> Any:
+    async def _await_reply(self, number: int, future: asyncio.Future[Any]) -> Any:
         try:
             outcome = await future
         finally:
@@ -180,12 +179,11 @@ class Link(asyncio.Protocol):
         return outcome
 
 
-def _outcome(kind: int, body: bytes, answer: Any, then: Callable[[Any], Any] | None) -> Any:
+def _decode_reply(kind: int, body: bytes, answer: Any) -> Any:
     """The result of a call, or the exception that it raises."""
     if kind != ANSWER:
         return Refused(body.decode())
     try:
-        found = decode(body, answer)
-        return found if then is None else then(found)
+        return decode(body, answer)
     except Exception as error:  # noqa: BLE001 - the caller gets it
         return error

@@ -17,44 +17,46 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from nodedb_node import log
-from nodedb_node.host.boot import Boot
+from nodedb_node.errors import Kind
+from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
-from nodedb_node.native.engine import Adopted, Engine
-from nodedb_node.native.feed import FeedEngine
+from nodedb_node.native.engine import AdoptedKind, Engine
+from nodedb_node.native.feed import ChangeFeed
 from nodedb_node.native.index import PLACES
-from nodedb_node.native.page import Page
+from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.store import Store
 from workers.sidecar.acceptor import Acceptor
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.spawn import spawn
 
-ROWS = 256  # told in one go: some tenths of a millisecond
+ROWS = 256  # rows sent per batch, which takes under a millisecond
 OLD_DECLARATIONS_MAX = 50  # while the cluster may have nodes below levels.SEARCH_RULES
-BEHIND_MAX = 65_536  # changes that are not told yet: writes wait while there are more
-PATIENCE = 0.8  # of the deadline: so long a question waits for what passes by itself
-MOVED_S = 0.05  # until who leads what is looked at again
+BEHIND_MAX = 65_536  # writes wait while more changes than this are unsent
+PATIENCE = 0.8  # the share of the deadline for which a request waits out temporary failures
+MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
-STUCK_MS = 1_000  # an index process that takes nothing for so long holds up nobody
-AGAIN_S = 0.5  # until an index process that died starts anew
-AGAIN_S_MAX = 30.0  # the same for one that dies again and again before it has answered anything
+STUCK_MS = 1_000  # a sidecar that reads nothing for this long no longer holds back writes
+AGAIN_S = 0.5  # delay before a dead sidecar is restarted
+AGAIN_S_MAX = 30.0  # the longest delay, for one that keeps dying before its first reply
 
 
-class Host(Protocol):
+class OwningWorker(Protocol):
     """The part of the worker that engines and their processes need."""
 
-    boot: Boot
     engine: Engine
     loop: asyncio.AbstractEventLoop
     metrics: Any
-    page: Page
+    page: RoutingTableReader
     store: Store
     sidecar_memory: SidecarMemory
 
+    @property
+    def boot(self) -> BootParams: ...
     def time_ms(self) -> int: ...
 
 
-class Declared(Protocol):
+class IndexOrTable(Protocol):
     """An index or a table."""
 
     @property
@@ -62,74 +64,76 @@ class Declared(Protocol):
     @property
     def number(self) -> int: ...
     def feed(self) -> bytes:
-        """The rows and fields that the worker follows: nd_engine_feed_open (csrc/groups/engines/feed.h)."""
+        """Encodes the rows and fields that the change feed must deliver, for nd_engine_feed_open
+        (csrc/groups/engines/feed.h)."""
 
 
-D = TypeVar("D", bound=Declared)
+D = TypeVar("D", bound=IndexOrTable)
 
 
-class Program(NamedTuple):
-    """One kind of process."""
+class SidecarSpec(NamedTuple):
+    """Describes one kind of sidecar process."""
 
     module: str
-    name: str  # of its processes, before the worker's number
-    follows: str  # what its declarations are called
+    name: str  # the process name, to which the worker's number is added
+    follows: str  # the word for its declarations in errors: "index" or "table"
     unknown: str  # the error for a number that no declaration has
     base_bytes: int  # the memory that such a process takes before it holds any data
-    connects_as: Adopted | None = None  # if it connects to its worker: workers/sidecar/client.py
+    connects_as: AdoptedKind | None = None  # its client type, if it connects to its worker: workers/sidecar/client.py
 
 
-class Waiting(NamedTuple):
-    """A question that waits for changes to be told, and its indexes to be filled."""
+class WaitingRequest(NamedTuple):
+    """A request that waits until earlier changes are sent and its indexes are filled."""
 
     noted: int
     places: list[int]
-    vshards: bytes  # as 1024 bits; a replica of others that is still being filled holds up nobody
+    vshards: bytes  # a 1024-bit map; the backfill of other vShards does not delay the request
     ready: asyncio.Future[str]  # the error, or ""
 
 
 class Sidecar(Generic[D]):
-    """The process of one kind beside one worker."""
+    """Manages one worker's sidecar process of one kind."""
 
     def __init__(
         self,
-        host: Host,
-        feed: FeedEngine,
-        program: Program,
+        host: OwningWorker,
+        feed: ChangeFeed,
+        program: SidecarSpec,
         answer: Callable[[bytes], Any],
         opened: Callable[[dict[int, D]], msgspec.Struct],
     ) -> None:
-        """answer: to what the process asks; opened: the message that says what is in which place."""
+        """answer: handles the process's requests; opened: builds the message that maps feed places to declarations."""
         self._host, self._feed, self._program, self._answer = host, feed, program, answer
         self._open = opened
-        self._places: dict[int, int] = {}  # of declarations, by number
-        self._declared: dict[int, D] = {}  # by number
+        self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
+        self._declared: dict[int, D] = {}  # the indexes or tables, by number
         self._acceptor: Acceptor | None = None
+        self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
         self._link: Link | None = None
-        self._opened = False  # the process knows what it follows: what comes before would be lost
-        self._up = asyncio.Event()  # the same
-        self._waiting: list[Waiting] = []
+        self._opened = False  # the process has its declarations; rows sent earlier would be lost
+        self._up = asyncio.Event()  # set together with _opened
+        self._waiting: list[WaitingRequest] = []
         self.taken = self._told_ms = 0
         self._held = self._asked = False
-        self._why = ""  # such processes cannot start now: an error for clients
+        self._why = ""  # the error for clients while the process cannot start
         self._again_s = AGAIN_S
-        self._retry: asyncio.TimerHandle | None = None  # of the next start
+        self._retry: asyncio.TimerHandle | None = None  # the timer of the next start
         self.starts = 0
         self._again = False
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
     def active(self) -> bool:
-        """Something is followed: changes are to be told."""
+        """Whether any index or table is declared, so that changes must be sent."""
         return bool(self._places)
 
     @property
-    def behind(self) -> int:
-        """Changes that the process has not been told."""
-        return self._feed.noted() - self.taken
+    def unsent_changes(self) -> int:
+        """The number of changes not yet sent to the process."""
+        return self._feed.latest_change_number() - self.taken
 
     @property
-    def level(self) -> int:
+    def cluster_apply_level(self) -> int:
         """The apply level that all nodes understand."""
         cluster = self._host.boot.cluster
         return levels.OWN if cluster is None else cluster.level
@@ -137,25 +141,25 @@ class Sidecar(Generic[D]):
     @property
     def declarations_max(self) -> int:
         """How many indexes, or tables, every node of the cluster can follow."""
-        return PLACES if self.level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
+        return PLACES if self.cluster_apply_level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
 
     @property
-    def filling(self) -> bool:
-        """Whether the process runs and has yet to get some of the rows."""
-        return self._link is not None and self.active and self._feed.unscanned() > 0
+    def is_backfilling(self) -> bool:
+        """Whether the process is running and its initial scan of the rows is incomplete."""
+        return self._link is not None and self.active and self._feed.unscanned_vshards() > 0
 
-    def leads(self, vshards: bytes) -> bool:
-        """Whether this worker leads all of these, as 1024 bits."""
+    def leads_vshards(self, vshards: bytes) -> bool:
+        """Whether this worker leads all vShards in the 1024-bit map."""
         return self._feed.leads(vshards)
 
-    def left(self, number: int) -> int:
+    def vshards_left_to_scan(self, number: int) -> int:
         """VShards still to be scanned for one declaration."""
-        return self._feed.left(self._place(number))
+        return self._feed.left(self._feed_slot(number))
 
-    # ---- what is followed ----
+    # ---- declarations ----
 
-    def follow(self, declared: Iterable[D]) -> None:
-        """These are the declarations from now on."""
+    def set_declarations(self, declared: Iterable[D]) -> None:
+        """Sets the indexes or tables that the sidecar maintains."""
         self._declared = {one.number: one for one in declared}
         for number in [number for number in self._places if number not in self._declared]:
             self._feed.open(self._places.pop(number), b"")
@@ -168,45 +172,45 @@ class Sidecar(Generic[D]):
         if self._link is None and self.active:
             self._start()
         elif self._opened:
-            self._tell()
-        self.pump()
+            self._send_declarations()
+        self.send_changes()
 
-    def understands(self, one: Declared) -> bool:
-        """Whether the paths of its fields are valid."""
+    def has_valid_paths(self, one: IndexOrTable) -> bool:
+        """Whether all field paths of the index or table are valid."""
         return self._feed.is_valid(one.feed())
 
-    def refusal(self) -> str:
+    def memory_limit_error(self) -> str:
         """The error for a new declaration if the memory budget has no room for the process, and otherwise ""."""
         try:
             if self._link is None:
-                self._host.sidecar_memory.grant(self._program.name, self._program.base_bytes)
+                self._host.sidecar_memory.data_allowance(self._program.name, self._program.base_bytes)
         except Refused as error:
             return str(error)
         return ""
 
     def rescan(self, number: int) -> None:
         """Sends all rows of one declaration again. Requests about it wait for that."""
-        self._feed.open(self._place(number), self._declared[number].feed())
-        self.pump()
+        self._feed.open(self._feed_slot(number), self._declared[number].feed())
+        self.send_changes()
 
-    def _tell(self) -> None:
+    def _send_declarations(self) -> None:
         assert self._link is not None
         opened = {self._places[number]: one for number, one in self._declared.items()}
-        self.spawn(self._answered(self._link.call(self._open(opened), None)))
+        self.spawn(self._reset_backoff_after(self._link.call(self._open(opened), None)))
 
-    async def _answered(self, opened: Awaitable[None]) -> None:
+    async def _reset_backoff_after(self, opened: Awaitable[None]) -> None:
         await opened
         self._why, self._again_s = "", AGAIN_S
 
     def spawn(self, work: Awaitable[Any]) -> None:
-        """Does it beside all else."""
+        """Runs `work` as a background task."""
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
-        task.add_done_callback(self._done)
+        task.add_done_callback(self._on_task_done)
 
-    def _done(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:  # its end is seen, and told, elsewhere
+        if not task.cancelled() and task.exception() is not None:  # the process's exit is reported elsewhere
             log.debug(f"{self._program.name} process", why=task.exception())
 
     # ---- the process ----
@@ -214,51 +218,55 @@ class Sidecar(Generic[D]):
     def _start(self) -> None:
         """Starts the process. If that fails, requests get the reason until a later attempt succeeds."""
         program = self._program
-        link = Link(self._answer, lambda _: None, lambda: self._ended(link, pid))
+        link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, pid))
         try:
-            bytes_max = self._host.sidecar_memory.grant(program.name, program.base_bytes)
+            bytes_max = self._host.sidecar_memory.data_allowance(program.name, program.base_bytes)
             on_kill = partial(setattr, link, "why")
             if program.connects_as is not None and self._acceptor is None:
                 self._acceptor = Acceptor(self._host.loop, self._host.engine, program.connects_as)
             door = self._acceptor.door if self._acceptor else None
-            pid, stream = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door)
+            pid, stream = spawn(
+                self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, self.shared
+            )
         except Refused as error:
-            self._failed("cannot start", str(error))
+            self._schedule_restart("cannot start", str(error))
         except OSError as error:
-            self._failed("cannot start", f"TRYAGAIN the {program.name} process cannot start: {error.strerror}")
+            self._schedule_restart(
+                "cannot start", f"TRYAGAIN the {program.name} process cannot start: {error.strerror}"
+            )
         else:
             self.starts += 1
-            self._link, link.drained = link, self.pump
+            self._link, link.drained = link, self.send_changes
             self.spawn(self._connect(link, stream))
 
     async def _connect(self, link: Link, stream: socket.socket) -> None:
         await self._host.loop.create_unix_connection(lambda: link, sock=stream)
-        if link is not self._link:  # it has died already
+        if link is not self._link:  # the process has already died
             return
-        self._tell()
+        self._send_declarations()
         self._opened = True
         self._up.set()
-        self.pump()
+        self.send_changes()
 
     def restart(self) -> None:
-        """Replaces the process by a new one. The next `follow` starts from nothing."""
+        """Replaces the process by a new one. The next `set_declarations` starts from nothing."""
         for place in self._places.values():
             self._feed.open(place, b"")
         self._places.clear()
-        if self._link is not None and self._opened:  # otherwise it has not been told anything yet
+        if self._link is not None and self._opened:  # otherwise the process has no state yet
             self._link.close()
 
-    def _ended(self, link: Link, pid: int) -> None:
-        """The process died, or its stream was closed."""
+    def _on_process_exit(self, link: Link, pid: int) -> None:
+        """Reaps the process after its stream has closed, resets the feed, and schedules a restart."""
         self._link, self._opened = None, False
         self._up.clear()
         os.kill(pid, 9)
         os.waitpid(pid, 0)
         for number, place in self._places.items():
             self._feed.open(place, self._declared[number].feed())
-        self._failed("has ended", link.why)
+        self._schedule_restart("has ended", link.why)
 
-    def _failed(self, what: str, why: str) -> None:
+    def _schedule_restart(self, what: str, why: str) -> None:
         """Schedules the next start. Until then requests fail with `why`, or wait if it is empty."""
         self._why = why
         log.error(f"the {self._program.name} process {what}, and will be restarted", after_s=self._again_s, why=why)
@@ -274,8 +282,8 @@ class Sidecar(Generic[D]):
         if self._link is None and (self.active or self._asked):
             self._start()
 
-    async def ready(self) -> Link:
-        """The process, which is started although nothing may be followed yet; raises Refused."""
+    async def ensure_started(self) -> Link:
+        """Returns the link to the process, starting it even if nothing is declared. Raises Refused."""
         self._asked = True
         self._restart()
         if self._link is None:
@@ -285,85 +293,88 @@ class Sidecar(Generic[D]):
                 await self._up.wait()
         except TimeoutError:
             raise Refused(f"TRYAGAIN the {self._program.name} process is starting: try again in a moment") from None
-        return self.link()
+        return self.require_link()
 
     # ---- changes ----
 
-    def pump(self) -> None:
-        """Tell some of what has changed; the rest in the next turns of the loop."""
+    def send_changes(self) -> None:
+        """Sends one batch of changed rows, and schedules the rest for later turns of the loop."""
         link, now_ms = self._link, self._host.time_ms()
-        behind = self.behind
+        behind = self.unsent_changes
         if link is None or not self._opened or link.full:
-            self._hold(behind > BEHIND_MAX and now_ms - self._told_ms < STUCK_MS)
+            self._apply_write_backpressure(behind > BEHIND_MAX and now_ms - self._told_ms < STUCK_MS)
             return
         self._told_ms = now_ms
-        self._hold(behind > BEHIND_MAX)
+        self._apply_write_backpressure(behind > BEHIND_MAX)
         self.taken, records = self._feed.take(ROWS, now_ms)
         if records:
             link.send_records(records)
-        self._release()
-        if not self._again and (records or self.behind or self._feed.unscanned()):
+        self._release_ready_requests()
+        if not self._again and (records or self.unsent_changes or self._feed.unscanned_vshards()):
             self._again = True
-            self._host.loop.call_soon(self._pump_again)
+            self._host.loop.call_soon(self._continue_sending_changes)
 
-    def _hold(self, held: bool) -> None:
-        held = held and self.active  # nobody looks at it again without an index
+    def _apply_write_backpressure(self, held: bool) -> None:
+        held = held and self.active  # without an index, nothing would release the hold
         if held != self._held:
             self._held = held
-            self._feed.hold(held)
+            self._feed.pause_writes(held)
 
-    def _pump_again(self) -> None:
+    def _continue_sending_changes(self) -> None:
         self._again = False
-        self.pump()
+        self.send_changes()
 
-    def _release(self) -> None:
+    def _release_ready_requests(self) -> None:
         left = []
         for waiting in self._waiting:
             if waiting.ready.done():
                 continue
-            filled = (self._feed.filled(place, waiting.vshards) for place in waiting.places)
+            filled = (self._feed.is_backfilled(place, waiting.vshards) for place in waiting.places)
             if waiting.noted <= self.taken and all(filled):
                 waiting.ready.set_result("")
             else:
                 left.append(waiting)
         self._waiting = left
 
-    def _place(self, number: int) -> int:
-        """The place of a declaration that can be asked about; raises Refused."""
+    def _feed_slot(self, number: int) -> int:
+        """Returns the feed place of a declaration. Raises Refused if it cannot be queried."""
         if self._why:
             raise Refused(self._why)
         if number not in self._places:
             raise Refused(self._program.unknown)
         return self._places[number]
 
-    async def fresh(self, numbers: Sequence[int], vshards: bytes) -> Link:
-        """Until the process has been sent all that was changed before in these vShards, which are led here; raises
+    async def wait_caught_up(self, numbers: Sequence[int], vshards: bytes) -> Link:
+        """Waits until the process has been sent all earlier changes in these vShards, which must be led here. Raises
         Refused at the deadline."""
-        places = [self._place(number) for number in numbers]
+        places = [self._feed_slot(number) for number in numbers]
         if not self._feed.leads(vshards):
             raise Refused(MOVED)
         ready = self._host.loop.create_future()
-        self._waiting.append(Waiting(self._feed.noted(), places, vshards, ready))
-        self.pump()
+        self._waiting.append(WaitingRequest(self._feed.latest_change_number(), places, vshards, ready))
+        self.send_changes()
         try:
-            if not ready.done():  # mostly it is
+            if not ready.done():  # usually it is already done
                 async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
                     await ready
         except TimeoutError:
-            raise Refused(self._late(places)) from None
+            raise Refused(self._timeout_message(places)) from None
         if ready.result():
             raise Refused(ready.result())
-        if not self._feed.leads(vshards):  # rows of those that have moved away meanwhile may be gone already
+        if not self._feed.leads(vshards):  # the rows of vShards that moved during the wait may be gone
             raise Refused(MOVED)
-        return self.link()
+        for vshard in self._host.store.damaged():  # the feed leaves out what it cannot read
+            if int.from_bytes(vshards, "little") >> vshard & 1:
+                raise Refused(Kind.DAMAGED.value.format(vshard=vshard))
+        return self.require_link()
 
-    def link(self) -> Link:
-        """The process itself; raises Refused."""
+    def require_link(self) -> Link:
+        """Returns the link to the running process. Raises Refused if it is down."""
         if self._link is None:
             raise Refused(self._why or ENDED)
         return self._link
 
-    def _late(self, places: list[int]) -> str:
+    def _timeout_message(self, places: list[int]) -> str:
         left, follows = sum(map(self._feed.left, places)), self._program.follows
         if left:
             return (

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from nodedb_node import log
 from nodedb_node.config import MIB
-from nodedb_node.host.budget import Budget
+from nodedb_node.host.budget import WorkerMemoryBudget
 from workers.sidecar.link import Refused
 
 DATA_BYTES_MIN = 4 * MIB  # a sidecar that could hold less is not worth starting
@@ -24,7 +24,7 @@ ADVICE = "give the node more memory, or start it with fewer workers"
 
 
 @dataclass
-class Tenant:
+class TrackedProcess:
     """One running sidecar."""
 
     kind: str
@@ -36,21 +36,21 @@ class Tenant:
 
 
 class SidecarMemory:
-    """The memory of one worker's sidecars."""
+    """Measures and limits the memory of one worker's sidecars."""
 
-    def __init__(self, budget: Budget, limit_rows: Callable[[int], None]) -> None:
+    def __init__(self, budget: WorkerMemoryBudget, limit_rows: Callable[[int], None]) -> None:
         """limit_rows changes the size of the worker's row cache."""
         self._budget, self._limit_rows = budget, limit_rows
-        self._tenants = list[Tenant]()
+        self._tenants = list[TrackedProcess]()
         self._lent = 0
 
-    def grant(self, kind: str, base_bytes: int) -> int:
+    def data_allowance(self, kind: str, base_bytes: int) -> int:
         """How many bytes of data a sidecar of this kind may hold next to the others. base_bytes is its size without
         data. Raises Refused if there is no room for it."""
         wanted, total = self._budget.sidecar_data, self._budget.sidecars
         if total is None:
             return wanted
-        self._measure()
+        self._measure_usage()
         left = total - sum(max(other.bytes, other.base_bytes) for other in self._tenants if other.kind != kind)
         needed = base_bytes + int(min(wanted, DATA_BYTES_MIN) * OVERHEAD)
         if left < needed:
@@ -60,19 +60,21 @@ class SidecarMemory:
             )
         return min(wanted, int((left - base_bytes) / OVERHEAD))
 
-    def add(self, kind: str, pid: int, base_bytes: int, on_kill: Callable[[str], None]) -> None:
+    def add_sidecar(self, kind: str, pid: int, base_bytes: int, on_kill: Callable[[str], None]) -> None:
         """Counts a child process until it is reaped. on_kill receives an error for clients before it is killed."""
         try:
-            self._tenants.append(Tenant(kind, pid, os.open(f"/proc/{pid}/statm", os.O_RDONLY), base_bytes, on_kill))
+            self._tenants.append(
+                TrackedProcess(kind, pid, os.open(f"/proc/{pid}/statm", os.O_RDONLY), base_bytes, on_kill)
+            )
         except OSError as error:
             log.warning(f"the memory of the {kind} process cannot be measured", error=error)
 
-    def look(self) -> None:
+    def enforce_budget(self) -> None:
         """Measures the sidecars and enforces the budget. The worker calls it on each tick."""
         total = self._budget.sidecars
         if total is None or not (self._tenants or self._lent):
             return
-        self._measure()
+        self._measure_usage()
         used = sum(tenant.bytes for tenant in self._tenants)
         lent = max(0, min(used, total) - self._budget.spare)
         if lent != self._lent:
@@ -84,8 +86,8 @@ class SidecarMemory:
             log.error(f"the {largest.kind} process exceeds the memory budget", bytes=largest.bytes, budget=total)
             os.kill(largest.pid, signal.SIGKILL)
 
-    def _measure(self) -> None:
-        """Only anonymous pages count: the kernel can drop those of files."""
+    def _measure_usage(self) -> None:
+        """Reads each sidecar's memory use. Only anonymous pages count, since the kernel can drop file-backed ones."""
         for tenant in [*self._tenants]:
             try:
                 _, resident, shared, *_ = map(int, os.pread(tenant.statm, 256, 0).split())

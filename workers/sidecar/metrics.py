@@ -11,13 +11,13 @@ from typing import Any
 from nodedb_node.native.metrics import IndexRow, IndexState
 from workers.sidecar.link import Refused
 
-MEASURED_S = 1.0  # how old they may be
-ROW_S = 0.01  # with many rows they may be this much older for each, so that polling does not slow the worker
-SILENT_S = 5.0  # a process that says nothing for so long is shown as down
+MEASURED_S = 1.0  # maximum age of the metrics
+ROW_S = 0.01  # extra age allowed per index or table, so that polling many does not slow the worker
+SILENT_S = 5.0  # a process that does not reply within this time is shown as down
 
 
 class MetricsPoller:
-    """Asks now and then, while there is something to follow."""
+    """Polls a sidecar periodically while it has indexes or tables."""
 
     def __init__(
         self,
@@ -28,13 +28,13 @@ class MetricsPoller:
         self._spawn, self._rows, self._show = spawn, rows, show
         self._asks = self._shown = False
 
-    def copy(self, metrics: Any, active: bool) -> None:
-        """Into an nd_metrics; what the process knows comes a little later."""
+    def poll(self, metrics: Any, active: bool) -> None:
+        """Starts a poll unless one is running. Its results reach the nd_metrics a little later."""
         if not self._asks and (active or self._shown):
             self._asks = True
-            self._spawn(self._measure(metrics))
+            self._spawn(self._fetch_metrics(metrics))
 
-    async def _measure(self, metrics: Any) -> None:
+    async def _fetch_metrics(self, metrics: Any) -> None:
         try:
             rows = await self._rows()
             self._shown = bool(rows)
@@ -44,8 +44,8 @@ class MetricsPoller:
             self._asks = False
 
 
-async def row_of(name: str, row: Awaitable[IndexRow]) -> IndexRow:
-    """The row, or why there is none."""
+async def metrics_row_or_down(name: str, row: Awaitable[IndexRow]) -> IndexRow:
+    """Awaits a metrics row. On a failure or timeout, returns a row with the reason."""
     try:
         async with asyncio.timeout(SILENT_S):
             return await row
@@ -53,5 +53,5 @@ async def row_of(name: str, row: Awaitable[IndexRow]) -> IndexRow:
         return IndexRow(name, IndexState.DOWN, why=str(error) or "its process does not answer")
 
 
-def state_of(full: bool, left: int) -> IndexState:
+def index_state(full: bool, left: int) -> IndexState:
     return IndexState.FULL if full else IndexState.FILLING if left else IndexState.READY

@@ -11,12 +11,12 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 import msgspec
 
 from nodedb_node.errors import Kind
-from nodedb_node.native.feed import FeedEngine
-from nodedb_node.native.store import FENCE_LOADING
+from nodedb_node.native.feed import ChangeFeed
+from nodedb_node.native.store import DAMAGED, FENCE_LOADING
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
-from workers.sidecar.manager import Host, Sidecar
+from workers.sidecar.manager import OwningWorker, Sidecar
 from workers.sidecar.wire import Routed, Share
 
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
@@ -26,20 +26,21 @@ C_contra = TypeVar("C_contra", contravariant=True)
 S = TypeVar("S")
 
 
-class Peers(Protocol):
+class ClusterClient(Protocol):
     """How a service reaches the rest of the cluster."""
 
     def shares(self) -> list[Share]:
         """The current leaders' shares, which cover each vShard exactly once. Raises Refused."""
 
-    def shares_of(self, vshards: Iterable[int]) -> list[Share]:
-        """The same for only these vShards."""
+    def group_vshards_by_leader(self, vshards: Iterable[int]) -> list[Share]:
+        """Groups these vShards by their current leader. Raises Refused if one has none."""
 
     def require_loaded(self, share: Share) -> None:
         """Raises Refused while the rows of this worker's share are being replaced."""
 
     async def ask(self, worker: int, request: Routed) -> bytes:
-        """The msgpack reply of the worker with this number on the node of the request's share. Raises ReplyError."""
+        """Sends a request to a worker on the node in `request.share`, and returns its msgpack reply. Raises
+        ReplyError."""
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
         """Runs an internal command in a worker of this node, and returns its RESP reply."""
@@ -51,26 +52,26 @@ class Peers(Protocol):
 class Service(Protocol[C_contra]):
     """The part of an engine that runs in the worker."""
 
-    FEED: ClassVar[int]  # its ND_FEED_* number in csrc/groups/engines/feed.h
+    FEED: ClassVar[int]  # the engine's ND_FEED_* number in csrc/groups/engines/feed.h
     REQUESTS: ClassVar[tuple[type, ...]]  # the Routed message types that `answer` takes
 
-    def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None: ...
+    def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None: ...
 
     @property
     def sidecar(self) -> Sidecar[Any]: ...
 
     def adopt(self, catalog: C_contra, /) -> None:
-        """Takes its declarations from a new version of the catalog."""
+        """Applies the engine's declarations from a new version of the catalog."""
 
     async def answer(self, request: Any) -> Any:
         """The reply to a request about this worker's share, ready for msgpack. Raises Refused."""
 
     def copy_metrics(self, metrics: Any) -> None:
-        """Writes its metrics into the worker's nd_metrics."""
+        """Writes the engine's metrics into the worker's nd_metrics."""
 
 
-class Feedless(Protocol):
-    """The part of an engine that runs in the worker, if it follows no rows (workers/sidecar/on_demand.py)."""
+class FeedlessService(Protocol):
+    """The worker's side of an engine that has no change feed (workers/sidecar/on_demand.py)."""
 
     REQUESTS: ClassVar[tuple[type, ...]]
 
@@ -78,7 +79,7 @@ class Feedless(Protocol):
     def copy_metrics(self, metrics: Any) -> None: ...
 
 
-class Calls(Protocol):
+class WorkerCalls(Protocol):
     """The worker's calls to other workers and to subscribers."""
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes: ...
@@ -87,22 +88,24 @@ class Calls(Protocol):
 
 
 class Router(Generic[C]):
-    """The services of one worker. It is also their Peers."""
+    """Owns one worker's engine services, and implements ClusterClient for them."""
 
-    def __init__(self, host: Host, calls: Calls, engines: Sequence[type[Service[C]]], catalog: type[C]) -> None:
+    def __init__(
+        self, host: OwningWorker, calls: WorkerCalls, engines: Sequence[type[Service[C]]], catalog: type[C]
+    ) -> None:
         assert len({engine.FEED for engine in engines}) == len(engines), "each engine needs its own feed"
         self._host, self._calls, self._catalog = host, calls, catalog
-        self._routes: list[Route] = []  # from which _shares was computed
+        self._routes: list[Route] = []  # the routing table from which _shares was computed
         self._shares: list[Share] = []
-        self.version = 0  # of the catalog
-        self._services = [engine(host, FeedEngine(host.engine, engine.FEED), self) for engine in engines]
+        self.version = 0  # the version of the catalog
+        self._services = [engine(host, ChangeFeed(host.engine, engine.FEED), self) for engine in engines]
         self._sidecars = [service.sidecar for service in self._services]
-        self._attached: list[Feedless] = []
-        self._by_request: dict[type, Feedless] = {}
+        self._attached: list[FeedlessService] = []
+        self._by_request: dict[type, FeedlessService] = {}
         for service in self._services:
             self.attach(service)
 
-    def attach(self, service: Feedless) -> None:
+    def attach(self, service: FeedlessService) -> None:
         """Routes the service's requests to it, and collects its metrics."""
         self._attached.append(service)
         self._by_request |= dict.fromkeys(service.REQUESTS, service)
@@ -123,22 +126,22 @@ class Router(Generic[C]):
 
     @property
     def active(self) -> bool:
-        """Whether any sidecar follows rows."""
+        """Whether any sidecar has an index or table, and so needs changed rows."""
         for sidecar in self._sidecars:  # noqa: SIM110 - runs in every turn, where a generator costs too much
             if sidecar.active:
                 return True
         return False
 
     @property
-    def filling(self) -> bool:
+    def is_backfilling(self) -> bool:
         """Whether any sidecar is still being filled. The worker should not become a leader until then."""
-        return any(sidecar.filling for sidecar in self._sidecars)
+        return any(sidecar.is_backfilling for sidecar in self._sidecars)
 
-    def pump(self) -> None:
+    def send_changes(self) -> None:
         """Sends changed rows to the sidecars that follow them."""
         for sidecar in self._sidecars:
             if sidecar.active:
-                sidecar.pump()
+                sidecar.send_changes()
 
     def copy_metrics(self, metrics: Any) -> None:
         """Writes all services' metrics into the worker's nd_metrics."""
@@ -146,19 +149,19 @@ class Router(Generic[C]):
             service.copy_metrics(metrics)
 
     async def answer(self, request: Routed) -> Any:
-        """The reply of the service that declared the request's type. Raises Refused."""
+        """Passes a request to the service that handles its type, and returns the reply. Raises Refused."""
         self.require_loaded(request.share)
         return await self._by_request[type(request)].answer(request)
 
-    # ---- Peers ----
+    # ---- ClusterClient ----
 
     def shares(self) -> list[Share]:
         routes = self._host.page.routes()
         if routes is not self._routes:
-            self._shares, self._routes = self.shares_of(range(VSHARDS)), routes
+            self._shares, self._routes = self.group_vshards_by_leader(range(VSHARDS)), routes
         return self._shares
 
-    def shares_of(self, vshards: Iterable[int]) -> list[Share]:
+    def group_vshards_by_leader(self, vshards: Iterable[int]) -> list[Share]:
         routes, found = self._host.page.routes(), dict[tuple[int, int], int]()
         for vshard in vshards:
             route = routes[vshard]
@@ -170,12 +173,17 @@ class Router(Generic[C]):
 
     def require_loaded(self, share: Share) -> None:
         bits = int.from_bytes(share.vshards, "little")
-        if bits and self._host.store.fence(bits.bit_length() - 1) == FENCE_LOADING:
-            raise Refused(Kind.LOADING.value)
+        try:
+            if bits and self._host.store.mirror_fence_state(bits.bit_length() - 1) == FENCE_LOADING:
+                raise Refused(Kind.LOADING.value)
+        except OSError as error:
+            if error.errno != DAMAGED:
+                raise
+            raise Refused(Kind.DAMAGED.value.format(vshard=bits.bit_length() - 1)) from error
 
     async def ask(self, worker: int, request: Routed) -> bytes:
         boot, node = self._host.boot, request.share.node
-        if boot.cluster is not None and node != boot.node_number:  # the worker that relays it needs a lane to that one
+        if boot.cluster is not None and node != boot.node_number:  # relay through a worker with a lane to the target
             starts = next((boot.cluster.bounds(one) for one in boot.others if one.number == node), ())
             worker = worker_of_vshard(starts[worker] if worker < len(starts) else 0, boot.groups, boot.workers)
         return bytes((await self._calls.ask([worker], request, msgspec.Raw))[0])

@@ -11,60 +11,67 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from nodedb_node.host.boot import Boot
+from nodedb_node.host.boot import BootParams
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.wire import Begin
 
 
-class Spawned(NamedTuple):
+class SpawnedProcess(NamedTuple):
     pid: int
     stream: socket.socket
 
 
-class Parent(Protocol):
+class ParentWorker(Protocol):
     """The part of the worker that starting a sidecar needs."""
 
-    boot: Boot
     sidecar_memory: SidecarMemory
 
+    @property
+    def boot(self) -> BootParams: ...
 
-def _inheritable() -> Iterator[int]:
+
+def _inheritable_fds() -> Iterator[int]:
     """The descriptors that a child would inherit. A sidecar that outlived the node with one of them would keep a port
     or a file in use."""
     for fd in map(int, os.listdir("/proc/self/fd")):
-        with suppress(OSError):  # that of the listing is closed by now
+        with suppress(OSError):  # listdir's own descriptor is already closed
             if fd > 2 and os.get_inheritable(fd):
                 yield fd
 
 
 def spawn(
-    parent: Parent,
+    parent: ParentWorker,
     module: str,
     kind: str,
     bytes_max: int,
     base_bytes: int = 0,
     on_kill: Callable[[str], None] = lambda why: None,
     door: socket.socket | None = None,
-) -> Spawned:
+    shared: int = -1,
+) -> SpawnedProcess:
     """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
-    SidecarMemory.add). It inherits `door`. Raises OSError."""
+    SidecarMemory.add_sidecar). It inherits `door` and the descriptor `shared`. Raises OSError."""
     boot, door_fd = parent.boot, door.fileno() if door else -1
-    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable() if fd != door_fd]
+    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable_fds() if fd not in (door_fd, shared)]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
     disk = boot.worker_dir, boot.config.wal.floor_bytes
-    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd, *disk, boot.families)
+    begin = Begin(
+        f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd, *disk, boot.families, shared
+    )
     with own, other:
         other.set_inheritable(True)
         if door is not None:
             door.set_inheritable(True)
+        if shared >= 0:
+            os.set_inheritable(shared, True)
         rest = msgspec.msgpack.encode(begin).hex()
         argv = [sys.executable, "-P", "-m", module, str(other.fileno()), str(os.getpid()), rest]
         pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=closed, setpgroup=0)
         stream = own.dup()
     stream.setblocking(False)
-    parent.sidecar_memory.add(kind, pid, base_bytes, on_kill)
-    return Spawned(pid, stream)
+    parent.sidecar_memory.add_sidecar(kind, pid, base_bytes, on_kill)
+    return SpawnedProcess(pid, stream)

@@ -15,15 +15,16 @@ class Begin(Struct, frozen=True):
     name: str
     node: int
     worker: int
-    deadline_ms: int  # of a client's command
+    deadline_ms: int  # the deadline of a client's command
     log_level: str
     log_format: str
     bytes_max: int  # the memory limit for everything that the process holds
     cores: list[int]
-    door: int = -1  # the descriptor through which it hands sockets to its worker: workers/sidecar/client.py
-    directory: str = ""  # its worker's
+    door: int = -1  # the descriptor over which the process sends sockets to its worker: workers/sidecar/client.py
+    directory: str = ""  # the worker's directory
     floor_bytes: int = 0  # free disk space below which the node refuses writes
     families: tuple[str, ...] = ()  # the node's table of key families
+    shared: int = -1  # the descriptor of memory that the process shares with its worker
 
 
 class Share(Struct, frozen=True, array_like=True):

@@ -34,7 +34,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Message).decode
 
 
-class Refusal(StrEnum):
+class DropReason(StrEnum):
     MALFORMED = "malformed"
     UNKNOWN_SENDER = "unknown_sender"
     FORGED = "forged"
@@ -43,14 +43,14 @@ class Refusal(StrEnum):
 
 
 @dataclass(slots=True)
-class _Sequences:
+class _ReplayWindow:
     sent: int = 0
-    life: int = 0  # the peer's newest
-    highest: int = 0  # that was received from this life
+    life: int = 0  # the peer's newest incarnation
+    highest: int = 0  # the highest sequence number received from that incarnation
     seen: int = 0  # bit i is set if `highest - i` was received
 
     def admit(self, life: int, sequence: int) -> bool:
-        """Returns false, and changes nothing, if the datagram came before or is too old to tell."""
+        """Records a sequence number. Returns False, changing nothing, if it is a replay or too old to tell."""
         if life > self.life:
             self.life, self.highest, self.seen = life, 0, 0
         behind = self.highest - sequence
@@ -62,21 +62,21 @@ class _Sequences:
         return True
 
 
-class Codec:
+class DatagramCodec:
     """Makes and checks the datagrams of one process."""
 
     def __init__(self, own: int, life: int) -> None:
         self._own, self._life = own, life
         self._secrets: Mapping[int, bytes] = {}
-        self._sequences: dict[int, _Sequences] = {}
+        self._sequences: dict[int, _ReplayWindow] = {}
 
     def set_secrets(self, secrets: Mapping[int, bytes]) -> None:
-        """secrets: by node number, 32 bytes that only this node and that one know."""
+        """Sets the 32-byte secret that this node shares with each other node, by node number."""
         self._secrets = secrets
-        self._sequences = {node: _Sequences() for node in secrets} | self._sequences
+        self._sequences = {node: _ReplayWindow() for node in secrets} | self._sequences
 
     def encode(self, to: int, message: Message) -> bytes | None:
-        """None if there is no secret for that node."""
+        """Returns the authenticated datagram, or None if there is no secret for that node."""
         if to not in self._secrets:
             return None
         sequences = self._sequences[to]
@@ -91,27 +91,27 @@ class Codec:
 
     def decode(
         self, datagram: bytes, is_copy: Callable[[int, int], bool] = lambda sender, life: False
-    ) -> tuple[int, Message] | Refusal:
+    ) -> tuple[int, Message] | DropReason:
         """Returns the sender and its message. is_copy(sender, life): whether a copy of the sender made it."""
         if not HEADER.size + MAC_BYTES < len(datagram) <= BYTES_MAX or not datagram.startswith(PREFIX):
-            return Refusal.MALFORMED
+            return DropReason.MALFORMED
         _, sender, life, sequence = HEADER.unpack_from(datagram)
         if sender not in self._secrets:
-            return Refusal.UNKNOWN_SENDER
+            return DropReason.UNKNOWN_SENDER
         signed = datagram[:-MAC_BYTES]
         if not hmac.compare_digest(datagram[-MAC_BYTES:], _mac(self._secrets[sender], sender, signed)):
-            return Refusal.FORGED
+            return DropReason.FORGED
         try:
             message = _decode(signed[HEADER.size :])
         except UNREADABLE:
-            return Refusal.MALFORMED
+            return DropReason.MALFORMED
         if is_copy(sender, life):
-            return Refusal.DUPLICATE
-        return (sender, message) if self._sequences[sender].admit(life, sequence) else Refusal.REPLAYED
+            return DropReason.DUPLICATE
+        return (sender, message) if self._sequences[sender].admit(life, sequence) else DropReason.REPLAYED
 
 
-def pair_purpose(cluster_id: str, one: str, other: str) -> bytes:
-    """What the secret of two nodes is derived for; the same for both."""
+def pair_key_context(cluster_id: str, one: str, other: str) -> bytes:
+    """Returns the context for deriving two nodes' shared secret, which is the same in either order."""
     return " ".join(["nodedb-node swim 1", cluster_id, *sorted([one, other])]).encode()
 
 

@@ -7,13 +7,13 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
-UPDATES_MAX = 40  # in one message, so that it fits into a datagram
+UPDATES_MAX = 40  # the most updates in one message, so that it fits into a datagram
 
 Small = Annotated[int, Meta(ge=0, lt=1 << 32)]
 Large = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 
-class State(IntEnum):
+class MemberState(IntEnum):
     """Within one incarnation, a higher state overrides a lower one."""
 
     ALIVE = 0
@@ -21,7 +21,7 @@ class State(IntEnum):
     DEAD = 2
 
 
-class Update(NamedTuple):
+class MemberUpdate(NamedTuple):
     """A claim about a member. (life, refutations) is its incarnation, which only the member itself raises. The life
     rises with each start of its control process, so a restart refutes everything said before; 0 means that nobody has
     heard of the member yet."""
@@ -29,8 +29,8 @@ class Update(NamedTuple):
     node: Small
     life: Large
     refutations: Large
-    state: State
-    accuser: Small = 0  # of a suspect: the member whose probe failed
+    state: MemberState
+    accuser: Small = 0  # in a suspicion, the member whose probe failed
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -38,7 +38,7 @@ class Update(NamedTuple):
         return self[1:4]
 
 
-class Kind(IntEnum):
+class MessageKind(IntEnum):
     PING = 0
     ACK = 1
     PING_REQUEST = 2  # asks the receiver to ping `subject`
@@ -48,10 +48,10 @@ class Kind(IntEnum):
 class Message(Struct, frozen=True, gc=False, array_like=True):
     """One datagram's content. `life` and `refutations` are the sender's incarnation."""
 
-    kind: Kind
+    kind: MessageKind
     probe: Large  # the number that the prober chose
     subject: Small  # the member that is probed
     life: Large
     refutations: Large
-    receiver_life: Large  # as the sender knows it
-    updates: Annotated[tuple[Update, ...], Meta(max_length=UPDATES_MAX)] = ()
+    receiver_life: Large  # the receiver's life, as the sender knows it
+    updates: Annotated[tuple[MemberUpdate, ...], Meta(max_length=UPDATES_MAX)] = ()

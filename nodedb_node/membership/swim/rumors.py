@@ -6,33 +6,33 @@ Age counts because a member that was cut off must not spread its old verdicts wh
 
 from __future__ import annotations
 
-from nodedb_node.membership.swim.messages import Update
+from nodedb_node.membership.swim.messages import MemberUpdate
 
 
-class Rumors:
+class GossipQueue:
     def __init__(self) -> None:
-        self._updates: dict[int, Update] = {}
+        self._updates: dict[int, MemberUpdate] = {}
         self._budgets: dict[int, int] = {}
 
-    def spread(self, update: Update, budget: int) -> None:
+    def spread(self, update: MemberUpdate, budget: int) -> None:
         """Replaces the rumor about this member. Each message and each period takes one from the budget."""
         self._updates[update.node] = update
         self._budgets[update.node] = max(budget, self._budgets.get(update.node, 0))
 
-    def take(self, count: int) -> list[Update]:
+    def take(self, count: int) -> list[MemberUpdate]:
         """The newest rumors, for one message."""
         nodes = list(self._budgets)
         if len(nodes) > count:
             nodes = sorted(nodes, key=self._budgets.__getitem__, reverse=True)[:count]
         taken = [self._updates[node] for node in nodes]
-        self._spend(nodes)
+        self._decrement_budgets(nodes)
         return taken
 
     def age(self) -> None:
-        """A period has passed."""
-        self._spend(list(self._budgets))
+        """Reduces every rumor's budget at the end of a period."""
+        self._decrement_budgets(list(self._budgets))
 
-    def _spend(self, nodes: list[int]) -> None:
+    def _decrement_budgets(self, nodes: list[int]) -> None:
         for node in nodes:
             self._budgets[node] -= 1
             if not self._budgets[node]:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import math
 
-SHORTEST_PERIODS = 4  # times log10 of the number of members
-UNCONFIRMED = 6  # times as long
-CONFIRMATIONS = 3  # beside the first accuser, for the shortest time
+SHORTEST_PERIODS = 4  # the shortest suspicion in periods, multiplied by log10 of the number of members
+UNCONFIRMED = 6  # an unconfirmed suspicion lasts this many times longer
+CONFIRMATIONS = 3  # further accusers that reduce the suspicion to its shortest time
 
 
-def scale(members: int) -> float:
-    """The time for news to reach everybody grows like this."""
+def gossip_scale(members: int) -> float:
+    """Returns the factor by which gossip's spreading time grows with the number of members."""
     return max(1.0, math.log10(members))
 
 
@@ -23,21 +23,21 @@ class Suspicion:
 
     def __init__(self, now_us: int, period_us: int, members: int, witnesses: int) -> None:
         """witnesses: the members that could accuse the suspect, this one included."""
-        self.failed_probes = 0  # of this member's own
+        self.failed_probes = 0  # counts only this member's own probes
         self._began_us = self._earliest_us = now_us
-        self._shortest_us = SHORTEST_PERIODS * scale(members) * period_us
+        self._shortest_us = SHORTEST_PERIODS * gossip_scale(members) * period_us
         self._wanted = min(CONFIRMATIONS, witnesses - 1)
         self._accusers = set[int]()
 
     def accuse(self, accuser: int) -> bool:
-        """Returns whether this accuser is news that others should hear."""
+        """Records an accuser, and returns whether the accusation should be gossiped."""
         if accuser in self._accusers or len(self._accusers) > self._wanted:
             return False
         self._accusers.add(accuser)
         return True
 
     def confirm(self) -> None:
-        """Another member has called the suspect dead."""
+        """Shortens the suspicion to its minimum, because another member has declared the suspect dead."""
         self._wanted = 0
 
     def postpone(self, until_us: int) -> None:

@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from nodedb_node.errors import UNREADABLE
 from nodedb_node.membership.rules import Refused
-from nodedb_node.mirror.stream.merge import Bookmark
+from nodedb_node.mirror.stream.merge import MergeBookmark
 
 MAGIC, VERSION = b"NDARCH", b"01"
 DIGEST_BYTES = 32
@@ -26,26 +26,26 @@ HISTORY = re.compile(r"\d{13}-[0-9a-f]{8}")
 T = TypeVar("T")
 
 
-class Damaged(Refused):
+class ArchiveDamaged(Refused):
     """An object is missing, or is not what was written."""
 
 
-class Owner(Struct, frozen=True):
-    """The cluster that writes here. `folders` are those of its samples in object storage, and `families` is its table
-    of key families."""
+class ArchiveOwner(Struct, frozen=True):
+    """Identifies the cluster that writes the archive. `folders` hold its time series samples in object storage, and
+    `families` are its key families."""
 
     folders: tuple[str, ...]
     families: tuple[str, ...] = ()
 
 
-class Newest(Struct, frozen=True):
+class NewestHistoryPointer(Struct, frozen=True):
     """The newest history that has a base. It is stored outside that history's folder, to show when the folder is lost.
     Earlier versions do not write it."""
 
     history: str
 
 
-class Head(Struct, frozen=True):
+class HistoryHead(Struct, frozen=True):
     """The last log object of a history, and the time up to which the history is complete. `digest` is that object's,
     and `has_base` says that a manifest was written. Objects of earlier versions have neither."""
 
@@ -55,22 +55,22 @@ class Head(Struct, frozen=True):
     has_base: bool = False
 
 
-class Log(Struct, frozen=True):
-    """Units in their order, each as its time and its records. The history holds every write before `until_ms`.
+class LogObject(Struct, frozen=True):
+    """A log object: transactions in order, each as (time, records). The history holds every write before `until_ms`.
     `follows` is the digest of the previous object; it is empty in the first one, and in those of earlier versions."""
 
     level: int
     units: list[tuple[int, bytes]]
     until_ms: int
     users: dict[bytes, bytes]
-    mark: Bookmark
+    mark: MergeBookmark
     follows: bytes = b""
 
 
-class Base(Struct, frozen=True):
-    """The manifest of a copy. It is a consistent state once the log objects from `first` to `ready` are replayed, whose
-    units all lie before `ready_ms`. `copied` has, by vShard, the last index that the copy holds. `ready_digest` is
-    that of the object `ready`, or empty."""
+class BaseBackupManifest(Struct, frozen=True):
+    """The manifest of a full copy of the rows. The copy is a consistent state once the log objects from `first` to
+    `ready` are replayed, whose units all lie before `ready_ms`. `copied` has, by vShard, the last index that the copy
+    holds. `ready_digest` is that of the object `ready`, or empty."""
 
     level: int
     parts: int
@@ -82,19 +82,19 @@ class Base(Struct, frozen=True):
     ready_digest: bytes = b""
 
 
-def head_name(history: str) -> str:
+def head_object_name(history: str) -> str:
     return f"{history}/head"
 
 
-def log_name(history: str, number: int) -> str:
+def log_object_name(history: str, number: int) -> str:
     return f"{history}/log/{number:012}"
 
 
-def base_folder(history: str, began_ms: int) -> str:
+def base_backup_folder(history: str, began_ms: int) -> str:
     return f"{history}/base/{began_ms:013}"
 
 
-def part_name(base: str, number: int) -> str:
+def base_backup_part_name(base: str, number: int) -> str:
     return f"{base}/{number:06}"
 
 
@@ -108,21 +108,21 @@ def encode(name: str, content: object) -> bytes:
 
 
 def decode(name: str, data: bytes, kind: type[T]) -> T:
-    """Raises Damaged, or Refused for an object of a newer version."""
+    """Verifies and decodes an object. Raises ArchiveDamaged, or Refused for an object of a newer version."""
     at = len(MAGIC + VERSION)
     body = data[at + DIGEST_BYTES :]
     if not data.startswith(MAGIC) or data[at : at + DIGEST_BYTES] != _digest(name, body):
-        raise Damaged(f"the object {name} is damaged")
+        raise ArchiveDamaged(f"the object {name} is damaged")
     if data[len(MAGIC) : at] != VERSION:
         raise Refused(f"the object {name} has a format that this version does not know: use a newer one")
     try:
         return msgspec.msgpack.decode(zlib.decompress(body), type=kind)
     except UNREADABLE as error:
-        raise Damaged(f"the object {name} is damaged") from error
+        raise ArchiveDamaged(f"the object {name} is damaged") from error
 
 
-def digest_of(data: bytes) -> bytes:
-    """The SHA-256 that an encoded object carries."""
+def stored_sha256(data: bytes) -> bytes:
+    """Returns the SHA-256 that an encoded object carries."""
     return data[len(MAGIC + VERSION) : len(MAGIC + VERSION) + DIGEST_BYTES]
 
 
@@ -132,6 +132,6 @@ def _digest(name: str, body: bytes) -> bytes:
     return digest.digest()
 
 
-def expired(bases: list[tuple[str, Base]], keep_from_ms: int) -> int:
-    """How many of a history's bases, the oldest first, no restore to this time or a later one needs."""
+def count_expired_bases(bases: list[tuple[str, BaseBackupManifest]], keep_from_ms: int) -> int:
+    """Returns how many of the oldest full copies are not needed to restore to keep_from_ms or later."""
     return max((number for number, (_, base) in enumerate(bases) if base.ready_ms <= keep_from_ms), default=0)

@@ -15,30 +15,36 @@ import obstore
 from obstore import exceptions
 from obstore.store import LocalStore
 
-from nodedb_node.backup.objects import Uploaders, open_store, settle, why
+from nodedb_node.backup.objects import ObjectStoreCache, open_object_store, summarize_storage_error, sync_with_parents
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror.archive import layout
-from nodedb_node.mirror.archive.layout import Base, Damaged, Head, Log, Newest
+from nodedb_node.mirror.archive.layout import (
+    ArchiveDamaged,
+    BaseBackupManifest,
+    HistoryHead,
+    LogObject,
+    NewestHistoryPointer,
+)
 
 T = TypeVar("T")
 NO_HEAD = "the history {} has no usable head"
 
 
-class Taken(Refused):
+class ObjectExists(Refused):
     """Another writer has created the object."""
 
 
-class Written(NamedTuple):
+class WrittenObject(NamedTuple):
     size: int
     digest: bytes
 
 
-class History(NamedTuple):
+class ArchiveHistory(NamedTuple):
     """One unbroken stretch of an archive. Its complete bases are listed by folder, the oldest first."""
 
     name: str
-    bases: list[tuple[str, Base]]
-    head: Head
+    bases: list[tuple[str, BaseBackupManifest]]
+    head: HistoryHead
     damage: list[str]
 
     @property
@@ -47,37 +53,37 @@ class History(NamedTuple):
 
     @property
     def end_is_known(self) -> bool:
-        """Without its head, nothing shows whether the last log objects are missing."""
+        """Whether the head object is readable. Without it, missing log objects at the end cannot be detected."""
         return NO_HEAD.format(self.name) not in self.damage
 
 
-class Shelf:
-    """The objects below one URL."""
+class ArchiveStorage:
+    """Reads and writes the archive's objects below one URL."""
 
     def __init__(self, url: str, *, create: bool) -> None:
         self.url = url
-        with self._storage():
-            self._store = open_store(url, create=create)
-        self._uploaders = Uploaders(url)
+        with self._translate_storage_errors():
+            self._store = open_object_store(url, create=create)
+        self._uploaders = ObjectStoreCache(url)
 
     @contextmanager
-    def _storage(self) -> Iterator[None]:
+    def _translate_storage_errors(self) -> Iterator[None]:
         try:
             yield
         except exceptions.AlreadyExistsError as error:
-            raise Taken("another node writes to this archive") from error
+            raise ObjectExists("another node writes to this archive") from error
         except (exceptions.BaseError, OSError, ValueError) as error:
-            raise Refused(f"{self.url} cannot be used: {why(error)}") from error
+            raise Refused(f"{self.url} cannot be used: {summarize_storage_error(error)}") from error
 
     def _get(self, name: str) -> bytes | None:
-        with self._storage():
+        with self._translate_storage_errors():
             try:
                 return bytes(obstore.get(self._store, name).bytes())
             except (exceptions.NotFoundError, FileNotFoundError):
                 return None
 
     def find(self, name: str, kind: type[T]) -> T | None:
-        """None: there is no such object."""
+        """Returns the decoded object, or None if it does not exist."""
         data = self._get(name)
         return None if data is None else layout.decode(name, data, kind)
 
@@ -87,55 +93,55 @@ class Shelf:
     def read_with_digest(self, name: str, kind: type[T]) -> tuple[T, bytes]:
         data = self._get(name)
         if data is None:
-            raise Damaged(f"the object {name} is missing")
-        return layout.decode(name, data, kind), layout.digest_of(data)
+            raise ArchiveDamaged(f"the object {name} is missing")
+        return layout.decode(name, data, kind), layout.stored_sha256(data)
 
-    def write(self, name: str, content: object, *, new: bool = False) -> Written:
-        """new: raises Taken if it exists."""
+    def write(self, name: str, content: object, *, new: bool = False) -> WrittenObject:
+        """Stores the object durably. With `new`, raises ObjectExists instead of overwriting."""
         data = layout.encode(name, content)
-        with self._storage():
-            store = self._uploaders.for_size(len(data))
+        with self._translate_storage_errors():
+            store = self._uploaders.store_for_upload_size(len(data))
             obstore.put(store, name, data, mode="create" if new else "overwrite", use_multipart=False)
             if isinstance(self._store, LocalStore):
-                settle(Path(str(self._store.prefix), name))
-        return Written(len(data), layout.digest_of(data))
+                sync_with_parents(Path(str(self._store.prefix), name))
+        return WrittenObject(len(data), layout.stored_sha256(data))
 
     def folders(self, within: str = "") -> list[str]:
-        with self._storage():
+        with self._translate_storage_errors():
             return sorted(obstore.list_with_delimiter(self._store, within or None)["common_prefixes"])
 
     def sizes(self, folder: str) -> dict[str, int]:
-        """The objects below a folder."""
-        with self._storage():
+        """Returns the size of each object below the folder, by name."""
+        with self._translate_storage_errors():
             return {one["path"]: one["size"] for some in obstore.list(self._store, folder) for one in some}
 
     def delete(self, names: list[str]) -> None:
-        with self._storage(), suppress(exceptions.NotFoundError, FileNotFoundError):
+        with self._translate_storage_errors(), suppress(exceptions.NotFoundError, FileNotFoundError):
             obstore.delete(self._store, names)
 
     def delete_folder(self, folder: str) -> None:
-        """Manifests go first, so that no base is ever listed without its parts. What remains must not look damaged."""
+        """Deletes a folder, manifests first, so that an interrupted deletion does not look like damage."""
         names = list(self.sizes(folder))
-        for ending in ("/manifest", layout.log_name("", 1), "/head", ""):
+        for ending in ("/manifest", layout.log_object_name("", 1), "/head", ""):
             self.delete([name for name in names if name.endswith(ending)])
             names = [name for name in names if not name.endswith(ending)]
         if isinstance(self._store, LocalStore):
             for path, _, _ in os.walk(Path(str(self._store.prefix), folder), topdown=False):
-                with suppress(OSError):  # it holds somebody else's files
+                with suppress(OSError):  # the directory holds files that are not the archive's
                     os.rmdir(path)
 
-    def history(self, name: str) -> History:
-        """A damaged manifest or head is noted in `damage`, since other objects may do without it."""
-        bases, damage, head = [], [], Head(-1, 0)
+    def history(self, name: str) -> ArchiveHistory:
+        """Reads a history's head and manifests. Damaged ones are listed in `damage`, as a restore may not need them."""
+        bases, damage, head = [], [], HistoryHead(-1, 0)
         try:  # the head is read first, because it is written after the manifest that it vouches for
-            head = self.find(layout.head_name(name), Head) or head
-        except Damaged as error:
+            head = self.find(layout.head_object_name(name), HistoryHead) or head
+        except ArchiveDamaged as error:
             damage.append(str(error))
         for folder in self.folders(f"{name}/base"):
             try:
-                if (base := self.find(layout.manifest_name(folder), Base)) is not None:
+                if (base := self.find(layout.manifest_name(folder), BaseBackupManifest)) is not None:
                     bases.append((folder, base))
-            except Damaged as error:
+            except ArchiveDamaged as error:
                 damage.append(str(error))
         if head.has_base and not (bases or damage):
             damage.append(f"the manifest in {name}/base is missing")
@@ -144,26 +150,32 @@ class Shelf:
         if bases and head.last < 0:
             damage.append(NO_HEAD.format(name))
             numbers = (path.rpartition("/")[2] for path in self.sizes(f"{name}/log"))
-            head = Head(max((int(number) for number in numbers if number.isdecimal()), default=0) - 1, 0)
-        with suppress(Damaged):  # a crash may have left it half written; a restore that needs it says so
-            while bases and (later := self.find(layout.log_name(name, head.last + 1), Log)) is not None:
-                head = Head(head.last + 1, max(head.until_ms, later.until_ms), has_base=True)
-        if (needed := max((base.ready for _, base in bases), default=-1)) > head.last:  # an incomplete copy
-            head = Head(needed, head.until_ms, has_base=True)
-        return History(name, bases, head, damage)
+            head = HistoryHead(max((int(number) for number in numbers if number.isdecimal()), default=0) - 1, 0)
+        with suppress(ArchiveDamaged):  # the last object may be half written; a restore that needs it reports that
+            while bases and (later := self.find(layout.log_object_name(name, head.last + 1), LogObject)) is not None:
+                head = HistoryHead(head.last + 1, max(head.until_ms, later.until_ms), has_base=True)
+        if (needed := max((base.ready for _, base in bases), default=-1)) > head.last:  # log objects are missing
+            head = HistoryHead(needed, head.until_ms, has_base=True)
+        return ArchiveHistory(name, bases, head, damage)
 
     def _has_lost_head(self, name: str) -> bool:
-        """The head is written before the second log object."""
-        return self._get(layout.log_name(name, 1)) is not None and self._get(layout.head_name(name)) is None
+        """Whether the head object is missing although the second log object, which is written after it, exists."""
+        return (
+            self._get(layout.log_object_name(name, 1)) is not None and self._get(layout.head_object_name(name)) is None
+        )
 
-    def histories(self) -> list[History]:
-        """The oldest first, also those without a complete base. If the newest one with a base is lost, or it is unknown
-        which that is, an entry without bases says so."""
-        try:  # it is read first, because it is written after the manifest that it vouches for
-            newest = self.find(layout.NEWEST, Newest)
-            lost = newest and History(newest.history, [], Head(-1, 0), [f"the history {newest.history} is missing"])
-        except Damaged as error:
-            lost = History(layout.NEWEST, [], Head(-1, 0), [str(error)])  # this name sorts after those of histories
+    def histories(self) -> list[ArchiveHistory]:
+        """Returns all histories, oldest first, including those without a full copy (base). If the newest one with a
+        base is lost or unknown, an entry without bases reports the damage."""
+        try:  # read this pointer first, because it is written after the manifest that it refers to
+            newest = self.find(layout.NEWEST, NewestHistoryPointer)
+            lost = newest and ArchiveHistory(
+                newest.history, [], HistoryHead(-1, 0), [f"the history {newest.history} is missing"]
+            )
+        except ArchiveDamaged as error:
+            lost = ArchiveHistory(
+                layout.NEWEST, [], HistoryHead(-1, 0), [str(error)]
+            )  # this name sorts after those of histories
         found = {name: self.history(name) for name in self.folders() if layout.HISTORY.fullmatch(name)}
         if lost and not any(one.bases or one.damage for name, one in found.items() if name >= lost.name):
             found[lost.name] = lost

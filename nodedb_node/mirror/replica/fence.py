@@ -1,7 +1,7 @@
 """A mirror's rows, as its receiver writes them: behind a fence, one transaction at a time. Does I/O: it waits.
 
-Invariant: once `take` has returned, no transaction of an earlier holder can be applied any more. So the bookmark that
-`take` reads is final, and a round happens once, whoever dies and however many receivers run.
+Invariant: once `acquire_fence` has returned, no transaction of an earlier holder can be applied any more. So the
+bookmark that `acquire_fence` reads is final, and a round happens once, whoever dies and however many receivers run.
 """
 
 from __future__ import annotations
@@ -15,77 +15,88 @@ from msgspec import Struct
 from nodedb_node.membership import documents
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
-from nodedb_node.mirror.node import Node
+from nodedb_node.mirror.node import LocalNodeClient
 from nodedb_node.mirror.stream import records
-from nodedb_node.mirror.stream.merge import Bookmark
-from nodedb_node.mirror.stream.records import PAGE, Id, Record
+from nodedb_node.mirror.stream.merge import MergeBookmark
+from nodedb_node.mirror.stream.records import PAGE, InternalCommandId, Record
 from nodedb_node.partition import VSHARDS
 
-TRANSACTION_BYTES = 8 << 20  # of records; more are staged in pages of this size
+TRANSACTION_BYTES = 8 << 20  # most bytes of records in a transaction; the rest is sent ahead in pages of this size
 SUPERSEDED = "another node has taken over the mirror"
 
 
-class Saved(Struct, frozen=True):
-    """BOOKMARK of membership/documents.py. It counts only for the upstream with this `epoch`."""
+class SavedProgress(Struct, frozen=True):
+    """The mirror's replication progress, stored in the BOOKMARK document. It is valid only for the source configuration
+    (Upstream) with this `epoch`."""
 
     epoch: str = ""
-    mark: Bookmark | None = None
-    moment_ms: int = 0  # by the source's clock, the rows hold every write from before then
-    synced_ms: int = 0  # the same moment by the mirror's clock
+    mark: MergeBookmark | None = None
+    moment_ms: int = 0  # the mirror has every write before this time on the source's clock
+    synced_ms: int = 0  # `moment_ms` on the mirror's clock
     loads: str = ""  # the rows are being replaced by the local copy with this name
     rolled_back: bool = False  # the rows have writes that the source has lost, so no new copy may replace them
 
 
-class Fence:
-    """One holder of the fence."""
+class FencedWriter:
+    """Writes to a read-only (fenced) cluster with a fencing token, which shuts out all earlier writers."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: LocalNodeClient) -> None:
         self._node, self._token = node, 1 + secrets.randbits(63)
 
-    async def _change(self, token: int, how: bytes) -> bool:
-        return await self._node.transact([records.fence_command(vshard, token, how) for vshard in range(VSHARDS)])
+    async def _set_on_all_vshards(self, token: int, how: bytes) -> bool:
+        return await self._node.run_transaction(
+            [records.encode_fence_command(vshard, token, how) for vshard in range(VSHARDS)]
+        )
 
     async def state(self) -> int:
-        return int(await self._node.ask(0, wire.ReadFence(), int))
+        return int(await self._node.call_worker(0, wire.ReadFence(), int))
 
     async def close(self, successor: int) -> None:
-        """Fences a cluster that took writes. Its logs end here for its mirrors, and name the one that takes over."""
-        await self._change(successor, b"close")
+        """Makes the cluster refuse writes. Its mirrors see the end of its logs, and that `successor` takes over."""
+        await self._set_on_all_vshards(successor, b"close")
 
-    async def take(self) -> Saved | None:
-        """None: the cluster is not fenced."""
-        if not await self._change(self._token, b"take"):
+    async def acquire_fence(self) -> SavedProgress | None:
+        """Becomes the mirror's only writer, and returns the stored progress, or None if the cluster takes writes."""
+        if not await self._set_on_all_vshards(self._token, b"take"):
             return None
-        return await self.saved()
+        return await self.read_progress()
 
-    async def saved(self) -> Saved:
-        _, data = await self._node.document(documents.BOOKMARK)
-        return msgspec.msgpack.decode(data, type=Saved) if data else Saved()
+    async def read_progress(self) -> SavedProgress:
+        _, data = await self._node.read_cluster_metadata(documents.BOOKMARK)
+        return msgspec.msgpack.decode(data, type=SavedProgress) if data else SavedProgress()
 
     async def set(self, how: bytes) -> None:
-        """how: load, ready or open."""
-        if not await self._change(self._token, how):
+        """Sets what clients may do: nothing (`load`), read (`ready`), or read and write (`open`)."""
+        if not await self._set_on_all_vshards(self._token, how):
             raise Refused(SUPERSEDED)
 
-    async def apply(self, some: Sequence[Record], saved: Saved | None) -> None:
+    async def apply(self, some: Sequence[Record], saved: SavedProgress | None) -> None:
         """Runs the records and stores the bookmark, as one transaction."""
-        bookmark = [] if saved is None else [records.document_record(documents.BOOKMARK, msgspec.msgpack.encode(saved))]
+        bookmark = (
+            []
+            if saved is None
+            else [records.replace_document_record(documents.BOOKMARK, msgspec.msgpack.encode(saved))]
+        )
         commands, room = [], TRANSACTION_BYTES
-        for vshard, data in records.by_vshard([*some, *bookmark]).items():
+        for vshard, data in records.group_records_by_vshard([*some, *bookmark]).items():
             if len(data) <= room:
-                commands.append(records.run_command(vshard, self._token, data))
+                commands.append(records.encode_mirror_command(vshard, self._token, data))
                 room -= len(data)
             else:
-                commands.append(records.run_command(vshard, self._token, b"", await self._stage(vshard, data)))
-        if commands and not await self._node.transact(commands):
+                commands.append(
+                    records.encode_mirror_command(
+                        vshard, self._token, b"", await self._stage_large_records(vshard, data)
+                    )
+                )
+        if commands and not await self._node.run_transaction(commands):
             raise Refused(SUPERSEDED)
 
-    async def _stage(self, vshard: int, data: bytes) -> int:
-        """Sends records ahead into pages, and returns how many."""
+    async def _stage_large_records(self, vshard: int, data: bytes) -> int:
+        """Stores records that exceed one transaction in temporary pages, and returns the number of pages."""
         starts = range(0, len(data), TRANSACTION_BYTES)
         for number, at in enumerate(starts):
-            page = records.row(PAGE, b"staged/%d" % number, data[at : at + TRANSACTION_BYTES])
-            _, record = records.own_record(Id.MIRROR_ROWS, vshard, page)
-            if not await self._node.transact([records.run_command(vshard, self._token, record)]):
+            page = records.encode_row(PAGE, b"staged/%d" % number, data[at : at + TRANSACTION_BYTES])
+            _, record = records.internal_command_record(InternalCommandId.MIRROR_ROWS, vshard, page)
+            if not await self._node.run_transaction([records.encode_mirror_command(vshard, self._token, record)]):
                 raise Refused(SUPERSEDED)
         return len(starts)

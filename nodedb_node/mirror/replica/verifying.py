@@ -13,34 +13,36 @@ import msgspec
 
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
-from nodedb_node.mirror.peers import Peers
-from nodedb_node.mirror.replica.comparison import Comparison, Sample
-from nodedb_node.mirror.stream.merge import Bookmark, Merge, Unit, positions_of
-from nodedb_node.mirror.stream.receiver import Round, Stream
-from nodedb_node.rpc.orders import Audited
+from nodedb_node.mirror.peers import ClusterClient
+from nodedb_node.mirror.replica.comparison import HashComparison, VShardHash
+from nodedb_node.mirror.stream.merge import AtomicWrites, LogMerger, MergeBookmark, merged_index_by_vshard
+from nodedb_node.mirror.stream.receiver import ReplicationStream, TransactionBatch
+from nodedb_node.rpc.orders import AuditReply
 
-HASH_S = 3.0  # for a node's answer
-AUDIT_S = 8.0  # likewise, with a new connection
-ROUND_UNITS = 256  # the bookmark is saved after each one, which takes time
-Apply = Callable[[list[Unit], Bookmark], Awaitable[None]]
+HASH_S = 3.0  # timeout for a node's hashes
+AUDIT_S = 8.0  # timeout for a poll of a node's disk check, which includes connecting
+ROUND_UNITS = 256  # most transactions per round during a comparison, since the bookmark is copied after each
+Apply = Callable[[list[AtomicWrites], MergeBookmark], Awaitable[None]]
 
 
-async def audit_all(clusters: Mapping[str, Peers], token: str, states: dict[str, Audited]) -> Audited:
+async def check_rows_on_all_nodes(
+    clusters: Mapping[str, ClusterClient], token: str, states: dict[str, AuditReply]
+) -> AuditReply:
     """Polls the audit of every node of these clusters, and returns their states as one. states: those of the last poll
     with this token, which are updated. A node that has finished or failed is not asked again."""
 
-    async def of(peers: Peers, node: str) -> Audited:
+    async def query_node(peers: ClusterClient, node: str) -> AuditReply:
         try:
             async with asyncio.timeout(AUDIT_S):
-                found: Audited = await peers.call(node, wire.Audit(token), Audited)
+                found: AuditReply = await peers.call(node, wire.CheckStoredRows(token), AuditReply)
                 return found
         except (Refused, TimeoutError) as error:
-            return Audited(True, 1.0, problem=f"it is down, or has an older version: {str(error) or 'no answer'}")
+            return AuditReply(True, 1.0, problem=f"it is down, or has an older version: {str(error) or 'no answer'}")
 
     nodes = {f"node {node[:8]} of {name}": (peers, node) for name, peers in clusters.items() for node in peers.nodes()}
-    busy = [name for name in nodes if not states.get(name, Audited()).done]
-    states.update(zip(busy, await asyncio.gather(*(of(*nodes[name]) for name in busy)), strict=True))
-    return Audited(
+    busy = [name for name in nodes if not states.get(name, AuditReply()).done]
+    states.update(zip(busy, await asyncio.gather(*(query_node(*nodes[name]) for name in busy)), strict=True))
+    return AuditReply(
         done=all(state.done for state in states.values()),
         share=min(state.share for state in states.values()),
         damage=[f"{name}: {line}" for name, state in states.items() for line in state.damage],
@@ -48,18 +50,18 @@ async def audit_all(clusters: Mapping[str, Peers], token: str, states: dict[str,
     )
 
 
-class Verification:
-    """One order to compare some vShards."""
+class MirrorVerifier:
+    """A running `mirror verify` request, which compares some vShards with the source."""
 
-    def __init__(self, own: Peers, vshards: Collection[int]) -> None:
+    def __init__(self, own: ClusterClient, vshards: Collection[int]) -> None:
         self._own, self._vshards = own, vshards
-        self.comparison: Comparison | None = None
+        self.comparison: HashComparison | None = None
         self.problem = ""  # why some node gave no hashes
-        self._merge: Merge | None = None
+        self._merge: LogMerger | None = None
         self._is_closed = False
 
     def close(self) -> None:
-        """A round that is under way ends without further calls."""
+        """Ends the comparison. A round in progress requests no more of the mirror's hashes."""
         self._is_closed = True
         self._own.close()
 
@@ -67,44 +69,47 @@ class Verification:
     def is_done(self) -> bool:
         return self.comparison is not None and not self.comparison.pending
 
-    async def round(self, stream: Stream, merge: Merge, apply: Apply) -> Round:
-        """As Stream.round, when all earlier rounds are applied. It applies the units ahead of a comparison itself."""
+    async def round(self, stream: ReplicationStream, merge: LogMerger, apply: Apply) -> TransactionBatch:
+        """Returns the stream's next round, and compares the vShards that reach the source's sampled index. All earlier
+        rounds must be applied. Units that must precede a comparison are passed to `apply` instead."""
         if self.comparison is None or merge is not self._merge:
-            received, self._merge = merge.received(), merge
-            self.comparison = Comparison(await self._hashes(stream.peers, self._vshards), received)
+            received, self._merge = merge.received_indexes(), merge
+            self.comparison = HashComparison(await self._fetch_hashes(stream.peers, self._vshards), received)
         comparison = self.comparison
-        await self._compare(comparison, comparison.reached(merge.positions()))
+        await self._compare(comparison, comparison.comparable_vshards(merge.positions()))
         before, overtaken, count = msgspec.msgpack.encode(merge.mark), set[int](), 0
 
-        def is_last(unit: Unit) -> bool:
+        def is_last(unit: AtomicWrites) -> bool:
             nonlocal before, overtaken, count
-            overtaken, count = comparison.overtaken_by(unit), count + 1
+            overtaken, count = comparison.vshards_to_hash_before(unit), count + 1
             before = before if overtaken else msgspec.msgpack.encode(merge.mark)
             return bool(overtaken) or count == ROUND_UNITS
 
         units, complete = await stream.round(is_last)
         if not overtaken:
-            return Round(units, complete)
-        mark = msgspec.msgpack.decode(before, type=Bookmark)
+            return TransactionBatch(units, complete)
+        mark = msgspec.msgpack.decode(before, type=MergeBookmark)
         if units[:-1]:
             await apply(units[:-1], mark)
-        await self._compare(comparison, overtaken | comparison.reached(positions_of(mark)))
-        return Round(units[-1:], complete)
+        await self._compare(comparison, comparison.comparable_vshards(merged_index_by_vshard(mark)), overtaken)
+        return TransactionBatch(units[-1:], complete)
 
-    async def _compare(self, comparison: Comparison, vshards: set[int]) -> None:
-        if vshards and not self._is_closed:
-            comparison.settle(vshards, await self._hashes(self._own, vshards))
+    async def _compare(self, comparison: HashComparison, reached: set[int], overtaken: Collection[int] = ()) -> None:
+        if (reached or overtaken) and not self._is_closed:
+            found = await self._fetch_hashes(self._own, reached.union(overtaken))
+            comparison.save_early_hashes(overtaken, found)
+            comparison.compare_hashes(reached, found)
 
-    async def _hashes(self, peers: Peers, vshards: Collection[int]) -> dict[int, Sample]:
-        """Those that the leaders give in time."""
+    async def _fetch_hashes(self, peers: ClusterClient, vshards: Collection[int]) -> dict[int, VShardHash]:
+        """Returns the vShards' hashes from their leaders, omitting those of nodes that do not answer in time."""
 
-        async def of(node: str) -> dict[int, Sample]:
+        async def query_node(node: str) -> dict[int, VShardHash]:
             try:
                 async with asyncio.timeout(HASH_S):
-                    return dict(await peers.call(node, wire.Hashes(sorted(vshards)), dict[int, Sample]))
+                    return dict(await peers.call(node, wire.GetVShardHashes(sorted(vshards)), dict[int, VShardHash]))
             except (Refused, TimeoutError) as error:
                 self.problem = f"node {node[:8]} gives no hashes, or has an older version: {str(error) or 'no answer'}"
                 return {}
 
-        answers = await asyncio.gather(*map(of, peers.nodes()))
+        answers = await asyncio.gather(*map(query_node, peers.nodes()))
         return {vshard: sample for answer in answers for vshard, sample in answer.items()}

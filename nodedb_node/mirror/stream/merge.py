@@ -1,6 +1,6 @@
 """Merges the committed entries of all groups into one sequence of units, in which every transaction is whole. Pure.
 
-Invariant: after each unit, every vShard has a prefix of its log, and a transaction is in all its vShards or in none.
+Invariant: after each unit, every key has a prefix of its writes, and a transaction is in all its vShards or in none.
 Neither depends on a clock. Times only order the entries that may go next. docs/internals/mirror.md has the rules, and
 tests/mirror/model.py checks them.
 """
@@ -15,18 +15,30 @@ from typing import Final, NamedTuple
 from msgspec import Struct, field
 
 from nodedb_node.mirror.stream import records
-from nodedb_node.mirror.stream.records import ENTRY, IN_SLICE, RECORD, TX, WHOLE_GROUP, Command, Id, Record, Tx
-from nodedb_node.mirror.stream.witness import Witness
+from nodedb_node.mirror.stream.records import (
+    ENTRY,
+    IN_SLICE,
+    RECORD,
+    TX,
+    WHOLE_GROUP,
+    EncodedCommand,
+    InternalCommandId,
+    Record,
+    Tx,
+)
+from nodedb_node.mirror.stream.witness import LogFingerprint
 from nodedb_node.partition import VSHARDS
 
 NEVER: Final = 1 << 62
-MARKS_MAX: Final = 64  # of one group that is behind
-ENTRY_COST: Final = 200  # bytes of memory beside its data
-SPECIAL: Final = frozenset(map(int, Id))
-FLUSHES: Final = frozenset((Id.FLUSH, Id.FLUSHDB, Id.DROPDB, Id.EMPTY))
+MARKS_MAX: Final = 64  # most leader positions that are queued for a lagging group
+ENTRY_COST: Final = 200  # estimated memory overhead of a queued entry, in bytes
+SPECIAL: Final = frozenset(map(int, InternalCommandId))
+FLUSHES: Final = frozenset(
+    (InternalCommandId.FLUSH, InternalCommandId.FLUSHDB, InternalCommandId.DROPDB, InternalCommandId.EMPTY)
+)
 
 
-class Entry(Struct, frozen=True, array_like=True):
+class CommittedEntry(Struct, frozen=True, array_like=True):
     """A committed entry; `data` is empty unless it has commands. `joined` has the group and the index of each entry
     that was sealed with it: on a single node these may be the parts of one transaction."""
 
@@ -35,8 +47,8 @@ class Entry(Struct, frozen=True, array_like=True):
     joined: tuple[tuple[int, int], ...] = ()
 
 
-class Cursor(Struct, array_like=True):
-    """A group's vShards, the last entry that is passed, and how many commands of the next one are."""
+class GroupLogCursor(Struct, array_like=True):
+    """A position in a group's log: its vShard range, the last merged entry, and the next entry's merged commands."""
 
     first: int
     stop: int
@@ -44,92 +56,98 @@ class Cursor(Struct, array_like=True):
     done: int = 0
 
 
-class Lock(Struct, array_like=True):
-    """The last lock of a vShard. `time_ms` is 0 once it has ended. `early`: its slice was emitted already."""
+class VShardLock(Struct, array_like=True):
+    """A vShard's latest transaction lock. `time_ms` is 0 once it is released. `early` is set if the transaction's
+    writes to the vShard were emitted ahead of their log entry."""
 
     last: Tx = (0, 0)
     time_ms: int = 0
     early: bool = False
 
 
-class Bookmark(Struct):
-    """Everything that a merge needs in order to continue between two units."""
+class MergeBookmark(Struct):
+    """The resumable state of the merge of all groups' logs, taken between two transactions."""
 
-    groups: dict[int, Cursor]
-    locks: dict[int, Lock] = field(default_factory=dict, name="claims")  # by vShard
-    # The vShards of transactions that are still to come.
+    groups: dict[int, GroupLogCursor]
+    locks: dict[int, VShardLock] = field(default_factory=dict, name="claims")  # each vShard's latest transaction lock
+    # The participating vShards of each committed transaction that has not been emitted yet.
     commit_records: dict[Tx, list[int]] = field(default_factory=dict, name="orders")
-    versions: dict[int, int] = field(default_factory=dict)  # of the source's DATA_DOCUMENTS
+    versions: dict[int, int] = field(default_factory=dict)  # versions of the source's DATA_DOCUMENTS
     copied: list[int] = field(default_factory=list)  # by vShard, the last entry that its copy holds
-    ready_at: list[int] = field(default_factory=list)  # by vShard, the index that was closed after the copy
+    ready_at: list[int] = field(default_factory=list)  # each vShard's log index when the full copy ended
     held: list[tuple[int, Tx]] | None = None  # the locks that have been open since the merge passed `ready_at`
-    ready: bool = False  # the copy and the units so far are a consistent state
+    ready: bool = False  # the full copy and the writes merged since then form a consistent state
     fenced: set[int] = field(default_factory=set)  # vShards of the source that refuse writes
-    ended_for: int = 0  # the source was fenced, to hand over to the mirror with this id
-    witnesses: dict[int, Witness] = field(default_factory=dict)  # by group; the stream keeps them up to date
+    ended_for: int = 0  # id of the mirror that takes over, once the source refuses writes; 0 until then
+    witnesses: dict[int, LogFingerprint] = field(
+        default_factory=dict
+    )  # each group's log fingerprint, to detect rollbacks
 
 
-class Closed(NamedTuple):
-    """A leader's word that every write acknowledged before a request is at this index or earlier."""
+class LeaderPosition(NamedTuple):
+    """A leader's guarantee that every write acknowledged before a fetch request has index `last` or lower."""
 
-    tick: int  # when the request was sent, in the order of the receiver's own events
+    tick: int  # when the request was sent, on the receiver's logical clock
     last: int
-    sent_s: float  # the same by the receiver's clock
-    time_ms: int  # and by the source's
+    sent_s: float  # when the request was sent, on the receiver's monotonic clock
+    time_ms: int  # when the request was answered, on the source's clock
 
 
-class Unit(NamedTuple):
+class AtomicWrites(NamedTuple):
     """Records that become visible together."""
 
     time_ms: int
     records: list[Record]
 
 
-class _Queued:
-    """An entry that has arrived."""
+class _QueuedEntry:
+    """A fetched and parsed log entry that waits to be merged."""
 
     __slots__ = ("commands", "data", "index", "joined", "level", "seed", "stamp", "tick", "time_ms")
 
-    def __init__(self, entry: Entry, tick: int) -> None:
+    def __init__(self, entry: CommittedEntry, tick: int) -> None:
         self.index, self.data, self.joined = entry.index, entry.data, entry.joined
         self.level = self.stamp = self.seed = self.time_ms = 0
-        self.tick, self.commands = -1, list[Command]()
+        self.tick, self.commands = -1, list[EncodedCommand]()
         if entry.data:
             self.level, _, _, self.stamp, self.seed = ENTRY.unpack_from(entry.data)
-            self.tick, self.commands = tick, records.commands(entry.data, ENTRY.size)
-            timed = self.commands and self.commands[0].id == Id.TIME
+            self.tick, self.commands = tick, records.parse_commands(entry.data, ENTRY.size)
+            timed = self.commands and self.commands[0].id == InternalCommandId.TIME
             self.time_ms = int(self.argv(0)[1]) if timed else self.stamp >> 16
 
     def argv(self, number: int) -> list[bytes]:
-        return records.arguments(self.data, self.commands[number].begin)
+        return records.parse_arguments(self.data, self.commands[number].begin)
 
 
-class _Log:
-    """What has arrived of one group's log."""
+class _GroupQueue:
+    """The fetched entries of one group that are not merged yet."""
 
     def __init__(self, first: int, stop: int, index: int) -> None:
         self.first, self.stop, self.received = first, stop, index
-        self.queue = deque[_Queued]()
+        self.queue = deque[_QueuedEntry]()
 
 
-class Merge:
-    """Takes entries and closed indexes, and gives units. It changes the bookmark in place."""
+class LogMerger:
+    """Merges the groups' log entries into a sequence of whole transactions, and updates the bookmark in place."""
 
-    def __init__(self, mark: Bookmark) -> None:
+    def __init__(self, mark: MergeBookmark) -> None:
         self.mark = mark
         self.queued_bytes = 0
         self.flushes = 0  # how often a command emptied a database
-        self._logs = {number: _Log(at.first, at.stop, at.index) for number, at in mark.groups.items()}
-        self._closed: dict[int, deque[Closed]] = {}  # that are not reached yet
-        self._reached: dict[int, Closed] = {}
-        self._slices: dict[tuple[int, Tx], deque[tuple[_Queued, int]]] = {}  # that are not passed yet
-        self._lacks: int | None = None  # a vShard whose slice everything waits for
+        self._logs = {number: _GroupQueue(at.first, at.stop, at.index) for number, at in mark.groups.items()}
+        self._closed: dict[
+            int, deque[LeaderPosition]
+        ] = {}  # by group: leader positions that the merge has not reached yet
+        self._reached: dict[int, LeaderPosition] = {}
+        # Queued transaction parts, by vShard and transaction.
+        self._slices: dict[tuple[int, Tx], deque[tuple[_QueuedEntry, int]]] = {}
+        self._lacks: int | None = None  # a vShard whose missing part of a transaction blocks the merge
         self._out = list[Record]()
 
-    # ---- what comes in ----
+    # ---- input ----
 
-    def wanted(self, bytes_max: int) -> dict[int, int]:
-        """The last index that has arrived, of each group that should be fetched."""
+    def groups_to_fetch(self, bytes_max: int) -> dict[int, int]:
+        """Returns the last received index of each group for which more entries should be fetched."""
         return {
             number: log.received
             for number, log in self._logs.items()
@@ -138,26 +156,26 @@ class Merge:
             or (self._lacks is not None and log.first <= self._lacks < log.stop)
         }
 
-    def add(self, group: int, entries: list[Entry], tick: int) -> None:
-        """Takes the entries that continue what has arrived, and ignores the others."""
+    def add(self, group: int, entries: list[CommittedEntry], tick: int) -> None:
+        """Queues the entries that continue the group's received log, and ignores the others."""
         log = self._logs.get(group)
         for entry in entries:
             if log is None or entry.index != log.received + 1:
                 continue
-            queued = _Queued(entry, tick)
+            queued = _QueuedEntry(entry, tick)
             log.queue.append(queued)
             log.received += 1
             self.queued_bytes += len(entry.data) + ENTRY_COST
             for number, command in enumerate(queued.commands):
-                if command.id == Id.SLICE:
-                    key = command.vshard, _tx(queued.argv(number))
+                if command.id == InternalCommandId.SLICE:
+                    key = command.vshard, _parse_transaction_id(queued.argv(number))
                     self._slices.setdefault(key, deque()).append((queued, number))
-                elif command.id == Id.SPLIT:
-                    child, first = _split(queued.argv(number))
+                elif command.id == InternalCommandId.SPLIT:
+                    child, first = _parse_split(queued.argv(number))
                     if log.first < first < log.stop and child not in self._logs:
-                        self._logs[child], log.stop = _Log(first, log.stop, entry.index), first
+                        self._logs[child], log.stop = _GroupQueue(first, log.stop, entry.index), first
 
-    def close(self, group: int, closed: Closed) -> None:
+    def add_leader_position(self, group: int, closed: LeaderPosition) -> None:
         marks = self._closed.setdefault(group, deque())
         if marks and marks[-1].tick >= closed.tick:
             return
@@ -165,53 +183,52 @@ class Merge:
             marks.pop()
         marks.append(closed)
 
-    # ---- what it knows ----
+    # ---- progress ----
 
-    def complete(self) -> Closed | None:
-        """The newest request before which all acknowledged writes have been emitted."""
-        marks = [self._reach(number) for number in self.mark.groups]
+    def complete_until(self) -> LeaderPosition | None:
+        """Returns the newest fetch request before which all acknowledged writes have been emitted."""
+        marks = [self._reached_leader_position(number) for number in self.mark.groups]
         known = [mark for mark in marks if mark is not None]
         if len(known) < len(marks):
             return None
         return min(known)._replace(time_ms=min(mark.time_ms for mark in known))
 
     def positions(self) -> list[int]:
-        """By vShard, the last entry that is passed."""
-        return positions_of(self.mark)
+        """Returns the index of each vShard's last merged entry."""
+        return merged_index_by_vshard(self.mark)
 
-    def received(self) -> list[int]:
-        """By vShard, the last entry that has arrived."""
+    def received_indexes(self) -> list[int]:
+        """Returns the index of each vShard's last fetched entry."""
         found = [0] * VSHARDS
         for log in self._logs.values():
             found[log.first : log.stop] = [log.received] * (log.stop - log.first)
         return found
 
-    def _reach(self, group: int) -> Closed | None:
+    def _reached_leader_position(self, group: int) -> LeaderPosition | None:
         marks, index = self._closed.get(group), self.mark.groups[group].index
         while marks and marks[0].last <= index:
             closed = marks.popleft()
             self._reached[group] = max(closed, self._reached.get(group, closed))
         return self._reached.get(group)
 
-    def _closed_tick(self, group: int) -> int:
-        reached = self._reach(group)
+    def _caught_up_tick(self, group: int) -> int:
+        reached = self._reached_leader_position(group)
         return 0 if reached is None else reached.tick
 
-    # ---- what goes out ----
+    # ---- output ----
 
-    def units(self) -> Iterator[Unit]:
-        """The units that can go now. The bookmark is valid whenever one is yielded, and at the end."""
+    def ready_transactions(self) -> Iterator[AtomicWrites]:
+        """Yields the transactions that are ready. The bookmark is valid at each yield, and at the end."""
         self._lacks = None
         while not self.mark.ended_for and self._lacks is None:
-            if not (yield from self._sweep()):
+            if not (yield from self._merge_in_time_order()):
                 break
-        self._forget_orders()
-        self._look_at_copy()
+        self._drop_finished_commit_records()
+        self._check_copy_consistent()
 
-    def _sweep(self) -> Generator[Unit, None, bool]:
-        """Passes entries, the earliest first. Returns True if it has to begin again, because the groups have changed.
-
-        An entry waits until every group that offers none was closed after the entry arrived. Otherwise it could
+    def _merge_in_time_order(self) -> Generator[AtomicWrites, None, bool]:
+        """Merges entries in time order. Returns True if a split changed the groups, so that it must run again. An entry
+        waits until each idle group's leader has confirmed its position after the entry arrived. Otherwise it could
         overtake a write that was acknowledged before it began."""
         groups, heads, waiting, horizon = len(self.mark.groups), list[tuple[int, int, int]](), list[int](), NEVER
         offered = list(self.mark.groups)
@@ -220,33 +237,33 @@ class Merge:
                 if queue := self._logs[number].queue:
                     heapq.heappush(heads, (queue[0].time_ms, number, queue[0].index))
                 else:
-                    horizon = min(horizon, self._closed_tick(number))
+                    horizon = min(horizon, self._caught_up_tick(number))
             if not heads:
                 return False
             time_ms, number, index = heapq.heappop(heads)
             offered = []
             if self.mark.groups[number].index >= index:
-                continue  # it went with an entry that it is joined to
-            parts = self._parts(number)
+                continue  # the entry was already merged with another part of its transaction
+            parts = self._groups_merged_together(number)
             if parts and any(self._logs[part].queue[0].tick >= horizon for part in parts):
-                horizon = min(horizon, self._closed_tick(number))
+                horizon = min(horizon, self._caught_up_tick(number))
                 continue
-            before = self._progress(parts)
-            passed = [part for part in parts if self._pass(part)]
-            if self._progress(parts) != before:
+            before = self._group_positions(parts)
+            passed = [part for part in parts if self._merge_next_entry(part)]
+            if self._group_positions(parts) != before:
                 offered, waiting = [*passed, *waiting], []
             if number not in passed:
                 waiting.append(number)
             if self._out:
-                unit, self._out = Unit(time_ms, self._out), []
+                unit, self._out = AtomicWrites(time_ms, self._out), []
                 yield unit
         return len(self.mark.groups) != groups
 
-    def _progress(self, groups: list[int]) -> list[tuple[int, int]]:
+    def _group_positions(self, groups: list[int]) -> list[tuple[int, int]]:
         return [(self.mark.groups[number].index, self.mark.groups[number].done) for number in groups]
 
-    def _parts(self, group: int) -> list[int]:
-        """The groups whose next entries form one unit with this group's. Empty: one of them is not next yet."""
+    def _groups_merged_together(self, group: int) -> list[int]:
+        """Returns the groups whose next entries must be emitted with this group's, or none if one is not ready."""
         parts, at = [group], self.mark.groups[group]
         for number, index in self._logs[group].queue[0].joined if not at.done else ():
             other = self.mark.groups.get(number)
@@ -256,8 +273,8 @@ class Merge:
                 parts.append(number)
         return parts
 
-    def _pass(self, group: int) -> bool:
-        """Passes the commands of the group's next entry. False: it stops at a slice that has to wait."""
+    def _merge_next_entry(self, group: int) -> bool:
+        """Merges the group's next entry. Returns False if it stops at a transaction that is still incomplete."""
         at, log, mark = self.mark.groups[group], self._logs[group], self.mark
         entry, out, pack = log.queue[0], self._out, RECORD.pack
         data, index, plain = entry.data, entry.index, not mark.copied and not mark.fenced
@@ -267,7 +284,7 @@ class Merge:
             if plain and kind not in SPECIAL and vshard != WHOLE_GROUP:
                 head = pack(RECORD.size + end - begin, index, stamp, time_ms, seed, number, level)
                 out.append((vshard, head + data[begin:end]))
-            elif not self._pass_command(at, entry, number):
+            elif not self._merge_command(at, entry, number):
                 at.done = number
                 return False
         at.index, at.done = index, 0
@@ -275,61 +292,67 @@ class Merge:
         self.queued_bytes -= len(data) + ENTRY_COST
         return True
 
-    def _is_new(self, vshard: int, index: int) -> bool:
-        """False: the vShard's copy holds this entry already."""
+    def _is_newer_than_copy(self, vshard: int, index: int) -> bool:
+        """Whether the entry is newer than the full copy of the vShard."""
         return not self.mark.copied or index > self.mark.copied[vshard]
 
-    def _pass_command(self, at: Cursor, entry: _Queued, number: int) -> bool:
+    def _merge_command(self, at: GroupLogCursor, entry: _QueuedEntry, number: int) -> bool:
         kind, vshard, begin, end = entry.commands[number]
-        if kind == Id.SLICE:
-            return self._pass_slice(entry, number)
-        if kind == Id.SPLIT:
-            self._pass_split(at, entry.index, *_split(entry.argv(number)))
-        elif kind == Id.ORDER and self._is_new(vshard, entry.index):
+        if kind == InternalCommandId.SLICE:
+            return self._merge_transaction_part(entry, number)
+        if kind == InternalCommandId.SPLIT:
+            self._merge_split(at, entry.index, *_parse_split(entry.argv(number)))
+        elif kind == InternalCommandId.ORDER and self._is_newer_than_copy(vshard, entry.index):
             argv = entry.argv(number)
-            self.mark.commit_records[_tx(argv)] = vshards_of_commit_record(argv[2])
+            self.mark.commit_records[_parse_transaction_id(argv)] = vshards_of_commit_record(argv[2])
         elif kind not in SPECIAL or kind in FLUSHES:
             self.flushes += kind in FLUSHES
             head = RECORD.pack(
                 RECORD.size + end - begin, entry.index, entry.stamp, entry.time_ms, entry.seed, number, entry.level
             )
             for one in range(at.first, at.stop) if vshard == WHOLE_GROUP else (vshard,):
-                if self._is_new(one, entry.index) and one not in self.mark.fenced:
-                    self._out.append((one, head + records.moved(entry.data[begin:end], one)))
-        elif kind in (Id.CLAIM, Id.STATE_SET) and self._is_new(vshard, entry.index) and vshard not in self.mark.fenced:
-            (self._pass_lock if kind == Id.CLAIM else self._pass_document)(vshard, entry, entry.argv(number))
+                if self._is_newer_than_copy(one, entry.index) and one not in self.mark.fenced:
+                    self._out.append((one, head + records.replace_command_vshard(entry.data[begin:end], one)))
+        elif (
+            kind in (InternalCommandId.CLAIM, InternalCommandId.STATE_SET)
+            and self._is_newer_than_copy(vshard, entry.index)
+            and vshard not in self.mark.fenced
+        ):
+            (self._record_transaction_lock if kind == InternalCommandId.CLAIM else self._merge_document)(
+                vshard, entry, entry.argv(number)
+            )
         return True
 
-    def _pass_split(self, parent: Cursor, index: int, child: int, first: int) -> None:
+    def _merge_split(self, parent: GroupLogCursor, index: int, child: int, first: int) -> None:
         if parent.first < first < parent.stop and child not in self.mark.groups:
             number = next(number for number, at in self.mark.groups.items() if at is parent)
-            if (reached := self._reach(number)) is not None:
+            if (reached := self._reached_leader_position(number)) is not None:
                 self._reached[child] = reached
-            self.mark.groups[child], parent.stop = Cursor(first, parent.stop, index), first
+            self.mark.groups[child], parent.stop = GroupLogCursor(first, parent.stop, index), first
 
-    def _pass_lock(self, vshard: int, entry: _Queued, argv: list[bytes]) -> None:
-        """As cmd_nd_lock of csrc/commands/cmd_txn_records.c."""
+    def _record_transaction_lock(self, vshard: int, entry: _QueuedEntry, argv: list[bytes]) -> None:
+        """Records a transaction's lock, by the same rules as cmd_nd_lock in csrc/commands/cmd_txn_records.c."""
         lock = self.mark.locks.get(vshard)
-        if lock is None or (not lock.time_ms and lock.last < _tx(argv)):
-            self.mark.locks[vshard] = Lock(_tx(argv), entry.time_ms)
+        if lock is None or (not lock.time_ms and lock.last < _parse_transaction_id(argv)):
+            self.mark.locks[vshard] = VShardLock(_parse_transaction_id(argv), entry.time_ms)
 
-    def _pass_document(self, _: int, entry: _Queued, argv: list[bytes]) -> None:
+    def _merge_document(self, _: int, entry: _QueuedEntry, argv: list[bytes]) -> None:
         number, version = int(argv[1]), int(argv[2])
         if number in records.DATA_DOCUMENTS and self.mark.versions.get(number, 0) == version:
             self.mark.versions[number] = version + 1
-            self._out.append(records.document_record(number, argv[3], entry.index))
+            self._out.append(records.replace_document_record(number, argv[3], entry.index))
 
     # ---- transactions ----
 
-    def _pass_slice(self, entry: _Queued, number: int) -> bool:
+    def _merge_transaction_part(self, entry: _QueuedEntry, number: int) -> bool:
         vshard, argv = entry.commands[number].vshard, entry.argv(number)
-        tx, lock = _tx(argv), self.mark.locks.get(vshard)
-        fence = _fence(argv[2])
-        if not self._is_new(vshard, entry.index):
+        tx, lock = _parse_transaction_id(argv), self.mark.locks.get(vshard)
+        fence = _parse_fence_command(argv[2])
+        if not self._is_newer_than_copy(vshard, entry.index):
             lock = None
         elif vshard in self.mark.fenced and fence is not None and fence[1] == b"open":
             self.mark.fenced.remove(vshard)
-            self.mark.locks[vshard] = Lock(tx)
+            self.mark.locks[vshard] = VShardLock(tx)
         if lock is not None and lock.time_ms and lock.last == tx:
             if fence is not None and fence[1] == b"close":
                 self.mark.fenced.add(vshard)
@@ -344,7 +367,8 @@ class Merge:
         return True
 
     def _emit_transaction(self, tx: Tx) -> bool:
-        """Emits all slices of the transaction. False: its commit record, a lock or a slice has yet to come."""
+        """Emits the transaction's writes to all vShards. Returns False if its commit record, a lock or a part is
+        missing."""
         vshards, locks = self.mark.commit_records.get(tx), self.mark.locks
         if vshards is None or not all(vshard in locks and locks[vshard].last >= tx for vshard in vshards):
             return False
@@ -353,44 +377,57 @@ class Merge:
             lock = locks[vshard]
             if lock.last == tx and lock.time_ms:
                 slices = self._slices.get((vshard, tx), ())
-                first = next((one for one in slices if self._is_new(vshard, one[0].index)), None)
+                first = next((one for one in slices if self._is_newer_than_copy(vshard, one[0].index)), None)
                 if first is None:
                     self._lacks = vshard
                     return False
+                if not self._has_all_value_chunks(vshard, *first):
+                    return False
                 found.append((vshard, lock, *first))
         for vshard, lock, entry, number in found:
-            self._emit_slice(vshard, lock.time_ms, entry, number)
+            self._emit_transaction_part(vshard, lock.time_ms, entry, number)
             lock.early = True
         del self.mark.commit_records[tx]
         return True
 
-    def _emit_slice(self, vshard: int, time_ms: int, entry: _Queued, number: int) -> None:
-        """As run_commands of csrc/groups/txn/locks.c."""
-        data, seed = entry.argv(number)[2], records.command_seed(entry.seed, number)
-        for inner, (kind, _, begin, end) in enumerate(records.commands(data)):
-            if kind == Id.TIME:
-                time_ms = int(records.arguments(data, begin)[1])
+    def _has_all_value_chunks(self, vshard: int, entry: _QueuedEntry, number: int) -> bool:
+        """Whether all chunks of the large values that the transaction installs are merged. They may follow its lock."""
+        data = entry.argv(number)[2]
+        for kind, _, begin, _ in records.parse_commands(data):
+            if kind == records.INSTALL:
+                staged = int.from_bytes(records.parse_arguments(data, begin)[3][:8], "little")
+                if self.positions()[vshard] < staged < entry.index:
+                    return False
+        return True
+
+    def _emit_transaction_part(self, vshard: int, time_ms: int, entry: _QueuedEntry, number: int) -> None:
+        """Emits a transaction's commands for one vShard, with the times and seeds that csrc/groups/txn/locks.c uses."""
+        data, seed = entry.argv(number)[2], records.command_random_seed(entry.seed, number)
+        for inner, (kind, _, begin, end) in enumerate(records.parse_commands(data)):
+            if kind == InternalCommandId.TIME:
+                time_ms = int(records.parse_arguments(data, begin)[1])
             elif kind not in SPECIAL or kind in FLUSHES:
                 self.flushes += kind in FLUSHES
                 size = RECORD.size + end - begin
                 head = RECORD.pack(size, entry.index, entry.stamp, time_ms, seed, IN_SLICE | inner, entry.level)
                 self._out.append((vshard, head + data[begin:end]))
 
-    def _forget_orders(self) -> None:
+    def _drop_finished_commit_records(self) -> None:
         """Forgets transactions that emit nothing: they were revoked, or the copy holds them."""
         locks = self.mark.locks
 
-        def is_over(tx: Tx, lock: Lock | None) -> bool:
+        def is_over(tx: Tx, lock: VShardLock | None) -> bool:
             return lock is not None and (lock.last > tx or (lock.last == tx and not lock.time_ms))
 
         for tx, vshards in list(self.mark.commit_records.items()):
             if all(is_over(tx, locks.get(vshard)) for vshard in vshards):
                 del self.mark.commit_records[tx]
 
-    def _look_at_copy(self) -> None:
-        """A transaction may be in the copy of some vShards only. Its locks precede `ready_at` in all the others."""
+    def _check_copy_consistent(self) -> None:
+        """Sets `ready` once the full copy is consistent. The copy may hold a transaction in only some vShards, so the
+        merge must reach `ready_at` and finish the transactions that hold locks there."""
         mark = self.mark
-        if mark.ready or not mark.ready_at or not has_passed(self.positions(), mark.ready_at):
+        if mark.ready or not mark.ready_at or not has_reached_indexes(self.positions(), mark.ready_at):
             return
         held = {(vshard, lock.last) for vshard, lock in mark.locks.items() if lock.time_ms and not lock.early}
         mark.held = sorted(held if mark.held is None else held.intersection(mark.held))
@@ -398,20 +435,20 @@ class Merge:
             mark.ready, mark.copied, mark.ready_at, mark.held = True, [], [], None
 
 
-def positions_of(mark: Bookmark) -> list[int]:
-    """By vShard, the last entry that is passed."""
+def merged_index_by_vshard(mark: MergeBookmark) -> list[int]:
+    """Returns the index of each vShard's last merged entry."""
     found = [0] * VSHARDS
     for at in mark.groups.values():
         found[at.first : at.stop] = [at.index] * (at.stop - at.first)
     return found
 
 
-def has_passed(positions: list[int], indexes: list[int]) -> bool:
+def has_reached_indexes(positions: list[int], indexes: list[int]) -> bool:
     return all(position >= index for position, index in zip(positions, indexes, strict=True))
 
 
 def vshards_of_commit_record(order: bytes) -> list[int]:
-    """The participants in the bytes that write_commit_record of csrc/groups/txn/coordinator.c logs."""
+    """Returns the participating vShards of a commit record, as csrc/groups/txn/coordinator.c encodes it."""
     found, at = [], 0
     while at < len(order):
         vshard, _, size = records.COMMAND.unpack_from(order, at)
@@ -420,19 +457,19 @@ def vshards_of_commit_record(order: bytes) -> list[int]:
     return found
 
 
-def _tx(argv: list[bytes]) -> Tx:
+def _parse_transaction_id(argv: list[bytes]) -> Tx:
     epoch, count = TX.unpack(argv[1])
     return epoch, count
 
 
-def _split(argv: list[bytes]) -> tuple[int, int]:
-    """The child, and its first vShard."""
+def _parse_split(argv: list[bytes]) -> tuple[int, int]:
+    """Returns the new group of a split command, and that group's first vShard."""
     return int.from_bytes(argv[1][:2], "little"), int.from_bytes(argv[1][2:], "little")
 
 
-def _fence(commands: bytes) -> tuple[int, bytes] | None:
-    """The token and the action of a slice that changes the fence."""
-    if int.from_bytes(commands[:2], "little") != Id.FENCE:
+def _parse_fence_command(commands: bytes) -> tuple[int, bytes] | None:
+    """Returns (token, action) if the commands begin with nd.fence, and otherwise None."""
+    if int.from_bytes(commands[:2], "little") != InternalCommandId.FENCE:
         return None
-    _, token, how = records.arguments(commands, 0)
+    _, token, how = records.parse_arguments(commands, 0)
     return int.from_bytes(token, "little"), how

@@ -9,28 +9,28 @@ from __future__ import annotations
 from msgspec import Struct
 
 
-class Witness(Struct, frozen=True, array_like=True):
-    """The committed entries after `anchor`, up to `index`, have no commands. The entry at `anchor` has commands and
-    this fingerprint. With fingerprint 0 nothing is known about that entry."""
+class LogFingerprint(Struct, frozen=True, array_like=True):
+    """A fingerprint of a log up to `index`. `anchor` is the last entry with commands, and `fingerprint` identifies that
+    entry, or is 0 if the entry is unknown."""
 
     index: int
     anchor: int
     fingerprint: int
 
 
-def contradict(one: Witness, other: Witness) -> bool:
+def are_from_different_logs(one: LogFingerprint, other: LogFingerprint) -> bool:
     """Whether two witnesses of the same index come from different logs."""
     if one.anchor == other.anchor:
         return bool(one.fingerprint and other.fingerprint and one.fingerprint != other.fingerprint)
     return bool((one if one.anchor > other.anchor else other).fingerprint)
 
 
-def advanced(known: Witness | None, heard: Witness) -> Witness:
-    """The witness to keep of two from the same log. A node may have deleted the entry that the older one names."""
+def merge_log_fingerprints(known: LogFingerprint | None, heard: LogFingerprint) -> LogFingerprint:
+    """Combines two fingerprints of one log into the newest, keeping the known anchor if the node has deleted it."""
     if known is None:
         return heard
     if heard.index <= known.index:
         return known
     if not heard.fingerprint and heard.anchor <= known.index:
-        return Witness(heard.index, known.anchor, known.fingerprint)
+        return LogFingerprint(heard.index, known.anchor, known.fingerprint)
     return heard

@@ -12,14 +12,21 @@ from itertools import chain
 from typing import Protocol
 
 from nodedb_node.host.datadir import make_dirs
+from nodedb_node.membership import levels
 from nodedb_node.multiraft.snapshot.messages import Manifest
-from nodedb_node.multiraft.snapshot.spools import Incoming, Spool, clear
+from nodedb_node.multiraft.snapshot.spools import (
+    MAGIC,
+    MAGIC_BYTES_DIGEST,
+    IncomingSnapshotFile,
+    OutgoingSnapshotFile,
+    clear_group,
+)
 from nodedb_node.native.store import Store
 
 SPOOL, INCOMING = "cut-", "in-"
 
 
-class Splits(Protocol):
+class GroupSplits(Protocol):
     """The interface through which snapshots learn of group splits (multiraft/children.py)."""
 
     @property
@@ -39,29 +46,32 @@ class SnapshotFiles:
     ) -> None:
         """floor_bytes: free disk space that snapshots must leave for the write-ahead log."""
         self._path, self._store, self._vshards_of, self._floor_bytes = path, store, vshards_of, floor_bytes
-        self.splits: Splits | None = None
+        self.splits: GroupSplits | None = None
+        self.level = 0
         make_dirs(path)
-        self._spools: dict[tuple[int, int, bytes], Spool] = {}
-        self._incoming: dict[int, Incoming] = {}
+        self._spools: dict[tuple[int, int, bytes], OutgoingSnapshotFile] = {}
+        self._incoming: dict[int, IncomingSnapshotFile] = {}
         self._made: dict[int, Manifest] = {}
+        self._empty: set[int] = set()  # groups that had no stored rows when their incoming snapshot began
         self._number = 0
         self._waiting = False  # making a snapshot has to wait for a checkpoint
         for name in os.listdir(path):
             if name.startswith(SPOOL):
                 os.unlink(os.path.join(path, name))
 
-    def cut(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
+    def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
         self._waiting = True
         try:
-            while self._store.group(group).applied_index < max(index, 1) or not self._is_settled():
+            while self._store.group(group).applied_index < max(index, 1) or not self._are_splits_checkpointed():
                 yield
         finally:
             self._waiting = False
         self._number += 1
-        spool = Spool(os.path.join(self._path, f"{SPOOL}{group}-{self._number}"), self._floor_bytes)
-        yield from spool.build(self._store, group, list(self._vshards_of(group)), chunk_bytes)
+        spool = OutgoingSnapshotFile(os.path.join(self._path, f"{SPOOL}{group}-{self._number}"), self._floor_bytes)
+        magic = MAGIC if self.level >= levels.SNAPSHOT_CHECKSUMS else MAGIC_BYTES_DIGEST
+        yield from spool.build(self._store, group, list(self._vshards_of(group)), chunk_bytes, magic)
         assert spool.manifest is not None
-        key = _key(spool.manifest)
+        key = _snapshot_file_key(spool.manifest)
         if key in self._spools:
             self._spools[key].close()
         self._spools[key] = spool
@@ -70,22 +80,22 @@ class SnapshotFiles:
     def wants_checkpoint(self) -> bool:
         return self._waiting
 
-    def waits(self) -> bool:
+    def is_blocked(self) -> bool:
         if (writer := self._store.writer) is not None and writer.awaited and writer.running:
             return True
-        return self._waiting or not self._is_settled() or not self._store.wants_checkpoint(True)
+        return self._waiting or not self._are_splits_checkpointed() or not self._store.wants_checkpoint(True)
 
-    def made(self, group: int) -> Manifest:
+    def take_built_manifest(self, group: int) -> Manifest:
         return self._made.pop(group)
 
     def read(self, manifest: Manifest, number: int) -> bytes:
-        spool = self._spools.get(_key(manifest))
+        spool = self._spools.get(_snapshot_file_key(manifest))
         if spool is None:
             raise OSError(errno.ENOENT, "no such cut", self._path)
         return spool.read(number)
 
     def release(self, manifest: Manifest) -> None:
-        spool = self._spools.pop(_key(manifest), None)
+        spool = self._spools.pop(_snapshot_file_key(manifest), None)
         if spool is not None:
             spool.close()
 
@@ -94,29 +104,44 @@ class SnapshotFiles:
         if before is not None:
             before.close(remove=True)
         name = os.path.join(self._path, f"{INCOMING}{manifest.group}")
-        self._incoming[manifest.group] = Incoming.create(name, manifest, self._floor_bytes)
+        self._incoming[manifest.group] = IncomingSnapshotFile.create(name, manifest, self._floor_bytes)
+        (self._empty.discard if self._store.group(manifest.group).applied_index else self._empty.add)(manifest.group)
 
     def write(self, manifest: Manifest, number: int, data: bytes) -> None:
-        self._known(manifest).write(number, data)
+        self._find_incoming(manifest).write(number, data)
+
+    def stage(self) -> bool:
+        """Stages only the oldest incoming snapshot, to bound the memory, and only for a replica without rows, which
+        needs no more disk space for it."""
+        group = next(iter(self._incoming), None)
+        if group is None or group not in self._empty or not self._are_splits_checkpointed():
+            return False
+        return self._incoming[group].stage(self._store, self._vshards_to_install(group))
+
+    def _vshards_to_install(self, group: int) -> Sequence[int] | None:
+        return None if self.splits is None else self._vshards_of(group)
 
     def install(self, manifest: Manifest, state: bytes) -> Iterator[None]:
-        incoming = self._known(manifest)
+        incoming = self._find_incoming(manifest)
         while self.splits is not None and not self.splits.fit(manifest.group, incoming.vshards()):
             yield
-        wanted = None if self.splits is None else self._vshards_of(manifest.group)
-        yield from self._while_settled(incoming.install(self._store, state, wanted))
+        wanted = self._vshards_to_install(manifest.group)
+        yield from self._pause_during_splits(incoming.install(self._store, state, wanted))
 
     def clear(self, group: int) -> Iterator[None]:
-        return self._while_settled(clear(self._store, group, self._vshards_of(group)))
+        return self._pause_during_splits(clear_group(self._store, group, self._vshards_of(group)))
 
-    def _is_settled(self) -> bool:
+    def _are_splits_checkpointed(self) -> bool:
         return self.splits is None or self.splits.settled
 
-    def _while_settled(self, steps: Iterator[None]) -> Iterator[None]:
+    def _pause_during_splits(self, steps: Iterator[None]) -> Iterator[None]:
         """Runs `steps`, but pauses whenever a group split has been applied and no checkpoint includes it yet."""
+        while (writer := self._store.writer) is not None and writer.running:  # it writes rows for stage()
+            writer.awaited = True
+            yield
         for _ in chain([None], steps):
             yield
-            while not self._is_settled():
+            while not self._are_splits_checkpointed():
                 yield
 
     def discard(self, manifest: Manifest) -> None:
@@ -125,10 +150,12 @@ class SnapshotFiles:
             del self._incoming[manifest.group]
             known.close(remove=True)
 
-    def found(self) -> list[tuple[Manifest, int]]:
+    def find_partial_snapshots(self) -> list[tuple[Manifest, int]]:
         rows = []
         for name in sorted(os.listdir(self._path)):
-            restored = Incoming.restore(os.path.join(self._path, name)) if name.startswith(INCOMING) else None
+            restored = (
+                IncomingSnapshotFile.restore(os.path.join(self._path, name)) if name.startswith(INCOMING) else None
+            )
             if restored is not None:
                 incoming, chunks = restored
                 self._incoming[incoming.manifest.group] = incoming
@@ -143,12 +170,12 @@ class SnapshotFiles:
             incoming.close(remove=False)
         self._spools, self._incoming = {}, {}
 
-    def _known(self, manifest: Manifest) -> Incoming:
+    def _find_incoming(self, manifest: Manifest) -> IncomingSnapshotFile:
         incoming = self._incoming.get(manifest.group)
         if incoming is None or incoming.manifest != manifest:
             raise OSError(errno.ENOENT, "no such snapshot", self._path)
         return incoming
 
 
-def _key(manifest: Manifest) -> tuple[int, int, bytes]:
+def _snapshot_file_key(manifest: Manifest) -> tuple[int, int, bytes]:
     return manifest.group, manifest.index, manifest.digest

@@ -42,7 +42,7 @@ class SnapshotLimits(NamedTuple):
         assert self.idle_us > self.patience_us, "a partial outlives its sender's patience"
 
 
-def share(node_bytes_per_s: int, sending: Sequence[int], worker: int) -> int:
+def worker_bandwidth_share(node_bytes_per_s: int, sending: Sequence[int], worker: int) -> int:
     """Returns one worker's share of the node's snapshot bandwidth, which is divided equally among the workers that are
     sending. `sending` has each worker's number of transfers. `worker` always counts, as it may be about to send."""
     others = sum(count > 0 for number, count in enumerate(sending) if number != worker)

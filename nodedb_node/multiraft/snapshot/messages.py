@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from nodedb_node.native import kernels
 
-DIGEST_BYTES = 32  # BLAKE2b of all bytes, in order
+DIGEST_BYTES = 32  # size of the BLAKE2b digest that identifies the data (spools.py)
 
 
 class Manifest(Struct, frozen=True, gc=False, array_like=True):
@@ -36,7 +36,7 @@ class Manifest(Struct, frozen=True, gc=False, array_like=True):
         return min(self.chunk_bytes, self.size_bytes - number * self.chunk_bytes)
 
 
-class Reason(IntEnum):
+class RefusalReason(IntEnum):
     """Why a receiver refuses, or a transfer ended without an install."""
 
     STALE_TERM = 1  # the sender is no longer the leader
@@ -97,7 +97,7 @@ class Refusal(Struct, frozen=True, gc=False, array_like=True, tag=6):
     group: int
     term: int  # the receiver's term; higher than the transfer's if the sender has been deposed
     transfer: int
-    reason: Reason
+    reason: RefusalReason
     retry_us: int = 0  # delay before a retry makes sense; 0 = no retry suggested
 
 
@@ -106,5 +106,5 @@ ToReceiver = Offer | Chunk
 ToSender = Accept | ChunkAck | Done | Refusal
 
 
-def chunk_of(group: int, term: int, transfer: int, number: int, data: bytes) -> Chunk:
+def make_checksummed_chunk(group: int, term: int, transfer: int, number: int, data: bytes) -> Chunk:
     return Chunk(group, term, transfer, number, kernels.crc32c(data), data)

@@ -1,8 +1,8 @@
 """Sends all outgoing snapshots of a process.
 
 A transfer is offered, and then sent in a window of chunks, starting where the receiver says. If it makes no progress it
-is offered again, which also finds where to resume after a lost connection. This module reads no files (it outputs Read,
-and the caller answers with chunk_read) and leaves Raft to the caller (it outputs Finished).
+is offered again, which also finds where to resume after a lost connection. This module reads no files (it outputs
+ReadChunk, and the caller answers with chunk_read) and leaves Raft to the caller (it outputs TransferFinished).
 
 Invariant: a chunk is sent only with the term in which its transfer started, and at most window_chunks chunks of a
 transfer are being read or unacknowledged.
@@ -22,19 +22,19 @@ from nodedb_node.multiraft.snapshot.messages import (
     Manifest,
     Message,
     Offer,
-    Reason,
     Refusal,
+    RefusalReason,
     ToSender,
-    chunk_of,
+    make_checksummed_chunk,
 )
 
 
-class Send(NamedTuple):
+class SendMessage(NamedTuple):
     peer: int
     message: Message
 
 
-class Read(NamedTuple):
+class ReadChunk(NamedTuple):
     """Read chunk `number` of the snapshot, and pass it to chunk_read."""
 
     transfer: int
@@ -42,19 +42,19 @@ class Read(NamedTuple):
     number: int
 
 
-class Finished(NamedTuple):
+class TransferFinished(NamedTuple):
     """A transfer has ended. If `reason` is None the peer has installed the snapshot; otherwise it needs another
     attempt, after at least retry_us."""
 
     transfer: int
     peer: int
     manifest: Manifest
-    reason: Reason | None
+    reason: RefusalReason | None
     term: int  # the receiver's term, if it refused; otherwise 0
     retry_us: int
 
 
-Output = Send | Read | Finished
+Output = SendMessage | ReadChunk | TransferFinished
 
 
 class _Transfer:
@@ -109,10 +109,10 @@ class SnapshotSender:
         number = self._number
         self._waiting.append(_Transfer(number, peer, replica, term, manifest))
         self._number += 1
-        self._admit(now_us)
+        self._start_queued_transfers(now_us)
         return number
 
-    def would_admit(self, peer: int, promised: Collection[int]) -> bool:
+    def has_free_slot(self, peer: int, promised: Collection[int]) -> bool:
         """Whether the concurrency limits would let a transfer to `peer` start now, counting one reserved slot for each
         peer in `promised`."""
         active = [row.peer for row in self._active.values()] + [*promised]
@@ -122,7 +122,7 @@ class SnapshotSender:
     def set_rate(self, rate_bytes_per_s: int) -> None:
         self._throttle.set_rate(rate_bytes_per_s)
 
-    def sending(self) -> int:
+    def count_sending(self) -> int:
         """Returns the number of transfers that were accepted and have chunks left."""
         return sum(row.next is not None and row.reached < row.manifest.chunks for row in self._active.values())
 
@@ -131,7 +131,7 @@ class SnapshotSender:
         transfer = self._active.get(number)
         return transfer.manifest if transfer else None
 
-    def of_group(self, group: int) -> list[tuple[NodeNumber, int]]:
+    def transfers_of_group(self, group: int) -> list[tuple[NodeNumber, int]]:
         """Returns (peer, term) for each active or queued transfer of the group."""
         rows = (*self._active.values(), *self._waiting)
         return [(NodeNumber(row.peer), row.term) for row in rows if row.manifest.group == group]
@@ -159,23 +159,23 @@ class SnapshotSender:
         """Ends the group's transfers to one peer or to all, for example after losing the leadership."""
         for transfer in (*self._active.values(), *self._waiting):
             if transfer.manifest.group == group and peer in (None, transfer.peer):
-                self._finish(transfer, Reason.STOPPED)
-        self._admit(now_us)
+                self._finish(transfer, RefusalReason.STOPPED)
+        self._start_queued_transfers(now_us)
 
     def peer_down(self, now_us: int, peer: int) -> None:
         """Ends the transfers to a disconnected peer, which frees their slots and snapshot files. After the peer
         reconnects, a new offer finds out how much it already has."""
         for transfer in (*self._active.values(), *self._waiting):
             if transfer.peer == peer:
-                self._finish(transfer, Reason.STOPPED)
-        self._admit(now_us)
+                self._finish(transfer, RefusalReason.STOPPED)
+        self._start_queued_transfers(now_us)
 
     def peer_up(self, now_us: int, peer: int) -> None:
         """Offers the peer's active transfers again on a new connection, as chunks in flight may have been lost."""
         for transfer in list(self._active.values()):
             if transfer.peer == peer:
                 transfer.offers = 0
-                self._offer(now_us, transfer)
+                self._send_offer(now_us, transfer)
 
     # ---- inputs ----
 
@@ -196,7 +196,7 @@ class SnapshotSender:
                 self._on_ack(now_us, transfer, message)
             case Done():
                 self._finish(transfer, None)
-                self._admit(now_us)
+                self._start_queued_transfers(now_us)
 
     def chunk_read(self, now_us: int, transfer: int, number: int, data: bytes) -> None:
         """Sends chunk `number` of the transfer, whose data the caller has read from disk as requested."""
@@ -204,14 +204,14 @@ class SnapshotSender:
         if row is None or number not in row.flight:
             return
         assert len(data) == row.manifest.chunk_length(number)
-        self._send(row, chunk_of(row.manifest.group, row.term, row.number, number, data))
+        self._send(row, make_checksummed_chunk(row.manifest.group, row.term, row.number, number, data))
 
     def read_failed(self, now_us: int, transfer: int) -> None:
         """Ends a transfer whose snapshot file is gone or damaged. The peer needs another snapshot."""
         row = self._active.get(transfer)
         if row is not None:
-            self._finish(row, Reason.STOPPED)
-            self._admit(now_us)
+            self._finish(row, RefusalReason.STOPPED)
+            self._start_queued_transfers(now_us)
 
     def tick(self, now_us: int) -> None:
         """Offers stalled transfers again, and resumes throttled ones."""
@@ -220,15 +220,15 @@ class SnapshotSender:
                 continue
             if transfer.offers >= self._limits.offers_max:
                 mark("snapshot-timed-out")
-                self._finish(transfer, Reason.TIMED_OUT)
+                self._finish(transfer, RefusalReason.TIMED_OUT)
             else:
-                self._offer(now_us, transfer)
-        self._admit(now_us)
+                self._send_offer(now_us, transfer)
+        self._start_queued_transfers(now_us)
         if self._throttled_until_us and now_us >= self._throttled_until_us:
             self._throttled_until_us = 0
             # Serve the transfer that has waited longest first, or a single transfer would use up the rate limit.
             for transfer in sorted(self._active.values(), key=lambda row: row.deadline_us):
-                self._fill(now_us, transfer)
+                self._fill_send_window(now_us, transfer)
 
     def next_deadline_us(self) -> int | None:
         if not self._active:
@@ -245,16 +245,16 @@ class SnapshotSender:
 
     # ---- transitions ----
 
-    def _admit(self, now_us: int) -> None:
+    def _start_queued_transfers(self, now_us: int) -> None:
         for transfer in list(self._waiting):
             if len(self._active) >= self._limits.outgoing_max:
                 return
             if sum(row.peer == transfer.peer for row in self._active.values()) < self._limits.per_peer_max:
                 self._waiting.remove(transfer)
                 self._active[transfer.number] = transfer
-                self._offer(now_us, transfer)
+                self._send_offer(now_us, transfer)
 
-    def _offer(self, now_us: int, transfer: _Transfer) -> None:
+    def _send_offer(self, now_us: int, transfer: _Transfer) -> None:
         transfer.next = None
         transfer.flight.clear()
         transfer.again.clear()
@@ -269,21 +269,21 @@ class SnapshotSender:
         if next_chunk:
             mark("snapshot-resumed")
         transfer.next = next_chunk
-        self._reach(now_us, transfer, next_chunk)
-        self._fill(now_us, transfer)
+        self._record_progress(now_us, transfer, next_chunk)
+        self._fill_send_window(now_us, transfer)
 
     def _on_ack(self, now_us: int, transfer: _Transfer, ack: ChunkAck) -> None:
         if transfer.next is None or not transfer.reached <= ack.next_chunk <= transfer.next:
             return
-        self._reach(now_us, transfer, ack.next_chunk)
+        self._record_progress(now_us, transfer, ack.next_chunk)
         transfer.flight = {number for number in transfer.flight if number >= ack.next_chunk}
         for number in ack.again:
             if number in transfer.flight:
                 transfer.flight.remove(number)
                 transfer.again.append(number)
-        self._fill(now_us, transfer)
+        self._fill_send_window(now_us, transfer)
 
-    def _reach(self, now_us: int, transfer: _Transfer, next_chunk: int) -> None:
+    def _record_progress(self, now_us: int, transfer: _Transfer, next_chunk: int) -> None:
         """Records the receiver's position, and resets the stall timer if it has advanced. A receiver that has all
         chunks is installing them, which also counts as progress; one that starts over does not."""
         if next_chunk > transfer.reached or next_chunk == transfer.manifest.chunks:
@@ -291,7 +291,7 @@ class SnapshotSender:
             transfer.deadline_us = now_us + self._limits.stall_us
         transfer.reached = next_chunk
 
-    def _fill(self, now_us: int, transfer: _Transfer) -> None:
+    def _fill_send_window(self, now_us: int, transfer: _Transfer) -> None:
         """Requests chunk reads as far as the send window and the rate limit allow."""
         while transfer.next is not None and len(transfer.flight) < self._limits.window_chunks:
             if not transfer.again and transfer.next >= transfer.manifest.chunks:
@@ -307,21 +307,23 @@ class SnapshotSender:
             else:
                 transfer.next += 1
             transfer.flight.add(number)
-            self._outputs.append(Read(transfer.number, transfer.manifest, number))
+            self._outputs.append(ReadChunk(transfer.number, transfer.manifest, number))
 
     def _on_refusal(self, now_us: int, transfer: _Transfer, refusal: Refusal) -> None:
-        if refusal.reason is Reason.UNKNOWN_TRANSFER and refusal.term == transfer.term:
+        if refusal.reason is RefusalReason.UNKNOWN_TRANSFER and refusal.term == transfer.term:
             mark("snapshot-unknown-transfer")
             if transfer.next is not None:  # the receiver restarted: offer again, unless an offer is outstanding
-                self._offer(now_us, transfer)
+                self._send_offer(now_us, transfer)
             return
         self._finish(transfer, refusal.reason, refusal.term, refusal.retry_us)
-        self._admit(now_us)
+        self._start_queued_transfers(now_us)
 
-    def _finish(self, transfer: _Transfer, reason: Reason | None, term: int = 0, retry_us: int = 0) -> None:
+    def _finish(self, transfer: _Transfer, reason: RefusalReason | None, term: int = 0, retry_us: int = 0) -> None:
         if self._active.pop(transfer.number, None) is None:
             self._waiting.remove(transfer)
-        self._outputs.append(Finished(transfer.number, transfer.peer, transfer.manifest, reason, term, retry_us))
+        self._outputs.append(
+            TransferFinished(transfer.number, transfer.peer, transfer.manifest, reason, term, retry_us)
+        )
 
     def _send(self, transfer: _Transfer, message: Message) -> None:
-        self._outputs.append(Send(transfer.peer, message))
+        self._outputs.append(SendMessage(transfer.peer, message))

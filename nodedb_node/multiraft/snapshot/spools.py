@@ -13,18 +13,18 @@ import errno
 import hashlib
 import os
 import struct
-from collections.abc import Container, Iterator, Sequence
-from typing import Any
+from collections.abc import Container, Generator, Iterable, Iterator, Sequence
 
 import msgspec
 
 from nodedb_node.multiraft.snapshot.messages import DIGEST_BYTES, Manifest
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
 from nodedb_node.native import kernels
-from nodedb_node.native.move import Cut, Installs, Seal, put_group
+from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary, write_group_header
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
 
-MAGIC = b"NDSNAP01"
+# The two formats differ only in the manifest's digest, which covers all bytes or only the checksum of each chunk.
+MAGIC_BYTES_DIGEST, MAGIC = b"NDSNAP01", b"NDSNAP02"
 # File header: magic, group, vShard count, last log index, its term, length of the Raft state that follows.
 HEAD = struct.Struct("<8sIIQQI4x")
 # Header of one vShard's data: vShard, applied index, row count, hash. Length-prefixed blocks of rows follow, ending
@@ -36,7 +36,25 @@ MANIFEST_BYTES = 64 * 1024  # space reserved for the manifest at the start of an
 STEP_BYTES = 256 * 1024
 
 
-class Spool:
+class _Digest:
+    """Computes a manifest's digest from the chunks, in order. The magic in the first chunk selects the format."""
+
+    def __init__(self) -> None:
+        self.chunks = 0  # number of chunks added
+        self._hash = hashlib.blake2b(digest_size=DIGEST_BYTES)
+        self._covers_bytes = False
+
+    def add_chunk(self, data: bytes, checksum: bytes) -> None:
+        if not self.chunks:
+            self._covers_bytes = not data.startswith(MAGIC)
+        self._hash.update(data if self._covers_bytes else checksum)
+        self.chunks += 1
+
+    def value(self) -> bytes:
+        return self._hash.digest()
+
+
+class OutgoingSnapshotFile:
     """The file of one group's outgoing snapshot, shared by any number of transfers. close() deletes the file."""
 
     def __init__(self, path: str, floor_bytes: int = 0) -> None:
@@ -44,7 +62,9 @@ class Spool:
         self._fd = -1
         self.manifest: Manifest | None = None
 
-    def build(self, store: Store, group: int, vshards: list[int], chunk_bytes: int) -> Iterator[None]:
+    def build(
+        self, store: Store, group: int, vshards: list[int], chunk_bytes: int, magic: bytes = MAGIC
+    ) -> Iterator[None]:
         """Writes the snapshot file in steps, and then sets `manifest`. Its configuration is left empty, for Raft to
         supply.
 
@@ -55,13 +75,13 @@ class Spool:
         header = store.group(group)
         fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-            size_bytes = 0
-            for piece in _stream(store, group, vshards, header):
-                _need_space(fd, len(piece), self._floor_bytes, self._path)
-                _write_all(fd, piece)
-                digest.update(piece)
-                size_bytes += len(piece)
+            digest, size_bytes = _Digest(), 0
+            for chunk in _split_into_chunks(_encode_snapshot(store, group, vshards, header, magic), chunk_bytes):
+                if chunk:
+                    _require_free_space(fd, len(chunk), self._floor_bytes, self._path)
+                    _pwrite_all(fd, chunk, size_bytes)
+                    digest.add_chunk(chunk, _checksum(chunk))
+                    size_bytes += len(chunk)
                 yield
         except BaseException:
             os.close(fd)
@@ -69,7 +89,7 @@ class Spool:
             raise
         self._fd = fd
         place = (group, header.applied_index, header.applied_term, b"")
-        self.manifest = Manifest(*place, size_bytes, chunk_bytes, digest.digest())
+        self.manifest = Manifest(*place, size_bytes, chunk_bytes, digest.value())
 
     def read(self, number: int) -> bytes:
         """Returns chunk `number`. Raises OSError if the disk fails."""
@@ -87,17 +107,18 @@ class Spool:
             self._fd = -1
 
 
-class Incoming:
+class IncomingSnapshotFile:
     """A snapshot that is being received. Chunks may be written in any order, each with its checksum."""
 
     def __init__(self, path: str, fd: int, manifest: Manifest) -> None:
-        """Not for direct use: call Incoming.create or Incoming.restore."""
+        """Not for direct use: call IncomingSnapshotFile.create or IncomingSnapshotFile.restore."""
         self._path, self._fd, self.manifest = path, fd, manifest
-        self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        self._digested = 0  # number of leading chunks included in the digest
+        self._digest = _Digest()
+        self._staging: _Installer | None = None
+        self._may_stage = True
 
     @classmethod
-    def create(cls, path: str, manifest: Manifest, floor_bytes: int = 0) -> "Incoming":
+    def create(cls, path: str, manifest: Manifest, floor_bytes: int = 0) -> "IncomingSnapshotFile":
         """Creates an empty file. Raises OSError, leaving no file, if it would take free space below floor_bytes."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         head = msgspec.msgpack.encode(manifest)
@@ -105,8 +126,8 @@ class Incoming:
             if len(head) > MANIFEST_BYTES - SLOT.size:
                 raise OSError(errno.EFBIG, "the group's configuration is too long for a manifest", path)
             size_bytes = MANIFEST_BYTES + manifest.size_bytes + manifest.chunks * SLOT.size
-            _need_space(fd, size_bytes, floor_bytes, path)
-            os.pwrite(fd, SLOT.pack(kernels.crc32c(head), len(head)) + head, 0)
+            _require_free_space(fd, size_bytes, floor_bytes, path)
+            os.pwrite(fd, _checksum(head) + head, 0)
             # Reserve the space now, so that a full disk is noticed before the transfer and not at its end.
             os.posix_fallocate(fd, 0, size_bytes)
         except OSError:
@@ -116,7 +137,7 @@ class Incoming:
         return cls(path, fd, manifest)
 
     @classmethod
-    def restore(cls, path: str) -> tuple["Incoming", int] | None:
+    def restore(cls, path: str) -> tuple["IncomingSnapshotFile", int] | None:
         """Reopens a file after a restart. Returns it with the number of valid leading chunks. If its manifest is
         unreadable, deletes it and returns None."""
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -127,26 +148,43 @@ class Incoming:
             return None
         found = cls(path, fd, manifest)
         number = 0
-        while number < manifest.chunks and found._chunk(number) is not None:
+        while number < manifest.chunks and found._read_chunk(number) is not None:
             number += 1
         return found, number
 
     def write(self, number: int, data: bytes) -> None:
         """Writes a chunk that the receiver has checked. Raises OSError if the disk is full or has failed."""
-        _pwrite_all(self._fd, SLOT.pack(kernels.crc32c(data), len(data)), self._offset(number))
-        _pwrite_all(self._fd, data, self._offset(number) + SLOT.size)
-        if number < self._digested:
-            self._digest, self._digested = hashlib.blake2b(digest_size=DIGEST_BYTES), 0
-        if number == self._digested:
-            self._add_to_digest(data)
-
-    def _add_to_digest(self, data: bytes) -> None:
-        self._digest.update(data)
-        self._digested += 1
+        checksum = _checksum(data)
+        _pwrite_all(self._fd, checksum, self._chunk_file_offset(number))
+        _pwrite_all(self._fd, data, self._chunk_file_offset(number) + SLOT.size)
+        if number < self._digest.chunks:
+            self._stop_staging()
+            self._digest = _Digest()
+        if number == self._digest.chunks:
+            self._digest.add_chunk(data, checksum)
 
     def vshards(self) -> int:
         """Returns the number of vShards in the snapshot."""
-        return int(HEAD.unpack(_Reader(self).take(HEAD.size))[2])
+        return int(HEAD.unpack(_ChunkReader(self).take(HEAD.size))[2])
+
+    def stage(self, store: Store, wanted: Container[int] | None) -> bool:
+        """Does one step of writing the received rows into the store, where they stay invisible until install(). Returns
+        False if there is nothing to do now."""
+        if not self._may_stage:
+            return False
+        self._staging = self._staging or _Installer(self, store, wanted)
+        if self._staging.is_blocked:
+            return False
+        try:
+            next(self._staging.steps)
+        except (OSError, SnapshotDamaged):  # install() starts over, and reports the error if it remains
+            self._stop_staging()
+        return True
+
+    def _stop_staging(self) -> None:
+        if self._staging is not None:
+            self._staging.steps.close()
+        self._staging, self._may_stage = None, False
 
     def install(self, store: Store, state: bytes, wanted: Container[int] | None = None) -> Iterator[None]:
         """Installs the snapshot in steps: verifies the digest, replaces the vShards, and finally writes the group's
@@ -155,38 +193,48 @@ class Incoming:
         Raises SnapshotDamaged if the data does not match the manifest. If the digest differs, nothing has been
         replaced.
         """
-        while self._digested < self.manifest.chunks:  # hash chunks that came out of order or before a restart
-            self._add_to_digest(self._need(self._digested))
+        while self._digest.chunks < self.manifest.chunks:  # hash chunks that came out of order or before a restart
+            data = self._require_chunk(self._digest.chunks)
+            self._digest.add_chunk(data, _checksum(data))
             yield
-        if self._digest.digest() != self.manifest.digest:
+        if self._digest.value() != self.manifest.digest:
             raise SnapshotDamaged("the whole differs from its digest")
-        yield from _install(_Reader(self), store, self.manifest, state, wanted)
+        if self._staging is not None and self._staging.wanted != wanted:  # the group has split meanwhile
+            self._stop_staging()
+        installer = self._staging or _Installer(self, store, wanted)
+        self._staging, self._may_stage, installer.verified = None, False, True
+        yield from installer.steps
+        yield from _until_no_checkpoint_runs(store)
+        write_group_header(
+            store, self.manifest.group, GroupHeader(self.manifest.index, self.manifest.entry_term, state)
+        )
 
     def close(self, remove: bool) -> None:
+        self._stop_staging()
         os.close(self._fd)
         if remove:
             os.unlink(self._path)
 
-    def _offset(self, number: int) -> int:
+    def _chunk_file_offset(self, number: int) -> int:
         return MANIFEST_BYTES + number * (SLOT.size + self.manifest.chunk_bytes)
 
-    def _need(self, number: int) -> bytes:
-        data = self._chunk(number)
+    def _require_chunk(self, number: int) -> bytes:
+        data = self._read_chunk(number)
         if data is None:
             raise SnapshotDamaged(f"chunk {number} does not check any more")
         return data
 
-    def _chunk(self, number: int) -> bytes | None:
+    def _read_chunk(self, number: int) -> bytes | None:
         length = self.manifest.chunk_length(number)
-        slot = os.pread(self._fd, SLOT.size, self._offset(number))
-        data = os.pread(self._fd, length, self._offset(number) + SLOT.size)
-        return data if len(data) == length and slot == SLOT.pack(kernels.crc32c(data), length) else None
+        slot = os.pread(self._fd, SLOT.size, self._chunk_file_offset(number))
+        data = os.pread(self._fd, length, self._chunk_file_offset(number) + SLOT.size)
+        return data if len(data) == length and slot == _checksum(data) else None
 
 
-class _Reader:
+class _ChunkReader:
     """Reads an incoming file's chunks as one byte stream."""
 
-    def __init__(self, incoming: Incoming) -> None:
+    def __init__(self, incoming: IncomingSnapshotFile) -> None:
         self._incoming = incoming
         self._number = 0
         self._rest = memoryview(b"")
@@ -197,23 +245,52 @@ class _Reader:
             if not self._rest:
                 if self._number == self._incoming.manifest.chunks:
                     raise SnapshotDamaged("it ends in the middle")
-                self._rest = memoryview(self._incoming._need(self._number))
+                self._rest = memoryview(self._incoming._require_chunk(self._number))
                 self._number += 1
             parts.append(self._rest[:length])
             length -= len(parts[-1])
             self._rest = self._rest[len(parts[-1]) :]
         return b"".join(parts)
 
+    def has_received(self, length: int) -> bool:
+        """Whether the next `length` bytes have arrived."""
+        manifest, received = self._incoming.manifest, self._incoming._digest.chunks
+        return (
+            received == manifest.chunks or len(self._rest) + (received - self._number) * manifest.chunk_bytes >= length
+        )
+
     def at_end(self) -> bool:
         return not self._rest and self._number == self._incoming.manifest.chunks
 
 
-def _stream(store: Store, group: int, vshards: list[int], header: GroupHeader) -> Iterator[bytes]:
+def _checksum(data: bytes) -> bytes:
+    return SLOT.pack(kernels.crc32c(data), len(data))
+
+
+def _split_into_chunks(pieces: Iterable[bytes], chunk_bytes: int) -> Iterator[bytes]:
+    """Regroups the pieces into chunks. Yields b"" for a piece that completes none, so that the caller can pause."""
+    parts, missing = list[memoryview](), chunk_bytes
+    for data in pieces:
+        piece = memoryview(data)
+        if len(piece) < missing:
+            yield b""
+        while len(piece) >= missing:
+            yield b"".join([*parts, piece[:missing]])
+            parts, piece, missing = [], piece[missing:], chunk_bytes
+        if piece:
+            parts.append(piece)
+            missing -= len(piece)
+    yield b"".join(parts)
+
+
+def _encode_snapshot(
+    store: Store, group: int, vshards: list[int], header: GroupHeader, magic: bytes
+) -> Iterator[bytes]:
     """Yields the snapshot's bytes in pieces, read from the store."""
-    head = HEAD.pack(MAGIC, group, len(vshards), header.applied_index, header.applied_term, len(header.state))
+    head = HEAD.pack(magic, group, len(vshards), header.applied_index, header.applied_term, len(header.state))
     yield head + header.state
     for vshard in vshards:
-        while (opened := _cut(store, vshard)) is None:
+        while (opened := _try_open_vshard(store, vshard)) is None:
             yield b""
         with opened as cut:
             yield SECTION.pack(vshard, *cut.seal)
@@ -222,47 +299,111 @@ def _stream(store: Store, group: int, vshards: list[int], header: GroupHeader) -
             yield PIECE.pack(0)
 
 
-def _cut(store: Store, vshard: int) -> Cut | None:
+def _try_open_vshard(store: Store, vshard: int) -> VShardSnapshot | None:
     """Opens the vShard for reading. Returns None while a checkpoint is merging it; the caller retries later."""
     try:
-        return Cut(store, vshard)
+        return VShardSnapshot(store, vshard)
     except OSError as error:
         if error.errno == errno.EAGAIN:
             return None
         raise
 
 
-def _install(
-    reader: _Reader, store: Store, manifest: Manifest, state: bytes, wanted: Container[int] | None
-) -> Iterator[None]:
-    magic, group, vshards, index, term, state_bytes = HEAD.unpack(reader.take(HEAD.size))
-    told = (MAGIC, manifest.group, manifest.index, manifest.entry_term)
-    if (magic, group, index, term) != told or state_bytes > GROUP_STATE_BYTES_MAX:
-        raise SnapshotDamaged("its head is another snapshot's")
-    reader.take(state_bytes)
-    with Installs(store, group) as installs:
+class _Installer:
+    """Writes a snapshot's rows into the store as its chunks arrive. No vShard is committed until `verified` is set.
+
+    Rows are written in batches ("runs"), one by a thread while the next is read. Small vShards share a run and its
+    transactions. A vShard is divided only if it exceeds a run by itself, because each further run rewrites the same
+    LMDB pages.
+    """
+
+    def __init__(self, incoming: IncomingSnapshotFile, store: Store, wanted: Container[int] | None) -> None:
+        self.wanted, self.verified = wanted, False
+        self._reader, self._manifest, self._store = _ChunkReader(incoming), incoming.manifest, store
+        self._installs = GroupInstaller(store, incoming.manifest.group)
+        self._whole = 0  # number of leading open vShards whose rows have all been passed to the writer thread
+        self._needed = 0  # bytes that the next step reads
+        self._is_written = False
+        self.steps = self._run()
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the next step needs more chunks, the end of the writer thread, or the verification."""
+        writer = self._store.writer
+        is_writing = writer is not None and writer.awaited and writer.running
+        return self._is_written or is_writing or not self._reader.has_received(self._needed)
+
+    def _read_when_received(self, length: int) -> Generator[None, None, bytes]:
+        self._needed = length
+        while not self._reader.has_received(length):
+            yield
+        self._needed = 0
+        return self._reader.take(length)
+
+    def _run(self) -> Generator[None, None, None]:
+        magic, group, vshards, index, term, state_bytes = HEAD.unpack((yield from self._read_when_received(HEAD.size)))
+        expected = (self._manifest.group, self._manifest.index, self._manifest.entry_term)
+        is_known = magic in (MAGIC, MAGIC_BYTES_DIGEST)
+        if not is_known or (group, index, term) != expected or state_bytes > GROUP_STATE_BYTES_MAX:
+            raise SnapshotDamaged("its head is another snapshot's")
+        yield from self._read_when_received(state_bytes)
         try:
-            yield from _install_sections(reader, store, installs, vshards, wanted)
+            with self._installs:
+                for _ in range(vshards):
+                    yield from self._read_section()
+                yield from self._write_waiting_rows(is_last_whole=True)
+                self._is_written = True
+                while not self.verified:
+                    yield
+                yield from self._finish_run()
         except OSError as error:
             if error.errno == errno.EBADMSG:
                 raise SnapshotDamaged("the rows of a vShard are not what its section says") from error
             raise
-    if not reader.at_end():
-        raise SnapshotDamaged("bytes follow its end")
-    yield from _until_no_checkpoint_runs(store)
-    put_group(store, group, GroupHeader(index, term, state))
+        if not self._reader.at_end():
+            raise SnapshotDamaged("bytes follow its end")
+
+    def _read_section(self) -> Iterator[None]:
+        vshard, *seal = SECTION.unpack((yield from self._read_when_received(SECTION.size)))
+        installs, run_bytes = self._installs, self._store.txn_bytes_max
+        if is_wanted := self.wanted is None or vshard in self.wanted:
+            installs.begin(vshard, VShardSummary(*seal))
+        while length := PIECE.unpack((yield from self._read_when_received(PIECE.size)))[0]:
+            rows = yield from self._read_when_received(length)
+            if is_wanted:
+                installs.add(rows)
+                if installs.waiting_bytes > run_bytes:
+                    yield from self._write_waiting_rows(is_last_whole=False)
+            yield
+        if installs.waiting_bytes > run_bytes // 2:
+            yield from self._write_waiting_rows(is_last_whole=True)
+        yield
+
+    def _write_waiting_rows(self, is_last_whole: bool) -> Iterator[None]:
+        """Starts to write the waiting rows of whole vShards or, if there are none, those of the last one."""
+        yield from self._finish_run()
+        before, self._whole = self._whole, len(self._installs) - (not is_last_whole)
+        self._installs.write(self._whole if self._whole > before else len(self._installs))
+
+    def _finish_run(self) -> Iterator[None]:
+        yield from self._installs.wait()
+        if self.verified and self._whole:
+            yield from _until_no_checkpoint_runs(self._store)
+            self._installs.commit(self._whole)
+            self._whole = 0
 
 
-def clear(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
+def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
     """Resets each vShard, and finally the group's header, to its initial state, in steps. Empty vShards are reset too,
     because their applied index would make them skip the entries of a later replica."""
-    with Installs(store, group) as installs:
+    with GroupInstaller(store, group) as installs:
         for vshard in vshards:
-            installs.begin(vshard, Seal(0, 0, 0))
-        yield from _switch(store, installs, len(installs))
+            installs.begin(vshard, VShardSummary(0, 0, 0))
+        yield from _until_no_checkpoint_runs(store)
+        installs.commit(len(installs))
     yield
     yield from _until_no_checkpoint_runs(store)
-    put_group(store, group, GroupHeader(0, 0, b""))
+    write_group_header(store, group, GroupHeader(0, 0, b""))
 
 
 def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
@@ -270,49 +411,6 @@ def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
     the whole process until the checkpoint ends."""
     while not store.wants_checkpoint(True):
         yield
-
-
-def _pieces(reader: _Reader) -> Iterator[bytes]:
-    while length := PIECE.unpack(reader.take(PIECE.size))[0]:
-        yield reader.take(length)
-
-
-def _install_sections(
-    reader: _Reader, store: Store, installs: Installs, vshards: int, wanted: Container[int] | None
-) -> Iterator[None]:
-    """Installs the snapshot's vShards in batches of rows ("runs"). A thread writes one batch while the next is read.
-    Small vShards share a batch and its transactions. A vShard is divided only if it exceeds a batch by itself, because
-    each further batch rewrites the same LMDB pages."""
-    whole = 0  # number of leading vShards whose rows have all been passed to the writer thread
-    for _ in range(vshards):
-        vshard, *seal = SECTION.unpack(reader.take(SECTION.size))
-        if wanted is not None and vshard not in wanted:
-            yield from (None for _ in _pieces(reader))
-            continue
-        installs.begin(vshard, Seal(*seal))
-        for rows in _pieces(reader):
-            installs.add(rows)
-            if installs.waiting_bytes > store.txn_bytes_max:
-                yield from _switch(store, installs, whole)
-                whole = len(installs) - 1
-                installs.write(max(1, whole))
-            yield
-        if installs.waiting_bytes > store.txn_bytes_max // 2:
-            yield from _switch(store, installs, whole)
-            whole = len(installs)
-            installs.write(whole)
-        yield
-    yield from _switch(store, installs, whole)
-    installs.write(len(installs))
-    yield from _switch(store, installs, len(installs))
-
-
-def _switch(store: Store, installs: Installs, count: int) -> Iterator[None]:
-    """Yields until the current batch of rows is written, and then commits the first `count` vShards."""
-    yield from installs.wait()
-    if count:
-        yield from _until_no_checkpoint_runs(store)
-        installs.commit(count)
 
 
 def _read_manifest(fd: int) -> Manifest | None:
@@ -326,17 +424,11 @@ def _read_manifest(fd: int) -> Manifest | None:
     return msgspec.msgpack.decode(head, type=Manifest)
 
 
-def _need_space(fd: int, size_bytes: int, floor_bytes: int, path: str) -> None:
+def _require_free_space(fd: int, size_bytes: int, floor_bytes: int, path: str) -> None:
     """Raises OSError if writing size_bytes would leave less than floor_bytes free; below that, client writes fail."""
     disk = os.fstatvfs(fd)
     if disk.f_bavail * disk.f_frsize < floor_bytes + size_bytes:
         raise OSError(errno.ENOSPC, "a snapshot leaves the log no room above its floor", path)
-
-
-def _write_all(fd: int, data: Any) -> None:
-    view = memoryview(data)
-    while view:
-        view = view[os.write(fd, view) :]
 
 
 def _pwrite_all(fd: int, data: bytes, offset: int) -> None:

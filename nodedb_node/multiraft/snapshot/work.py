@@ -9,46 +9,56 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 from nodedb_node.multiraft.snapshot.messages import Manifest
-from nodedb_node.multiraft.snapshot.receiver import Begin, Discard, Write
-from nodedb_node.multiraft.snapshot.sender import Read
+from nodedb_node.multiraft.snapshot.receiver import CreateFile, DiscardFile, WriteChunk
+from nodedb_node.multiraft.snapshot.sender import ReadChunk
 
 
-class Cut(NamedTuple):
-    """A job: make a snapshot from the group's last checkpoint, then report it to Transfers.cut. The log has only the
-    entries after index `begin`, so if the checkpoint is older than that, wait for a newer one."""
+class BuildSnapshot(NamedTuple):
+    """A job: make a snapshot from the group's last checkpoint, then report it to TransferManager.on_snapshot_built. The
+    log has only the entries after index `begin`, so if the checkpoint is older than that, wait for a newer one."""
 
     group: int
     begin: int
 
 
-class Uncut(NamedTuple):
+class CancelSnapshotBuild(NamedTuple):
     """Stop making the group's snapshot, without reporting a result, because its replica here is gone."""
 
     group: int
 
 
-class Release(NamedTuple):
+class ReleaseSnapshot(NamedTuple):
     """Delete this outgoing snapshot, which no transfer needs any more."""
 
     manifest: Manifest
 
 
-class Install(NamedTuple):
+class InstallReceivedSnapshot(NamedTuple):
     """Verify the complete snapshot and durably install it, with `state` in the group's header; then call
-    Transfers.installed or install_failed. A Discard of the manifest before that cancels the install."""
+    Transfers.installed or install_failed. A DiscardFile of the manifest before that cancels the install."""
 
     manifest: Manifest
     state: bytes
 
 
-class Clear(NamedTuple):
+class DeleteReplicaRows(NamedTuple):
     """Delete the rows of a replica that has left this process, then call `ended` with whether that succeeded."""
 
     group: int
     ended: Callable[[bool], None]
 
 
-Work = Cut | Uncut | Read | Release | Begin | Write | Install | Discard | Clear
+Work = (
+    BuildSnapshot
+    | CancelSnapshotBuild
+    | ReadChunk
+    | ReleaseSnapshot
+    | CreateFile
+    | WriteChunk
+    | InstallReceivedSnapshot
+    | DiscardFile
+    | DeleteReplicaRows
+)
 
 
 class SnapshotDamaged(ValueError):
@@ -59,17 +69,19 @@ class SnapshotDisk(Protocol):
     """The disk operations of snapshots. Every call may raise OSError: the disk is full or has failed, or the manifest
     is not known here."""
 
-    def cut(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
+    level: int  # the cluster's apply level, which selects the format of new snapshots
+
+    def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
         """Makes a snapshot, in steps, from a checkpoint at `index` or later. Then made(group) returns its manifest,
         without a configuration."""
 
     def wants_checkpoint(self) -> bool:
         """Whether making a snapshot has to wait for a newer checkpoint."""
 
-    def waits(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether multi-step jobs must wait, because a checkpoint is running or needed, or a thread is writing rows."""
 
-    def made(self, group: int) -> Manifest:
+    def take_built_manifest(self, group: int) -> Manifest:
         """Returns the manifest of the snapshot that cut() has just finished."""
 
     def read(self, manifest: Manifest, number: int) -> bytes:
@@ -84,6 +96,10 @@ class SnapshotDisk(Protocol):
     def write(self, manifest: Manifest, number: int, data: bytes) -> None:
         """Writes a chunk that the receiver has checked."""
 
+    def stage(self) -> bool:
+        """Does one step of an install ahead of time, while chunks still arrive and no long job runs. Nothing of it is
+        visible before install(). Returns False if there is nothing to do now."""
+
     def install(self, manifest: Manifest, state: bytes) -> Iterator[None]:
         """Installs the snapshot in steps. Afterwards the group is durably at the manifest's index, with this state.
         Raises SnapshotDamaged if the data does not match the manifest."""
@@ -94,7 +110,7 @@ class SnapshotDisk(Protocol):
     def discard(self, manifest: Manifest) -> None:
         """Deletes an incoming snapshot, if it exists."""
 
-    def found(self) -> list[tuple[Manifest, int]]:
+    def find_partial_snapshots(self) -> list[tuple[Manifest, int]]:
         """Returns the incoming snapshots that earlier processes left, each with its number of valid leading chunks."""
 
     def close(self) -> None:

@@ -51,7 +51,7 @@ class SigningKey:
 
     @classmethod
     def load(cls, der: bytes) -> SigningKey:
-        """From PKCS 8, DER; ValueError when it is not a private key of P-256."""
+        """Loads a key from PKCS 8 DER. Raises ValueError unless it is a P-256 private key."""
         return cls.of(load_der_private_key(der, password=None))
 
     @classmethod
@@ -62,11 +62,12 @@ class SigningKey:
         return cls(key)
 
     def der(self) -> bytes:
-        """PKCS 8, not encrypted: the caller wraps it or writes it where only the node can read."""
+        """Returns the key as unencrypted PKCS 8 DER. The caller must seal it, or store it where only the node can
+        read."""
         return self._key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 
     def pem(self) -> bytes:
-        """PKCS 8 as text, not encrypted: for a file that only the node can read."""
+        """Returns the key as unencrypted PKCS 8 PEM, for a file that only the node can read."""
         return self._key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
     @property
@@ -77,7 +78,7 @@ class SigningKey:
     def request(self, name: str) -> bytes:
         """Returns a signing request (PKCS 10, DER), which proves possession of the key. The name in it is only
         informative."""
-        builder = x509.CertificateSigningRequestBuilder().subject_name(_name(name))
+        builder = x509.CertificateSigningRequestBuilder().subject_name(_x509_name(name))
         return builder.sign(self._key, hashes.SHA256()).public_bytes(Encoding.DER)
 
     @property
@@ -91,7 +92,7 @@ class SigningKey:
     def sign(self, builder: x509.CertificateBuilder) -> x509.Certificate:
         return builder.sign(self._key, hashes.SHA256())
 
-    def sign_list(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
+    def sign_crl(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
         return builder.sign(self._key, hashes.SHA256()).public_bytes(Encoding.DER)
 
     def __repr__(self) -> str:
@@ -112,17 +113,17 @@ class Signer(Struct, frozen=True):
         return self.certificate.public_bytes(Encoding.DER)
 
 
-def make_authority(cluster_id: str, key: SigningKey, now_s: int) -> Signer:
+def create_self_signed_ca(cluster_id: str, key: SigningKey, now_s: int) -> Signer:
     """Creates a self-signed CA for the cluster. Its name includes its key's hash, so it is unique."""
-    name = _name(f"nodedb-node {cluster_id[:8]} {key.spki_sha256.hex()[:16]}")
-    builder = _builder(name, name, key.public, now_s - SKEW_S, now_s + AUTHORITY_S)
+    name = _x509_name(f"nodedb-node {cluster_id[:8]} {key.spki_sha256.hex()[:16]}")
+    builder = _certificate_builder(name, name, key.public, now_s - SKEW_S, now_s + AUTHORITY_S)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_key_usage(signs=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public), critical=False)
     return Signer(key.sign(builder), key)
 
 
-def requested_key(request_der: bytes) -> ec.EllipticCurvePublicKey:
+def public_key_from_csr(request_der: bytes) -> ec.EllipticCurvePublicKey:
     """Returns the public key of a signing request after verifying its signature. The other fields are ignored."""
     if len(request_der) > REQUEST_BYTES_MAX:
         raise RequestError(f"the request has {len(request_der)} bytes, at most {REQUEST_BYTES_MAX} are read")
@@ -143,8 +144,8 @@ def requested_key(request_der: bytes) -> ec.EllipticCurvePublicKey:
 def issue(signer: Signer, key: ec.EllipticCurvePublicKey, name: SpiffeId, now_s: int, valid_s: int) -> bytes:
     """Returns a node's certificate for this key, in DER. It expires no later than its CA."""
     ends_s = min(now_s + valid_s, int(signer.certificate.not_valid_after_utc.timestamp()))
-    subject = _name(f"node {name.node_id[:16]}")
-    builder = _builder(subject, signer.certificate.subject, key, now_s - SKEW_S, ends_s)
+    subject = _x509_name(f"node {name.node_id[:16]}")
+    builder = _certificate_builder(subject, signer.certificate.subject, key, now_s - SKEW_S, ends_s)
     identifier = signer.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     extensions: tuple[tuple[x509.ExtensionType, bool], ...] = (
         (x509.BasicConstraints(ca=False, path_length=None), True),
@@ -159,18 +160,18 @@ def issue(signer: Signer, key: ec.EllipticCurvePublicKey, name: SpiffeId, now_s:
     return signer.key.sign(builder).public_bytes(Encoding.DER)
 
 
-def make_list(signer: Signer, number: int, revoked: Iterable[tuple[int, int]], now_s: int) -> bytes:
-    """The authority's revocation list, DER: `revoked` are pairs (serial, since when); numbers only rise."""
+def make_crl(signer: Signer, number: int, revoked: Iterable[tuple[int, int]], now_s: int) -> bytes:
+    """Returns a CA's revocation list in DER. `revoked` has (serial, time) pairs, and list numbers must rise."""
     builder = x509.CertificateRevocationListBuilder().issuer_name(signer.certificate.subject)
-    builder = builder.last_update(time_of(now_s - SKEW_S)).next_update(time_of(now_s + LIST_S))
+    builder = builder.last_update(to_datetime(now_s - SKEW_S)).next_update(to_datetime(now_s + LIST_S))
     builder = builder.add_extension(x509.CRLNumber(number), critical=False)
     for serial, since_s in revoked:
-        row = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(time_of(since_s))
+        row = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(to_datetime(since_s))
         builder = builder.add_revoked_certificate(row.build())
-    return signer.key.sign_list(builder)
+    return signer.key.sign_crl(builder)
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, begins_s: int, ends_s: int
 ) -> x509.CertificateBuilder:
     return (
@@ -179,13 +180,13 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(time_of(begins_s))
-        .not_valid_after(time_of(ends_s))
+        .not_valid_before(to_datetime(begins_s))
+        .not_valid_after(to_datetime(ends_s))
     )
 
 
 def _key_usage(*, signs: bool) -> x509.KeyUsage:
-    """An authority signs certificates and lists; a leaf signs handshakes."""
+    """Returns the KeyUsage extension: a CA signs certificates and CRLs, and a leaf signs handshakes."""
     return x509.KeyUsage(
         digital_signature=not signs,
         content_commitment=False,
@@ -199,10 +200,10 @@ def _key_usage(*, signs: bool) -> x509.KeyUsage:
     )
 
 
-def _name(text: str) -> x509.Name:
+def _x509_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
-def time_of(seconds: int) -> datetime.datetime:
+def to_datetime(seconds: int) -> datetime.datetime:
     """Converts seconds since 1970 to the datetime that the library needs."""
     return datetime.datetime.fromtimestamp(seconds, datetime.UTC)

@@ -14,7 +14,7 @@ from cryptography import x509
 
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.metadata.security import (
-    Acknowledge,
+    AcknowledgeGeneration,
     AddAuthority,
     AuthorityRow,
     Change,
@@ -22,23 +22,23 @@ from nodedb_node.metadata.security import (
     Conflict,
     DropPin,
     LeafRow,
-    RecordLeaf,
+    PruneExpired,
+    RecordNodeCertificate,
+    ReencryptCaKey,
     RegisterSealingKey,
     RemoveNode,
-    ReplaceList,
+    ReplaceCrl,
     RetireAuthority,
-    Revoke,
-    Rewrap,
+    RevokeCertificate,
     SecurityState,
     SecurityStore,
-    Tidy,
-    apply_all,
+    apply_changes,
 )
 from nodedb_node.transport.credentials import authority, spiffe, trust
 from nodedb_node.transport.credentials.authority import Signer, SigningKey
-from nodedb_node.transport.credentials.certificate import Leaf, fingerprint, parse_leaf, spki_sha256
-from nodedb_node.transport.credentials.schedule import list_due_s, renewal_due_s
-from nodedb_node.transport.credentials.sealing import SealError, SealingKey, authority_purpose, seal
+from nodedb_node.transport.credentials.certificate import LeafCertificate, fingerprint, parse_leaf, spki_sha256
+from nodedb_node.transport.credentials.schedule import crl_reissue_due_s, renewal_due_s
+from nodedb_node.transport.credentials.sealing import SealError, SealingKey, ca_key_sealing_context, seal
 from nodedb_node.transport.credentials.trust import Membership, Trust
 
 ATTEMPTS = 64  # retries of a change that loses the race against another process
@@ -64,158 +64,169 @@ class CertificateAuthority:
         self._sealing = sealing
         self._leaf_s = leaf_s
 
-    def found(self, now_s: int) -> bool:
+    def create_first_authority(self, now_s: int) -> bool:
         """Creates the cluster's first CA, with this node as the only holder of its key. Returns false if a CA
         exists."""
         before = self._store.read().generation
-        return self._decide(lambda state: [] if state.authorities else self._founding(now_s)).generation != before
+        return (
+            self._change_with_retries(
+                lambda state: [] if state.authorities else self._founding_changes(now_s)
+            ).generation
+            != before
+        )
 
-    def register(self) -> None:
+    def publish_sealing_key(self) -> None:
         """Publishes the node's sealing key if it has changed, so that future secrets are sealed for it."""
         public = self._sealing.public
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             node = state.nodes.get(self._node_id)
             if node is None or node.sealing_key == public:
                 return []
             return [RegisterSealingKey(self._node_id, public)]
 
-        self._decide(decide)
+        self._change_with_retries(compute_changes)
 
     def admit(self, node_id: NodeId, sealing_key: bytes) -> None:
         """Seals the CA keys for a node that has joined, so that any node can issue certificates."""
-        self._decide(
+        self._change_with_retries(
             lambda state: (
                 [] if state.nodes[node_id].sealing_key == sealing_key else [RegisterSealingKey(node_id, sealing_key)]
             )
         )
         live = [NodeId(node.node_id) for node in self._store.read().live_nodes() if node.sealing_key]
-        self.rewrap(live)
+        self.reseal_ca_keys(live)
 
     def issue(self, request_der: bytes, node_id: NodeId, now_s: int) -> LeafRow:
         """Returns a certificate for the key of a signing request, or raises RequestError. A key keeps its current
         certificate until that is due for renewal or its CA no longer issues."""
-        key = authority.requested_key(request_der)
-        spki, name = spki_sha256(key), spiffe.spell(self._cluster_id, node_id)
+        key = authority.public_key_from_csr(request_der)
+        spki, name = spki_sha256(key), spiffe.make_spiffe_id(self._cluster_id, node_id)
 
-        def decide(state: SecurityState) -> Sequence[Change]:
-            if self._held(state, node_id, spki, now_s) is not None:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
+            if self._reusable_certificate(state, node_id, spki, now_s) is not None:
                 return []
-            issuer = state.issuing()
+            issuer = state.issuing_authority()
             if issuer is None:
                 raise ChangeRefused("there is no authority yet: nodedb-node cert init")
-            signer = self._signer(issuer)
-            _check_dates(signer, now_s, _has_peers(state))
+            signer = self._decrypt_ca_key(issuer)
+            _check_remaining_ca_validity(signer, now_s, _has_peers(state))
             der = authority.issue(signer, key, name, now_s, self._leaf_s)
-            return [Tidy(now_s), RecordLeaf(leaf_row(der, issuer.fingerprint, node_id, now_s))]
+            return [
+                PruneExpired(now_s),
+                RecordNodeCertificate(certificate_to_catalog_row(der, issuer.fingerprint, node_id, now_s)),
+            ]
 
-        after = self._decide(decide)
+        after = self._change_with_retries(compute_changes)
         mine = [leaf for leaf in after.leaves.values() if (leaf.node_id, leaf.spki_sha256) == (node_id, spki)]
         return max((leaf for leaf in mine if after.in_use(leaf, now_s)), key=lambda leaf: leaf.recorded)
 
     def revoke(self, serial: str, now_s: int) -> None:
         """Put a certificate on its authority's list, and drop the pin of its key."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             leaf = state.leaves.get(serial)
             if leaf is None:
                 raise ChangeRefused(f"no certificate with serial {serial} is known; nodedb-node cert pins shows all")
             row = state.authorities[leaf.issuer]
-            number, crl = self._list(state, row, now_s, more=[(int(serial, 16), now_s)])
-            return [Revoke(serial, crl, number, now_s)]
+            number, crl = self._next_crl(state, row, now_s, more=[(int(serial, 16), now_s)])
+            return [RevokeCertificate(serial, crl, number, now_s)]
 
-        self._decide(decide)
+        self._change_with_retries(compute_changes)
 
     def remove(self, node_id: NodeId, now_s: int) -> None:
         """Take a node out of the cluster for good."""
         if node_id == self._node_id:
             raise ChangeRefused("a node does not remove itself: ask another one")
-        self._decide(lambda _: [RemoveNode(node_id, now_s)])
+        self._change_with_retries(lambda _: [RemoveNode(node_id, now_s)])
 
     def drop_pin(self, node_id: NodeId, pin: bytes) -> None:
         """Stops accepting one of a node's keys."""
-        self._decide(lambda _: [DropPin(node_id, pin)])
+        self._change_with_retries(lambda _: [DropPin(node_id, pin)])
 
     def begin_rotation(self, now_s: int) -> AuthorityRow:
         """Trust a new authority; it issues once every node has told that it trusts it."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             if len(state.authorities) > 1:
                 raise ChangeRefused("a rotation has begun already: nodedb-node cert rotate-ca finish ends it")
             certificates = [x509.load_der_x509_certificate(row.certificate) for row in state.authorities.values()]
-            if _has_peers(state) and all(now_s > _end_s(one) for one in certificates):
+            if _has_peers(state) and all(now_s > _expiry_s(one) for one in certificates):
                 raise ChangeRefused(f"the CA has expired, so no other node would hear of a new one: {LOCKED_OUT}")
-            return [AddAuthority(self._new_authority(now_s, _keepers(state)))]
+            return [AddAuthority(self._new_authority(now_s, _ca_key_holders(state)))]
 
-        state = self._decide(decide)
+        state = self._change_with_retries(compute_changes)
         return max(state.authorities.values(), key=lambda row: row.added)
 
     def finish_rotation(self, now_s: int) -> int:
-        """Retire every authority but the newest; ChangeRefused while one of them is used. How many were retired."""
+        """Retires all CAs but the newest, and returns their number. Raises ChangeRefused while one is in use."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             newest = max(state.authorities.values(), key=lambda row: row.added, default=None)
             old = [key for key in state.authorities if newest is None or key != newest.fingerprint]
             if not old:
                 raise ChangeRefused("no rotation has begun: nodedb-node cert rotate-ca begin")
-            return [Tidy(now_s), *(RetireAuthority(key, now_s) for key in old)]
+            return [PruneExpired(now_s), *(RetireAuthority(key, now_s) for key in old)]
 
         before = len(self._store.read().authorities)
-        return before - len(self._decide(decide).authorities)
+        return before - len(self._change_with_retries(compute_changes).authorities)
 
-    def rewrap(self, keepers: Sequence[NodeId]) -> None:
+    def reseal_ca_keys(self, keepers: Sequence[NodeId]) -> None:
         """Seal the authorities' keys for these nodes and no others: the voters of the metadata group."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             keyless = [node for node in keepers if node not in state.nodes or not state.nodes[node].sealing_key]
             if keyless:
                 raise ChangeRefused(f"node {keyless[0]} has no sealing key: it did not join yet")
             publics: dict[str, bytes] = {node: state.nodes[node].sealing_key for node in keepers}
             rows = state.authorities.values()
             return [
-                Rewrap(row.fingerprint, self._sealed(self._signer(row).key, row.fingerprint, publics)) for row in rows
+                ReencryptCaKey(
+                    row.fingerprint, self._seal_for_nodes(self._decrypt_ca_key(row).key, row.fingerprint, publics)
+                )
+                for row in rows
             ]
 
-        self._decide(decide)
+        self._change_with_retries(compute_changes)
 
-    def maintain(self, now_s: int) -> None:
+    def refresh_crls_and_prune(self, now_s: int) -> None:
         """Reissues the revocation lists that are due, and discards expired records."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             changes: list[Change] = []
             for row in state.authorities.values():
                 if self._node_id not in row.wrapped:
-                    continue  # another node makes its lists
+                    continue  # another node issues this CA's revocation lists
                 issuer = x509.load_der_x509_certificate(row.certificate)
-                if now_s >= list_due_s(trust.revocations(issuer, row.crl).next_update_s):
-                    number, crl = self._list(state, row, now_s)
-                    changes.append(ReplaceList(row.fingerprint, crl, number))
-            tidied = apply_all(state, state.generation, [Tidy(now_s)])
+                if now_s >= crl_reissue_due_s(trust.load_revocations(issuer, row.crl).next_update_s):
+                    number, crl = self._next_crl(state, row, now_s)
+                    changes.append(ReplaceCrl(row.fingerprint, crl, number))
+            tidied = apply_changes(state, state.generation, [PruneExpired(now_s)])
             if (tidied.leaves, tidied.nodes) != (state.leaves, state.nodes):
-                changes.append(Tidy(now_s))
+                changes.append(PruneExpired(now_s))
             return changes
 
-        self._decide(decide)
+        self._change_with_retries(compute_changes)
 
     def acknowledge(self, generation: int) -> None:
         """Confirms that all processes of this node use this generation of trust, if a new CA waits for that."""
 
-        def decide(state: SecurityState) -> Sequence[Change]:
+        def compute_changes(state: SecurityState) -> Sequence[Change]:
             node = state.nodes.get(self._node_id)
             newest = max((row.added for row in state.authorities.values()), default=0)
             if node is None or node.acknowledged >= newest or generation < newest:
                 return []
-            return [Acknowledge(self._node_id, generation)]
+            return [AcknowledgeGeneration(self._node_id, generation)]
 
-        self._decide(decide)
+        self._change_with_retries(compute_changes)
 
     def trust(self) -> Trust:
-        """The trust that follows from the state."""
-        return trust_of(self._cluster_id, self._store.read())
+        """Returns the Trust for the store's current state."""
+        return trust_from_security_state(self._cluster_id, self._store.read())
 
-    # ---- how ----
+    # ---- helpers ----
 
-    def _decide(self, decide: Decision) -> SecurityState:
+    def _change_with_retries(self, decide: Decision) -> SecurityState:
         """Applies a change with compare-and-swap, and retries if another process changed the store first."""
         for _ in range(ATTEMPTS):
             state = self._store.read()
@@ -228,7 +239,7 @@ class CertificateAuthority:
                 continue
         raise ChangeRefused(f"the certificates were changed by others {ATTEMPTS} times in a row; try again")
 
-    def _founding(self, now_s: int) -> Sequence[Change]:
+    def _founding_changes(self, now_s: int) -> Sequence[Change]:
         public = self._sealing.public
         row = self._new_authority(now_s, {self._node_id: public})
         return [RegisterSealingKey(self._node_id, public), AddAuthority(row)]
@@ -236,35 +247,35 @@ class CertificateAuthority:
     def _new_authority(self, now_s: int, keepers: dict[str, bytes]) -> AuthorityRow:
         if now_s < CLOCK_FLOOR_S:
             raise ChangeRefused(
-                f"the clock says {authority.time_of(now_s):%Y-%m-%d}: set it before keys are made by it"
+                f"the clock says {authority.to_datetime(now_s):%Y-%m-%d}: set it before keys are made by it"
             )
-        signer = authority.make_authority(self._cluster_id, SigningKey.make(), now_s)
+        signer = authority.create_self_signed_ca(self._cluster_id, SigningKey.make(), now_s)
         mark = fingerprint(signer.der)
         return AuthorityRow(
             fingerprint=mark,
             certificate=signer.der,
-            crl=authority.make_list(signer, 1, [], now_s),
+            crl=authority.make_crl(signer, 1, [], now_s),
             crl_number=1,
-            wrapped=self._sealed(signer.key, mark, keepers),
+            wrapped=self._seal_for_nodes(signer.key, mark, keepers),
         )
 
-    def _sealed(self, key: SigningKey, mark: bytes, publics: dict[str, bytes]) -> dict[str, bytes]:
-        purposes = {node_id: authority_purpose(self._cluster_id, mark, node_id) for node_id in publics}
+    def _seal_for_nodes(self, key: SigningKey, mark: bytes, publics: dict[str, bytes]) -> dict[str, bytes]:
+        purposes = {node_id: ca_key_sealing_context(self._cluster_id, mark, node_id) for node_id in publics}
         return {node_id: seal(key.der(), public, purposes[node_id]) for node_id, public in publics.items()}
 
-    def _signer(self, row: AuthorityRow) -> Signer:
-        """The authority with its key, for as long as the caller holds it."""
+    def _decrypt_ca_key(self, row: AuthorityRow) -> Signer:
+        """Decrypts a CA's private key, and returns a Signer. The key is not cached."""
         sealed = row.wrapped.get(self._node_id)
         if sealed is None:
             raise ChangeRefused("this node does not hold the authority's key: ask one that votes on metadata")
         try:
-            der = self._sealing.open(sealed, authority_purpose(self._cluster_id, row.fingerprint, self._node_id))
+            der = self._sealing.open(sealed, ca_key_sealing_context(self._cluster_id, row.fingerprint, self._node_id))
         except SealError as error:
             line = "the authority's key cannot be opened with tls/sealing.key: restore that file from a backup"
             raise ChangeRefused(line) from error
         return Signer(x509.load_der_x509_certificate(row.certificate), SigningKey.load(der))
 
-    def _list(
+    def _next_crl(
         self, state: SecurityState, row: AuthorityRow, now_s: int, more: Sequence[tuple[int, int]] = ()
     ) -> tuple[int, bytes]:
         """The next revocation list of an authority: its number and the list."""
@@ -274,21 +285,21 @@ class CertificateAuthority:
             if leaf.issuer == row.fingerprint and leaf.revoked_s
         ]
         number = row.crl_number + 1
-        return number, authority.make_list(self._signer(row), number, [*revoked, *more], now_s)
+        return number, authority.make_crl(self._decrypt_ca_key(row), number, [*revoked, *more], now_s)
 
-    def _held(self, state: SecurityState, node_id: str, spki: bytes, now_s: int) -> LeafRow | None:
+    def _reusable_certificate(self, state: SecurityState, node_id: str, spki: bytes, now_s: int) -> LeafRow | None:
         """Returns the key's current certificate, unless it must be renewed."""
-        issuer = state.issuing()
+        issuer = state.issuing_authority()
         for leaf in state.leaves.values():
             if (leaf.node_id, leaf.spki_sha256) == (node_id, spki) and state.in_use(leaf, now_s):
-                begun = leaf.issued_s - authority.SKEW_S <= now_s  # not so where the clock was set back
+                begun = leaf.issued_s - authority.SKEW_S <= now_s  # false if the clock was set back
                 fresh = begun and now_s < renewal_due_s(leaf.issued_s, leaf.not_after_s, leaf.serial)
                 if fresh and issuer is not None and leaf.issuer == issuer.fingerprint:
                     return leaf
         return None
 
 
-def _keepers(state: SecurityState) -> dict[str, bytes]:
+def _ca_key_holders(state: SecurityState) -> dict[str, bytes]:
     """Sealing keys of the nodes that hold the authorities' keys now."""
     holders = {node_id for row in state.authorities.values() for node_id in row.wrapped}
     if not holders:
@@ -300,15 +311,15 @@ def _has_peers(state: SecurityState) -> bool:
     return len(list(state.live_nodes())) > 1
 
 
-def _end_s(certificate: x509.Certificate) -> int:
+def _expiry_s(certificate: x509.Certificate) -> int:
     return int(certificate.not_valid_after_utc.timestamp())
 
 
-def _check_dates(signer: Signer, now_s: int, has_peers: bool) -> None:
+def _check_remaining_ca_validity(signer: Signer, now_s: int, has_peers: bool) -> None:
     """Checks that a certificate from this CA would stay valid for long enough."""
-    ends_s = _end_s(signer.certificate)
+    ends_s = _expiry_s(signer.certificate)
     if now_s > ends_s - LEAF_S_MIN:
-        ended, now = authority.time_of(ends_s), authority.time_of(now_s)
+        ended, now = authority.to_datetime(ends_s), authority.to_datetime(now_s)
         line = f"the authority is good until {ended:%Y-%m-%d} and the clock says {now:%Y-%m-%d}: set the clock, "
         advice = "run nodedb-node cert rotate-ca begin, and start the node again"
         if has_peers:
@@ -316,10 +327,10 @@ def _check_dates(signer: Signer, now_s: int, has_peers: bool) -> None:
         raise ChangeRefused(f"{line}or if it is right {advice}")
 
 
-def leaf_row(der: bytes, issuer: bytes, node_id: str, now_s: int) -> LeafRow:
+def certificate_to_catalog_row(der: bytes, issuer: bytes, node_id: str, now_s: int) -> LeafRow:
     """The row of a certificate that was just made."""
     leaf = parse_leaf(der)
-    assert isinstance(leaf, Leaf), f"a certificate of ours is refused: {leaf}"
+    assert isinstance(leaf, LeafCertificate), f"a certificate of ours is refused: {leaf}"
     return LeafRow(
         serial=f"{leaf.serial:x}",
         issuer=issuer,
@@ -331,10 +342,10 @@ def leaf_row(der: bytes, issuer: bytes, node_id: str, now_s: int) -> LeafRow:
     )
 
 
-def trust_of(cluster_id: ClusterId, state: SecurityState) -> Trust:
+def trust_from_security_state(cluster_id: ClusterId, state: SecurityState) -> Trust:
     """Builds the Trust for a state of the store. Raises TrustError if there is no CA yet."""
     rows = sorted(state.authorities.values(), key=lambda row: row.added)
     pins = {NodeId(node.node_id): frozenset(node.pins) for node in state.live_nodes()}
     removed = frozenset(NodeId(node.node_id) for node in state.nodes.values() if node.removed_s)
     pairs = [(row.certificate, row.crl) for row in rows]
-    return trust.trust(cluster_id, state.generation, pairs, Membership(pins, removed))
+    return trust.build_trust(cluster_id, state.generation, pairs, Membership(pins, removed))

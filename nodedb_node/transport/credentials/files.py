@@ -24,7 +24,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from msgspec import Struct
 
-from nodedb_node.errors import UNREADABLE, Exit, StartError
+from nodedb_node.errors import UNREADABLE, ExitCode, StartError
 from nodedb_node.host.datadir import replace_file, sync_dir
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.transport.credentials import trust
@@ -64,23 +64,23 @@ class CredentialFiles:
         self._seen: tuple[int, int] | None = None
 
     def make(self) -> None:
-        """The directory, if it is not there; StartError when others than its owner can look into it."""
+        """Creates the directory if it is missing. Raises StartError if other users can access it."""
         try:
             os.mkdir(self.path, 0o700)
             sync_dir(os.path.dirname(self.path))
         except FileExistsError:
-            self._private(self.path)
+            self._require_owner_only(self.path)
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Alone among the processes that change keys: each takes milliseconds; StartError when one takes longer."""
+        """Locks out other processes that change keys. Raises StartError if one holds the lock for too long."""
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             deadline = time.monotonic() + LOCK_WAIT_S
-            while not _lock(descriptor):
+            while not _try_lock(descriptor):
                 if time.monotonic() > deadline:
                     line = f"{self.path} is being changed by another process; try again"
-                    raise StartError(Exit.TEMPORARY, line)
+                    raise StartError(ExitCode.TEMPORARY, line)
                 time.sleep(LOCK_POLL_S)
             yield
         finally:
@@ -96,19 +96,19 @@ class CredentialFiles:
         try:
             return SealingKey.load(bytes.fromhex(raw.decode("ascii").strip()))
         except (UnicodeDecodeError, ValueError) as error:
-            raise self._damaged(SEALING) from error
+            raise self._damaged_error(SEALING) from error
 
     def next_key(self) -> SigningKey:
-        """The key that a certificate is asked for; made when there is none."""
+        """Returns the key for the next certificate request, and creates it if there is none."""
         raw = self._read(NEXT)
         if raw is not None:
-            return self._signing(NEXT, raw)
+            return self._parse_signing_key(NEXT, raw)
         key = SigningKey.make()
         replace_file(self.path, NEXT, key.pem())
         return key
 
     def drop_next_key(self) -> None:
-        """So that the next one is another."""
+        """Deletes the pending key, so that `next_key` creates a new one."""
         if self._read(NEXT) is not None:
             os.unlink(os.path.join(self.path, NEXT))
             sync_dir(self.path)
@@ -120,19 +120,19 @@ class CredentialFiles:
             return None
         try:
             return NodeCertificate(
-                x509.load_pem_x509_certificate(raw).public_bytes(Encoding.DER), self._signing(NODE, raw)
+                x509.load_pem_x509_certificate(raw).public_bytes(Encoding.DER), self._parse_signing_key(NODE, raw)
             )
         except ValueError as error:
-            raise self._damaged(NODE) from error
+            raise self._damaged_error(NODE) from error
 
     def install(self, certificate_der: bytes, key: SigningKey) -> None:
-        """Show this certificate from now on; the key is no longer the next one."""
+        """Stores the certificate and its key as the node's current ones, and drops the pending key."""
         pem = x509.load_der_x509_certificate(certificate_der).public_bytes(Encoding.PEM)
         replace_file(self.path, NODE, pem + key.pem())
         self.drop_next_key()
 
     def write_trust(self, trusted: Trust) -> None:
-        """For every process of the node."""
+        """Writes the Trust file, which every process of the node reads."""
         pins = {str(node_id): sorted(pins) for node_id, pins in sorted(trusted.membership.pins.items())}
         pairs = [(authority.der, authority.crl) for authority in trusted.authorities]
         removed = sorted(trusted.membership.removed)
@@ -140,19 +140,21 @@ class CredentialFiles:
         replace_file(self.path, TRUST, msgspec.json.encode(content))
 
     def trust(self) -> Trust | None:
-        """The trust that control wrote last; None before it did. TrustError when it does not hold."""
+        """Reads the Trust that control wrote last, or returns None if there is none. Raises TrustError if invalid."""
         raw = self._read(TRUST)
         if raw is None:
             return None
         try:
             found = msgspec.json.decode(raw, type=TrustFile)
         except UNREADABLE as error:
-            raise self._damaged(TRUST) from error
+            raise self._damaged_error(TRUST) from error
         if found.format != 1:
-            raise StartError(Exit.DATA, f"{self.path}/{TRUST} has format {found.format}; use the version that wrote it")
+            raise StartError(
+                ExitCode.DATA, f"{self.path}/{TRUST} has format {found.format}; use the version that wrote it"
+            )
         pins = {NodeId(node_id): frozenset(pins) for node_id, pins in found.pins.items()}
         membership = Membership(pins, frozenset(NodeId(node_id) for node_id in found.removed))
-        return trust.trust(ClusterId(found.cluster_id), found.generation, found.authorities, membership)
+        return trust.build_trust(ClusterId(found.cluster_id), found.generation, found.authorities, membership)
 
     def changed(self) -> tuple[Trust, NodeCertificate] | None:
         """The Trust and the node's certificate, if the Trust was replaced since the last time: one stat when not. For a
@@ -166,42 +168,42 @@ class CredentialFiles:
         trusted, held = self.trust(), self.certificate()
         if trusted is None or held is None:
             return None
-        # Only now: what could not be read is read again, or a revocation in it would wait for the next change.
+        # The file counts as seen only after a successful read, or a revocation in it could be missed.
         self._seen = (found.st_ino, found.st_mtime_ns)
         return trusted, held
 
-    def _signing(self, name: str, raw: bytes) -> SigningKey:
+    def _parse_signing_key(self, name: str, raw: bytes) -> SigningKey:
         try:
             key = load_pem_private_key(raw, password=None)
             return SigningKey.of(key)
         except (ValueError, TypeError) as error:
-            raise self._damaged(name) from error
+            raise self._damaged_error(name) from error
 
     def _read(self, name: str) -> bytes | None:
         path = os.path.join(self.path, name)
         try:
             with open(path, "rb") as file:
-                self._private(path)
+                self._require_owner_only(path)
                 return file.read(FILE_BYTES_MAX)
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise StartError(Exit.IO, f"{path} cannot be read: {error.strerror}") from error
+            raise StartError(ExitCode.IO, f"{path} cannot be read: {error.strerror}") from error
 
-    def _private(self, path: str) -> None:
+    def _require_owner_only(self, path: str) -> None:
         mode = stat.S_IMODE(os.stat(path).st_mode)
         if mode & 0o077:
             line = (
                 f"{path} can be read by others than its owner (mode {mode:o}): chmod -R go= {self.path}, then renew "
                 "its keys. In Kubernetes, set fsGroupChangePolicy: OnRootMismatch first"
             )
-            raise StartError(Exit.DATA, line)
+            raise StartError(ExitCode.DATA, line)
 
-    def _damaged(self, name: str) -> StartError:
-        return StartError(Exit.DATA, f"{self.path}/{name} is damaged; restore it from a backup")
+    def _damaged_error(self, name: str) -> StartError:
+        return StartError(ExitCode.DATA, f"{self.path}/{name} is damaged; restore it from a backup")
 
 
-def _lock(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return True

@@ -1,8 +1,8 @@
 """The certificate and the Trust that a process currently uses, which are replaced while it runs.
 
-Invariant: `judge` always uses one complete Trust. Only a newer Trust replaces it, and no revocation list's number
-decreases. `reload` costs one stat if nothing has changed. When it returns true, the endpoint verifies all peers again.
-The certificate is read before the Trust, so it is never newer than the Trust. The clock is an argument.
+Invariant: `verify_peer_chain` always uses one complete Trust. Only a newer Trust replaces it, and no revocation list's
+number decreases. `reload` costs one stat if nothing has changed. When it returns true, the endpoint verifies all peers
+again. The certificate is read before the Trust, so it is never newer than the Trust. The clock is an argument.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from nodedb_node.transport.credentials.authority import DAY_S, SigningKey
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.reasons import Refusal
 from nodedb_node.transport.credentials.trust import Trust, TrustError
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 
 INSECURE_S = 3_650 * DAY_S
 
 
-class Own(NamedTuple):
+class OwnCertificate(NamedTuple):
     """The certificate of this node, the chain that is sent beside it, and the private key, as the cryptography library
     has them."""
 
@@ -43,7 +43,7 @@ class LiveCredentials:
     def __init__(self, files: CredentialFiles, wall_s: Callable[[], int]) -> None:
         self._files = files
         self._wall_s = wall_s
-        self._own: Own | None = None
+        self._own: OwnCertificate | None = None
         self._trust: Trust | None = None
         self._reset_key = b""
 
@@ -52,12 +52,12 @@ class LiveCredentials:
         assert self._trust is not None, "reload() said True before"
         return self._trust
 
-    def own(self) -> Own:
+    def own(self) -> OwnCertificate:
         """Returns the certificate for the next handshake."""
         assert self._own is not None, "reload() said True before"
         return self._own
 
-    def judge(self, chain_der: Sequence[bytes], expected: Expected) -> PeerIdentity | Refusal:
+    def verify_peer_chain(self, chain_der: Sequence[bytes], expected: ExpectedPeer) -> PeerIdentity | Refusal:
         """Verifies a peer's chain. It is called before any stream data is read, and again after each reload."""
         return verify_peer(chain_der, self.trust, self._wall_s(), expected)
 
@@ -68,9 +68,9 @@ class LiveCredentials:
         if changed is None:
             return False
         found, held = changed
-        if self._trust is not None and not succeeds(self._trust, found):
+        if self._trust is not None and not may_replace_trust(self._trust, found):
             return False
-        self._own = Own(x509.load_der_x509_certificate(held.der), (), held.key.private)
+        self._own = OwnCertificate(x509.load_der_x509_certificate(held.der), (), held.key.private)
         self._trust = found
         return True
 
@@ -89,15 +89,15 @@ class InsecureCredentials:
 
     def __init__(self, cluster_id: ClusterId, node_id: NodeId, now_s: int) -> None:
         key = SigningKey.make()
-        signer = authority.make_authority(cluster_id, key, now_s)
-        der = authority.issue(signer, key.public, spiffe.spell(cluster_id, node_id), now_s, INSECURE_S)
-        self._own = Own(x509.load_der_x509_certificate(der), (), key.private)
+        signer = authority.create_self_signed_ca(cluster_id, key, now_s)
+        der = authority.issue(signer, key.public, spiffe.make_spiffe_id(cluster_id, node_id), now_s, INSECURE_S)
+        self._own = OwnCertificate(x509.load_der_x509_certificate(der), (), key.private)
         self._reset_key = hashlib.sha256(f"insecure {cluster_id} {node_id}".encode()).digest()
 
-    def own(self) -> Own:
+    def own(self) -> OwnCertificate:
         return self._own
 
-    def judge(self, chain_der: Sequence[bytes], expected: Expected) -> PeerIdentity | Refusal:
+    def verify_peer_chain(self, chain_der: Sequence[bytes], expected: ExpectedPeer) -> PeerIdentity | Refusal:
         raise AssertionError("nobody is judged in insecure mode: ask `insecure` first")
 
     def reload(self) -> bool:
@@ -107,7 +107,7 @@ class InsecureCredentials:
         return self._reset_key
 
 
-def succeeds(old: Trust, new: Trust) -> bool:
+def may_replace_trust(old: Trust, new: Trust) -> bool:
     """Whether `new` may take the place of `old`; TrustError when it contradicts it."""
     if new.cluster_id != old.cluster_id:
         raise TrustError(f"the trust of cluster {new.cluster_id}, ours is {old.cluster_id}")

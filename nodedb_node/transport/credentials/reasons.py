@@ -9,8 +9,8 @@ from enum import Enum
 from msgspec import Struct
 
 
-class Reason(Enum):
-    """The value is the number on the wire."""
+class RefusalReason(Enum):
+    """Why a peer's certificate was refused. The value is the number on the wire."""
 
     NO_CERTIFICATE = 1
     MALFORMED = 2  # not a certificate, too large, or one that no issuer of ours would make
@@ -34,7 +34,7 @@ class Reason(Enum):
 class Refusal(Struct, frozen=True):
     """A peer that is not let in; `detail` is one line for the log."""
 
-    reason: Reason
+    reason: RefusalReason
     detail: str
 
     def __str__(self) -> str:

@@ -16,12 +16,12 @@ from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.reasons import Refusal
 from nodedb_node.transport.credentials.schedule import renewal_due_s
 from nodedb_node.transport.credentials.trust import Trust
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 
-LOOK_S = 60  # how often expiry dates are checked
+CHECK_S = 60  # how often expiry dates are checked
 
 
-class Renewal:
+class CertificateRenewer:
     """The renewal of one node's certificate. All methods may raise ChangeRefused, StartError or TrustError: nothing was
     half done."""
 
@@ -51,14 +51,14 @@ class Renewal:
     def open(self, now_s: int) -> bool:
         """Sets up everything that the node needs to talk to peers. Returns true if it has just created the cluster's
         CA."""
-        founded = self.begin(now_s)
+        founded = self.ensure_authority(now_s)
         self.tick(now_s)
         return founded
 
-    def begin(self, now_s: int) -> bool:
+    def ensure_authority(self, now_s: int) -> bool:
         """Creates the cluster's CA if there is none, and then returns true. A single node trusts a pending CA
         immediately, because with an expired one it could never start to confirm it."""
-        founded = self.authority.found(now_s)
+        founded = self.authority.create_first_authority(now_s)
         if len(list(self._store.read().live_nodes())) == 1:
             self.authority.acknowledge(self._store.generation())
         return founded
@@ -66,17 +66,17 @@ class Renewal:
     def tick(self, now_s: int) -> str:
         """Does the renewals and updates that are due. Returns why the certificate was renewed, or an empty string. It
         is cheap enough to call every second."""
-        if self._store.generation() == self._written and 0 <= now_s - self._looked_s < LOOK_S:
-            self._acknowledge(now_s)
+        if self._store.generation() == self._written and 0 <= now_s - self._looked_s < CHECK_S:
+            self._acknowledge_trust_generation(now_s)
             return ""
         self._looked_s = now_s
         self._publish_changed(now_s)
-        self.authority.register()
-        reason = self.renewal(now_s)
+        self.authority.publish_sealing_key()
+        reason = self.renewal_reason(now_s)
         if reason:
             self.renew(now_s)
             self._publish_changed(now_s)
-        self.authority.maintain(now_s)
+        self.authority.refresh_crls_and_prune(now_s)
         self._publish_changed(now_s)
         return reason
 
@@ -84,17 +84,17 @@ class Renewal:
         if self._store.generation() != self._written:
             self.publish(now_s)
 
-    def _acknowledge(self, now_s: int) -> None:
+    def _acknowledge_trust_generation(self, now_s: int) -> None:
         """Confirms the current Trust, once all processes have had time to read it."""
         if self._acknowledged < self._written and now_s - self._written_s >= TRUST_READ_S:
             self._acknowledged = self._written
             self.authority.acknowledge(self._written)
 
-    def renewal(self, now_s: int) -> str:
+    def renewal_reason(self, now_s: int) -> str:
         """Returns why the node's certificate must be renewed, or an empty string."""
         if self._files.certificate() is None:
             return "it had none"
-        found = self._judged(now_s)
+        found = self._verify_own_certificate(now_s)
         if not isinstance(found, PeerIdentity):
             return f"peers would refuse it, {found}"
         row = self._store.read().leaves.get(f"{found.serial:x}")
@@ -102,19 +102,19 @@ class Renewal:
             return "it was not issued by this cluster's store"
         if now_s >= renewal_due_s(row.issued_s, row.not_after_s, row.serial):
             return "it is due"
-        issuing = self._store.read().issuing()
+        issuing = self._store.read().issuing_authority()
         if issuing is not None and issuing.fingerprint != row.issuer:
             return "another authority issues now"
         return ""
 
     def refusal(self, now_s: int) -> str:
         """The refusal that peers would give this node; "" when they would let it in."""
-        found = self._judged(now_s)
+        found = self._verify_own_certificate(now_s)
         return str(found) if isinstance(found, Refusal) else ""
 
-    def _judged(self, now_s: int) -> PeerIdentity | Refusal:
+    def _verify_own_certificate(self, now_s: int) -> PeerIdentity | Refusal:
         held = self._files.certificate()
-        return verify_peer([held.der] if held else [], self.authority.trust(), now_s, Expected(self._node_id))
+        return verify_peer([held.der] if held else [], self.authority.trust(), now_s, ExpectedPeer(self._node_id))
 
     def renew(self, now_s: int) -> LeafRow:
         """Gets a new key and certificate, and peers accept both keys until the old pin is dropped. If the key is kept,

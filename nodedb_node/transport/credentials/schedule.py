@@ -6,7 +6,7 @@ nodes that were created together do not renew together. At least a third of the 
 
 from nodedb_node.transport.credentials.authority import DAY_S, LIST_S
 
-LIST_RENEWED_S = DAY_S  # six more tries before a list is past its time
+LIST_RENEWED_S = DAY_S  # leaves six more days for retries before a revocation list expires
 
 
 def renewal_due_s(issued_s: int, not_after_s: int, serial: str) -> int:
@@ -16,6 +16,6 @@ def renewal_due_s(issued_s: int, not_after_s: int, serial: str) -> int:
     return begins_s + int(serial, 16) % window_s
 
 
-def list_due_s(next_update_s: int) -> int:
-    """A day after the list was made, as its nextUpdate tells."""
+def crl_reissue_due_s(next_update_s: int) -> int:
+    """Returns when a revocation list must be reissued: a day after it was made, computed from its nextUpdate."""
     return next_update_s - LIST_S + LIST_RENEWED_S

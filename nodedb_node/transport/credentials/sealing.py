@@ -22,7 +22,7 @@ class SealError(Exception):
 
 
 class SealingKey:
-    """The private half, of one node."""
+    """A node's private X25519 key, which opens the secrets sealed for that node."""
 
     def __init__(self, key: X25519PrivateKey) -> None:
         self._key = key
@@ -33,20 +33,20 @@ class SealingKey:
 
     @classmethod
     def load(cls, raw: bytes) -> SealingKey:
-        """From the 32 bytes of `raw()`; ValueError when it is not."""
+        """Loads a key from the 32 bytes that `raw()` returned. Raises ValueError for other input."""
         return cls(X25519PrivateKey.from_private_bytes(raw))
 
     def raw(self) -> bytes:
-        """The key itself: for a file that only the node can read."""
+        """Returns the private key's bytes, for a file that only the node can read."""
         return self._key.private_bytes_raw()
 
     @property
     def public(self) -> bytes:
-        """The half that others seal for, 32 bytes."""
+        """The 32-byte public key, with which others seal secrets for this node."""
         return self._key.public_key().public_bytes_raw()
 
     def open(self, sealed: bytes, purpose: bytes) -> bytes:
-        """The secret that was sealed for this key and purpose; SealError otherwise."""
+        """Decrypts a secret that was sealed for this key and purpose. Raises SealError otherwise."""
         try:
             return _SUITE.decrypt(sealed, self._key, info=purpose)
         except (InvalidTag, ValueError) as error:
@@ -65,10 +65,10 @@ class SealingKey:
 
 
 def seal(secret: bytes, public: bytes, purpose: bytes) -> bytes:
-    """`secret`, for the holder of the private half of `public` alone."""
+    """Encrypts `secret` so that only the owner of the key `public` can open it."""
     return _SUITE.encrypt(secret, X25519PublicKey.from_public_bytes(public), info=purpose)
 
 
-def authority_purpose(cluster_id: str, fingerprint: bytes, node_id: str) -> bytes:
+def ca_key_sealing_context(cluster_id: str, fingerprint: bytes, node_id: str) -> bytes:
     """The purpose for which an authority's private key is sealed."""
     return b"nodedb-node authority key 1\0" + f"{cluster_id}\0{node_id}\0".encode() + fingerprint

@@ -15,7 +15,7 @@ _NAME = re.compile(r"spiffe://([0-9a-f]{32})/node/([0-9a-f]{40})", re.ASCII)
 
 
 class SpiffeId(Struct, frozen=True):
-    """A node of a cluster."""
+    """A node's SPIFFE identity: its cluster id and node id."""
 
     cluster_id: ClusterId
     node_id: NodeId
@@ -30,8 +30,8 @@ def parse(text: str) -> SpiffeId | None:
     return None if found is None else SpiffeId(ClusterId(found[1]), NodeId(found[2]))
 
 
-def spell(cluster_id: str, node_id: str) -> SpiffeId:
-    """The name of a node from its two ids; ValueError when they could not be read back."""
+def make_spiffe_id(cluster_id: str, node_id: str) -> SpiffeId:
+    """Builds a node's SPIFFE name from its two ids. Raises ValueError if the name could not be parsed back."""
     found = parse(f"spiffe://{cluster_id}/node/{node_id}")
     if found is None:
         raise ValueError(f"cluster id {cluster_id!r} takes 32 and node id {node_id!r} 40 lower-case hex digits")

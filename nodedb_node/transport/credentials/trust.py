@@ -25,7 +25,7 @@ class TrustError(ValueError):
 
 
 class Revocations(Struct, frozen=True):
-    """One authority's list."""
+    """One CA's certificate revocation list."""
 
     number: int
     this_update_s: int
@@ -38,7 +38,7 @@ class Authority(Struct, frozen=True, kw_only=True):
 
     certificate: x509.Certificate
     der: bytes
-    crl: bytes  # DER
+    crl: bytes  # the revocation list in DER
     fingerprint: bytes
     subject: bytes
     not_before_s: int
@@ -62,11 +62,11 @@ class Trust(Struct, frozen=True, kw_only=True):
     membership: Membership
 
 
-def trust(
+def build_trust(
     cluster_id: ClusterId, generation: int, authorities: Iterable[tuple[bytes, bytes]], membership: Membership
 ) -> Trust:
-    """From pairs (certificate, revocation list), both DER; TrustError when a part does not hold."""
-    read = tuple(authority(der, crl) for der, crl in authorities)
+    """Builds a Trust from (certificate, revocation list) pairs in DER. Raises TrustError if one is invalid."""
+    read = tuple(load_authority(der, crl) for der, crl in authorities)
     if not 1 <= len(read) <= AUTHORITIES_MAX:
         raise TrustError(f"{len(read)} authorities; 1 to {AUTHORITIES_MAX} can be trusted")
     if len({found.fingerprint for found in read}) != len(read):
@@ -74,8 +74,8 @@ def trust(
     return Trust(cluster_id=cluster_id, generation=generation, authorities=read, membership=membership)
 
 
-def authority(der: bytes, crl: bytes) -> Authority:
-    """One authority with its list, both checked; they come from our own catalog, so a defect is an error."""
+def load_authority(der: bytes, crl: bytes) -> Authority:
+    """Parses and checks a CA with its revocation list. Both come from our own catalog, so a defect raises."""
     try:
         certificate = x509.load_der_x509_certificate(der)
         certificate.verify_directly_issued_by(certificate)
@@ -93,12 +93,12 @@ def authority(der: bytes, crl: bytes) -> Authority:
         subject=certificate.subject.public_bytes(),
         not_before_s=int(certificate.not_valid_before_utc.timestamp()),
         not_after_s=int(certificate.not_valid_after_utc.timestamp()),
-        revocations=revocations(certificate, crl),
+        revocations=load_revocations(certificate, crl),
     )
 
 
-def revocations(issuer: x509.Certificate, der: bytes) -> Revocations:
-    """A list as the authority signed it."""
+def load_revocations(issuer: x509.Certificate, der: bytes) -> Revocations:
+    """Parses a revocation list, and verifies that the CA signed it."""
     key = issuer.public_key()
     try:
         found = x509.load_der_x509_crl(der)

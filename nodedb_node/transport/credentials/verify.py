@@ -16,13 +16,13 @@ from msgspec import Struct
 
 from nodedb_node.ids import NodeId
 from nodedb_node.transport.credentials import spiffe
-from nodedb_node.transport.credentials.certificate import Leaf, parse_leaf
-from nodedb_node.transport.credentials.reasons import Reason, Refusal
+from nodedb_node.transport.credentials.certificate import LeafCertificate, parse_leaf
+from nodedb_node.transport.credentials.reasons import Refusal, RefusalReason
 from nodedb_node.transport.credentials.spiffe import SpiffeId
 from nodedb_node.transport.credentials.trust import Authority, Trust
 
 
-class Expected(Struct, frozen=True):
+class ExpectedPeer(Struct, frozen=True):
     """The peer that we expect. `node_id` is the one we dialled, or None where we were dialled and the peer says who it
     is. `unknown` lets in a node that membership does not know, for metadata catch-up only."""
 
@@ -30,20 +30,20 @@ class Expected(Struct, frozen=True):
     unknown: bool = False
 
 
-ANYONE = Expected()
+ANYONE = ExpectedPeer()
 
 
 class PeerIdentity(Struct, frozen=True, kw_only=True):
-    """The identity of a peer that was let in. `known` is False only where Expected.unknown allowed it; `until_s` is
+    """The identity of a peer that was let in. `known` is False only where ExpectedPeer.unknown allowed it; `until_s` is
     when it must be closed."""
 
     name: SpiffeId
     serial: int
     spki_sha256: bytes
-    authority: bytes  # fingerprint
+    authority: bytes  # the issuing CA's fingerprint
     until_s: int
     known: bool
-    generation: int  # of the Trust it was judged by
+    generation: int  # the generation of the Trust that verified the peer
 
     @property
     def node_id(self) -> NodeId:
@@ -51,28 +51,28 @@ class PeerIdentity(Struct, frozen=True, kw_only=True):
 
 
 def verify_peer(
-    chain_der: Sequence[bytes], trust: Trust, now_s: int, expected: Expected = ANYONE
+    chain_der: Sequence[bytes], trust: Trust, now_s: int, expected: ExpectedPeer = ANYONE
 ) -> PeerIdentity | Refusal:
-    """`chain_der`: what the peer sent, leaf first, each DER; `now_s`: seconds since 1970."""
+    """Verifies a peer's chain (DER, leaf first) at the Unix time `now_s`. Returns its identity or a refusal."""
     if not chain_der:
-        return Refusal(Reason.NO_CERTIFICATE, "the peer showed no certificate")
+        return Refusal(RefusalReason.NO_CERTIFICATE, "the peer showed no certificate")
     leaf = parse_leaf(chain_der[0])
     if isinstance(leaf, Refusal):
         return leaf
-    issuer = _issuer(leaf, trust)
+    issuer = _find_issuer(leaf, trust)
     if isinstance(issuer, Refusal):
         return issuer
     if len(chain_der) > 2 or (len(chain_der) == 2 and chain_der[1] != issuer.der):
-        return Refusal(Reason.WRONG_CHAIN, "certificates beside the leaf that are not its authority's")
-    refusal = _dates(leaf, issuer, now_s)
+        return Refusal(RefusalReason.WRONG_CHAIN, "certificates beside the leaf that are not its authority's")
+    refusal = _check_validity_period(leaf, issuer, now_s)
     if refusal is not None:
         return refusal
     if leaf.serial in issuer.revocations.serials:
-        return Refusal(Reason.REVOKED, f"serial {leaf.serial:x} is on list {issuer.revocations.number}")
+        return Refusal(RefusalReason.REVOKED, f"serial {leaf.serial:x} is on list {issuer.revocations.number}")
     name = spiffe.parse(leaf.uri)
     if name is None:
-        return Refusal(Reason.MALFORMED_NAME, f"{leaf.uri[:120]!r} does not spell spiffe://CLUSTER/node/NODE")
-    return _member(name, leaf, trust, expected) or PeerIdentity(
+        return Refusal(RefusalReason.MALFORMED_NAME, f"{leaf.uri[:120]!r} does not spell spiffe://CLUSTER/node/NODE")
+    return _check_membership(name, leaf, trust, expected) or PeerIdentity(
         name=name,
         serial=leaf.serial,
         spki_sha256=leaf.spki_sha256,
@@ -83,7 +83,7 @@ def verify_peer(
     )
 
 
-def _issuer(leaf: Leaf, trust: Trust) -> Authority | Refusal:
+def _find_issuer(leaf: LeafCertificate, trust: Trust) -> Authority | Refusal:
     """Returns the trusted CA whose signature is on the certificate. The issuer's name alone proves nothing."""
     named = [authority for authority in trust.authorities if authority.subject == leaf.issuer]
     for authority in named:
@@ -92,31 +92,33 @@ def _issuer(leaf: Leaf, trust: Trust) -> Authority | Refusal:
         except (InvalidSignature, ValueError, TypeError):
             continue
         return authority
-    return Refusal(Reason.OTHER_AUTHORITY, "its signature is not our authority's" if named else "not of our authority")
+    return Refusal(
+        RefusalReason.OTHER_AUTHORITY, "its signature is not our authority's" if named else "not of our authority"
+    )
 
 
-def _dates(leaf: Leaf, issuer: Authority, now_s: int) -> Refusal | None:
+def _check_validity_period(leaf: LeafCertificate, issuer: Authority, now_s: int) -> Refusal | None:
     """Checks the validity period. A trusted CA's start date is ignored, because it may come from a wrong clock."""
     if now_s < leaf.not_before_s:
-        return Refusal(Reason.NOT_YET_VALID, f"valid in {leaf.not_before_s - now_s} s; do the clocks agree?")
+        return Refusal(RefusalReason.NOT_YET_VALID, f"valid in {leaf.not_before_s - now_s} s; do the clocks agree?")
     if now_s > leaf.not_after_s:
-        return Refusal(Reason.EXPIRED, f"expired {now_s - leaf.not_after_s} s ago")
+        return Refusal(RefusalReason.EXPIRED, f"expired {now_s - leaf.not_after_s} s ago")
     if now_s > issuer.not_after_s:
-        return Refusal(Reason.EXPIRED, f"its authority expired {now_s - issuer.not_after_s} s ago")
+        return Refusal(RefusalReason.EXPIRED, f"its authority expired {now_s - issuer.not_after_s} s ago")
     return None
 
 
-def _member(name: SpiffeId, leaf: Leaf, trust: Trust, expected: Expected) -> Refusal | None:
+def _check_membership(name: SpiffeId, leaf: LeafCertificate, trust: Trust, expected: ExpectedPeer) -> Refusal | None:
     """Checks that the node is a member, and that this key is pinned for it."""
     if name.cluster_id != trust.cluster_id:
-        return Refusal(Reason.OTHER_CLUSTER, f"it is of cluster {name.cluster_id}")
+        return Refusal(RefusalReason.OTHER_CLUSTER, f"it is of cluster {name.cluster_id}")
     if name.node_id in trust.membership.removed:
-        return Refusal(Reason.REMOVED_NODE, f"node {name.node_id} was removed from the cluster")
+        return Refusal(RefusalReason.REMOVED_NODE, f"node {name.node_id} was removed from the cluster")
     if expected.node_id is not None and name.node_id != expected.node_id:
-        return Refusal(Reason.OTHER_NODE, f"it is node {name.node_id}, dialled was {expected.node_id}")
+        return Refusal(RefusalReason.OTHER_NODE, f"it is node {name.node_id}, dialled was {expected.node_id}")
     pins = trust.membership.pins.get(name.node_id)
     if pins is None:
-        return None if expected.unknown else Refusal(Reason.UNKNOWN_NODE, f"node {name.node_id} is not a member")
+        return None if expected.unknown else Refusal(RefusalReason.UNKNOWN_NODE, f"node {name.node_id} is not a member")
     if leaf.spki_sha256 not in pins:
-        return Refusal(Reason.PIN_MISMATCH, f"the key is not one that node {name.node_id} was issued")
+        return Refusal(RefusalReason.PIN_MISMATCH, f"the key is not one that node {name.node_id} was issued")
     return None

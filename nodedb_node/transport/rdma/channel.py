@@ -40,7 +40,7 @@ class Counters(Protocol):
     rdma_fallbacks: int
 
 
-def reply_of(end: Answer | AnyStatus | Full, who: str) -> rdma.Opened | rdma.Counted:
+def decode_reply_or_raise(end: Answer | AnyStatus | Full, who: str) -> rdma.ChannelOpened | rdma.ReceivedBytes:
     """The reply to a request. Raises RdmaError with the reason if there is none; `who` names the peer in it."""
     if isinstance(end, Unsupported):
         raise RdmaError(f"{who} runs a version without RDMA")
@@ -50,7 +50,7 @@ def reply_of(end: Answer | AnyStatus | Full, who: str) -> rdma.Opened | rdma.Cou
         reply: rdma.Reply = rdma.decode_reply(end.body)
     except UNREADABLE as error:
         raise RdmaError(f"{who} sent a malformed reply: {error}") from error
-    if isinstance(reply, rdma.Refused):
+    if isinstance(reply, rdma.ChannelRefused):
         raise (Unreachable if reply.unreachable else RdmaError)(f"{who}: {reply.reason}")
     return reply
 
@@ -63,7 +63,7 @@ def connect(pair: QueuePair, peer: PairAddress) -> None:
         raise Unreachable(str(error), error.advice) from error
 
 
-def _completions(pair: QueuePair) -> Iterator[Completion]:
+def _poll_completions(pair: QueuePair) -> Iterator[Completion]:
     for completion in pair.poll():
         if completion.error:
             raise RdmaError(f"the queue pair failed: {completion.error}")
@@ -74,10 +74,10 @@ class Writer:
     """The sending end. Its calls raise RdmaError."""
 
     def __init__(self, open_pair: OpenPair, channel: int, carries: int, slots: int, message_bytes_max: int) -> None:
-        """Send `request` to the peer, and pass the reply to `connect`."""
+        """Opens the queue pair. Send `request` to the peer, and pass the reply to `connect`."""
         slot_bytes = message_bytes_max + SEAL_BYTES
         self.pair = open_pair(slots, slot_bytes, False)
-        self.request = rdma.Open(channel, carries, slots, slot_bytes, self.pair.address)
+        self.request = rdma.OpenChannel(channel, carries, slots, slot_bytes, self.pair.address)
         self._cipher: AESGCM | None = None
         self._nonce = 0
 
@@ -85,8 +85,8 @@ class Writer:
     def connected(self) -> bool:
         return self._cipher is not None
 
-    def connect(self, reply: rdma.Opened | rdma.Counted) -> None:
-        if not isinstance(reply, rdma.Opened):
+    def connect(self, reply: rdma.ChannelOpened | rdma.ReceivedBytes) -> None:
+        if not isinstance(reply, rdma.ChannelOpened):
             raise RdmaError("the peer's reply has no window")
         connect(self.pair, reply.reader)
         self._cipher = AESGCM(reply.key)
@@ -99,7 +99,7 @@ class Writer:
 
     def written(self) -> Iterator[int]:
         """The size of each message that has reached the peer's window since the last call."""
-        return (completion.size_bytes - SEAL_BYTES for completion in _completions(self.pair))
+        return (completion.size_bytes - SEAL_BYTES for completion in _poll_completions(self.pair))
 
 
 class Reader:
@@ -107,13 +107,13 @@ class Reader:
 
     def __init__(self, pair: QueuePair, key: bytes) -> None:
         self.pair = pair
-        self.size_bytes = 0  # of all messages so far
+        self.size_bytes = 0  # the total size of the messages received so far
         self._cipher = AESGCM(key)
         self._nonce = bytes(NONCE_BYTES)
 
     def messages(self) -> Iterator[bytes]:
         """The messages that have arrived, without repetitions. Raises RdmaError at one that is not authentic."""
-        for completion in _completions(self.pair):
+        for completion in _poll_completions(self.pair):
             if completion.size_bytes < SEAL_BYTES:
                 raise RdmaError("an RDMA write was too short for its seal")
             sealed = memoryview(self.pair.read(completion.slot, completion.size_bytes))

@@ -18,7 +18,7 @@ LOOKUP_WAIT_S = 0.05  # how long an event loop waits for the name server
 
 
 def load() -> Verbs:
-    """Raises RdmaError if the extension was not built, or its library is gone."""
+    """Loads the verbs extension. Raises RdmaError if the extension was not built, or its library is gone."""
     try:
         from nodedb_node.native.verbs import NativeVerbs
     except ImportError as error:
@@ -26,13 +26,13 @@ def load() -> Verbs:
     return NativeVerbs()
 
 
-def gid_of(address: str) -> bytes:
+def gid_for_ip_address(address: str) -> bytes:
     """The RoCE GID of a numeric IP address."""
     parsed = ipaddress.ip_address(address.partition("%")[0])
     return parsed.packed if parsed.version == 6 else bytes(10) + b"\xff\xff" + parsed.packed
 
 
-def choose(gids: Sequence[Gid], settings: RdmaSection, host: str, own: Collection[bytes]) -> Gid:
+def choose_gid(gids: Sequence[Gid], settings: RdmaSection, host: str, own: Collection[bytes]) -> Gid:
     """The best address that the settings allow. `own` has the GIDs of `host`, the node's peer address."""
     if settings.device:
         names = ", ".join(sorted({gid.device for gid in gids}))
@@ -62,29 +62,29 @@ class Devices:
 
     @classmethod
     def of(cls, config: Config, announced: str = "") -> Devices:
-        """announced: the host that other nodes know; it counts if peers are served on all addresses."""
+        """Creates Devices from the settings. The `announced` host is used if peers are served on all addresses."""
         bind = config.peers_bind
         return cls(config.rdma, (announced or config.node.announce or bind) if bind in ANYWHERE else bind)
 
     def find(self, wait_s: float | None = None) -> Gid:
-        """wait_s: how long to wait for the host name to be resolved. The lookup continues after that."""
+        """Returns the RDMA port to use. It waits `wait_s` for the host name, whose lookup continues after that."""
         if self._settings.mode == "off":
             raise RdmaError("[rdma] mode is off")
         gids = load().gids()
         if not gids:
             raise RdmaError("no RDMA device", "check that rdma link shows an active port")
-        return choose(gids, self._settings, self._host, self._own(wait_s))
+        return choose_gid(gids, self._settings, self._host, self._own_gids(wait_s))
 
     def open(self, slots: int, slot_bytes: int, receives: bool) -> QueuePair:
         at = self.find(LOOKUP_WAIT_S)
         return load().open(at, slots, slot_bytes, receives)
 
-    def _own(self, wait_s: float | None) -> set[bytes]:
-        with suppress(ValueError):  # it is a name
-            return {gid_of(self._host)}
+    def _own_gids(self, wait_s: float | None) -> set[bytes]:
+        with suppress(ValueError):  # the host is a name, not an address
+            return {gid_for_ip_address(self._host)}
         if self._lookup is None:
             thread = ThreadPoolExecutor(1)
-            self._lookup = thread.submit(_resolve, self._host)
+            self._lookup = thread.submit(_resolve_host_to_gids, self._host)
             thread.shutdown(wait=False)
         try:
             return self._lookup.result(wait_s)
@@ -95,5 +95,5 @@ class Devices:
             raise RdmaError(f"{self._host}: {error.strerror}", "correct the node's peer address") from error
 
 
-def _resolve(host: str) -> set[bytes]:
-    return {gid_of(str(row[4][0])) for row in socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)}
+def _resolve_host_to_gids(host: str) -> set[bytes]:
+    return {gid_for_ip_address(str(row[4][0])) for row in socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)}

@@ -19,7 +19,7 @@ from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc import rdma
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.verbs import RdmaError, Unreachable
-from nodedb_node.transport.interface import Arrival
+from nodedb_node.transport.interface import ReceivedMessage
 from nodedb_node.transport.rdma.channel import Counters, Loop, OpenPair, Reader, connect
 
 DISCARD = 0
@@ -32,13 +32,13 @@ Key = tuple[NodeId, Process, int]
 
 
 @dataclass
-class _Window:
+class _ReceiveWindow:
     reader: Reader
-    origin: Arrival  # what its messages look like, but for their bodies
+    origin: ReceivedMessage  # the template for this window's messages, which differ only in their bodies
     idle_ticks: int = 0
 
 
-class Windows:
+class ReceiveWindows:
     """The windows of one process. `tick` is called about once a second."""
 
     def __init__(
@@ -47,47 +47,47 @@ class Windows:
         loop: Loop,
         counters: Counters,
         random_bytes: Callable[[int], bytes],
-        deliver: Callable[[Arrival], None],
+        deliver: Callable[[ReceivedMessage], None],
     ) -> None:
         self._open_pair, self._loop, self._counters = open_pair, loop, counters
         self._random_bytes, self._deliver = random_bytes, deliver
-        self._windows: dict[Key, _Window] = {}
+        self._windows: dict[Key, _ReceiveWindow] = {}
 
-    def answer(self, arrival: Arrival) -> bytes:
+    def answer(self, arrival: ReceivedMessage) -> bytes:
         """The reply to a request of Type.RDMA."""
         try:
             request: rdma.Request = rdma.decode_request(arrival.body)
         except UNREADABLE as error:
-            return rdma.encode(rdma.Refused(f"malformed request: {error}"[:200]))
+            return rdma.encode(rdma.ChannelRefused(f"malformed request: {error}"[:200]))
         key = (arrival.peer, arrival.lane, request.channel)
         try:
-            if isinstance(request, rdma.Open):
-                return rdma.encode(self._open(key, arrival, request))
-            return rdma.encode(self._count(key, isinstance(request, rdma.Close)))
+            if isinstance(request, rdma.OpenChannel):
+                return rdma.encode(self._open_channel(key, arrival, request))
+            return rdma.encode(self._count_received(key, isinstance(request, rdma.CloseChannel)))
         except RdmaError as error:
-            return rdma.encode(rdma.Refused(str(error)[:200], isinstance(error, Unreachable)))
+            return rdma.encode(rdma.ChannelRefused(str(error)[:200], isinstance(error, Unreachable)))
 
     def peer_down(self, peer: NodeId, lane: Process) -> None:
         for key in [key for key in self._windows if key[:2] == (peer, lane)]:
-            self._close(key)
+            self._close_channel(key)
 
     def tick(self) -> None:
         for key, window in list(self._windows.items()):
             window.idle_ticks += 1
             if window.idle_ticks > IDLE_TICKS:
-                self._close(key)
+                self._close_channel(key)
 
     def close(self) -> None:
         for key in list(self._windows):
-            self._close(key)
+            self._close_channel(key)
 
-    def _open(self, key: Key, arrival: Arrival, request: rdma.Open) -> rdma.Opened:
+    def _open_channel(self, key: Key, arrival: ReceivedMessage, request: rdma.OpenChannel) -> rdma.ChannelOpened:
         if request.carries not in (DISCARD, Type.SNAPSHOT):
             raise RdmaError(f"messages of type {request.carries} do not travel by RDMA")
         if request.slots > SLOTS_MAX or request.slots * request.slot_bytes > WINDOW_BYTES_MAX:
             raise RdmaError("the RDMA window is too large")
         if key in self._windows:
-            self._close(key)
+            self._close_channel(key)
         if len(self._windows) >= WINDOWS_MAX:
             raise RdmaError("all RDMA windows are in use")
         pair = self._open_pair(request.slots, request.slot_bytes, True)
@@ -98,17 +98,17 @@ class Windows:
             raise
         secret = self._random_bytes(rdma.KEY_BYTES)
         origin = structs.replace(arrival, type=request.carries, id=0, deadline_us=0)
-        self._windows[key] = _Window(Reader(pair, secret), origin)
+        self._windows[key] = _ReceiveWindow(Reader(pair, secret), origin)
         self._loop.add_reader(pair.fd, partial(self._on_completions, key))
-        return rdma.Opened(pair.address, secret)
+        return rdma.ChannelOpened(pair.address, secret)
 
-    def _count(self, key: Key, close: bool) -> rdma.Counted:
+    def _count_received(self, key: Key, close: bool) -> rdma.ReceivedBytes:
         window = self._windows.get(key)
         if window is None:
             raise RdmaError("the RDMA window has been closed")
         if close:
-            self._close(key)
-        return rdma.Counted(window.reader.size_bytes)
+            self._close_channel(key)
+        return rdma.ReceivedBytes(window.reader.size_bytes)
 
     def _on_completions(self, key: Key) -> None:
         window = self._windows[key]
@@ -120,9 +120,9 @@ class Windows:
                     self._deliver(structs.replace(window.origin, body=message))
         except RdmaError as error:
             log.warning("an RDMA window is closed", peer=key[0], why=error)
-            self._close(key)
+            self._close_channel(key)
 
-    def _close(self, key: Key) -> None:
+    def _close_channel(self, key: Key) -> None:
         pair = self._windows.pop(key).reader.pair
         self._loop.remove_reader(pair.fd)
         pair.close()

@@ -28,9 +28,9 @@ from workers.engines.arrays import values
 
 TILE_BYTES_MAX = 64 << 20
 DIMENSIONS_MAX = 32
-SIZE_MAX = (1 << 63) - 1  # of a dimension, so that a coordinate is a RESP integer
-CELLS_MAX = 1 << 512  # so that a count is a finite float
-INNER_TILES_MAX = 16_384  # of a shard
+SIZE_MAX = (1 << 63) - 1  # the largest size of a dimension, so that a coordinate is a RESP integer
+CELLS_MAX = 1 << 512  # keeps the number of cells finite as a float
+INNER_TILES_MAX = 16_384  # the most chunks in one zarr shard
 CHECKSUM, CHECKSUM_BYTES, SHARDING = "crc32c", 4, "sharding_indexed"
 COMPRESSORS = ("zstd", "gzip", "blosc")
 INDEX_CODECS = ("bytes", CHECKSUM)
@@ -47,7 +47,7 @@ def _check_codecs(codecs: Any, allowed: Sequence[str]) -> None:
         if name == SHARDING:
             _check_codecs(codec["configuration"].get("codecs", []), INNER_CODECS)
             _check_codecs(codec["configuration"].get("index_codecs", []), INDEX_CODECS)
-    if sum(name in (*COMPRESSORS, SHARDING) for name in names) > 1:  # the size between two of them is unknown
+    if sum(name in (*COMPRESSORS, SHARDING) for name in names) > 1:  # the intermediate size could not be bounded
         raise ArrayError(f"ERR commands do not decode tiles that are compressed twice: {USE_STORE}")
 
 
@@ -61,8 +61,9 @@ def _zstd_size(data: bytes) -> int | None:
     return int.from_bytes(data[start : start + length], "little") + 256 * (length == 2) if length else None
 
 
-def _decompressed(name: str, data: bytes, size: int) -> Any:
-    """Exactly `size` bytes. The libraries write into a buffer of that size, and fail if it is too small."""
+def _decompress_exact(name: str, data: bytes, size: int) -> Any:
+    """Decompresses to exactly `size` bytes. The libraries write into a buffer of that size, and fail if it is too
+    small."""
     if name == "gzip":
         stream = zlib.decompressobj(wbits=31)
         plain = stream.decompress(data, size + 1)
@@ -78,8 +79,8 @@ def _decompressed(name: str, data: bytes, size: int) -> Any:
 
 
 @dataclass(frozen=True)
-class Bounded(BytesBytesCodec):
-    """Stands in for a compressor while decoding. `extra_bytes` are the checksums that were compressed too."""
+class BoundedDecompressor(BytesBytesCodec):
+    """A decompressor that bounds its output. `extra_bytes` is the size of checksums inside the compressed data."""
 
     name: str
     extra_bytes: int
@@ -87,13 +88,13 @@ class Bounded(BytesBytesCodec):
 
     async def _decode_single(self, chunk_data: Buffer, chunk_spec: ArraySpec) -> Buffer:
         size = math.prod(chunk_spec.shape) * chunk_spec.dtype.to_native_dtype().itemsize + self.extra_bytes
-        return chunk_spec.prototype.buffer.from_bytes(_decompressed(self.name, chunk_data.to_bytes(), size))
+        return chunk_spec.prototype.buffer.from_bytes(_decompress_exact(self.name, chunk_data.to_bytes(), size))
 
     def compute_encoded_size(self, input_byte_length: int, chunk_spec: ArraySpec) -> int:
         raise NotImplementedError  # as for zarr's compressors
 
 
-def _bounded(codecs: Iterable[Codec], tile_shape: Sequence[int]) -> list[Codec]:
+def _with_bounded_decompression(codecs: Iterable[Codec], tile_shape: Sequence[int]) -> list[Codec]:
     guarded, extra_bytes = list[Codec](), 0
     for codec in codecs:
         name = str(codec.to_dict()["name"])
@@ -101,13 +102,13 @@ def _bounded(codecs: Iterable[Codec], tile_shape: Sequence[int]) -> list[Codec]:
         if isinstance(codec, ShardingCodec):
             if math.prod(tile_shape) > INNER_TILES_MAX * math.prod(codec.chunk_shape):
                 raise ArrayError(f"ERR commands take shards of at most {INNER_TILES_MAX} chunks: {USE_STORE}")
-            codec = replace(codec, codecs=tuple(_bounded(codec.codecs, codec.chunk_shape)))
-        guarded.append(Bounded(name, extra_bytes) if name in COMPRESSORS else codec)
+            codec = replace(codec, codecs=tuple(_with_bounded_decompression(codec.codecs, codec.chunk_shape)))
+        guarded.append(BoundedDecompressor(name, extra_bytes) if name in COMPRESSORS else codec)
     return guarded
 
 
-class Coder:
-    """The tiles of one numeric or boolean array. Raises ArrayError for any other metadata."""
+class TileCodec:
+    """Encodes and decodes the tiles of one numeric or boolean array. Raises ArrayError for any other metadata."""
 
     def __init__(self, document: dict[str, Any]) -> None:
         try:
@@ -122,7 +123,9 @@ class Coder:
             self.tile_bytes = math.prod(self.tiling.tile_shape) * self.dtype.itemsize if all(tile_shape) else 0
             self._check_sizes()
             self._encoder = BatchedCodecPipeline.from_codecs(metadata.codecs)
-            self._decoder = BatchedCodecPipeline.from_codecs(_bounded(metadata.codecs, self.tiling.tile_shape))
+            self._decoder = BatchedCodecPipeline.from_codecs(
+                _with_bounded_decompression(metadata.codecs, self.tiling.tile_shape)
+            )
             config = ArrayConfig(order="C", write_empty_chunks=False)
             self._spec = ArraySpec(
                 self.tiling.tile_shape, metadata.data_type, metadata.fill_value, config, default_buffer_prototype()
@@ -139,11 +142,11 @@ class Coder:
             limit = f"commands take tiles of 1 byte to {TILE_BYTES_MAX >> 20} MiB"
             raise ArrayError(f"ERR a tile of this array has {self.tile_bytes} bytes, and {limit}")
 
-    def blank(self) -> NDArray[Any]:
+    def blank_tile(self) -> NDArray[Any]:
         return np.full(self.tiling.tile_shape, self.fill, self.dtype)
 
     async def decode(self, name: str, data: bytes) -> NDArray[Any]:
-        """A tile's cells, which may be read-only. `name` is for the error."""
+        """Decodes a tile into cells, which may be read-only. `name` identifies the tile in errors."""
         try:
             (cells,) = await self._decoder.decode_batch([(self._spec.prototype.buffer.from_bytes(data), self._spec)])
         except (ValueError, TypeError, RuntimeError, LookupError, ArithmeticError, zlib.error) as error:
@@ -153,7 +156,7 @@ class Coder:
 
     async def encode(self, cells: NDArray[Any]) -> bytes | None:
         """A tile's bytes; None if it holds only the fill value."""
-        if values.is_fill(cells, self.fill).all():
+        if values.is_fill_value(cells, self.fill).all():
             return None
         try:
             (data,) = await self._encoder.encode_batch(

@@ -1,4 +1,4 @@
-"""The state from which all reducers follow, for each row of an aggregate. States of disjoint cells merge. Pure.
+"""Mergeable statistics (count, sum, extremes, squared deviations), from which ARRAY.AGG derives its results. Pure.
 
 NaN is skipped. Sums of integers are exact. Variances merge by the pairwise formula of Chan, Golub and LeVeque, which
 does not cancel when the mean is large.
@@ -14,15 +14,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from workers.engines.arrays import values
-from workers.engines.arrays.wire import Partial
+from workers.engines.arrays.wire import PartialMoments
 
 REDUCERS = ("count", "sum", "min", "max", "mean", "var", "std")
-BLOCK_CELLS = 1 << 18  # reduced at a time; their copies as float64 stay small
+BLOCK_CELLS = 1 << 18  # cells reduced at a time, so that their float64 copies stay small
 
 
 @dataclass
-class Moments:
-    """One element for each row."""
+class RunningStatistics:
+    """The running statistics of an aggregation. Each array has one element for each result row."""
 
     count: NDArray[Any]  # int64; Python's integers once absent tiles are counted
     total: NDArray[Any]  # float64, or Python's integers
@@ -31,8 +31,8 @@ class Moments:
     squares: NDArray[np.float64]  # the sum of squared deviations from the mean
 
     @classmethod
-    def empty(cls, rows: int, dtype: np.dtype[Any]) -> Moments:
-        dtype = _numeric(dtype)
+    def empty(cls, rows: int, dtype: np.dtype[Any]) -> RunningStatistics:
+        dtype = _numeric_dtype(dtype)
         floats = dtype.kind == "f"
         low, high = (np.nan, np.nan) if floats else (np.iinfo(dtype).max, np.iinfo(dtype).min)
         total = np.zeros(rows, np.float64 if floats else object)
@@ -42,13 +42,15 @@ class Moments:
     def _means(self) -> NDArray[np.float64]:
         return np.asarray(self.total / np.maximum(self.count, 1), np.float64)
 
-    def _at(self, rows: Any) -> Moments:
-        return Moments(self.count[rows], self.total[rows], self.low[rows], self.high[rows], self.squares[rows])
+    def _select_rows(self, rows: Any) -> RunningStatistics:
+        return RunningStatistics(
+            self.count[rows], self.total[rows], self.low[rows], self.high[rows], self.squares[rows]
+        )
 
     @np.errstate(all="ignore")  # infinite cells give inf and nan, as in numpy
-    def merge(self, rows: Any, other: Moments) -> None:
-        """Adds the other's cells to these rows: a slice, or distinct numbers."""
-        own = self._at(rows)
+    def merge(self, rows: Any, other: RunningStatistics) -> None:
+        """Merges `other` into these rows, given as a slice or as distinct row numbers."""
+        own = self._select_rows(rows)
         mine, theirs = own.count.astype(np.float64), other.count.astype(np.float64)
         between = (other._means() - own._means()) ** 2 * (mine / (mine + theirs) * theirs)
         self.squares[rows] = own.squares + other.squares + np.where((mine > 0) & (theirs > 0), between, 0)
@@ -60,11 +62,11 @@ class Moments:
         matrix = cells.reshape(1, -1) if by is None else np.moveaxis(cells, by, 0).reshape(cells.shape[by], -1)
         width = max(1, BLOCK_CELLS // len(matrix))
         for start in range(0, matrix.shape[1], width):
-            block = matrix[:, start : start + width].astype(_numeric(cells.dtype), copy=False)
-            self.merge(slice(row, row + len(matrix)), _of_block(block, reducers))
+            block = matrix[:, start : start + width].astype(_numeric_dtype(cells.dtype), copy=False)
+            self.merge(slice(row, row + len(matrix)), _block_moments(block, reducers))
 
     @np.errstate(all="ignore")
-    def add_fill(self, counts: NDArray[Any], fill: Any) -> None:
+    def add_fill_cells(self, counts: NDArray[Any], fill: Any) -> None:
         """Adds the fill value to each row as often as `counts` says, which may exceed 64 bits."""
         rows = np.flatnonzero(counts)
         if np.isnan(fill):
@@ -72,18 +74,22 @@ class Moments:
         self.count, counts = self.count.astype(object), counts[rows]
         total = counts * int(fill) if self.total.dtype == object else counts.astype(np.float64) * float(fill)
         same = np.full(len(rows), fill, self.low.dtype)
-        self.merge(rows, Moments(counts, total, same, same, np.full(len(rows), np.nan if np.isinf(fill) else 0.0)))
+        self.merge(
+            rows, RunningStatistics(counts, total, same, same, np.full(len(rows), np.nan if np.isinf(fill) else 0.0))
+        )
 
-    def packed(self) -> Partial:
+    def pack(self) -> PartialMoments:
         rows = np.flatnonzero(self.count)
-        some = self._at(rows)
+        some = self._select_rows(rows)
         total = list(map(str, some.total)) if some.total.dtype == object else some.total.tobytes()
         low, high = some.low.tobytes(), some.high.tobytes()
-        return Partial(rows.astype(np.int32).tobytes(), some.count.tobytes(), total, low, high, some.squares.tobytes())
+        return PartialMoments(
+            rows.astype(np.int32).tobytes(), some.count.tobytes(), total, low, high, some.squares.tobytes()
+        )
 
-    def merge_packed(self, partial: Partial) -> None:
+    def merge_packed(self, partial: PartialMoments) -> None:
         total = partial.total
-        other = Moments(
+        other = RunningStatistics(
             np.frombuffer(partial.count, np.int64),
             np.frombuffer(total) if isinstance(total, bytes) else np.array(list(map(int, total)), object),
             np.frombuffer(partial.low, self.low.dtype),
@@ -96,7 +102,7 @@ class Moments:
     def result(self, reducer: str) -> list[str]:
         """The reducer's value for each row. A row without cells has count and sum 0, and otherwise nan."""
         if reducer in ("count", "sum"):
-            return values.texts(self.count if reducer == "count" else self.total)
+            return values.format_cells(self.count if reducer == "count" else self.total)
         if reducer in ("min", "max"):
             found = self.low if reducer == "min" else self.high
         elif reducer == "mean":
@@ -104,17 +110,17 @@ class Moments:
         else:
             found = self.squares / self.count.astype(np.float64)
             found = np.sqrt(found) if reducer == "std" else found
-        return [text if count else "nan" for text, count in zip(values.texts(found), self.count, strict=True)]
+        return [text if count else "nan" for text, count in zip(values.format_cells(found), self.count, strict=True)]
 
 
-def _numeric(dtype: np.dtype[Any]) -> np.dtype[Any]:
+def _numeric_dtype(dtype: np.dtype[Any]) -> np.dtype[Any]:
     return np.dtype(np.uint8) if dtype.kind == "b" else dtype
 
 
 @np.errstate(all="ignore")
-def _of_block(block: NDArray[Any], reducers: Sequence[str]) -> Moments:
+def _block_moments(block: NDArray[Any], reducers: Sequence[str]) -> RunningStatistics:
     """The moments of each row of a matrix. Those that the reducers do not need stay empty."""
-    moments, missing = Moments.empty(len(block), block.dtype), None
+    moments, missing = RunningStatistics.empty(len(block), block.dtype), None
     moments.count += block.shape[1]
     if block.dtype.kind == "f":
         moments.total = block.sum(1, np.float64)
@@ -124,7 +130,7 @@ def _of_block(block: NDArray[Any], reducers: Sequence[str]) -> Moments:
             moments.total = np.where(missing, 0, block).sum(1, np.float64)
     elif block.dtype.itemsize < 8:
         moments.total = block.sum(1, np.int64).astype(object)
-    else:  # the halves cannot overflow
+    else:  # sum the high and low 32 bits separately, which cannot overflow
         moments.total = (block >> 32).sum(1).astype(object) * (1 << 32) + (block & 0xFFFFFFFF).sum(1).astype(object)
     if "min" in reducers or "max" in reducers:
         moments = replace(moments, low=np.fmin.reduce(block, 1), high=np.fmax.reduce(block, 1))

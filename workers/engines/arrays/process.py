@@ -16,56 +16,56 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.arrays import layout
-from nodedb_node.arrays.client import Client, over_socket
+from nodedb_node.arrays.client import Client, connect_over_socket
 from nodedb_node.arrays.dataset import Dataset
 from nodedb_node.arrays.errors import ArrayError, Unavailable
-from workers.engines.arrays.wire import Command, Counts, Prune, Reduce, ToProcess
+from workers.engines.arrays.wire import Command, Prune, Reduce, ToProcess, WorkCounts
 from workers.sidecar import client, dependencies
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 from workers.tasks import Tasks
 
-AT_ONCE = 4  # commands, and again as many requests of other processes; each may hold some decoded tiles
+AT_ONCE = 4  # the limit on concurrent commands, and separately on reductions; each holds some decoded tiles
 
 
 class Process:
     """The state that all requests share."""
 
     def __init__(self, begin: Begin) -> None:
-        self.begin, self.counts = begin, Counts()
-        self.client = Client(lambda: over_socket(client.connect(begin)))
+        self.begin, self.counts = begin, WorkCounts()
+        self.client = Client(lambda: connect_over_socket(client.connect(begin)))
         self.ended = asyncio.Event()
-        self.link = Link(self._answer, lambda _: None, self.ended.set)
+        self.link = Link(self._handle_request, lambda _: None, self.ended.set)
         # Separate limits: commands wait for other processes' reductions, which must not wait for commands.
         self._commands, self._reductions = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(AT_ONCE)
         self.tasks = Tasks()  # work that outlives its request
 
-    async def _answer(self, body: bytes) -> Any:
+    async def _handle_request(self, body: bytes) -> Any:
         try:
             match msgspec.msgpack.decode(body, type=ToProcess):
                 case Command(argv, protocol, writes):
                     from workers.engines.arrays import commands
 
-                    async with self._limited(self._commands, writes):
-                        return await commands.run(self, argv, protocol)
+                    async with self._admit_with_deadline(self._commands, writes):
+                        return await commands.run_command(self, argv, protocol)
                 case Reduce() as request:
                     from workers.engines.arrays import aggregate
 
-                    async with self._limited(self._reductions, writes=False):
-                        return await aggregate.reduce(self, request)
+                    async with self._admit_with_deadline(self._reductions, writes=False):
+                        return await aggregate.reduce_tiles(self, request)
                 case Prune():
-                    await self._prune_all()
+                    await self._prune_all_datasets()
             return None
         except ModuleNotFoundError as error:
-            raise Refused(dependencies.text(error.name or str(error))) from None
+            raise Refused(dependencies.install_message(error.name or str(error))) from None
         except ArrayError as error:
             raise Refused(str(error)) from None
         finally:
-            self.tasks.start(self._report())
+            self.tasks.start(self._report_metrics())
 
     @asynccontextmanager
-    async def _limited(self, room: asyncio.Semaphore, writes: bool) -> AsyncIterator[None]:
-        """Waits for a turn, and keeps the deadline. An error says whether a write may have been applied."""
+    async def _admit_with_deadline(self, room: asyncio.Semaphore, writes: bool) -> AsyncIterator[None]:
+        """Runs a block under the semaphore and the deadline. An error says whether a write may have been applied."""
         deadline_ms, began = self.begin.deadline_ms, False
         try:
             async with asyncio.timeout(deadline_ms / 1000), room:
@@ -79,23 +79,23 @@ class Process:
         except Unavailable as error:
             raise Refused(str(error) if writes else f"TRYAGAIN {str(error).partition(' ')[2]}") from None
 
-    async def _report(self) -> None:
-        counts, self.counts = self.counts, Counts()
+    async def _report_metrics(self) -> None:
+        counts, self.counts = self.counts, WorkCounts()
         if counts != self.counts:
             with suppress(Refused):  # the worker has gone
                 await self.link.call(counts, None)
 
-    async def _prune_all(self) -> None:
+    async def _prune_all_datasets(self) -> None:
         cursor = b"0"
         while True:
             cursor, names = await self.client.call("SSCAN", layout.DATASETS, cursor)
             for name in names:
-                await self.prune(name.decode(errors="replace"))
+                await self.prune_old_versions(name.decode(errors="replace"))
             if cursor == b"0":
                 return
 
-    async def prune(self, name: str) -> None:
-        """A failure is logged and counted; the next round tries again."""
+    async def prune_old_versions(self, name: str) -> None:
+        """Frees a dataset's expired versions. A failure is logged and counted, and the next round retries."""
         try:
             freed = await Dataset(self.client, name).prune()
             self.counts.pruned_bytes += freed
@@ -103,7 +103,7 @@ class Process:
             if error.code != "READONLY":  # a mirror's datasets are pruned by its source
                 self.counts.prune_errors += 1
                 log.warning("a dataset could not be pruned", dataset=name, why=str(error))
-        await self._report()
+        await self._report_metrics()
 
 
 async def serve(fd: int, begin: Begin) -> None:

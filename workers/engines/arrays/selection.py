@@ -1,4 +1,4 @@
-"""Boxes of cells, as commands name them, and their parts in each tile. Pure."""
+"""Rectangular selections of cells ("boxes"), and their overlap with each tile. Pure."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ class Box(NamedTuple):
         return tuple(stop - start for start, stop in zip(self.starts, self.stops, strict=True))
 
     @property
-    def cells(self) -> int:
+    def cell_count(self) -> int:
         return math.prod(self.shape)
 
-    def tiles(self, tile_shape: Sequence[int]) -> list[range]:
-        """The grid's indexes that the box meets, for each dimension."""
+    def tile_ranges(self, tile_shape: Sequence[int]) -> list[range]:
+        """Returns, for each dimension, the range of tile indexes that the box overlaps."""
         bounds = zip(self.starts, self.stops, tile_shape, strict=True)
         return [range(start // size, -(-stop // size) if stop > start else 0) for start, stop, size in bounds]
 
@@ -53,23 +53,25 @@ class Box(NamedTuple):
 
 
 def parse(text: str, shape: Sequence[int]) -> Box:
-    """An index or start:stop for each dimension, as in numpy. Unlike there, a bound outside the array is an error."""
+    """Parses an index or start:stop for each dimension. Unlike in numpy, a bound outside the array is an error."""
     words = text.split(",") if text else []
     if len(words) != len(shape):
         raise ArrayError(f"ERR the array has {len(shape)} dimensions, and the selection has {len(words)}")
-    bounds = [_bounds(word.strip(), size, axis) for axis, (word, size) in enumerate(zip(words, shape, strict=True))]
+    bounds = [
+        _parse_bounds(word.strip(), size, axis) for axis, (word, size) in enumerate(zip(words, shape, strict=True))
+    ]
     return Box(tuple(start for start, _ in bounds), tuple(stop for _, stop in bounds))
 
 
-def _bounds(word: str, size: int, axis: int) -> tuple[int, int]:
-    def position(text: str) -> int:
+def _parse_bounds(word: str, size: int, axis: int) -> tuple[int, int]:
+    def parse_index(text: str) -> int:
         if not INDEX.fullmatch(text):
             raise ArrayError(f"ERR invalid selection {word[:50]!r} for dimension {axis}: give an index or start:stop")
         return int(text) + size if int(text) < 0 else int(text)
 
     first, colon, last = word.partition(":")
-    start = position(first) if first or not colon else 0
-    stop = (position(last) if last else size) if colon else start + 1
+    start = parse_index(first) if first or not colon else 0
+    stop = (parse_index(last) if last else size) if colon else start + 1
     if not (0 <= start <= size and 0 <= stop <= size):
         raise ArrayError(f"ERR {word} is out of range for dimension {axis}, which has size {size}")
     if start > stop:

@@ -12,37 +12,37 @@ from typing import Any, NamedTuple
 from numpy.typing import NDArray
 
 from nodedb_node.arrays import layout
-from nodedb_node.arrays.client import each
-from nodedb_node.arrays.dataset import Dataset, View
+from nodedb_node.arrays.client import map_concurrently
+from nodedb_node.arrays.dataset import Dataset, ReadView
 from nodedb_node.arrays.documents import parse_document
 from nodedb_node.arrays.errors import ArrayError
 from nodedb_node.arrays.layout import Blob
-from workers.engines.arrays.coding import Coder
+from workers.engines.arrays.coding import TileCodec
 from workers.engines.arrays.process import AT_ONCE, Process
 from workers.engines.arrays.selection import Box
 from workers.sidecar.memory import ADVICE
 
 DOCUMENT_BYTES_MAX = 16 << 20
-CODING_BYTES_MAX = 16 << 10  # of a zarr.json without its attributes
-LOOKUPS_MAX = 1000  # a box that meets more tiles is searched in the index, which has only the stored ones
+CODING_BYTES_MAX = 16 << 10  # the largest zarr.json, without its attributes
+LOOKUPS_MAX = 1000  # a box with more tiles scans the index of stored tiles instead of looking each up
 PREFIXES_MAX = 64
-WINDOW_BYTES, WINDOW_MAX = 8 << 20, 16  # of the tiles that one request reads at once
-COPIES = 3  # of a tile while it is changed: encoded, decoded, and encoded again
+WINDOW_BYTES, WINDOW_MAX = 8 << 20, 16  # the limits on bytes and on tiles that one request reads at once
+COPIES = 3  # copies of a tile in memory while it is changed: encoded, decoded, and encoded again
 OVERHEAD_BYTES = 2 << 20  # an encoded tile may exceed its cells by its headers and a shard's index
 
 
 class StoredTile(NamedTuple):
-    place: tuple[int, ...]  # in the grid
+    place: tuple[int, ...]  # the tile's coordinates in the grid
     key: str
     blob: Blob
 
 
 @lru_cache(maxsize=256)
-def coder_of(metadata: bytes) -> Coder:
-    return Coder(parse_document(metadata))
+def cached_codec(metadata: bytes) -> TileCodec:
+    return TileCodec(parse_document(metadata))
 
 
-async def read_document(dataset: Dataset, view: View, path: str, blob: Blob | None) -> dict[str, Any]:
+async def read_zarr_metadata(dataset: Dataset, view: ReadView, path: str, blob: Blob | None) -> dict[str, Any]:
     """The zarr.json of the group or array at a path; empty if there is none."""
     if blob is None:
         return {}
@@ -55,16 +55,16 @@ async def read_document(dataset: Dataset, view: View, path: str, blob: Blob | No
     return document
 
 
-def title(dataset: Dataset, path: str) -> str:
+def display_name(dataset: Dataset, path: str) -> str:
     return f"{dataset.name}/{path}" if path else dataset.name
 
 
 class StoredArray:
-    """metadata: its zarr.json without the attributes; `view` is fixed."""
+    """One version of an array. `metadata` is its zarr.json without the attributes."""
 
-    def __init__(self, process: Process, dataset: Dataset, view: View, path: str, metadata: bytes) -> None:
+    def __init__(self, process: Process, dataset: Dataset, view: ReadView, path: str, metadata: bytes) -> None:
         self.process, self.dataset, self.view, self.path, self.metadata = process, dataset, view, path, metadata
-        self.coder = coder_of(metadata)
+        self.coder = cached_codec(metadata)
         self.tiling, self.tile_shape = self.coder.tiling, self.coder.tiling.tile_shape
         room = process.begin.bytes_max
         if COPIES * self.coder.tile_bytes > room:
@@ -73,21 +73,23 @@ class StoredArray:
         self.window = max(1, min(WINDOW_MAX, min(WINDOW_BYTES, room // AT_ONCE // COPIES) // self.coder.tile_bytes))
 
     @classmethod
-    async def of(cls, process: Process, dataset: Dataset, view: View, path: str, blob: Blob | None) -> StoredArray:
+    async def open(
+        cls, process: Process, dataset: Dataset, view: ReadView, path: str, blob: Blob | None
+    ) -> StoredArray:
         """The array whose zarr.json is this blob."""
-        document = await read_document(dataset, view, path, blob)
+        document = await read_zarr_metadata(dataset, view, path, blob)
         if document.get("node_type") != "array":
             hint = f": it is a group, see ARRAY.INFO {dataset.name}" if document else ""
-            raise ArrayError(f"ERR no such array {title(dataset, path)}{hint}")
+            raise ArrayError(f"ERR no such array {display_name(dataset, path)}{hint}")
         metadata = json.dumps(document | {"attributes": {}}).encode()
         if len(metadata) > CODING_BYTES_MAX:
             raise ArrayError(f"ERR the array's zarr.json has more than {CODING_BYTES_MAX} bytes besides its attributes")
         return cls(process, dataset, view, path, metadata)
 
-    async def tiles(self, box: Box) -> list[StoredTile]:
-        """The stored tiles that meet the box, in row-major order."""
-        ranges = box.tiles(self.tile_shape)
-        if not box.cells:
+    async def tiles_in_box(self, box: Box) -> list[StoredTile]:
+        """Returns the stored tiles that overlap the box, in row-major order."""
+        ranges = box.tile_ranges(self.tile_shape)
+        if not box.cell_count:
             return []
         if math.prod(map(len, ranges)) <= LOOKUPS_MAX:
             places = list(itertools.product(*ranges))
@@ -98,14 +100,14 @@ class StoredArray:
 
         async def search(prefix: str) -> None:
             async for key, blob in self.dataset.entries(self.view, prefix):
-                place = self.tiling.tile_of(self.path, key)
+                place = self.tiling.parse_tile_coordinates(self.path, key)
                 if place is not None and all(index in some for index, some in zip(place, ranges, strict=True)):
                     found.append(StoredTile(place, key, blob))
 
-        await each(search, self._prefixes(ranges), WINDOW_MAX)
+        await map_concurrently(search, self._key_prefixes(ranges), WINDOW_MAX)
         return sorted(found)
 
-    def _prefixes(self, ranges: list[range]) -> list[str]:
+    def _key_prefixes(self, ranges: list[range]) -> list[str]:
         """A few prefixes that all keys of these tiles begin with. They fix as many leading dimensions as possible."""
         fixed = 0
         while math.prod(map(len, ranges[: fixed + 1])) <= PREFIXES_MAX:
@@ -118,11 +120,11 @@ class StoredArray:
             raise ArrayError(f"ERR the tile {self.dataset.name}/{key} is damaged: {sizes}")
 
     async def decode(self, key: str, data: bytes) -> NDArray[Any]:
-        await asyncio.sleep(0)  # lets the deadline and other requests in between tiles
+        await asyncio.sleep(0)  # yield between tiles, so that timeouts and other requests can run
         self.process.counts.tiles_read += 1
         return await self.coder.decode(f"{self.dataset.name}/{key}", data)
 
-    async def cells(self, key: str, blob: Blob) -> NDArray[Any]:
+    async def read_tile(self, key: str, blob: Blob) -> NDArray[Any]:
         """All cells of a stored tile."""
         self.check_size(key, blob)
         return await self.decode(key, await self.dataset.read(self.view, key, blob))

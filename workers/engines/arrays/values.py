@@ -16,18 +16,18 @@ TYPES = ("bool", *INTEGERS, "float16", "float32", "float64")
 BOOLEANS = {b"0": False, b"1": True, b"false": False, b"true": True}
 
 
-def parse(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[Any]:
-    """Floating-point values are rounded to the type. A value outside its range is an error."""
+def parse_cell_values(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[Any]:
+    """Parses cell values. Floats are rounded to the type, and a value outside its range is an error."""
     try:
-        return _converted(words, dtype)
+        return _convert_to_dtype(words, dtype)
     except (ValueError, OverflowError, KeyError, FloatingPointError):
         if len(words) == 1:
             raise ArrayError(f"ERR {words[0][:50].decode('latin-1')!r} is not a value of type {dtype.name}") from None
-    half = len(words) // 2  # finds the first bad one
-    return np.concatenate([parse(words[:half], dtype), parse(words[half:], dtype)])
+    half = len(words) // 2  # bisect to report the first invalid value
+    return np.concatenate([parse_cell_values(words[:half], dtype), parse_cell_values(words[half:], dtype)])
 
 
-def _converted(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[Any]:
+def _convert_to_dtype(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[Any]:
     if any(b"_" in word for word in words):  # Python would accept 1_000
         raise ValueError
     if dtype.kind == "b":
@@ -41,20 +41,20 @@ def _converted(words: Sequence[bytes], dtype: np.dtype[Any]) -> NDArray[Any]:
         return np.array(numbers).astype(dtype)
 
 
-def texts(cells: NDArray[Any]) -> list[str]:
-    """The shortest text that gives each value back in its type."""
+def format_cells(cells: NDArray[Any]) -> list[str]:
+    """Formats each value as the shortest text that parses back to it."""
     flat = cells.ravel()
     if flat.dtype.kind == "f" and flat.dtype.itemsize < 8:
         return list(map(str, flat))
     return list(map(str, (flat.astype(np.uint8) if flat.dtype.kind == "b" else flat).tolist()))
 
 
-def bulks(words: Iterable[str]) -> list[str]:
+def bulk_strings(words: Iterable[str]) -> list[str]:
     """Each word as a RESP bulk string."""
     return [f"${len(word)}\r\n{word}\r\n" for word in words]
 
 
-def is_fill(cells: NDArray[Any], fill: Any) -> NDArray[np.bool_]:
+def is_fill_value(cells: NDArray[Any], fill: Any) -> NDArray[np.bool_]:
     """Which cells have the fill value. All NaNs count as one value, and -0.0 differs from 0.0."""
     if cells.dtype.kind != "f":
         return np.asarray(cells == fill)

@@ -10,7 +10,7 @@ from workers.sidecar.wire import Share
 
 
 class Hello(Struct, frozen=True, tag="hello"):
-    """Reply: null, once the process runs."""
+    """Checks that the process has started. Reply: null."""
 
 
 class Command(Struct, frozen=True, tag="command"):
@@ -21,7 +21,7 @@ class Command(Struct, frozen=True, tag="command"):
     writes: bool
 
 
-class Piece(Struct, frozen=True, array_like=True):
+class TileSelection(Struct, frozen=True, array_like=True):
     """The selected cells of one stored tile. `row` is the result's row for the first of them."""
 
     key: str
@@ -32,20 +32,20 @@ class Piece(Struct, frozen=True, array_like=True):
 
 
 class Reduce(Struct, frozen=True, tag="reduce"):
-    """Reduces tiles of one array. Reply: Partial."""
+    """Reduces tiles of one array. Reply: PartialMoments."""
 
     dataset: str
     version: int
     birth: bytes
     metadata: bytes  # zarr.json without its attributes
-    pieces: list[Piece]
+    pieces: list[TileSelection]
     by: int | None
     rows: int
     reducers: list[str]
 
 
-class Partial(Struct, frozen=True, array_like=True):
-    """The moments of the rows that have cells, as numpy's bytes. Sums of integers are decimal, having no bound."""
+class PartialMoments(Struct, frozen=True, array_like=True):
+    """The packed statistics of the non-empty rows. Integer sums are decimal strings, since they can exceed 64 bits."""
 
     rows: bytes
     count: bytes
@@ -64,18 +64,18 @@ ToProcess = Hello | Command | Reduce | Prune
 # ---- to the worker ----
 
 
-class Leaders(Struct, frozen=True, tag="leaders"):
-    """Reply: the shares of the workers whose array processes can reduce tiles."""
+class GetLeaders(Struct, frozen=True, tag="leaders"):
+    """Requests the workers whose array processes can reduce tiles, each with its vShards."""
 
 
-class AskArrays(Struct, frozen=True, tag="arrays"):
-    """Has the array process beside the share's worker reduce tiles. It also travels between nodes. Reply: Partial."""
+class ForwardReduce(Struct, frozen=True, tag="arrays"):
+    """Forwards a Reduce to another worker's array process on any node. Reply: PartialMoments."""
 
     request: Reduce
     share: Share
 
 
-class Counts(Struct, tag="counts"):
+class WorkCounts(Struct, tag="counts"):
     """The work done since the last such message. Reply: null."""
 
     tiles_read: int = 0
@@ -84,4 +84,4 @@ class Counts(Struct, tag="counts"):
     prune_errors: int = 0
 
 
-ToWorker = Leaders | AskArrays | Counts
+ToWorker = GetLeaders | ForwardReduce | WorkCounts

@@ -12,29 +12,32 @@ from typing import Any, Protocol
 
 import msgspec
 
-from workers.engines.cold.wire import Delete, Fetch, Names, Put
+from workers.engines.cold.wire import Delete, Fetch, ListObjects, Put
 
-NOTES = "unneeded"  # an object beside the others: since when nobody needs each, as JSON
+NOTES = "unneeded"  # a JSON object in each folder, with the time since which each object is unreferenced
 
 
-class Objects(Protocol):
-    """Storage, as storage.py has it."""
+class ObjectStore(Protocol):
+    """The interface to object storage, which storage.py implements."""
 
     async def call(self, question: Any, answer: Any) -> Any: ...
 
 
-def judge(since: dict[str, int], there: Collection[str], needed: Collection[str], now_s: int) -> dict[str, int]:
-    """Since when each of those that are there is needed by nobody."""
+def unreferenced_since(
+    since: dict[str, int], there: Collection[str], needed: Collection[str], now_s: int
+) -> dict[str, int]:
+    """Returns the time since which each existing, unreferenced object has been unreferenced."""
     return {name: since.get(name, now_s) for name in there if name not in needed}
 
 
-async def tidy(
-    storage: Objects, folder: str, needed: Callable[[], Awaitable[set[str] | None]], now_s: int, keep_s: int
+async def delete_unreferenced(
+    storage: ObjectStore, folder: str, needed: Callable[[], Awaitable[set[str] | None]], now_s: int, keep_s: int
 ) -> list[str]:
-    """Deletes what nobody has needed for so long: returns their names. needed: those that series name now; None: nobody
-    here can tell."""
+    """Deletes the objects that have been unreferenced for `keep_s`, and returns their names. `needed` returns the
+    referenced objects, or None if this worker cannot know them."""
     notes = f"{folder}/{NOTES}"
-    there = set(await storage.call(Names(folder), list[str]))  # before the look: what comes meanwhile is not judged
+    # Listed first, so that objects added during the scan are safe.
+    there = set(await storage.call(ListObjects(folder), list[str]))
     if not there:
         return []
     named = await needed()
@@ -43,9 +46,9 @@ async def tidy(
     before = dict[str, int]()
     if notes in there:
         (data,) = await storage.call(Fetch(notes), list[bytes])
-        with suppress(msgspec.DecodeError):  # damaged: all begin anew, and stay longer
+        with suppress(msgspec.DecodeError):  # if the notes are damaged, all grace periods restart
             before = msgspec.json.decode(data, type=dict[str, int])
-    since = judge(before, there - {notes}, named, now_s)
+    since = unreferenced_since(before, there - {notes}, named, now_s)
     gone = [name for name, when in since.items() if now_s - when >= keep_s]
     if gone:
         await storage.call(Delete(gone), None)

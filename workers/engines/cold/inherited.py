@@ -11,14 +11,14 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from workers.engines.cold import records
-from workers.engines.cold.cleanup import Objects
-from workers.engines.cold.wire import GONE, Fetch, Names, Put
+from workers.engines.cold.cleanup import ObjectStore
+from workers.engines.cold.wire import GONE, Fetch, ListObjects, Put
 from workers.sidecar.link import Refused
 
 
-async def fetch_inherited(storage: Objects, owners: Sequence[str], asked: Fetch) -> list[bytes]:
-    """owners: the folders of the cluster's ancestors, and at last its own."""
-    for name in dict.fromkeys([asked.name, *(records.copy_in(owner, asked.name) for owner in reversed(owners))]):
+async def fetch_inherited_object(storage: ObjectStore, owners: Sequence[str], asked: Fetch) -> list[bytes]:
+    """Fetches an object, or else a copy of it. `owners` lists the folders of the cluster's ancestors, then its own."""
+    for name in dict.fromkeys([asked.name, *(records.name_of_copy(owner, asked.name) for owner in reversed(owners))]):
         try:
             return list(await storage.call(replace(asked, name=name), list[bytes]))
         except Refused as error:
@@ -27,13 +27,15 @@ async def fetch_inherited(storage: Objects, owners: Sequence[str], asked: Fetch)
     raise Refused(GONE.format(name=asked.name))
 
 
-async def adopt(storage: Objects, owners: Sequence[str], folder: str, named: Collection[str]) -> None:
-    """Copies the named objects that the own folder lacks. One that is lost already keeps no other from being saved."""
-    there = set(await storage.call(Names(folder), list[str]))
+async def copy_inherited_objects(
+    storage: ObjectStore, owners: Sequence[str], folder: str, named: Collection[str]
+) -> None:
+    """Copies the referenced objects that this cluster's folder lacks. Objects that are already lost are skipped."""
+    there = set(await storage.call(ListObjects(folder), list[str]))
     for name in sorted(named):
-        if (own := records.copy_in(owners[-1], name)) not in there and own != name:
+        if (own := records.name_of_copy(owners[-1], name)) not in there and own != name:
             try:
-                (data,) = await fetch_inherited(storage, owners, Fetch(name))
+                (data,) = await fetch_inherited_object(storage, owners, Fetch(name))
             except Refused as error:
                 if str(error) != GONE.format(name=name):
                     raise

@@ -16,8 +16,15 @@ import obstore
 from obstore import exceptions
 from obstore.store import LocalStore
 
-from nodedb_node.backup.objects import REQUEST_S, Uploaders, open_store, settle, upload_s, why
-from workers.engines.cold.wire import GONE, Delete, Fetch, Names, Open, Put, ToStorage
+from nodedb_node.backup.objects import (
+    REQUEST_S,
+    ObjectStoreCache,
+    open_object_store,
+    summarize_storage_error,
+    sync_with_parents,
+    upload_timeout_s,
+)
+from workers.engines.cold.wire import GONE, Delete, Fetch, ListObjects, Open, Put, ToStorage
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 
@@ -29,16 +36,16 @@ class Process:
 
     def __init__(self) -> None:
         self._store: Any = None
-        self._uploaders: Uploaders  # both are set by Open
+        self._uploaders: ObjectStoreCache  # the Open request sets this and the store
         self.ended = asyncio.Event()
-        self.link = Link(self._answer, lambda _: None, self.ended.set)
+        self.link = Link(self._handle_request, lambda _: None, self.ended.set)
 
-    async def _answer(self, body: bytes) -> Any:
+    async def _handle_request(self, body: bytes) -> Any:
         asked = msgspec.msgpack.decode(body, type=ToStorage)
-        limit_s = REQUEST_S + (upload_s(len(asked.data)) if isinstance(asked, Put) else 0)
+        limit_s = REQUEST_S + (upload_timeout_s(len(asked.data)) if isinstance(asked, Put) else 0)
         try:
             async with asyncio.timeout(limit_s):
-                return await self._do(asked)
+                return await self._execute(asked)
         except TimeoutError:
             raise Refused(f"TRYAGAIN object storage did not respond within {limit_s:g} s") from None
         except (exceptions.NotFoundError, FileNotFoundError) as error:
@@ -46,25 +53,27 @@ class Process:
                 raise Refused(NO_BUCKET) from None
             if isinstance(asked, Fetch):
                 raise Refused(GONE.format(name=asked.name)) from None
-            raise Refused(f"TRYAGAIN object storage fails: {why(error)}") from None
+            raise Refused(f"TRYAGAIN object storage fails: {summarize_storage_error(error)}") from None
         except (exceptions.BaseError, OSError, ValueError) as error:
-            raise Refused(f"TRYAGAIN object storage fails: {why(error)}") from None
+            raise Refused(f"TRYAGAIN object storage fails: {summarize_storage_error(error)}") from None
 
-    async def _do(self, asked: ToStorage) -> Any:
+    async def _execute(self, asked: ToStorage) -> Any:
         match asked:
             case Open(url):
-                self._store, self._uploaders = open_store(url), Uploaders(url)
+                self._store, self._uploaders = open_object_store(url), ObjectStoreCache(url)
             case Put(name, data):
-                await obstore.put_async(self._uploaders.for_size(len(data)), name, data, use_multipart=False)
+                await obstore.put_async(
+                    self._uploaders.store_for_upload_size(len(data)), name, data, use_multipart=False
+                )
                 if isinstance(self._store, LocalStore):
-                    await asyncio.to_thread(settle, Path(str(self._store.prefix), name))
+                    await asyncio.to_thread(sync_with_parents, Path(str(self._store.prefix), name))
             case Fetch(name, []):
                 whole = await obstore.get_async(self._store, name)
                 return [bytes(await whole.bytes_async())]
             case Fetch(name, starts, sizes):
                 found = await obstore.get_ranges_async(self._store, name, starts=starts, lengths=sizes)
                 return [bytes(piece) for piece in found]
-            case Names(folder):
+            case ListObjects(folder):
                 return [one["path"] async for some in obstore.list(self._store, folder) for one in some]
             case Delete(names):
                 await obstore.delete_async(self._store, names)

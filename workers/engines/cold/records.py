@@ -1,4 +1,4 @@
-"""What the engine says about parts of series (csrc/commands/series/cold.h), and what objects are made of. Pure."""
+"""Decodes the engine's records about parts of series (csrc/commands/series/cold.h), and builds objects. Pure."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ WANT = struct.Struct("<BHqQQIH")
 DUE = struct.Struct("<qQI")
 
 
-class Want(NamedTuple):
-    """A part that a command lacks. back: its samples are needed in the series itself."""
+class PartToFetch(NamedTuple):
+    """An archived part that a command needs. back: its samples must be restored into the series."""
 
     back: bool
     vshard: int
@@ -25,8 +25,8 @@ class Want(NamedTuple):
     key: bytes
 
 
-class Due(NamedTuple):
-    """A part that is to leave its series."""
+class PartToArchive(NamedTuple):
+    """A part of a series that is due to move to object storage."""
 
     vshard: int
     key: bytes
@@ -35,19 +35,19 @@ class Due(NamedTuple):
     part: bytes
 
 
-def wants(data: bytes) -> Iterator[Want]:
+def decode_parts_to_fetch(data: bytes) -> Iterator[PartToFetch]:
     at = 0
     while at < len(data):
         (size,) = struct.unpack_from("<I", data, at)
         back, vshard, begin, mark, offset, length, name = WANT.unpack_from(data, at + 4)
         text, end = at + 4 + WANT.size, at + 4 + size
-        yield Want(
+        yield PartToFetch(
             bool(back), vshard, begin, mark, offset, length, data[text : text + name].decode(), data[text + name : end]
         )
         at = end
 
 
-def due(data: bytes) -> Iterator[Due]:
+def decode_parts_to_archive(data: bytes) -> Iterator[PartToArchive]:
     at = 0
     while at < len(data):
         vshard, size = struct.unpack_from("<HI", data, at)
@@ -55,12 +55,12 @@ def due(data: bytes) -> Iterator[Due]:
         at += 6 + size
         begin, mark, length = DUE.unpack_from(data, at)
         at += DUE.size
-        yield Due(vshard, key, begin, mark, data[at : at + length])
+        yield PartToArchive(vshard, key, begin, mark, data[at : at + length])
         at += length
 
 
-def names(data: bytes) -> Iterator[str]:
-    """The names of objects."""
+def decode_object_names(data: bytes) -> Iterator[str]:
+    """Decodes a list of length-prefixed object names."""
     at = 0
     while at < len(data):
         (size,) = struct.unpack_from("<I", data, at)
@@ -68,8 +68,9 @@ def names(data: bytes) -> Iterator[str]:
         at += 4 + size
 
 
-def pack(parts: Iterable[Due]) -> tuple[bytes, list[int]]:
-    """An object, and where each part begins in it. In front of a part stand u32 length and bytes of its key."""
+def pack_object(parts: Iterable[PartToArchive]) -> tuple[bytes, list[int]]:
+    """Builds an object, and returns it with each part's offset. A part is preceded by its key's u32 length
+    and bytes."""
     pieces, offsets, size = [MAGIC], list[int](), len(MAGIC)
     for one in parts:
         head = struct.pack("<I", len(one.key)) + one.key
@@ -79,23 +80,23 @@ def pack(parts: Iterable[Due]) -> tuple[bytes, list[int]]:
     return b"".join(pieces), offsets
 
 
-def folder(owner: str, vshard: int) -> str:
-    """Where the objects of a vShard are: several clusters may share a bucket."""
+def vshard_folder(owner: str, vshard: int) -> str:
+    """Returns the folder of a vShard's objects. It names the cluster, since several may share a bucket."""
     return f"{owner[:16]}/{vshard:04}"
 
 
-def copy_in(owner: str, name: str) -> str:
+def name_of_copy(owner: str, name: str) -> str:
     """The name of this owner's copy of an object, which another cluster may have written."""
     return f"{owner[:16]}/{name.partition('/')[2]}"
 
 
-def name_of(folder: str, day: str, data: bytes) -> str:
-    """The name of an object follows from its contents, so that whoever writes the same writes the same object."""
+def object_name(folder: str, day: str, data: bytes) -> str:
+    """Derives an object's name from its contents, so that repeated uploads write the same object."""
     return f"{folder}/{day}-{hashlib.sha256(data).hexdigest()[:24]}"
 
 
-def cool(one: Due, name: str, offset: int) -> list[bytes]:
-    """The command that has the part's blocks leave the series."""
+def archive_command(one: PartToArchive, name: str, offset: int) -> list[bytes]:
+    """Returns the command that replaces the part's blocks in the series by a reference to the object."""
     signed = one.hash - (1 << 64) if one.hash >> 63 else one.hash
     numbers = [b"%d" % number for number in (one.begin, signed, len(one.part))]
     return [b"nd.ts.cool", one.key, *numbers, name.encode(), b"%d" % offset]

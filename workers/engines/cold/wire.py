@@ -8,7 +8,7 @@ GONE = "ERR the object {name} is not in storage any more: check [series] cold_ur
 
 
 class Open(Struct, frozen=True, tag="open"):
-    """Where objects are. Answer: null."""
+    """Opens the object store at this URL. Answer: null."""
 
     url: str
 
@@ -28,16 +28,16 @@ class Fetch(Struct, frozen=True, tag="fetch"):
     sizes: list[int] = []
 
 
-class Names(Struct, frozen=True, tag="names"):
-    """Answer: the names of all objects in a folder."""
+class ListObjects(Struct, frozen=True, tag="names"):
+    """Lists the names of all objects in a folder."""
 
     folder: str
 
 
 class Delete(Struct, frozen=True, tag="delete"):
-    """Answer: null."""
+    """Deletes objects. Answer: null."""
 
     names: list[str]
 
 
-ToStorage = Open | Put | Fetch | Names | Delete
+ToStorage = Open | Put | Fetch | ListObjects | Delete

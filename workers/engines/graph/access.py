@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from workers.engines.graph.model import Constraint, Direction, Edge, Entity, EntityKind, Index, Node, Value
-from workers.engines.graph.ordering import Span
+from workers.engines.graph.ordering import KeyRange
 
 Ids = NDArray[np.int64]
 Derived = TypeVar("Derived")
@@ -41,7 +41,8 @@ class Graph(Protocol):
     def key_names(self) -> Sequence[str]: ...
 
     def indexes(self) -> Sequence[Index]:
-        """Called once a query, to find its plan: return the same object while the indexes do not change."""
+        """Returns the graph's indexes. Each query looks up its plan by this object, so it should stay the same while
+        the indexes do not change."""
 
     def constraints(self) -> Sequence[Constraint]: ...
 
@@ -54,21 +55,21 @@ class Graph(Protocol):
 
     def count_nodes(self, label: str | None) -> int: ...
 
-    def members(self, parts: Sequence[int], label: str | None) -> list[Ids]:
-        """For each part the ascending ids of its nodes with this label, or of all its nodes."""
+    def node_ids_by_part(self, parts: Sequence[int], label: str | None) -> list[Ids]:
+        """Returns, for each part, the ascending ids of its nodes with this label, or of all its nodes."""
 
-    def exist(self, nodes: Sequence[int]) -> list[bool]:
-        """Whether these ids, each from 0 to below `node_id_limit()`, are nodes."""
+    def nodes_exist(self, nodes: Sequence[int]) -> list[bool]:
+        """Returns whether each id belongs to an existing node. The ids must be in `range(node_id_limit())`."""
 
     def labels(self, nodes: Sequence[int]) -> list[Sequence[str]]:
-        """A deleted node has none."""
+        """Returns the labels of each node. A deleted node has none."""
 
-    def values(self, entities: Sequence[Entity], key: str) -> list[Value]:
-        """One property of each; None if it is missing or the entity is deleted. Nodes and edges may be mixed."""
+    def property_values(self, entities: Sequence[Entity], key: str) -> list[Value]:
+        """Returns one property of each node or edge, or None where the property is missing or the entity is deleted."""
 
     def properties(self, entities: Sequence[Entity]) -> list[dict[str, Value]]: ...
 
-    def derived(self, part: int, name: Hashable, build: Callable[[], tuple[Derived, int]]) -> Derived:
+    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[Derived, int]]) -> Derived:
         """Caches what `build` computes from the labels and properties of one part's nodes, until one of them changes.
 
         `build` returns the value and its size in bytes. Scans keep their columns here.
@@ -79,18 +80,18 @@ class Graph(Protocol):
     def edges(self, nodes: Sequence[int], direction: Direction, types: Collection[str]) -> list[list[Edge]]: ...
 
     def edge_pages(self, node: int, direction: Direction, types: Collection[str]) -> Iterator[list[Edge]]:
-        """The `edges` of one node, fetched only as far as the caller reads."""
+        """Yields one node's edges in pages, which are fetched on demand."""
 
     def degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
-        """The numbers of edges of any type, without reading them."""
+        """Returns each node's number of edges of any type, without reading the edges."""
 
     def count_edges(self, type_name: str | None) -> int: ...
 
     def edges_by_id(self, ids: Sequence[int]) -> list[Edge | None]:
-        """Each id is from 0 to below `edge_id_limit()`."""
+        """Returns the edge with each id, or None if it is deleted. The ids must be in `range(edge_id_limit())`."""
 
     def neighbours(self, nodes: Sequence[int], direction: Direction, types: Collection[str]) -> list[Sequence[int]]:
-        """The other ends of `edges`, in the same order, without the cost of making Edge objects."""
+        """Returns each node's neighbours in the order of `edges`, without the cost of creating Edge objects."""
 
     def edges_between(self, pairs: Sequence[tuple[int, int]], types: Collection[str]) -> list[list[Edge]]:
         """The edges from the first node of each pair to the second. Reads the shorter of the two lists."""
@@ -101,16 +102,16 @@ class Graph(Protocol):
     # Indexes.
 
     def lookup(self, index: Index, values: Sequence[Value]) -> list[list[Entity]]:
-        """For each valid property value, exactly the entities under a range index that have it (1 equals 1.0)."""
+        """Returns, for each valid property value, the entities in a range index with that value (1 equals 1.0)."""
 
-    def frequencies(self, index: Index, values: Sequence[Value]) -> list[int]:
+    def count_index_matches(self, index: Index, values: Sequence[Value]) -> list[int]:
         """How many entities `lookup` would find for each value, without reading them."""
 
-    def in_range(self, index: Index, span: Span, descending: bool) -> Iterator[Entity]:
+    def scan_index_range(self, index: Index, span: KeyRange, descending: bool) -> Iterator[Entity]:
         """The entities under an ordered index whose sort keys are in the span, in the order of these keys."""
 
-    def range_size(self, index: Index, span: Span) -> int:
-        """An estimate of their number."""
+    def estimate_range_size(self, index: Index, span: KeyRange) -> int:
+        """Estimates the number of entities that `scan_index_range` would yield."""
 
     def search_text(self, entity: EntityKind, label: str, text: str) -> list[tuple[Entity, float]]:
         """Hits and scores in the label's full-text indexes, best first."""
@@ -122,37 +123,39 @@ class Graph(Protocol):
     # constraints when the query has ended.
 
     def prepare_writes(self, entities: Iterable[Entity]) -> None:
-        """A hint: these will be changed, deleted or given edges one by one, so fetch what that needs now."""
+        """Prefetches the data that is needed to change or delete these entities, or to add edges to them."""
 
     def create_node(self, labels: Sequence[str], properties: Mapping[str, Value]) -> Node: ...
 
     def create_edge(self, source: Node, type_name: str, target: Node, properties: Mapping[str, Value]) -> Edge:
-        """Raises GraphError if an end is deleted."""
+        """Creates an edge. Raises GraphError if its source or target is deleted."""
 
     def set_properties(self, entity: Entity, changes: Mapping[str, Value], replace: bool) -> None:
-        """With `replace`, removes all other properties. The query never calls this for a deleted entity."""
+        """Changes properties of an entity, which must not be deleted. With `replace`, removes all its other
+        properties."""
 
     def set_label(self, node: Node, label: str, present: bool) -> None: ...
 
     def delete(self, entities: Collection[Entity], remember: bool = False) -> list[Edge]:
-        """Deletes these and the edges of the nodes among them; returns all edges deleted. Skips what is gone.
+        """Deletes the entities that still exist, and all edges of the deleted nodes. Returns the deleted edges.
 
-        With `remember`, their labels and properties are kept for the reply."""
+        With `remember`, their labels and properties are kept for the reply.
+        """
 
     def request_index(self, index: Index) -> None:
-        """Has an automatic index made after the query, if it is still missing then."""
+        """Schedules the creation of an automatic index after the query, if it is still missing then."""
 
     def create_index(self, index: Index) -> None:
         """Checks the options and fills the index. Raises "Attribute 'key' is already indexed"."""
 
     def drop_index(self, index: Index) -> None:
-        """`index` is one of `indexes()`. Raises if a constraint needs it."""
+        """Drops one of the graph's indexes. Raises GraphError if a constraint needs it."""
 
 
-class Host(Protocol):
+class QueryEnvironment(Protocol):
     """The process that runs one query: its clock, its limits, and the other graph processes."""
 
-    rows_max: int  # The rows that a query may hold to sort, group, change or return.
+    rows_max: int  # The maximum number of rows that a query may hold to sort, group, change or return.
 
     def check_deadline(self) -> None:
         """Raises GraphError("Query timed out") once the query's time is over. Called for each batch."""
@@ -161,19 +164,21 @@ class Host(Protocol):
         """Unix time."""
 
     def random(self) -> float:
-        """Uniform in [0, 1)."""
+        """Returns a uniformly distributed number in [0, 1)."""
 
-    def deal(self, parts: Sequence[int]) -> Mapping[Hashable, Sequence[int]]:
+    def assign_parts(self, parts: Sequence[int]) -> Mapping[Hashable, Sequence[int]]:
         """Assigns each part to a live graph process, preferably the one beside the part's leader.
 
         Leaves out the processes that have failed this query. The key None stands for this process; the query then
         does that share itself. A query that has uncommitted changes gets all parts under None.
         """
 
-    def exchange(self, requests: Mapping[Hashable, bytes], meanwhile: Callable[[], None]) -> Mapping[Hashable, bytes]:
+    def run_superstep(
+        self, requests: Mapping[Hashable, bytes], meanwhile: Callable[[], None]
+    ) -> Mapping[Hashable, bytes]:
         """One superstep: sends each process its request, calls `meanwhile`, and waits for the replies.
 
-        A receiver answers with `workers.engines.graph.algorithms.shares.Shares.answer(graph, request, host)`, on one
-        Shares object for the process and the graph at this query's version.
+        A receiver answers with `SuperstepServer.handle_request` (algorithms/shares.py), on one
+        such object for the process and the graph at this query's version.
         A process that died or failed has no reply.
         """

@@ -14,13 +14,13 @@ import hiredis
 
 from nodedb_node.errors import NOT_APPLIED
 from workers.engines.graph.storage.layout import Command
-from workers.engines.graph.storage.store import Outcome, StoreError
+from workers.engines.graph.storage.store import CommitOutcome, StoreError
 
-PASSING = (*NOT_APPLIED, "MOVED")  # The command had no effect.
+PASSING = (*NOT_APPLIED, "MOVED")  # Error codes after which a command can be retried, because it had no effect.
 BROKEN = "TRYAGAIN the graph process has lost its connection to the worker: try again in a moment"
 PAUSE_S = 0.05
-PATIENCE = 2  # A refusal that lasts this many deadlines goes to the client.
-SILENCE = 10  # The worker has answered nothing for this many deadlines: the connection is given up.
+PATIENCE = 2  # A refused command is retried for this many command deadlines before the client gets the error.
+SILENCE = 10  # The connection is closed if the worker sends nothing for this many command deadlines.
 BUFFER_BYTES = 1 << 16
 
 
@@ -34,11 +34,11 @@ class Connection:
         self._open: tuple[socket.socket, hiredis.Reader] | None = None
         self._watching = False
 
-    def _exchange(self, commands: Sequence[Command]) -> list[Any]:
-        """Raises OSError, after which the next call makes a new connection."""
+    def _round_trip(self, commands: Sequence[Command]) -> list[Any]:
+        """Sends the commands and returns their replies. After an OSError, the next call reconnects."""
         if self._open is None:
             opened = self._connect()
-            # The kernel keeps this time. Python's own timeout would cost a poll for each call.
+            # Use the kernel's socket timeouts, because Python's own would cost a poll for each call.
             seconds = max(1, int(SILENCE * self._deadline_s)).to_bytes(16, "little")
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, seconds)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, seconds)
@@ -59,11 +59,11 @@ class Connection:
             connection.close()
             raise
 
-    def ask(self, commands: Sequence[Command]) -> list[Any]:
+    def execute(self, commands: Sequence[Command]) -> list[Any]:
         give_up_at = time.monotonic() + PATIENCE * self._deadline_s
         while True:
             try:
-                replies = self._exchange(commands)
+                replies = self._round_trip(commands)
             except OSError:
                 replies = [StoreError(BROKEN)]
             error = _first_error(replies)
@@ -77,24 +77,24 @@ class Connection:
     def pause(self) -> None:
         time.sleep(PAUSE_S)
 
-    def transact(self, commands: Sequence[Command]) -> Outcome:
+    def transact(self, commands: Sequence[Command]) -> CommitOutcome:
         if not self._watching:
-            return Outcome.CONFLICT
+            return CommitOutcome.CONFLICT
         self._watching = False
         try:
-            replies = self._exchange([(b"MULTI",), *commands, (b"EXEC",)])
+            replies = self._round_trip([(b"MULTI",), *commands, (b"EXEC",)])
         except OSError:
-            return Outcome.UNKNOWN
+            return CommitOutcome.UNKNOWN
         error = _first_error(replies)
         if error is None and replies[-1] is None:
-            return Outcome.CONFLICT
+            return CommitOutcome.CONFLICT
         if error is None and (error := _first_error(replies[-1])) is None:
-            return Outcome.COMMITTED
+            return CommitOutcome.COMMITTED
         if str(error).startswith("UNKNOWN"):
-            return Outcome.UNKNOWN
-        if type(replies[-1]) is list and not str(error).startswith("READONLY"):  # a mirror refuses every part
+            return CommitOutcome.UNKNOWN
+        if type(replies[-1]) is list and not str(error).startswith("READONLY"):  # a mirror refuses every write in it
             raise StoreError(f"UNKNOWN a part of the graph's commit has failed: {error}")
         if not str(error).startswith(PASSING):
             raise error
         self.pause()
-        return Outcome.CONFLICT
+        return CommitOutcome.CONFLICT

@@ -1,6 +1,6 @@
-"""What one query gets from its process: a clock, limits, and the other graph processes. Does I/O: clock and chance.
+"""Gives one query its clock, its limits and the other graph processes. Does I/O: clocks and random numbers.
 
-QueryHost implements workers.engines.graph.access.Host, which documents its methods.
+QueryHost implements workers.engines.graph.access.QueryEnvironment, which documents its methods.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from typing import Any, NamedTuple, cast
 from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout
-from workers.engines.graph.storage.layout import Anchor, Keys
+from workers.engines.graph.storage.layout import Anchor, GraphKeys
 from workers.engines.graph.wire import Exchange, FindLeaders, Step, ToWorker
 from workers.sidecar.link import Refused
 from workers.sidecar.wire import Share
 
 TIMED_OUT = "Query timed out"
 
-Place = tuple[int, int]  # A node's number, and a worker's.
+Place = tuple[int, int]  # A node number and a worker number, which identify a graph process.
 
 
-class Cluster(NamedTuple):
-    """How a query that reads reaches the other processes."""
+class ClusterAccess(NamedTuple):
+    """The context that a read-only query needs to call other graph processes."""
 
     own: Place
-    call: Callable[[ToWorker, Any], Future[Any]]  # Asks the worker, for an answer of this type.
-    keys: Keys
-    anchor: Anchor  # Its visible version is the query's.
+    call: Callable[[ToWorker, Any], Future[Any]]  # Sends a request to the worker; takes the reply's type too.
+    keys: GraphKeys
+    anchor: Anchor  # The graph's anchor, with `visible` set to the version that the query reads.
 
 
 class QueryHost:
     def __init__(self, timeout_ms: int, rows_max: int) -> None:
         self.rows_max = rows_max
         self.deadline = time.monotonic() + timeout_ms / 1000
-        self.cluster: Cluster | None = None  # None: the query does all its work in this process.
+        self.cluster: ClusterAccess | None = None  # None: the query does all its work in this process.
         self._failed: set[Place] = set()
 
     def check_deadline(self) -> None:
@@ -54,7 +54,7 @@ class QueryHost:
     def random(self) -> float:
         return random.random()
 
-    def deal(self, parts: Sequence[int]) -> Mapping[Hashable, Sequence[int]]:
+    def assign_parts(self, parts: Sequence[int]) -> Mapping[Hashable, Sequence[int]]:
         if self.cluster is None or len(parts) < 2:
             return {None: parts}
         leaders = list[tuple[Place, int]]()
@@ -71,7 +71,9 @@ class QueryHost:
             dealt.setdefault(None if place == self.cluster.own else place, []).append(part)
         return dealt
 
-    def exchange(self, requests: Mapping[Hashable, bytes], meanwhile: Callable[[], None]) -> Mapping[Hashable, bytes]:
+    def run_superstep(
+        self, requests: Mapping[Hashable, bytes], meanwhile: Callable[[], None]
+    ) -> Mapping[Hashable, bytes]:
         calls: dict[Place, Future[bytes]] = {}
         for place, request in cast(Mapping[Place, bytes], requests).items():
             assert self.cluster is not None

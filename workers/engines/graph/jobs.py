@@ -1,4 +1,4 @@
-"""What clients ask of a graph, as jobs that run on a StoredGraph and return a reply. Does I/O: it reads a clock."""
+"""Turns clients' requests into jobs that run on a StoredGraph and return a reply. Does I/O: it reads a clock."""
 
 from __future__ import annotations
 
@@ -39,19 +39,21 @@ class Job:
     ) -> None:
         self.host, self.writes, self.creates, self._work = host, writes, creates, work
         self.check_deadline = host.check_deadline
-        self.began: float | None = None  # When it first ran, by the monotonic clock.
-        self.missing_indexes: list[Index] = []  # Those that its last run has requested, and not left behind.
+        self.began: float | None = None  # The monotonic time at which the job first ran.
+        self.missing_indexes: list[Index] = []  # The indexes that the last run requested but did not create.
 
     def run(self, graph: StoredGraph) -> bytes:
         self.began = self.began or time.monotonic()
         try:
             reply = self._work(graph)
             if self.writes:
-                graph.finish()
+                graph.finish_query()
         except Exception as error:  # noqa: BLE001 - the other queries of a commit go on, whatever is wrong
             self.missing_indexes = [] if self.host.seconds_left() else graph.requested_indexes
             raise as_graph_error(error) from None
-        self.missing_indexes = [index for index in graph.requested_indexes if graph.schema.position(index) is None]
+        self.missing_indexes = [
+            index for index in graph.requested_indexes if graph.schema.index_position(index) is None
+        ]
         return reply
 
 
@@ -73,8 +75,8 @@ def query_job(request: RunQuery, settings: Configure) -> Job:
         began = time.monotonic()
         result = query.run(graph, parameters, host)
         limit = settings.reply_bytes_max
-        table = replies.table(result, graph, request.compact, request.protocol, limit, host.check_deadline)
-        return resp.array([*table, replies.statistics(graph.statistics, (time.monotonic() - began) * 1000)])
+        table = replies.encode_table(result, graph, request.compact, request.protocol, limit, host.check_deadline)
+        return resp.array([*table, replies.encode_statistics(graph.statistics, (time.monotonic() - began) * 1000)])
 
     return Job(host, run, query.writes)
 
@@ -84,7 +86,8 @@ def constraint_job(request: ChangeConstraint, settings: Configure) -> Job:
 
     def run(graph: StoredGraph) -> bytes:
         (graph.create_constraint if request.create else graph.drop_constraint)(constraint)
-        return b"+PENDING\r\n" if request.create else b"+OK\r\n"  # Clients expect this word, although it is in force.
+        # Clients expect PENDING, although the constraint is already enforced.
+        return b"+PENDING\r\n" if request.create else b"+OK\r\n"
 
     return Job(QueryHost(LOAD_TIMEOUTS * settings.timeout_ms, settings.rows_max), run, writes=True)
 
@@ -98,7 +101,7 @@ def index_job(index: Index, settings: Configure) -> Job:
     """Makes an index that MERGE has requested."""
 
     def run(graph: StoredGraph) -> bytes:
-        if graph.schema.position(index) is None:
+        if graph.schema.index_position(index) is None:
             graph.create_index(index)
         return b""
 

@@ -76,8 +76,8 @@ class Index(msgspec.Struct, frozen=True):
     entity: EntityKind
     label: str | None  # A label or an edge type. None covers all nodes; only MERGE makes such an index.
     key: str
-    options: dict[str, Value] = {}  # As the statement gave them, such as `dimension` and `similarityFunction`.
-    automatic: bool = False  # MERGE made it. Declaring the same index later succeeds, and clears this flag.
+    options: dict[str, Value] = {}  # The OPTIONS of CREATE INDEX, such as `dimension` and `similarityFunction`.
+    automatic: bool = False  # MERGE created the index. Declaring the same index later succeeds, and clears this flag.
     ordered: bool = False  # A range index that also answers inequalities and ORDER BY. The graph decides this.
 
 
@@ -89,7 +89,7 @@ class Constraint(msgspec.Struct, frozen=True):
 
 
 class Statistics(msgspec.Struct):
-    """What a query has changed. The graph counts, since only it knows whether a change had an effect."""
+    """The counts of a query's changes. The storage layer keeps them, since only it knows which had an effect."""
 
     labels_added: int = 0
     labels_removed: int = 0

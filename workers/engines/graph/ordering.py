@@ -1,7 +1,7 @@
 """Sort keys: bytes that compare as ORDER BY compares the properties that they stand for. Pure.
 
 Ordered indexes store them, so they must never change. Different values may share a key: long strings are cut, huge
-integers are rounded, and all lists have the same one. `is_exact` tells the values whose key is theirs alone.
+integers are rounded, and all lists have the same one. `has_unique_index_key` is true if no other value has the key.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ _NAN, NULL, _END = b"\x70", b"\x80", b"\xff"
 _DOUBLE, _SIGN = struct.Struct(">d"), 1 << 63
 
 
-class Span(NamedTuple):
-    """The sort keys from `low` up to, but without, `high`."""
+class KeyRange(NamedTuple):
+    """A range of sort keys that includes `low` and excludes `high`."""
 
     low: bytes
     high: bytes
 
 
-def _number(value: float) -> bytes:
+def _encode_number(value: float) -> bytes:
     bits = int.from_bytes(_DOUBLE.pack(value + 0.0))  # The sum turns -0.0 into 0.0.
     return (bits ^ (2 * _SIGN - 1 if bits & _SIGN else _SIGN)).to_bytes(8)
 
 
-def sort_key(value: Value) -> bytes:
-    """For a property, or None."""
+def range_index_key(value: Value) -> bytes:
+    """Returns the sort key of a property value, or of None for a missing property."""
     kind = type(value)
     if value is None:
         return NULL
@@ -44,20 +44,20 @@ def sort_key(value: Value) -> bytes:
     if kind is list or kind is Vector:
         return _TAGS[kind]
     if kind in temporal.TYPES:
-        return _TAGS[kind] + _number(value.timestamp) + _number(value.months)
-    return _TAGS[kind] + _number(value) if value == value else _NAN
+        return _TAGS[kind] + _encode_number(value.timestamp) + _encode_number(value.months)
+    return _TAGS[kind] + _encode_number(value) if value == value else _NAN
 
 
-def is_exact(value: Value) -> bool:
+def has_unique_index_key(value: Value) -> bool:
     if type(value) is str:
-        return len(sort_key(value)) <= TEXT_BYTES_MAX
+        return len(range_index_key(value)) <= TEXT_BYTES_MAX
     if type(value) is int or type(value) is float:
         return not abs(value) >= EXACT_NUMBER_MAX
     return type(value) not in (list, Vector)
 
 
-def span(bounds: Iterable[tuple[str, Value]]) -> Span:
-    """The keys of all properties x for which `x operator value` may be true, for each pair. Without any, all keys."""
+def key_range(bounds: Iterable[tuple[str, Value]]) -> KeyRange:
+    """Returns the range of sort keys of all x that may satisfy `x operator value` for every pair in `bounds`."""
     low, high = b"", _END
     for operator, value in bounds:
         if operator == "IS NOT NULL":
@@ -65,8 +65,8 @@ def span(bounds: Iterable[tuple[str, Value]]) -> Span:
             continue
         tag = _TAGS.get(type(value))
         if tag is None or value != value or (operator == "STARTS WITH" and type(value) is not str):
-            return Span(b"", b"")
-        key, is_strict = sort_key(value), operator in ("<", ">") and is_exact(value)
+            return KeyRange(b"", b"")
+        key, is_strict = range_index_key(value), operator in ("<", ">") and has_unique_index_key(value)
         if operator == "STARTS WITH":
             first, end = key, key + _END
         elif operator in (">", ">="):
@@ -74,4 +74,4 @@ def span(bounds: Iterable[tuple[str, Value]]) -> Span:
         else:
             first, end = tag, key + b"\0" * (not is_strict)
         low, high = max(low, first), min(high, end)
-    return Span(low, max(low, high))
+    return KeyRange(low, max(low, high))

@@ -26,30 +26,31 @@ from msgspec.structs import replace
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph import jobs, replies, wire
-from workers.engines.graph.algorithms.shares import Shares
+from workers.engines.graph.algorithms.shares import SuperstepServer
 from workers.engines.graph.connection import Connection
-from workers.engines.graph.host import TIMED_OUT, Cluster, QueryHost
+from workers.engines.graph.host import TIMED_OUT, ClusterAccess, QueryHost
 from workers.engines.graph.jobs import Job
 from workers.engines.graph.model import EMPTY_KEY, GraphError, Index
 from workers.engines.graph.storage import layout, lifetime
-from workers.engines.graph.storage.cache import Caches
-from workers.engines.graph.storage.changes import Changes
-from workers.engines.graph.storage.copying import Copying
+from workers.engines.graph.storage.cache import CacheManager
+from workers.engines.graph.storage.changes import UncommittedChanges
+from workers.engines.graph.storage.copying import GraphCopy
 from workers.engines.graph.storage.graph import StoredGraph
 from workers.engines.graph.storage.journal import TrimmedError
 from workers.engines.graph.storage.store import read_anchor
-from workers.engines.graph.storage.view import DeletedError, View
+from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
 from workers.sidecar import client
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 from workers.tasks import Tasks
 
-READERS, WRITERS, STEPS = 32, 16, 8  # Threads. Steps have their own, since readers wait for other processes' steps.
+# The sizes of the thread pools. Supersteps have their own pool, because readers wait for those of other processes.
+READERS, WRITERS, STEPS = 32, 16, 8
 STACK_BYTES = 32 << 20  # Enough for Python's recursion limit, also through C.
-SWITCH_S = 0.0005  # A long query gives way to the others this often.
+SWITCH_S = 0.0005  # Python's thread switch interval, so that a long query does not delay the others.
 BATCH_MAX = 256
-SHORT_TEXT_BYTES = 2048  # The event loop parses such a query itself.
+SHORT_TEXT_BYTES = 2048  # Queries up to this length are parsed on the event loop instead of in a thread.
 SHOWN_TEXT_BYTES = 1024  # GRAPH.INFO shows this much of a query.
 EXPIRE_S = 0.1
 INDEX_AGAIN_S = 60.0
@@ -60,7 +61,7 @@ Waiting = tuple[Job, "asyncio.Future[bytes]"]
 _decode = msgspec.msgpack.Decoder(wire.ToProcess).decode
 
 
-def _failure(error: Exception) -> bytes:
+def _error_reply(error: Exception) -> bytes:
     return replies.error(str(jobs.as_graph_error(error)))
 
 
@@ -71,50 +72,52 @@ class Process:
         self._steps, self._sweeps = ThreadPoolExecutor(STEPS), ThreadPoolExecutor(1)
         self._of_thread = threading.local()
         self._queues: dict[bytes, deque[Waiting]] = {}
-        self._queries: dict[Job, tuple[wire.RunQuery, float]] = {}  # Unanswered ones, with the time of their arrival.
+        self._queries: dict[Job, tuple[wire.RunQuery, float]] = {}  # The unanswered queries, with their arrival times.
         self._indexing: set[tuple[bytes, str | None, str]] = set()
         self._tasks = Tasks()
-        self._shares = Shares()
+        self._shares = SuperstepServer()
         self._commits = self._conflicts = 0
         self.level = self.journal_bytes_max = 0
         self._settings: wire.Configure
-        self._caches: Caches
+        self._caches: CacheManager
         self.ended = asyncio.Event()
-        self.link = Link(self._answer, lambda _: None, self.ended.set)
+        self.link = Link(self._handle_request, lambda _: None, self.ended.set)
 
     def now_ms(self) -> int:
         return wall_ms()
 
-    def token(self) -> bytes:
+    def random_token(self) -> bytes:
         return secrets.token_hex(8).encode()
 
     # ---- on the event loop ----
 
-    def _answer(self, body: bytes) -> Any:
+    def _handle_request(self, body: bytes) -> Any:
         match request := _decode(body):
             case wire.RunQuery():
-                return self._query(request)
+                return self._run_query(request)
             case wire.ChangeConstraint():
-                return self._write(request.name, jobs.constraint_job(request, self._settings))
+                return self._queue_write(request.name, jobs.constraint_job(request, self._settings))
             case wire.Load():
-                return self._write(request.name, jobs.load_job(request, self._settings))
+                return self._queue_write(request.name, jobs.load_job(request, self._settings))
             case wire.TakeBack():
-                is_writing = request.name in self._queues  # The write is not abandoned.
-                return b"" if is_writing else self._write(request.name, jobs.empty_job(self._settings))
+                is_writing = request.name in self._queues  # A write that is still running must not be rolled back.
+                return b"" if is_writing else self._queue_write(request.name, jobs.empty_job(self._settings))
             case wire.Delete():
-                return self._replied(self._readers, self._delete, request.name)
+                return self._run_for_reply(self._readers, self._delete_graph, request.name)
             case wire.Copy():
-                return self._replied(self._writers, self._copy, request)
+                return self._run_for_reply(self._writers, self._copy_graph, request)
             case wire.MeasureMemory():
                 return self._measure_memory(request.name)
             case wire.ListQueries():
-                return msgspec.msgpack.encode([self._state(job, *rest) for job, rest in self._queries.items()])
+                return msgspec.msgpack.encode(
+                    [self._describe_query_state(job, *rest) for job, rest in self._queries.items()]
+                )
             case wire.Step():
-                return self._replied(self._steps, self._step, request)
+                return self._run_for_reply(self._steps, self._run_superstep, request)
             case wire.Sweep():
-                return self._called(self._sweeps, partial(self._sweep, request.name, request.uid))
+                return self._run_in_pool(self._sweeps, partial(self._sweep_deleted_graph, request.name, request.uid))
             case wire.Measure():
-                figures = wire.Figures(self._commits, self._conflicts, self._caches.size)
+                figures = wire.ProcessMetrics(self._commits, self._conflicts, self._caches.size)
                 self._commits = self._conflicts = 0
                 return figures
             case wire.Conditions():
@@ -122,72 +125,78 @@ class Process:
                 return None
             case wire.Configure():
                 self._settings = request
-                self._caches = Caches(min(request.cache_bytes_max, self._begin.bytes_max), threading.Lock())
+                self._caches = CacheManager(min(request.cache_bytes_max, self._begin.bytes_max), threading.Lock())
                 return None
 
-    async def _called(self, pool: ThreadPoolExecutor, function: Callable[[], T]) -> T:
+    async def _run_in_pool(self, pool: ThreadPoolExecutor, function: Callable[[], T]) -> T:
         try:
             return await self._loop.run_in_executor(pool, function)
         except GraphError as error:
             raise Refused(str(error)) from None
 
-    def _replied(self, pool: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any) -> Awaitable[T | bytes]:
-        """The function's result, or the error reply for what it raises."""
+    def _run_for_reply(
+        self, pool: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any
+    ) -> Awaitable[T | bytes]:
+        """Runs the function in the pool. Gives its result, or an error reply if it raises."""
         future: asyncio.Future[T | bytes] = self._loop.create_future()
 
         def run() -> None:
             try:
                 result: T | bytes = function(*arguments)
             except Exception as error:  # noqa: BLE001 - the client must not wait for ever, whatever is wrong
-                result = _failure(error)
+                result = _error_reply(error)
             self._loop.call_soon_threadsafe(future.set_result, result)
 
         pool.submit(run)
         return future
 
-    async def _query(self, request: wire.RunQuery) -> bytes:
+    async def _run_query(self, request: wire.RunQuery) -> bytes:
         job: Job | bytes
         if len(request.text) > SHORT_TEXT_BYTES:
-            job = await self._replied(self._readers, jobs.query_job, request, self._settings)
+            job = await self._run_for_reply(self._readers, jobs.query_job, request, self._settings)
         else:
             try:
                 job = jobs.query_job(request, self._settings)
             except Exception as error:  # noqa: BLE001 - as above
-                job = _failure(error)
+                job = _error_reply(error)
         if isinstance(job, bytes):
             return job
         self._queries[job] = request, time.monotonic()
         try:
-            reply = None if job.writes else await self._replied(self._readers, self._read, request.name, job)
+            reply = (
+                None
+                if job.writes
+                else await self._run_for_reply(self._readers, self._run_read_query, request.name, job)
+            )
             if reply is None and request.mode in (wire.Mode.READ_ONLY, wire.Mode.EXPLAIN):
                 return replies.error(EMPTY_KEY)
-            return reply or await self._write(request.name, job)  # Any GRAPH.QUERY creates the graph.
+            return reply or await self._queue_write(request.name, job)  # Any GRAPH.QUERY creates the graph.
         finally:
             del self._queries[job]
 
-    def _state(self, job: Job, request: wire.RunQuery, received: float) -> wire.QueryState:
+    def _describe_query_state(self, job: Job, request: wire.RunQuery, received: float) -> wire.QueryState:
         now, text = time.monotonic(), request.text[:SHOWN_TEXT_BYTES]
         received_ms = self.now_ms() - int(1000 * (now - received))
         return wire.QueryState(request.name, text, received_ms, bool(job.began), 1000 * (now - (job.began or received)))
 
     async def _measure_memory(self, name: bytes) -> bytes:
-        reply = await self._replied(self._readers, self._read, name, jobs.memory_job(self._settings))
+        reply = await self._run_for_reply(self._readers, self._run_read_query, name, jobs.memory_job(self._settings))
         return reply or replies.error(EMPTY_KEY)
 
-    def _write(self, name: bytes, job: Job) -> asyncio.Future[bytes]:
+    def _queue_write(self, name: bytes, job: Job) -> asyncio.Future[bytes]:
         future: asyncio.Future[bytes] = self._loop.create_future()
         if name not in self._queues:
             self._queues[name] = deque()
-            self._tasks.start(self._drain(name))
+            self._tasks.start(self._drain_write_queue(name))
         self._queues[name].append((job, future))
         return future
 
-    async def _drain(self, name: bytes) -> None:
+    async def _drain_write_queue(self, name: bytes) -> None:
         queue = self._queues[name]
-        timer = self._loop.call_later(EXPIRE_S, self._expire, name, queue)
+        timer = self._loop.call_later(EXPIRE_S, self._expire_queued_writes, name, queue)
         while queue:
             batch = [queue.popleft() for _ in range(min(len(queue), BATCH_MAX))]
-            writer = await self._replied(self._writers, self._commit, name, [job for job, _ in batch])
+            writer = await self._run_for_reply(self._writers, self._commit_batch, name, [job for job, _ in batch])
             if isinstance(writer, bytes):
                 answers = [b"-UNKNOWN the write may have been applied; " + writer[1:]] * len(batch)
             else:
@@ -196,22 +205,22 @@ class Process:
             for (job, future), answer in zip(batch, answers, strict=False):
                 future.set_result(answer)
                 for index in job.missing_indexes:
-                    self._make_index(name, index)
+                    self._create_automatic_index(name, index)
             queue.extendleft(reversed(batch[len(answers) :]))
         timer.cancel()
         del self._queues[name]
 
-    def _make_index(self, name: bytes, index: Index) -> None:
+    def _create_automatic_index(self, name: bytes, index: Index) -> None:
         """Queues the job that makes an automatic index. If that fails, it is not tried again for a while."""
         key = name, index.label, index.key
         if key not in self._indexing:
             self._indexing.add(key)
-            self._write(name, jobs.index_job(index, self._settings)).add_done_callback(
+            self._queue_write(name, jobs.index_job(index, self._settings)).add_done_callback(
                 lambda done: self._loop.call_later(INDEX_AGAIN_S if done.result() else 0, self._indexing.remove, key)
             )
 
-    def _expire(self, name: bytes, queue: deque[Waiting]) -> None:
-        """Writes that wait behind a long one get their error on time."""
+    def _expire_queued_writes(self, name: bytes, queue: deque[Waiting]) -> None:
+        """Fails the queued writes whose deadline has passed, so that they need not wait for a long write to end."""
         if self._queues.get(name) is not queue:
             return
         for _ in range(len(queue)):
@@ -220,11 +229,11 @@ class Process:
                 queue.append((job, future))
             else:
                 future.set_result(replies.error(TIMED_OUT))
-        self._loop.call_later(EXPIRE_S, self._expire, name, queue)
+        self._loop.call_later(EXPIRE_S, self._expire_queued_writes, name, queue)
 
     # ---- in threads ----
 
-    def _store(self) -> Connection:
+    def _thread_connection(self) -> Connection:
         if not hasattr(self._of_thread, "store"):
             self._of_thread.store = Connection(partial(client.connect, self._begin), self._begin.deadline_ms)
         store: Connection = self._of_thread.store
@@ -236,16 +245,18 @@ class Process:
 
         return asyncio.run_coroutine_threadsafe(call(), self._loop)
 
-    def _read(self, name: bytes, job: Job) -> bytes | None:
-        """None: there is no such graph."""
-        store, own = self._store(), (self._begin.node, self._begin.worker)
+    def _run_read_query(self, name: bytes, job: Job) -> bytes | None:
+        """Runs a read-only job and returns its reply, or None if the graph does not exist."""
+        store, own = self._thread_connection(), (self._begin.node, self._begin.worker)
         attempts = READ_ATTEMPTS
         while (anchor := read_anchor(store, name)) is not None:
             job.check_deadline()
             try:
-                with closing(View.open(store, self._caches, name, anchor)) as view:
-                    job.host.cluster = Cluster(own, self._call_worker, view.keys, replace(anchor, visible=view.version))
-                    return job.run(StoredGraph(Changes(view), job.check_deadline))
+                with closing(GraphSnapshot.open(store, self._caches, name, anchor)) as view:
+                    job.host.cluster = ClusterAccess(
+                        own, self._call_worker, view.keys, replace(anchor, visible=view.version)
+                    )
+                    return job.run(StoredGraph(UncommittedChanges(view), job.check_deadline))
             except DeletedError:
                 job.host.cluster = None
             except TrimmedError:
@@ -253,33 +264,39 @@ class Process:
                     raise
         return None
 
-    def _commit(self, name: bytes, batch: list[Job]) -> tuple[list[bytes], int, int]:
-        """The replies of the first jobs, and the numbers of commits and conflicts."""
-        writer = Writer(self._store(), self._caches, self)
+    def _commit_batch(self, name: bytes, batch: list[Job]) -> tuple[list[bytes], int, int]:
+        """Runs and commits a prefix of the batch. Returns its replies, and the numbers of commits and conflicts."""
+        writer = Writer(self._thread_connection(), self._caches, self)
         answers = [one if isinstance(one, bytes) else replies.error(str(one)) for one in writer.run(name, batch)]
         return answers, writer.commits, writer.conflicts
 
-    def _step(self, step: wire.Step) -> bytes:
+    def _run_superstep(self, step: wire.Step) -> bytes:
         host, anchor = QueryHost(step.timeout_ms, self._settings.rows_max), layout.decode_anchor(step.anchor)
-        with closing(View.open(self._store(), self._caches, step.name, anchor, exact=True)) as view:
-            return b"+" + self._shares.answer(StoredGraph(Changes(view), host.check_deadline), step.request, host)
+        with closing(
+            GraphSnapshot.open(self._thread_connection(), self._caches, step.name, anchor, exact=True)
+        ) as view:
+            return b"+" + self._shares.handle_request(
+                StoredGraph(UncommittedChanges(view), host.check_deadline), step.request, host
+            )
 
-    def _delete(self, name: bytes) -> bytes:
-        uid = lifetime.delete(self._store(), name, QueryHost(self._settings.timeout_ms, 0).check_deadline)
+    def _delete_graph(self, name: bytes) -> bytes:
+        uid = lifetime.delete_graph(
+            self._thread_connection(), name, QueryHost(self._settings.timeout_ms, 0).check_deadline
+        )
         if uid is None:
             raise GraphError(EMPTY_KEY)
-        self._sweeps.submit(self._sweep, name, uid).add_done_callback(_log_failed_sweep)
+        self._sweeps.submit(self._sweep_deleted_graph, name, uid).add_done_callback(_log_failed_sweep)
         return b"+OK\r\n"
 
-    def _copy(self, request: wire.Copy) -> bytes:
+    def _copy_graph(self, request: wire.Copy) -> bytes:
         timeout_ms = jobs.LOAD_TIMEOUTS * self._settings.timeout_ms
-        copy = Copying(self._store(), self._caches, self, QueryHost(timeout_ms, 0).check_deadline)
+        copy = GraphCopy(self._thread_connection(), self._caches, self, QueryHost(timeout_ms, 0).check_deadline)
         copy.run(request.name, request.destination, timeout_ms)
         return b"+OK\r\n"
 
-    def _sweep(self, name: bytes, uid: bytes) -> None:
-        lifetime.sweep(self._store(), name, uid)
-        self._caches.forget(name, uid)
+    def _sweep_deleted_graph(self, name: bytes, uid: bytes) -> None:
+        lifetime.sweep_deleted_graph(self._thread_connection(), name, uid)
+        self._caches.drop_graph(name, uid)
 
 
 def _log_failed_sweep(sweep: Future[None]) -> None:

@@ -15,9 +15,9 @@ from msgspec.structs import astuple
 from nodedb_node.errors import NOT_APPLIED
 from workers.engines.graph import temporal
 from workers.engines.graph.model import Edge, Entity, GraphError, Node, Path, Result, Statistics, Value, Vector
-from workers.engines.graph.storage.reading import Reading
+from workers.engines.graph.storage.reading import GraphReader
 from workers.engines.graph.storage.values import Record
-from workers.resp import array, array_head
+from workers.resp import array, encode_array_header
 
 ROWS_AT_ONCE = 1024
 CODES = {*NOT_APPLIED, "ERR", "UNKNOWN", "WRONGTYPE", "OOM", "NOSPACE", "NOPERM", "READONLY", "LOADING"}
@@ -37,7 +37,7 @@ def bulk(text: str) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
-def _collect(values: Iterable[Value], found: dict[Entity, None]) -> None:
+def _collect_entities(values: Iterable[Value], found: dict[Entity, None]) -> None:
     """Adds the nodes and edges that the values hold, however deep."""
     for value in values:
         kind = type(value)
@@ -46,28 +46,30 @@ def _collect(values: Iterable[Value], found: dict[Entity, None]) -> None:
         if kind is Node or kind is Edge:
             found[value] = None
         else:
-            _collect(value.values() if kind is dict else (*value.nodes, *value.edges) if kind is Path else value, found)
+            _collect_entities(
+                value.values() if kind is dict else (*value.nodes, *value.edges) if kind is Path else value, found
+            )
 
 
-def _floats(vector: Vector) -> list[float]:
+def _vector_floats(vector: Vector) -> list[float]:
     return list(np.frombuffer(vector, "<f4").tolist())
 
 
-class _Format:
+class _ResultEncoder:
     """The encoder of one reply. It counts bytes as it goes, since a small result can repeat a large value often."""
 
-    def __init__(self, graph: Reading, protocol: int, bytes_max: int, check_deadline: Callable[[], None]) -> None:
+    def __init__(self, graph: GraphReader, protocol: int, bytes_max: int, check_deadline: Callable[[], None]) -> None:
         self._graph, self._room, self._check_deadline = graph, bytes_max, check_deadline
         self._null = b"_\r\n" if protocol == 3 else b"$-1\r\n"
         self._records: dict[Entity, Record] = {}
 
-    def column(self, name: str) -> bytes:
+    def encode_column(self, name: str) -> bytes:
         raise NotImplementedError
 
-    def value(self, value: Value) -> bytes:
+    def encode_value(self, value: Value) -> bytes:
         raise NotImplementedError
 
-    def _joined(self, values: Iterable[Value], encode: Callable[[Value], Any]) -> list[Any]:
+    def _encode_within_limit(self, values: Iterable[Value], encode: Callable[[Value], Any]) -> list[Any]:
         items, size = [], 0
         for value in values:
             items.append(item := encode(value))
@@ -76,27 +78,31 @@ class _Format:
                 raise GraphError(TOO_LONG)
         return items
 
-    def rows(self, rows: Sequence[tuple[Value, ...]]) -> bytes:
+    def encode_rows(self, rows: Sequence[tuple[Value, ...]]) -> bytes:
         encoded = []
         for first in range(0, len(rows), ROWS_AT_ONCE):
             self._check_deadline()
             some, entities = rows[first : first + ROWS_AT_ONCE], dict[Entity, None]()
-            _collect([value for row in some for value in row], entities)
-            self._records = dict(zip(entities, self._graph.shown(list(entities)), strict=True)) if entities else {}
-            encoded.append(b"".join(self._joined(some, lambda row: array(list(map(self.value, row))))))
+            _collect_entities([value for row in some for value in row], entities)
+            self._records = (
+                dict(zip(entities, self._graph.records_for_reply(list(entities)), strict=True)) if entities else {}
+            )
+            encoded.append(
+                b"".join(self._encode_within_limit(some, lambda row: array(list(map(self.encode_value, row)))))
+            )
             self._room -= len(encoded[-1])
-        return b"".join([array_head(len(rows)), *encoded])
+        return b"".join([encode_array_header(len(rows)), *encoded])
 
 
-class _Compact(_Format):
-    def column(self, name: str) -> bytes:
+class _CompactEncoder(_ResultEncoder):
+    def encode_column(self, name: str) -> bytes:
         return b"*2\r\n:1\r\n" + bulk(name)
 
-    def value(self, value: Value) -> bytes:
-        return b"*2\r\n" + self._typed(value)
+    def encode_value(self, value: Value) -> bytes:
+        return b"*2\r\n" + self._encode_typed(value)
 
-    def _typed(self, value: Value) -> bytes:
-        """Two replies: the number of the type, and the value."""
+    def _encode_typed(self, value: Value) -> bytes:
+        """Encodes a value as two RESP elements: its type code and its content."""
         kind = type(value)
         if kind is str:
             return b":2\r\n" + bulk(value)
@@ -110,30 +116,30 @@ class _Compact(_Format):
             return b":1\r\n" + self._null
         if kind is Node:
             labels = array([b":%d\r\n" % label for label in self._records[value][0]])
-            return b":8\r\n*3\r\n:%d\r\n%b%b" % (value, labels, self._properties(value))
+            return b":8\r\n*3\r\n:%d\r\n%b%b" % (value, labels, self._encode_properties(value))
         if kind is Edge:
-            return b":7\r\n*5\r\n:%d\r\n:%d\r\n:%d\r\n:%d\r\n%b" % (*value, self._properties(value))
+            return b":7\r\n*5\r\n:%d\r\n:%d\r\n:%d\r\n:%d\r\n%b" % (*value, self._encode_properties(value))
         if kind is Path:
-            return b":9\r\n*2\r\n" + self.value(list(value.nodes)) + self.value(list(value.edges))
+            return b":9\r\n*2\r\n" + self.encode_value(list(value.nodes)) + self.encode_value(list(value.edges))
         if kind is dict:
-            pairs = self._joined(value.items(), lambda pair: bulk(pair[0]) + self.value(pair[1]))
+            pairs = self._encode_within_limit(value.items(), lambda pair: bulk(pair[0]) + self.encode_value(pair[1]))
             return b":10\r\n*%d\r\n%b" % (2 * len(pairs), b"".join(pairs))
         if kind is Vector:
-            return b":12\r\n" + array([bulk(repr(number)) for number in _floats(value)])
+            return b":12\r\n" + array([bulk(repr(number)) for number in _vector_floats(value)])
         if kind in temporal.TYPES:
             return b":%d\r\n:%d\r\n" % (value.CODE, value.timestamp)
-        return b":6\r\n" + array(self._joined(value, self.value))
+        return b":6\r\n" + array(self._encode_within_limit(value, self.encode_value))
 
-    def _properties(self, entity: Entity) -> bytes:
+    def _encode_properties(self, entity: Entity) -> bytes:
         pairs = self._records[entity][1].items()
-        return array([b"*3\r\n:%d\r\n%b" % (key, self._typed(value)) for key, value in pairs])
+        return array([b"*3\r\n:%d\r\n%b" % (key, self._encode_typed(value)) for key, value in pairs])
 
 
-class _Plain(_Format):
-    def column(self, name: str) -> bytes:
+class _PlainEncoder(_ResultEncoder):
+    def encode_column(self, name: str) -> bytes:
         return bulk(name)
 
-    def value(self, value: Value) -> bytes:
+    def encode_value(self, value: Value) -> bytes:
         kind, schema = type(value), self._graph.schema
         if kind is int:
             return b":%d\r\n" % value
@@ -146,39 +152,43 @@ class _Plain(_Format):
             fields = {"id": b":%d\r\n" % value.id, "type": bulk(schema.types[value.type])}
             fields |= {"src_node": b":%d\r\n" % value.source, "dest_node": b":%d\r\n" % value.target}
         else:
-            return bulk(self._text(value))
+            return bulk(self._format_text(value))
         pairs = self._records[value][1].items()
-        fields["properties"] = array([array([bulk(schema.keys[key]), self.value(held)]) for key, held in pairs])
+        fields["properties"] = array([array([bulk(schema.keys[key]), self.encode_value(held)]) for key, held in pairs])
         return array([array([bulk(name), field]) for name, field in fields.items()])
 
-    def _text(self, value: Value) -> str:
+    def _format_text(self, value: Value) -> str:
         kind = type(value)
         if kind is list:
-            return f"[{', '.join(self._joined(value, self._text))}]"
+            return f"[{', '.join(self._encode_within_limit(value, self._format_text))}]"
         if kind is dict:
-            return "{" + ", ".join(self._joined(value, lambda key: f"{key}: {self._text(value[key])}")) + "}"
+            return (
+                "{"
+                + ", ".join(self._encode_within_limit(value, lambda key: f"{key}: {self._format_text(value[key])}"))
+                + "}"
+            )
         if kind is Path:
             steps = [one for pair in zip(value.edges, value.nodes[1:], strict=True) for one in pair]
-            return self._text([value.nodes[0], *steps])
+            return self._format_text([value.nodes[0], *steps])
         if kind is Node:
             return f"({int(value)})"
         if kind is Edge:
             return f"[{value.id}]"
         if kind is Vector:
-            return f"<{', '.join(map(repr, _floats(value)))}>"
+            return f"<{', '.join(map(repr, _vector_floats(value)))}>"
         return "NULL" if value is None else str(value).lower() if kind is bool else str(value)
 
 
-def table(
-    result: Result, graph: Reading, compact: bool, protocol: int, bytes_max: int, check_deadline: Callable[[], None]
+def encode_table(
+    result: Result, graph: GraphReader, compact: bool, protocol: int, bytes_max: int, check_deadline: Callable[[], None]
 ) -> list[bytes]:
     """The header and the rows, or nothing for a query without RETURN."""
     if not result.columns:
         return []
-    encoder = (_Compact if compact else _Plain)(graph, protocol, bytes_max, check_deadline)
-    return [array(list(map(encoder.column, result.columns))), encoder.rows(result.rows)]
+    encoder = (_CompactEncoder if compact else _PlainEncoder)(graph, protocol, bytes_max, check_deadline)
+    return [array(list(map(encoder.encode_column, result.columns))), encoder.encode_rows(result.rows)]
 
 
-def statistics(counts: Statistics, milliseconds: float) -> bytes:
+def encode_statistics(counts: Statistics, milliseconds: float) -> bytes:
     lines = [f"{name}: {count}" for name, count in zip(STATISTICS, astuple(counts), strict=True) if count]
     return array(list(map(bulk, [*lines, f"Query internal execution time: {milliseconds:.6f} milliseconds"])))

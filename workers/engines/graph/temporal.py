@@ -21,8 +21,8 @@ _SECOND = datetime.timedelta(seconds=1)
 _FIELDS = struct.Struct("<qq")
 
 
-def shifted(moment: datetime.datetime, months: int, seconds: int) -> datetime.datetime:
-    """Adds the months first. A day that the new month lacks becomes its last."""
+def add_duration(moment: datetime.datetime, months: int, seconds: int) -> datetime.datetime:
+    """Adds months and then seconds to a time. A day beyond the end of the new month becomes its last day."""
     year, month = divmod(moment.year * 12 + moment.month - 1 + months, 12)
     try:
         day = min(moment.day, calendar.monthrange(year, month + 1)[1])
@@ -31,15 +31,15 @@ def shifted(moment: datetime.datetime, months: int, seconds: int) -> datetime.da
         raise GraphError(OUT_OF_RANGE) from None
 
 
-def _parts(number: int, size: int) -> tuple[int, int]:
-    """As divmod, but both have the number's sign."""
+def _signed_divmod(number: int, size: int) -> tuple[int, int]:
+    """Like divmod, but the quotient and the remainder both have the sign of `number`."""
     whole, rest = divmod(abs(number), size)
     return (whole, rest) if number >= 0 else (-whole, -rest)
 
 
 @total_ordering
 class Temporal:
-    """Values of different types are never equal, and only those of one type have an order."""
+    """A date, time or duration. Values of different types are never equal, and cannot be ordered."""
 
     __slots__ = ("months", "seconds")
     CODE: ClassVar[int]  # The number of the type in compact replies, and of its MessagePack extension.
@@ -49,7 +49,7 @@ class Temporal:
 
     @property
     def timestamp(self) -> int:
-        """The Unix time that stands for it in compact replies."""
+        """The Unix time that represents the value in compact replies."""
         return self.seconds
 
     def __eq__(self, other: object) -> bool:
@@ -72,20 +72,20 @@ class Temporal:
 
 
 class Instant(Temporal):
-    """Anything but a duration."""
+    """A point in time: a date, a time of day, or both."""
 
     __slots__ = ()
 
     @classmethod
-    def of(cls, moment: datetime.datetime) -> Self:
+    def from_datetime(cls, moment: datetime.datetime) -> Self:
         return cls((moment - EPOCH) // _SECOND)
 
     @property
-    def moment(self) -> datetime.datetime:
+    def as_datetime(self) -> datetime.datetime:
         return EPOCH + self.seconds * _SECOND
 
     def plus(self, months: int, seconds: int) -> Self:
-        return self.of(shifted(self.moment, months, seconds))
+        return self.from_datetime(add_duration(self.as_datetime, months, seconds))
 
 
 class DateTime(Instant):
@@ -93,7 +93,7 @@ class DateTime(Instant):
     CODE = 13
 
     def __str__(self) -> str:
-        return self.moment.isoformat()
+        return self.as_datetime.isoformat()
 
 
 class Date(Instant):
@@ -101,61 +101,61 @@ class Date(Instant):
     CODE = 14
 
     @classmethod
-    def of(cls, moment: datetime.datetime) -> Self:
+    def from_datetime(cls, moment: datetime.datetime) -> Self:
         return cls((moment - EPOCH).days * DAY_S)
 
     def plus(self, months: int, seconds: int) -> Self:
-        """Only whole days count."""
-        return super().plus(months, _parts(seconds, DAY_S)[0] * DAY_S)
+        """Adds a duration, ignoring any fraction of a day."""
+        return super().plus(months, _signed_divmod(seconds, DAY_S)[0] * DAY_S)
 
     def __str__(self) -> str:
-        return self.moment.date().isoformat()
+        return self.as_datetime.date().isoformat()
 
 
 class Time(Instant):
-    """Its seconds count from midnight."""
+    """A time of day, in seconds since midnight."""
 
     __slots__ = ()
     CODE = 15
 
     @classmethod
-    def of(cls, moment: datetime.datetime) -> Self:
+    def from_datetime(cls, moment: datetime.datetime) -> Self:
         return cls((moment - EPOCH).seconds)
 
     @property
     def timestamp(self) -> int:
-        return self.seconds - 2_208_988_800  # On 1 January 1900.
+        return self.seconds - 2_208_988_800  # Replies carry a time of day as that time on 1 January 1900.
 
     def plus(self, months: int, seconds: int) -> Self:
         return type(self)((self.seconds + seconds) % DAY_S)
 
     def __str__(self) -> str:
-        return self.moment.time().isoformat()
+        return self.as_datetime.time().isoformat()
 
 
 class Duration(Temporal):
-    """Months and seconds are kept apart, since months differ in length. A day always has 24 hours."""
+    """A duration. Months and seconds are separate, since months differ in length. A day always has 24 hours."""
 
     __slots__ = ()
     CODE = 16
 
     @property
     def timestamp(self) -> int:
-        return DateTime.of(shifted(EPOCH, self.months, self.seconds)).seconds
+        return DateTime.from_datetime(add_duration(EPOCH, self.months, self.seconds)).seconds
 
     def plus(self, months: int, seconds: int) -> Self:
-        shifted(EPOCH, self.months + months, self.seconds + seconds)  # Checks the range.
+        add_duration(EPOCH, self.months + months, self.seconds + seconds)  # Checks the range.
         return type(self)(self.seconds + seconds, self.months + months)
 
-    def units(self) -> dict[str, int]:
-        years, months = _parts(self.months, 12)
-        days, rest = _parts(self.seconds, DAY_S)
-        hours, rest = _parts(rest, 3600)
-        minutes, seconds = _parts(rest, 60)
+    def components(self) -> dict[str, int]:
+        years, months = _signed_divmod(self.months, 12)
+        days, rest = _signed_divmod(self.seconds, DAY_S)
+        hours, rest = _signed_divmod(rest, 3600)
+        minutes, seconds = _signed_divmod(rest, 60)
         return {"years": years, "months": months, "days": days, "hours": hours, "minutes": minutes, "seconds": seconds}
 
     def __str__(self) -> str:
-        texts = [f"{count}{unit[0].upper()}" if count else "" for unit, count in self.units().items()]
+        texts = [f"{count}{unit[0].upper()}" if count else "" for unit, count in self.components().items()]
         date, time = "".join(texts[:3]), "".join(texts[3:])
         return f"P{date}T{time}" if time else f"P{date or 'T0S'}"
 

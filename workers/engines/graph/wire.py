@@ -13,14 +13,14 @@ from workers.sidecar.wire import Share
 
 
 class Message(Struct, frozen=True, array_like=True, tag=True):
-    """The tag is the name of the class."""
+    """The base of all messages. Each is tagged with the name of its class."""
 
 
 # ---- to the process ----
 
 
 class Configure(Message, frozen=True):
-    """The first request. Answer: null."""
+    """Gives the graph process its settings, as the first request. Reply: null."""
 
     timeout_ms: int
     rows_max: int
@@ -29,10 +29,10 @@ class Configure(Message, frozen=True):
 
 
 class Conditions(Message, frozen=True):
-    """What changes while the process runs. It precedes the first Work. Answer: null."""
+    """Updates the settings that change at run time. It is first sent before any query. Reply: null."""
 
     level: int  # The cluster's apply level.
-    journal_bytes_max: int  # Of each graph.
+    journal_bytes_max: int  # The size limit of each graph's journal.
 
 
 class Mode(enum.IntEnum):
@@ -43,19 +43,19 @@ class Mode(enum.IntEnum):
 
 
 class RunQuery(Message, frozen=True):
-    """Answer: the client's reply, as for the next five."""
+    """Runs a Cypher query. Like the next five requests, it returns the encoded reply for the client."""
 
     name: bytes
     text: bytes
     mode: Mode
     compact: bool
-    protocol: int  # 2 or 3
-    timeout_ms: int  # 0: the setting
+    protocol: int  # The RESP version: 2 or 3.
+    timeout_ms: int  # 0 selects the configured timeout.
 
 
 class ChangeConstraint(Message, frozen=True):
     name: bytes
-    create: bool  # False: drop it
+    create: bool  # False drops the constraint.
     kind: str
     entity: str
     label: str
@@ -87,19 +87,19 @@ class MeasureMemory(Message, frozen=True):
 
 
 class ListQueries(Message, frozen=True):
-    """Answer: the MessagePack of a list of QueryState."""
+    """Lists the running and waiting queries. Reply: a list of QueryState, as MessagePack."""
 
 
 class QueryState(Struct, frozen=True, array_like=True):
     name: bytes
-    text: bytes  # Its beginning.
+    text: bytes  # The beginning of the query's text.
     received_ms: int  # Unix time
     running: bool
-    milliseconds: float  # For how long it has been running, or else waiting.
+    milliseconds: float  # How long the query has been running, or waiting if it has not started.
 
 
 class Step(Message, frozen=True):
-    """A request of another graph process's algorithm, at the anchor's visible version. Answer: "+" and the reply."""
+    """Runs a superstep for another graph process, at the anchor's visible version. Reply: "+" and the result."""
 
     name: bytes
     anchor: bytes
@@ -108,24 +108,24 @@ class Step(Message, frozen=True):
 
 
 class Sweep(Message, frozen=True):
-    """Deletes the rows of a graph if its anchor has gone. Answer: null."""
+    """Deletes the remaining rows of a deleted graph. Reply: null."""
 
     name: bytes
     uid: bytes
 
 
 class TakeBack(Message, frozen=True):
-    """Takes back a large write whose process has died. Answer: null."""
+    """Rolls back a large write whose process has died. Reply: empty bytes, or an error reply."""
 
     name: bytes
 
 
 class Measure(Message, frozen=True):
-    """Answer: Figures."""
+    """Requests the metrics of the graph process."""
 
 
-class Figures(Struct, frozen=True, array_like=True):
-    """The counts are those since the last Measure."""
+class ProcessMetrics(Struct, frozen=True, array_like=True):
+    """The metrics of a graph process. Commits and conflicts are counted since the previous request."""
 
     commits: int
     conflicts: int
@@ -140,11 +140,11 @@ ToProcess = Configure | Conditions | Work | ListQueries | Sweep | TakeBack | Mea
 
 
 class FindLeaders(Message, frozen=True):
-    """Answer: the Share of each worker that leads vShards."""
+    """Requests the current leaders. Reply: the Share of each worker that leads vShards."""
 
 
 class Exchange(Message, frozen=True):
-    """Sends a Step to the process beside another worker. Answer: its answer."""
+    """Forwards a Step to another worker's graph process, and returns that process's reply."""
 
     node: int
     worker: int
@@ -159,15 +159,16 @@ ToWorker = FindLeaders | Exchange
 
 class Phase(enum.IntEnum):
     UPLOAD = 0  # More pieces of the request follow.
-    RUN = 1  # This is its last piece.
+    RUN = 1  # This is the request's last piece, so execution starts.
     COLLECT = 2
 
 
 class AskGraphs(Struct, frozen=True, tag=True):
-    """Takes Work to the process beside another worker. Answer: Piece.
+    """Forwards a request to another worker's graph process. Reply: Piece.
 
     Requests between workers are limited in size and time, but Work and its reply are not. So both travel in pieces,
-    under a ticket that the sender chooses, and the sender keeps asking while the Work runs."""
+    under a ticket that the sender chooses, and the sender keeps asking while the Work runs.
+    """
 
     ticket: bytes
     phase: Phase

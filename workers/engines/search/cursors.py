@@ -1,7 +1,6 @@
-"""Rows of aggregations that clients read piece by piece. Pure: the time comes with each call.
+"""Cursors, through which clients read an aggregation's rows in batches. Pure: the time is an argument.
 
-Invariant: a cursor that nobody reads for its time is forgotten, there are never more than CURSORS_MAX, and only who
-names its index gets its rows.
+Invariant: a cursor expires after its idle time, at most CURSORS_MAX exist, and reading one requires naming its index.
 """
 
 from __future__ import annotations
@@ -12,8 +11,8 @@ from workers.engines.search.expression import Value
 from workers.engines.search.schema import SchemaError
 
 CURSORS_MAX = 128
-ROWS_MAX = 2_000_000  # of all together: some hundred bytes each
-WORKER_BITS = 10  # of a cursor's number: the worker whose index process has it
+ROWS_MAX = 2_000_000  # the limit for all cursors together; a row takes a few hundred bytes
+WORKER_BITS = 10  # low bits of a cursor id, which identify the worker whose index process has it
 
 Rows = list[dict[str, Value]]
 
@@ -26,21 +25,21 @@ class Cursor:
     until_ms: int
 
 
-class Cursors:
+class CursorRegistry:
     """The cursors of one index process."""
 
     def __init__(self, worker: int) -> None:
         self._worker, self._last = worker, 0
-        self._open = dict[tuple[int, int], Cursor]()  # by index and number
+        self._open = dict[tuple[int, int], Cursor]()  # by index number and cursor id
 
-    def forget(self, now_ms: int) -> None:
-        """Those whose time has passed."""
+    def drop_expired(self, now_ms: int) -> None:
+        """Deletes the expired cursors."""
         for name in [name for name, cursor in self._open.items() if cursor.until_ms <= now_ms]:
             del self._open[name]
 
-    def keep(self, index: int, rows: Rows, count: int, idle_ms: int, now_ms: int) -> tuple[Rows, int]:
-        """The first rows, and the number by which the others are read; 0 = there are none."""
-        self.forget(now_ms)
+    def open(self, index: int, rows: Rows, count: int, idle_ms: int, now_ms: int) -> tuple[Rows, int]:
+        """Returns the first `count` rows, and the id of a cursor for the rest, or 0 if none remain."""
+        self.drop_expired(now_ms)
         if len(rows) <= count:
             return rows, 0
         if len(rows) + sum(len(cursor.rows) for cursor in self._open.values()) > ROWS_MAX:
@@ -53,7 +52,8 @@ class Cursors:
         return rows[:count], number
 
     def read(self, index: int, number: int, count: int, now_ms: int) -> tuple[Rows, int]:
-        """The next rows, as many as before if count is 0; raises SchemaError."""
+        """Returns the next rows and the cursor id, or 0 at the end. Count 0 uses the cursor's own. Raises
+        SchemaError."""
         cursor = self._open.get((index, number))
         if cursor is None or cursor.until_ms <= now_ms:
             raise SchemaError(f"Cursor not found, id: {number}")
@@ -65,6 +65,6 @@ class Cursors:
         return rows, number if cursor.rows else 0
 
     def drop(self, index: int, number: int) -> None:
-        """Raises SchemaError."""
+        """Deletes a cursor. Raises SchemaError if it does not exist."""
         if self._open.pop((index, number), None) is None:
             raise SchemaError(f"Cursor not found, id: {number}")

@@ -12,14 +12,22 @@ from functools import partial
 
 import numpy as np
 
-from workers.engines.search.expression import COMPARISONS, FUNCTIONS, Expression, Value, compared, numeric
-from workers.engines.search.table import Coded, Column, Floats, Numbers, Table, classify, column_of
+from workers.engines.search.expression import COMPARISONS, FUNCTIONS, Expression, Value, compare, numeric_function
+from workers.engines.search.table import (
+    CodedColumn,
+    Column,
+    Floats,
+    NumberColumn,
+    Table,
+    column_from_values,
+    group_rows,
+)
 
-Check = Callable[[], None]  # raises Refused once the query is late
-CALLS_AT_ONCE = 4096  # between two checks
+Check = Callable[[], None]  # raises Refused once the query has timed out
+CALLS_AT_ONCE = 4096  # function calls between two deadline checks
 
 
-def _finite(values: Floats) -> Floats:
+def _finite_or_nan(values: Floats) -> Floats:
     return np.where(np.isfinite(values), values, math.nan)
 
 
@@ -33,8 +41,8 @@ ARITHMETIC: dict[str, Callable[[Floats, Floats], Floats]] = {
 OF_ONE_NUMBER: dict[str, Callable[[Floats], Floats]] = {  # faster forms of FUNCTIONS
     "abs": np.abs,
     "sqrt": np.sqrt,
-    "floor": lambda values: _finite(np.floor(values)),
-    "ceil": lambda values: _finite(np.ceil(values)),
+    "floor": lambda values: _finite_or_nan(np.floor(values)),
+    "ceil": lambda values: _finite_or_nan(np.ceil(values)),
     "minute": lambda at: at - at % 60,
     "hour": lambda at: at - at % 3600,
     "day": lambda at: at - at % 86_400,
@@ -45,62 +53,62 @@ OF_ONE_NUMBER: dict[str, Callable[[Floats], Floats]] = {  # faster forms of FUNC
 def evaluate(expression: Expression, table: Table, check: Check) -> Column:
     check()
     if expression.kind == "constant":
-        return Coded(np.zeros(table.size, np.intp), [expression.value])
+        return CodedColumn(np.zeros(table.size, np.intp), [expression.value])
     if expression.kind == "field":
         return table.column(expression.name)
     arguments = (evaluate(argument, table, check) for argument in expression.arguments)
     with np.errstate(all="ignore"):
         if expression.kind == "call":
-            return _called(expression.name, [*arguments], table.size, check)
+            return _evaluate_call(expression.name, [*arguments], table.size, check)
         found = next(arguments)
         for sign, right in zip(expression.signs, arguments, strict=True):
-            found = _operated(sign, found, right, table.size, check)
+            found = _evaluate_operator(sign, found, right, table.size, check)
         return found
 
 
-def _called(name: str, arguments: list[Column], size: int, check: Check) -> Column:
+def _evaluate_call(name: str, arguments: list[Column], size: int, check: Check) -> Column:
     first = arguments[0]
     if name == "!":
-        return Numbers((~first.truth()).astype(np.float64))
+        return NumberColumn((~first.truth_mask()).astype(np.float64))
     if name == "-":
-        return Numbers(-first.numbers())
+        return NumberColumn(-first.numbers())
     if name in OF_ONE_NUMBER:
-        return Numbers(OF_ONE_NUMBER[name](first.numbers()))
+        return NumberColumn(OF_ONE_NUMBER[name](first.numbers()))
     if name == "exists":
-        return Numbers(first.present().astype(np.float64))
+        return NumberColumn(first.present_mask().astype(np.float64))
     if name == "case":
-        condition = Coded(first.truth().astype(np.intp), [0.0, 1.0])
+        condition = CodedColumn(first.truth_mask().astype(np.intp), [0.0, 1.0])
         if all(map(_is_numeric, arguments[1:])):
-            return Numbers(np.where(condition.codes, arguments[1].numbers(), arguments[2].numbers()))
+            return NumberColumn(np.where(condition.codes, arguments[1].numbers(), arguments[2].numbers()))
         arguments = [condition, *arguments[1:]]
-    return _mapped(FUNCTIONS[name][2], arguments, size, check)
+    return _map_distinct_rows(FUNCTIONS[name][2], arguments, size, check)
 
 
-def _operated(sign: str, left: Column, right: Column, size: int, check: Check) -> Column:
+def _evaluate_operator(sign: str, left: Column, right: Column, size: int, check: Check) -> Column:
     if sign in ("||", "&&"):
         both = np.logical_or if sign == "||" else np.logical_and
-        return Numbers(both(left.truth(), right.truth()).astype(np.float64))
+        return NumberColumn(both(left.truth_mask(), right.truth_mask()).astype(np.float64))
     if sign in ARITHMETIC:
-        return Numbers(ARITHMETIC[sign](left.numbers(), right.numbers()))
+        return NumberColumn(ARITHMETIC[sign](left.numbers(), right.numbers()))
     if sign == "^":
-        return _mapped(numeric(math.pow), (left, right), size, check)
+        return _map_distinct_rows(numeric_function(math.pow), (left, right), size, check)
     if not _is_numeric(left) or not _is_numeric(right):
-        return _mapped(partial(compared, sign), (left, right), size, check)
+        return _map_distinct_rows(partial(compare, sign), (left, right), size, check)
     a, b = left.numbers(), right.numbers()
-    return Numbers(np.where(np.isnan(a) | np.isnan(b), math.nan, COMPARISONS[sign](a, b)))
+    return NumberColumn(np.where(np.isnan(a) | np.isnan(b), math.nan, COMPARISONS[sign](a, b)))
 
 
 def _is_numeric(column: Column) -> bool:
-    """Whether it is a column of numbers, or a constant number."""
-    if isinstance(column, Numbers):
+    """Whether the column holds only numbers, or is a constant number."""
+    if isinstance(column, NumberColumn):
         return True
     return isinstance(column.values, list) and len(column.values) == 1 and isinstance(column.values[0], float)
 
 
-def _mapped(function: Callable[..., Value], arguments: Sequence[Column], size: int, check: Check) -> Column:
-    groups, firsts = classify((argument.distinct() for argument in arguments), size)
+def _map_distinct_rows(function: Callable[..., Value], arguments: Sequence[Column], size: int, check: Check) -> Column:
+    groups, firsts = group_rows((argument.distinct_codes() for argument in arguments), size)
     columns, results = [argument.take(firsts).tolist() for argument in arguments], list[Value]()
     for at in range(0, len(firsts), CALLS_AT_ONCE):
         check()
         results += map(function, *(values[at : at + CALLS_AT_ONCE] for values in columns))
-    return column_of(results).take(groups)
+    return column_from_values(results).take(groups)

@@ -13,100 +13,113 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import TAG_MARK, Wanted, fold
+from nodedb_node.native.index import TAG_MARK, ResultOptions, normalize_term
 from workers.engines.search import scorers
-from workers.engines.search.highlight import leaves, meant_by
+from workers.engines.search.highlight import non_negated_nodes, word_matcher
 from workers.engines.search.lexicon import Synonyms
-from workers.engines.search.page import Page, Row, Shown, Stored, short
-from workers.engines.search.plan import Plan, by_ideographs, joined, vector_for, with_synonyms
-from workers.engines.search.query import Nearest, Node, QueryError, has_words
-from workers.engines.search.request import Request, path_of
-from workers.engines.search.schema import Schema, raw, text
-from workers.engines.search.wire import HITS_MAX, TERMS_MAX, Count, Find, Found, Hit, Known, Pattern, Question, Value
+from workers.engines.search.page import FieldsToRead, Page, ReplyOptions, Row, format_number
+from workers.engines.search.plan import QueryPlan, merge_term_stats, query_vector, segment_chinese, with_synonyms
+from workers.engines.search.query import KnnClause, Node, QueryError, has_words
+from workers.engines.search.request import Request, field_path
+from workers.engines.search.schema import Schema, to_bytes, to_str
+from workers.engines.search.wire import (
+    HITS_MAX,
+    TERMS_MAX,
+    CountTerms,
+    FindHits,
+    Hit,
+    Pattern,
+    Question,
+    TermStats,
+    TopHits,
+    Value,
+)
 
-Distances = dict[str, dict[bytes, float]]  # by their name in the reply, then by key
+Distances = dict[str, dict[bytes, float]]  # vector distances by their name in the reply, then by document key
 TOO_MANY = f"ERR more than {HITS_MAX} documents match, which is too many for this query: narrow it"
-ALL_FIELDS = Stored(None, [])
+ALL_FIELDS = FieldsToRead(None, [])
 
 
-class Others(Protocol):
-    """The rest of the node, as a query needs it."""
+class QueryContext(Protocol):
+    """A query's access to the index processes and the documents of the whole cluster."""
 
-    async def ask(self, question: Question, answer: Any) -> list[Any]:
-        """The answers of all index processes, this one's too."""
+    async def query_all(self, question: Question, answer: Any) -> list[Any]:
+        """Sends a request to all index processes, including this one, and returns their replies."""
 
-    async def fetch(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
-        """Fields and values of documents, or the values of named fields; null = it has gone."""
+    async def fetch_documents(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
+        """Reads each document's fields and values, or only the values of `names`. A deleted document gives None."""
 
     def now_ms(self) -> int: ...
 
 
-async def known(others: Others, schema: Schema, plan: Plan) -> Known:
-    """The counts of the query's words in all processes; nothing is asked when nothing depends on it."""
+async def collect_term_stats(others: QueryContext, schema: Schema, plan: QueryPlan) -> TermStats:
+    """Collects the statistics of the query's terms from all processes, if the plan needs them."""
     if not plan.patterns:
-        return Known()
-    return joined(await others.ask(Count(schema.number, plan.patterns), Known))
+        return TermStats()
+    return merge_term_stats(await others.query_all(CountTerms(schema.number, plan.patterns), TermStats))
 
 
-async def neighbours(
-    others: Others, schema: Schema, tree: Node, nearest: Nearest, verbatim: bool = False, language: str = ""
+async def nearest_neighbours(
+    others: QueryContext, schema: Schema, tree: Node, nearest: KnnClause, verbatim: bool = False, language: str = ""
 ) -> dict[bytes, float]:
-    """The keys of the nearest documents of all, with their distances."""
-    plan = Plan(schema, tree, scored=False, verbatim=verbatim, language=language)
-    totals = await known(others, schema, plan)
-    wanted = chosen(schema, Request("", count=HITS_MAX), nearest, totals, others.now_ms())
-    question = Find(schema.number, plan.conditions(totals), wanted, -1, reach(schema, nearest))
-    parts = await others.ask(question, Found)
+    """Runs a vector search in all processes, and returns the nearest documents' distances by key."""
+    plan = QueryPlan(schema, tree, scored=False, verbatim=verbatim, language=language)
+    totals = await collect_term_stats(others, schema, plan)
+    wanted = build_hit_selection(schema, Request("", count=HITS_MAX), nearest, totals, others.now_ms())
+    question = FindHits(schema.number, plan.conditions(totals), wanted, -1, ef_runtime(schema, nearest))
+    parts = await others.query_all(question, TopHits)
     if not nearest.count and sum(part.total for part in parts) > HITS_MAX:
         raise QueryError(TOO_MANY)
-    hits = merged(parts, wanted, caseless=False)
+    hits = merge_hits(parts, wanted, caseless=False)
     return {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}
 
 
-async def tags(others: Others, schema: Schema, name: str) -> list[bytes]:
-    """All that documents have in the field."""
-    head = bytes([TAG_MARK, field_of(schema, name, "TAG") + 1])
+async def distinct_tags(others: QueryContext, schema: Schema, name: str) -> list[bytes]:
+    """Returns the distinct values of a TAG field."""
+    head = bytes([TAG_MARK, field_number(schema, name, "TAG") + 1])
     pattern = Pattern(lib.ND_EXPAND_PREFIX, head, len(head))
-    found = joined(await others.ask(Count(schema.number, [pattern]), Known)).terms[0]
+    found = merge_term_stats(await others.query_all(CountTerms(schema.number, [pattern]), TermStats)).terms[0]
     if len(found) > TERMS_MAX:
         raise QueryError(f"ERR the field has more than {TERMS_MAX} tags: list them with FT.AGGREGATE and GROUPBY")
     return [tag[2:] for tag, count in found.items() if count and tag[2:]]
 
 
-def chosen(schema: Schema, request: Request, nearest: Nearest | None, totals: Known, now_ms: int) -> Wanted:
-    """The documents that come first, and how many each process is to name."""
+def build_hit_selection(
+    schema: Schema, request: Request, nearest: KnnClause | None, totals: TermStats, now_ms: int
+) -> ResultOptions:
+    """Returns the sort order of the hits, and how many each process must return."""
     count = request.offset + request.count
     if nearest is not None:
-        number = field_of(schema, nearest.field, "VECTOR")
-        vector = vector_for(schema.fields[number], nearest.vector)
-        return Wanted(lib.ND_BY_DISTANCE, number, False, nearest.count or count, vector, now_ms=now_ms)
+        number = field_number(schema, nearest.field, "VECTOR")
+        vector = query_vector(schema.fields[number], nearest.vector)
+        return ResultOptions(lib.ND_BY_DISTANCE, number, False, nearest.count or count, vector, now_ms=now_ms)
     if not request.sortby:
-        return Wanted(hits_max=count, average=totals.average, now_ms=now_ms)
-    number = sortable(schema, request.sortby)
+        return ResultOptions(hits_max=count, average=totals.average_length, now_ms=now_ms)
+    number = sortable_field_number(schema, request.sortby)
     by = lib.ND_BY_NUMBER if schema.fields[number].kind in ("NUMERIC", "GEO") else lib.ND_BY_TEXT
-    return Wanted(by, number, request.down, count, b"", totals.average, now_ms)
+    return ResultOptions(by, number, request.down, count, b"", totals.average_length, now_ms)
 
 
-def reach(schema: Schema, nearest: Nearest | None) -> int:
-    """How many near vectors each process looks at in its graph; 0: the nearest ones are found exactly."""
+def ef_runtime(schema: Schema, nearest: KnnClause | None) -> int:
+    """Returns the number of candidates for each process's HNSW search, or 0 for an exact search."""
     if nearest is None or nearest.exact or not nearest.count:
         return 0
-    field = schema.fields[schema.number_of(nearest.field)]
-    return (nearest.reach or field.reach) if field.graphed else 0
+    field = schema.fields[schema.field_number(nearest.field)]
+    return (nearest.reach or field.reach) if field.uses_hnsw else 0
 
 
-def sortable(schema: Schema, name: str) -> int:
+def sortable_field_number(schema: Schema, name: str) -> int:
     """The number of a field whose values the index can sort by."""
-    number = field_of(schema, name)
+    number = field_number(schema, name)
     field = schema.fields[number]
     if field.kind in ("NUMERIC", "TAG") or (field.kind in ("TEXT", "GEO") and field.sortable):
         return number
     raise QueryError(f"Property `{name}` not loaded nor in schema as SORTABLE")
 
 
-def field_of(schema: Schema, name: str, kind: str = "") -> int:
+def field_number(schema: Schema, name: str, kind: str = "") -> int:
     try:
-        number = schema.number_of(name)
+        number = schema.field_number(name)
     except KeyError:
         raise QueryError(f"Unknown field `{name}`") from None
     if kind and schema.fields[number].kind != kind:
@@ -114,57 +127,57 @@ def field_of(schema: Schema, name: str, kind: str = "") -> int:
     return number
 
 
-def merged(parts: Sequence[Found], wanted: Wanted, caseless: bool) -> list[Hit]:
-    """The first ones of all, in the order in which each part is sorted."""
+def merge_hits(parts: Sequence[TopHits], wanted: ResultOptions, caseless: bool) -> list[Hit]:
+    """Merges the processes' sorted hits, and returns the top ones."""
     if len(parts) == 1:
         return parts[0].hits[: wanted.hits_max]
 
     def order(hit: Hit) -> tuple[bool, Any, bytes]:
         if wanted.by == lib.ND_BY_SCORE:
             return False, -hit.score, hit.key
-        return place(sort_value(hit.order, caseless), wanted.down, hit.key)
+        return hit_sort_key(hit_sort_value(hit.order, caseless), wanted.down, hit.key)
 
     return list(heapq.merge(*(part.hits for part in parts), key=order))[: wanted.hits_max]
 
 
-def sort_value(value: Value, caseless: bool) -> Value:
-    return fold(text(value)) if caseless and isinstance(value, bytes) else value
+def hit_sort_value(value: Value, caseless: bool) -> Value:
+    return normalize_term(to_str(value)) if caseless and isinstance(value, bytes) else value
 
 
-def place(value: Value, down: bool, key: bytes) -> tuple[bool, Any, bytes]:
-    """To sort by: documents without a value come last, and the key decides between equal ones."""
+def hit_sort_key(value: Value, down: bool, key: bytes) -> tuple[bool, Any, bytes]:
+    """Returns a sort key. Documents without a value come last, and the document's key breaks ties."""
     if value is None:
         return True, 0, key
     if isinstance(value, bytes):
-        return False, Backwards(value) if down else value, key
+        return False, DescendingBytes(value) if down else value, key
     return False, -value if down else value, key
 
 
-class Backwards:
-    """A text that sorts the other way round."""
+class DescendingBytes:
+    """Wraps bytes so that they sort in descending order."""
 
     __slots__ = ("text",)
 
     def __init__(self, text: bytes) -> None:
         self.text = text
 
-    def __lt__(self, other: Backwards) -> bool:
+    def __lt__(self, other: DescendingBytes) -> bool:
         return other.text < self.text
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Backwards) and other.text == self.text
+        return isinstance(other, DescendingBytes) and other.text == self.text
 
 
-class Search:
-    """One FT.SEARCH at work."""
+class SearchExecution:
+    """The execution of one FT.SEARCH."""
 
-    def __init__(self, others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> None:
+    def __init__(self, others: QueryContext, schema: Schema, request: Request, synonyms: Synonyms) -> None:
         self._others, self._schema, self._request = others, schema, request
-        tree, knn = request.parsed(schema)
-        tree = with_synonyms(tree, synonyms, schema) if synonyms and request.synonyms else tree
-        self._tree = tree if request.keys is None else among([*map(raw, request.keys)], tree)
-        ranges = [*yielded_ranges(tree)] if request.parameters else []  # a vector is always a parameter
-        self._nearest = knn or (required_range(tree) if ranges else None)
+        tree, knn = request.parse_query(schema)
+        tree = with_synonyms(tree, synonyms, schema) if synonyms and request.uses_synonyms else tree
+        self._tree = tree if request.keys is None else restrict_to_keys([*map(to_bytes, request.keys)], tree)
+        ranges = [*ranges_yielding_distance(tree)] if request.parameters else []  # a vector is always a parameter
+        self._nearest = knn or (required_vector_range(tree) if ranges else None)
         self._main = self._nearest.name if self._nearest else ""  # the name of the distance that orders the hits
         self._ranges = {name: node for name, node in ranges if name != self._main}
         by = next((field for field in schema.fields if field.name == request.sortby), None) if request.sortby else None
@@ -173,158 +186,176 @@ class Search:
         self._late = unkept or request.sortby in self._ranges  # the index does not have the values to sort by
 
     async def run(self) -> Page:
-        """The documents' fields are left unread, unless they must be marked."""
+        """Runs the search. The page's document fields stay unread, unless HIGHLIGHT or SUMMARIZE needs them."""
         request, distances = self._request, Distances()
-        total, hits = await self._find()
+        total, hits = await self._find_hits()
         if self._nearest and not request.nocontent:
             distances[self._main] = {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}
-        hits = (await self._resorted(hits) if self._resorts else hits)[request.offset : request.offset + request.count]
+        hits = (await self._sort_hits(hits) if self._needs_sorting else hits)[
+            request.offset : request.offset + request.count
+        ]
         if request.scores and self._nearest:
-            hits = await self._scored(hits)
-        shown = Shown(request.scores, request.payloads, request.sortkeys, not request.nocontent)
+            hits = await self._add_text_scores(hits)
+        shown = ReplyOptions(request.scores, request.payloads, request.sortkeys, not request.nocontent)
         if request.nocontent:
             page = Page(total, [Row(hit.key, hit.score, hit.order, []) for hit in hits], shown)
         else:
             for name in self._ranges:
-                distances[name] = await self._distances(name, hits)
-            rows, stored = described(self._schema, request, distances, hits)
+                distances[name] = await self._vector_range_distances(name, hits)
+            rows, stored = build_rows(self._schema, request, distances, hits)
             page = Page(total, rows, shown, stored if rows and stored.names != [] else None)
             if request.highlight or request.summary:
-                mark((await read(self._others, page)).rows, self._schema, request, self._tree)
+                highlight_rows((await read_page_documents(self._others, page)).rows, self._schema, request, self._tree)
         for row in page.rows if request.sortkeys else ():
-            row.order = sort_value(row.order, self._caseless) if request.sortby else None
+            row.order = hit_sort_value(row.order, self._caseless) if request.sortby else None
         return page
 
-    async def _ask(self, tree: Node, request: Request, nearest: Nearest | None, beside: int) -> tuple[int, list[Hit]]:
-        """The number of matches and the first ones of all processes, in the order that the index can give."""
+    async def _query_indexes(
+        self, tree: Node, request: Request, nearest: KnnClause | None, beside: int
+    ) -> tuple[int, list[Hit]]:
+        """Queries all index processes. Returns the number of matches, and the top hits in the index's order."""
         schema, others = self._schema, self._others
         scored = nearest is None and request.scorer in scorers.BY_WORDS and (not request.sortby or request.scores)
-        options = not request.stems, request.language, request.scorer, request.stopwords
-        plan = Plan(schema, tree, request.infields, scored, *options)
-        totals = await known(others, schema, plan)
-        wanted = chosen(schema, request, nearest, totals, others.now_ms())
+        options = not request.uses_stemming, request.language, request.scorer, request.stopwords
+        plan = QueryPlan(schema, tree, request.infields, scored, *options)
+        totals = await collect_term_stats(others, schema, plan)
+        wanted = build_hit_selection(schema, request, nearest, totals, others.now_ms())
         how = scorers.BY_WORDS.get(request.scorer, 0)
-        question = Find(schema.number, plan.conditions(totals), wanted, beside, reach(schema, nearest), how)
-        parts = await others.ask(question, Found)
-        hits = merged(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
+        question = FindHits(schema.number, plan.conditions(totals), wanted, beside, ef_runtime(schema, nearest), how)
+        parts = await others.query_all(question, TopHits)
+        hits = merge_hits(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
         if request.scorer != scorers.USUAL:
-            scale = scorers.scaled(request.scorer, max((hit.score for hit in hits), default=0.0))
+            scale = scorers.score_scaler(request.scorer, max((hit.score for hit in hits), default=0.0))
             hits = [structs.replace(hit, score=scale(hit.score)) for hit in hits]
         return sum(part.total for part in parts), hits
 
     @property
-    def _resorts(self) -> bool:
+    def _needs_sorting(self) -> bool:
         """Whether SORTBY asks for another order than the index gives."""
         request = self._request
         by_distance = self._nearest is not None
         return self._late or (by_distance and bool(request.sortby) and (request.sortby != self._main or request.down))
 
-    async def _find(self) -> tuple[int, list[Hit]]:
+    async def _find_hits(self) -> tuple[int, list[Hit]]:
         request, nearest, beside = self._request, self._nearest, -1
         if nearest and not self._late and request.sortby not in ("", self._main):
-            beside = sortable(self._schema, request.sortby)
-        if self._resorts:  # any of the matches may come first
+            beside = sortable_field_number(self._schema, request.sortby)
+        if self._needs_sorting:  # any of the matches may come first
             request = replace(request, sortby="", offset=0, count=HITS_MAX)
-        total, hits = await self._ask(self._tree, request, nearest, beside)
+        total, hits = await self._query_indexes(self._tree, request, nearest, beside)
         if nearest and nearest.count:
             return len(hits), hits
-        if self._resorts and total > HITS_MAX:
+        if self._needs_sorting and total > HITS_MAX:
             raise QueryError(TOO_MANY)
         return total, hits
 
-    async def _resorted(self, hits: list[Hit]) -> list[Hit]:
+    async def _sort_hits(self, hits: list[Hit]) -> list[Hit]:
         """The hits in the order of SORTBY, each with its value as `order`."""
         name, values = self._request.sortby, list[Value]()
         if name in self._ranges:
-            distances = await self._distances(name, hits)
+            distances = await self._vector_range_distances(name, hits)
             values += [distances.get(hit.key) for hit in hits]
         elif self._late:
-            documents = await self._others.fetch([hit.key for hit in hits], [raw(path_of(self._schema, name))])
+            documents = await self._others.fetch_documents(
+                [hit.key for hit in hits], [to_bytes(field_path(self._schema, name))]
+            )
             values += [document[0] if document else None for document in documents]
         else:
             values += [hit.order if name == self._main else hit.beside for hit in hits]
         hits = [structs.replace(hit, order=value) for hit, value in zip(hits, values, strict=True)]
-        return sorted(hits, key=lambda hit: place(sort_value(hit.order, self._caseless), self._request.down, hit.key))
+        return sorted(
+            hits, key=lambda hit: hit_sort_key(hit_sort_value(hit.order, self._caseless), self._request.down, hit.key)
+        )
 
-    async def _distances(self, name: str, hits: list[Hit]) -> dict[bytes, float]:
-        """The distances of those hits that lie within one of the further vector ranges."""
+    async def _vector_range_distances(self, name: str, hits: list[Hit]) -> dict[bytes, float]:
+        """Returns the distances of the hits that lie within the VECTOR_RANGE whose distance is called `name`."""
         node = self._ranges[name]
-        return await neighbours(self._others, self._schema, among([hit.key for hit in hits], node), all_in(node))
+        return await nearest_neighbours(
+            self._others, self._schema, restrict_to_keys([hit.key for hit in hits], node), range_search(node)
+        )
 
-    async def _scored(self, hits: list[Hit]) -> list[Hit]:
-        """The hits of a vector query with the scores of its words."""
-        if not any(map(has_words, leaves(self._tree))) or self._request.scorer not in scorers.BY_WORDS:
+    async def _add_text_scores(self, hits: list[Hit]) -> list[Hit]:
+        """Returns the hits of a vector query with their full-text scores added."""
+        if not any(map(has_words, non_negated_nodes(self._tree))) or self._request.scorer not in scorers.BY_WORDS:
             return hits
         request = replace(self._request, sortby="", offset=0, count=len(hits))
-        _, found = await self._ask(among([hit.key for hit in hits], self._tree), request, None, -1)
+        _, found = await self._query_indexes(restrict_to_keys([hit.key for hit in hits], self._tree), request, None, -1)
         scores = {hit.key: hit.score for hit in found}
         return [structs.replace(hit, score=scores.get(hit.key, 0.0)) for hit in hits]
 
 
-async def search(others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> tuple[int, list[Row]]:
-    """How many documents match, and those that were asked for."""
-    page = await read(others, await Search(others, schema, request, synonyms).run())
+async def search(others: QueryContext, schema: Schema, request: Request, synonyms: Synonyms) -> tuple[int, list[Row]]:
+    """Runs a search, and returns the number of matches and the requested rows with their fields."""
+    page = await read_page_documents(others, await SearchExecution(others, schema, request, synonyms).run())
     return page.total, page.rows
 
 
-def among(keys: Sequence[bytes], tree: Node) -> Node:
+def restrict_to_keys(keys: Sequence[bytes], tree: Node) -> Node:
     """The query restricted to these documents."""
-    return Node("and", children=(Node("keys", tuple(map(text, keys))), tree))
+    return Node("and", children=(Node("keys", tuple(map(to_str, keys))), tree))
 
 
-def mark(rows: list[Row], schema: Schema, request: Request, tree: Node) -> None:
+def highlight_rows(rows: list[Row], schema: Schema, request: Request, tree: Node) -> None:
     """Applies SUMMARIZE and HIGHLIGHT to the rows' texts."""
-    meant = meant_by(schema, by_ideographs(tree, schema), not request.stems, request.language)
-    texts, names = schema.texts(), {label: name for name, label in request.returned or ()}
+    meant = word_matcher(schema, segment_chinese(tree, schema), not request.uses_stemming, request.language)
+    texts, names = schema.text_field_bits(), {label: name for name, label in request.returned or ()}
     for row in rows:
         for at in range(0, len(row.fields), 2):
-            label = text(row.fields[at])
+            label = to_str(row.fields[at])
             for change in (request.summary, request.highlight):
                 if change and any(
                     name in (texts if change.fields is None else change.fields) for name in (label, names.get(label))
                 ):
-                    row.fields[at + 1] = change.apply(row.fields[at + 1], meant, schema.rules)
+                    row.fields[at + 1] = change.apply(row.fields[at + 1], meant, schema.tokenizer_flags)
 
 
-def described(schema: Schema, request: Request, distances: Distances, hits: list[Hit]) -> tuple[list[Row], Stored]:
-    """The rows with their distances, and the fields that are to be read."""
+def build_rows(
+    schema: Schema, request: Request, distances: Distances, hits: list[Hit]
+) -> tuple[list[Row], FieldsToRead]:
+    """Builds the result rows with their vector distances. Also returns which fields to read from the documents."""
     returned, rows = request.returned, [Row(hit.key, hit.score, hit.order, []) for hit in hits]
     for name, label in [(name, name) for name in distances] if returned is None else returned:
-        by_key, shown = distances.get(name, {}), raw(label)
+        by_key, shown = distances.get(name, {}), to_bytes(label)
         for row in rows if by_key else ():
             if (distance := by_key.get(row.key)) is not None:
-                row.fields += (shown, short(distance))
+                row.fields += (shown, format_number(distance))
     if returned is not None:
         stored = [(name, label) for name, label in returned if name not in distances]
-        return rows, Stored([raw(path_of(schema, name)) for name, _ in stored], [raw(label) for _, label in stored])
-    for row in rows if schema.json and request.sortby and not distances else ():  # beside the document
+        return rows, FieldsToRead(
+            [to_bytes(field_path(schema, name)) for name, _ in stored], [to_bytes(label) for _, label in stored]
+        )
+    for row in rows if schema.is_json and request.sortby and not distances else ():  # the reply includes the sort value
         if row.order is not None:
-            row.fields += (raw(request.sortby), row.order if isinstance(row.order, bytes) else short(row.order))
+            row.fields += (
+                to_bytes(request.sortby),
+                row.order if isinstance(row.order, bytes) else format_number(row.order),
+            )
     return rows, ALL_FIELDS
 
 
-async def read(others: Others, page: Page) -> Page:
-    """The same page with all its fields."""
+async def read_page_documents(others: QueryContext, page: Page) -> Page:
+    """Reads the document fields that the page still lacks, and returns the page."""
     if page.unread is not None:
-        page.fill(await others.fetch(page.keys, page.unread.names))
+        page.add_documents(await others.fetch_documents(page.keys, page.unread.names))
     return page
 
 
-def yielded_ranges(tree: Node) -> Iterator[tuple[str, Node]]:
+def ranges_yielding_distance(tree: Node) -> Iterator[tuple[str, Node]]:
     """Each VECTOR_RANGE that yields its distance, with the name of the distance."""
-    for node in leaves(tree):
+    for node in non_negated_nodes(tree):
         if node.op == "near" and (name := node.attributes.get("$yield_distance_as")):
             yield name, node
 
 
-def all_in(node: Node) -> Nearest:
-    """All documents within a VECTOR_RANGE, the nearest first."""
-    return Nearest(0, node.fields[0], node.vector, node.attributes.get("$yield_distance_as", ""))
+def range_search(node: Node) -> KnnClause:
+    """Returns the search for all documents within a VECTOR_RANGE, nearest first."""
+    return KnnClause(0, node.fields[0], node.vector, node.attributes.get("$yield_distance_as", ""))
 
 
-def required_range(node: Node) -> Nearest | None:
-    """The first yielding VECTOR_RANGE that every match lies in, or None. Its nearest documents come first."""
+def required_vector_range(node: Node) -> KnnClause | None:
+    """Returns the search for the first VECTOR_RANGE that yields its distance and that all matches must satisfy, if
+    any."""
     if node.op == "near" and "$yield_distance_as" in node.attributes:
-        return all_in(node)
-    found = (required_range(child) for child in node.children if node.op == "and")
+        return range_search(node)
+    found = (required_vector_range(child) for child in node.children if node.op == "and")
     return next((nearest for nearest in found if nearest), None)

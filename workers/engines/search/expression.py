@@ -29,23 +29,24 @@ BINARY = [("||",), ("&&",), ("==", "!=", "<=", ">=", "<", ">"), ("+", "-"), ("*"
 
 
 class Expression(NamedTuple):
-    """`kind`: constant, field, call (of a function, ! or -), or chain (of operators that bind equally)."""
+    """An expression node. `kind` is constant, field, call (a function, ! or -) or chain (operators of equal
+    precedence)."""
 
     kind: str
     name: str = ""
     value: Value = None
     arguments: tuple[Expression, ...] = ()
-    signs: tuple[str, ...] = ()  # of a chain: those between its arguments
+    signs: tuple[str, ...] = ()  # the operators between a chain's arguments
 
 
-class Literal(float):
+class ExactInteger(float):
     """A whole number in an expression, which remembers the digits that a double may have lost."""
 
     whole: int
 
 
-def number(value: Value) -> float | None:
-    """Texts that are numbers count as such."""
+def to_number(value: Value) -> float | None:
+    """Converts a value to a number, parsing numeric strings."""
     if isinstance(value, str):
         try:
             found = float(value)
@@ -55,15 +56,15 @@ def number(value: Value) -> float | None:
     return value if isinstance(value, float) else None
 
 
-def shown(value: Value) -> str:
-    """A value as text, numbers as short as they can be."""
-    if isinstance(value, Literal):
+def to_text(value: Value) -> str:
+    """Formats a value as text. Numbers are integers, or have at most 12 significant digits."""
+    if isinstance(value, ExactInteger):
         return str(value.whole)
     if isinstance(value, float):
         whole = math.isfinite(value) and value == int(value) and abs(value) < 2**63
         return str(int(value)) if whole else f"{value:.12g}"
     if isinstance(value, list):
-        return ",".join(map(shown, value))
+        return ",".join(map(to_text, value))
     return value or ""
 
 
@@ -77,28 +78,28 @@ COMPARISONS: dict[str, Callable[[Any, Any], Any]] = {
 }
 
 
-def compared(sign: str, a: Value, b: Value) -> Value:
-    """Two texts are compared as texts. A text that is compared with a number counts as one, if it spells one."""
+def compare(sign: str, a: Value, b: Value) -> Value:
+    """Compares two values. A string that is compared with a number is converted to one, if possible."""
     if a is None or b is None:
         return None
     if isinstance(a, float) and isinstance(b, float):
         return float(COMPARISONS[sign](a, b))
     if isinstance(a, float) or isinstance(b, float):
-        left, right = _unrounded(a), _unrounded(b)
+        left, right = _to_exact_number(a), _to_exact_number(b)
         if left is not None and right is not None:
             return float(COMPARISONS[sign](left, right))
-    return float(COMPARISONS[sign](shown(a), shown(b)))
+    return float(COMPARISONS[sign](to_text(a), to_text(b)))
 
 
-def _unrounded(value: Value) -> float | None:
-    """Whole numbers keep all their digits, so that long identifiers stay apart."""
-    if isinstance(value, Literal):
+def _to_exact_number(value: Value) -> float | None:
+    """Converts a value to a number. Integers keep all their digits, so that long identifiers stay distinct."""
+    if isinstance(value, ExactInteger):
         return value.whole
-    return int(value) if isinstance(value, str) and WHOLE.fullmatch(value) else number(value)
+    return int(value) if isinstance(value, str) and WHOLE.fullmatch(value) else to_number(value)
 
 
-def computed(function: Callable[..., float], *arguments: float | None) -> float | None:
-    """None where the function has no value."""
+def apply_numeric(function: Callable[..., float], *arguments: float | None) -> float | None:
+    """Applies a numeric function. Returns None if an argument is None or the result is undefined."""
     if any(argument is None for argument in arguments):
         return None
     try:
@@ -108,59 +109,59 @@ def computed(function: Callable[..., float], *arguments: float | None) -> float 
     return None if math.isnan(found) else found
 
 
-def holds(value: Value) -> bool:
-    found = number(value)
+def is_truthy(value: Value) -> bool:
+    found = to_number(value)
     return bool(value) if found is None else found != 0
 
 
 # ---- functions ----
 
 
-def numeric(function: Callable[..., float]) -> Callable[..., Value]:
-    return lambda *values: computed(function, *map(number, values))
+def numeric_function(function: Callable[..., float]) -> Callable[..., Value]:
+    return lambda *values: apply_numeric(function, *map(to_number, values))
 
 
-def textual(function: Callable[..., Value]) -> Callable[..., Value]:
-    """Makes a function of a text and others: its value is None when the text is."""
-    return lambda first, *others: None if first is None else function(shown(first), *others)
+def string_function(function: Callable[..., Value]) -> Callable[..., Value]:
+    """Wraps a function whose first argument is a string, so that None gives None."""
+    return lambda first, *others: None if first is None else function(to_text(first), *others)
 
 
 def substr(text: str, offset: Value, count: Value) -> Value:
-    begin, length = (int(max(-len(text), min(len(text), number(value) or 0))) for value in (offset, count))
+    begin, length = (int(max(-len(text), min(len(text), to_number(value) or 0))) for value in (offset, count))
     begin = max(0, len(text) + begin if begin < 0 else begin)
     return text[begin:] if length < 0 else text[begin : begin + length]
 
 
-def formatted(template: str, *values: Value) -> Value:
+def format_template(template: str, *values: Value) -> Value:
     left = list(values)
-    return re.sub(r"%(.)", lambda m: "%" if m[1] == "%" else shown(left.pop(0)) if left else "", template)
+    return re.sub(r"%(.)", lambda m: "%" if m[1] == "%" else to_text(left.pop(0)) if left else "", template)
 
 
-def parted(text: str, separators: Value = ",", strip: Value = " ") -> Value:
-    parts = re.split("[" + re.escape(shown(separators)) + "]", text) if separators else [text]
-    return [part for part in (part.strip(shown(strip)) for part in parts) if part]
+def split_text(text: str, separators: Value = ",", strip: Value = " ") -> Value:
+    parts = re.split("[" + re.escape(to_text(separators)) + "]", text) if separators else [text]
+    return [part for part in (part.strip(to_text(strip)) for part in parts) if part]
 
 
-def utc(at: float) -> datetime:
+def utc_datetime(at: float) -> datetime:
     return datetime.fromtimestamp(at, UTC)
 
 
-def begun(seconds: int) -> Callable[..., Value]:
-    """When the minute, hour or day began."""
-    return numeric(lambda at: at - at % seconds)
+def time_floor_function(seconds: int) -> Callable[..., Value]:
+    """Returns a function that rounds a timestamp down to its minute, hour or day."""
+    return numeric_function(lambda at: at - at % seconds)
 
 
-def part_of_time(part: Callable[[datetime], float]) -> Callable[..., Value]:
-    return numeric(lambda at: part(utc(at)))
+def datetime_function(part: Callable[[datetime], float]) -> Callable[..., Value]:
+    return numeric_function(lambda at: part(utc_datetime(at)))
 
 
 def timefmt(value: Value, form: Value = "%FT%TZ") -> Value:
-    at = number(value)
-    return None if at is None or not 0 <= at < 1e11 else utc(at).strftime(shown(form))
+    at = to_number(value)
+    return None if at is None or not 0 <= at < 1e11 else utc_datetime(at).strftime(to_text(form))
 
 
 def parsetime(text: str, form: Value) -> Value:
-    plain = shown(form).replace("%F", "%Y-%m-%d").replace("%T", "%H:%M:%S")
+    plain = to_text(form).replace("%F", "%Y-%m-%d").replace("%T", "%H:%M:%S")
     try:
         return datetime.strptime(text, plain).replace(tzinfo=UTC).timestamp()
     except ValueError:
@@ -168,8 +169,8 @@ def parsetime(text: str, form: Value) -> Value:
 
 
 def geodistance(*values: Value) -> Value:
-    """The distance between two places, each "longitude,latitude" or two numbers, in metres."""
-    found = [number(part) for value in values for part in (value.split(",") if isinstance(value, str) else [value])]
+    """The distance between two points, each "longitude,latitude" or two numbers, in metres."""
+    found = [to_number(part) for value in values for part in (value.split(",") if isinstance(value, str) else [value])]
     if len(found) != 4 or any(part is None for part in found):
         return None
     lon1, lat1, lon2, lat2 = (math.radians(part) for part in found if part is not None)
@@ -177,38 +178,38 @@ def geodistance(*values: Value) -> Value:
     return 2 * 6372797.560856 * math.asin(math.sqrt(u * u + math.cos(lat1) * math.cos(lat2) * v * v))
 
 
-FUNCTIONS: dict[str, tuple[int, int, Callable[..., Value]]] = {  # least and most arguments
-    "log": (1, 1, numeric(math.log)),
-    "log2": (1, 1, numeric(math.log2)),
-    "exp": (1, 1, numeric(math.exp)),
-    "sqrt": (1, 1, numeric(math.sqrt)),
-    "abs": (1, 1, numeric(abs)),
-    "ceil": (1, 1, numeric(math.ceil)),
-    "floor": (1, 1, numeric(math.floor)),
+FUNCTIONS: dict[str, tuple[int, int, Callable[..., Value]]] = {  # minimum and maximum number of arguments
+    "log": (1, 1, numeric_function(math.log)),
+    "log2": (1, 1, numeric_function(math.log2)),
+    "exp": (1, 1, numeric_function(math.exp)),
+    "sqrt": (1, 1, numeric_function(math.sqrt)),
+    "abs": (1, 1, numeric_function(abs)),
+    "ceil": (1, 1, numeric_function(math.ceil)),
+    "floor": (1, 1, numeric_function(math.floor)),
     "exists": (1, 1, lambda value: float(value is not None)),
-    "case": (3, 3, lambda condition, yes, no: yes if holds(condition) else no),
-    "upper": (1, 1, textual(str.upper)),
-    "lower": (1, 1, textual(str.lower)),
-    "startswith": (2, 2, textual(lambda text, head: float(text.startswith(shown(head))))),
-    "contains": (2, 2, textual(lambda text, part: float(text.count(shown(part)) if part else len(text) + 1))),
-    "strlen": (1, 1, textual(lambda text: float(len(text)))),
-    "substr": (3, 3, textual(substr)),
-    "format": (1, 50, textual(formatted)),
-    "split": (1, 3, textual(parted)),
-    "to_number": (1, 1, number),
-    "to_str": (1, 1, textual(lambda text: text)),
+    "case": (3, 3, lambda condition, yes, no: yes if is_truthy(condition) else no),
+    "upper": (1, 1, string_function(str.upper)),
+    "lower": (1, 1, string_function(str.lower)),
+    "startswith": (2, 2, string_function(lambda text, head: float(text.startswith(to_text(head))))),
+    "contains": (2, 2, string_function(lambda text, part: float(text.count(to_text(part)) if part else len(text) + 1))),
+    "strlen": (1, 1, string_function(lambda text: float(len(text)))),
+    "substr": (3, 3, string_function(substr)),
+    "format": (1, 50, string_function(format_template)),
+    "split": (1, 3, string_function(split_text)),
+    "to_number": (1, 1, to_number),
+    "to_str": (1, 1, string_function(lambda text: text)),
     "timefmt": (1, 2, timefmt),
-    "parsetime": (2, 2, textual(parsetime)),
+    "parsetime": (2, 2, string_function(parsetime)),
     "geodistance": (2, 4, geodistance),
-    "minute": (1, 1, begun(60)),
-    "hour": (1, 1, begun(3600)),
-    "day": (1, 1, begun(86_400)),
-    "month": (1, 1, part_of_time(lambda t: datetime(t.year, t.month, 1, tzinfo=UTC).timestamp())),
-    "dayofweek": (1, 1, part_of_time(lambda t: t.isoweekday() % 7)),
-    "dayofmonth": (1, 1, part_of_time(lambda t: t.day)),
-    "dayofyear": (1, 1, part_of_time(lambda t: t.timetuple().tm_yday - 1)),
-    "monthofyear": (1, 1, part_of_time(lambda t: t.month - 1)),
-    "year": (1, 1, part_of_time(lambda t: t.year)),
+    "minute": (1, 1, time_floor_function(60)),
+    "hour": (1, 1, time_floor_function(3600)),
+    "day": (1, 1, time_floor_function(86_400)),
+    "month": (1, 1, datetime_function(lambda t: datetime(t.year, t.month, 1, tzinfo=UTC).timestamp())),
+    "dayofweek": (1, 1, datetime_function(lambda t: t.isoweekday() % 7)),
+    "dayofmonth": (1, 1, datetime_function(lambda t: t.day)),
+    "dayofyear": (1, 1, datetime_function(lambda t: t.timetuple().tm_yday - 1)),
+    "monthofyear": (1, 1, datetime_function(lambda t: t.month - 1)),
+    "year": (1, 1, datetime_function(lambda t: t.year)),
 }
 
 
@@ -216,62 +217,62 @@ FUNCTIONS: dict[str, tuple[int, int, Callable[..., Value]]] = {  # least and mos
 
 
 class Parser:
-    """One expression; `fields` are those that it reads. Raises QueryError."""
+    """Parses one expression, and collects the fields that it reads. Raises QueryError."""
 
     def __init__(self, text: str) -> None:
         self.text, self.at, self.depth = text, 0, 0
         self.fields: dict[str, None] = {}  # in the order in which they are read
         self.kind, self.token = "", ""
-        self.next()
+        self.next_token()
 
-    def next(self) -> None:
+    def next_token(self) -> None:
         found = TOKEN.match(self.text, self.at)
         if found and found.lastgroup:
             self.kind, self.token, self.at = found.lastgroup, found[found.lastgroup], found.end()
         elif self.text[self.at :].strip():
-            self.fail()
+            self.raise_syntax_error()
         else:
             self.kind = self.token = ""
 
-    def fail(self) -> None:
+    def raise_syntax_error(self) -> None:
         raise QueryError(f"Syntax error at offset {self.at} near '{self.text[self.at : self.at + 12]}'")
 
-    def whole(self) -> Expression:
-        found = self.binary(0)
+    def parse_all(self) -> Expression:
+        found = self.parse_binary(0)
         if self.kind:
-            self.fail()
+            self.raise_syntax_error()
         return found
 
-    def binary(self, level: int) -> Expression:
+    def parse_binary(self, level: int) -> Expression:
         if level == len(BINARY):
-            return self.signed()
-        operands, signs = [self.binary(level + 1)], list[str]()
+            return self.parse_unary()
+        operands, signs = [self.parse_binary(level + 1)], list[str]()
         while self.kind == "sign" and self.token in BINARY[level]:
             signs.append(self.token)
-            self.next()
-            operands.append(self.binary(level + 1))
+            self.next_token()
+            operands.append(self.parse_binary(level + 1))
         return Expression("chain", arguments=tuple(operands), signs=tuple(signs)) if signs else operands[0]
 
-    def signed(self) -> Expression:
+    def parse_unary(self) -> Expression:
         self.depth += 1
         if self.depth > DEPTH_MAX:
             raise QueryError(f"ERR an expression may nest at most {DEPTH_MAX} levels")
         sign = self.token if self.kind == "sign" else ""
         if sign in ("!", "-"):
-            self.next()
-            found = Expression("call", sign, arguments=(self.signed(),))
+            self.next_token()
+            found = Expression("call", sign, arguments=(self.parse_unary(),))
         else:
-            found = self.atom()
+            found = self.parse_atom()
         self.depth -= 1
         return found
 
-    def atom(self) -> Expression:
+    def parse_atom(self) -> Expression:
         kind, token = self.kind, self.token
-        self.next()
+        self.next_token()
         if kind == "number":
             constant = float(token)
             if constant >= 2**53 and WHOLE.fullmatch(token):
-                constant = Literal(constant)
+                constant = ExactInteger(constant)
                 constant.whole = int(token)
             return Expression("constant", value=constant)
         if kind == "text":
@@ -281,23 +282,23 @@ class Parser:
             self.fields[name] = None
             return Expression("field", name)
         if kind == "name":
-            return self.call(token.lower())
+            return self.parse_call(token.lower())
         if token.lower() == "null":
             return Expression("constant")
         if token != "(":
-            self.fail()
-        inside = self.binary(0)
-        self.want(")")
+            self.raise_syntax_error()
+        inside = self.parse_binary(0)
+        self.expect(")")
         return inside
 
-    def call(self, name: str) -> Expression:
+    def parse_call(self, name: str) -> Expression:
         arguments = list[Expression]()
-        self.want("(")
+        self.expect("(")
         while self.token != ")" or self.kind != "sign":
-            arguments.append(self.binary(0))
+            arguments.append(self.parse_binary(0))
             if self.token != ")":
-                self.want(",")
-        self.want(")")
+                self.expect(",")
+        self.expect(")")
         if name not in FUNCTIONS:
             raise QueryError(f"Unknown function name '{name[:64]}'")
         least, most, _ = FUNCTIONS[name]
@@ -305,13 +306,13 @@ class Parser:
             raise QueryError(f"Invalid arguments for function '{name}'")
         return Expression("call", name, arguments=tuple(arguments))
 
-    def want(self, sign: str) -> None:
+    def expect(self, sign: str) -> None:
         if self.token != sign:
-            self.fail()
-        self.next()
+            self.raise_syntax_error()
+        self.next_token()
 
 
 def parse(text: str) -> tuple[Expression, list[str]]:
-    """The expression, and the fields that it reads."""
+    """Parses an expression, and returns it with the fields that it reads."""
     parser = Parser(text)
-    return parser.whole(), [*parser.fields]
+    return parser.parse_all(), [*parser.fields]

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nodedb_node._native import lib
 from nodedb_node.native import index as native
-from nodedb_node.native.index import Condition, Encoded, FieldGraph, Hits, Index, OutOfTime
-from workers.engines.search.schema import Fence, Schema, raw
-from workers.engines.search.stems import Stems
+from nodedb_node.native.index import DictionaryColumn, FieldGraph, OutOfTime, QueryCondition, SearchHits, SearchIndex
+from workers.engines.search.schema import Fence, Schema, to_bytes
+from workers.engines.search.stems import StemIndex
 from workers.engines.search.wire import (
     AS_IT_IS,
     NOT_HELD,
@@ -22,18 +22,18 @@ from workers.engines.search.wire import (
     STEM,
     UNKNOWN,
     Aggregate,
-    Count,
-    Crossing,
-    Figure,
-    Find,
-    Found,
+    CountTerms,
+    FenceCrossing,
+    FindHits,
+    GetIndexStats,
     Hit,
-    Known,
-    List,
-    Listed,
-    Measure,
+    IndexStats,
+    ListMatches,
+    MatchList,
     Pattern,
     Question,
+    TermStats,
+    TopHits,
     Value,
 )
 from workers.sidecar import dependencies
@@ -45,57 +45,62 @@ if TYPE_CHECKING:
 LATE = "DEADLINE the query took too long: narrow it, or raise its TIMEOUT"
 
 
-class Matches(NamedTuple):
+class MatchedColumns(NamedTuple):
     """A copy of what an aggregation needs of the documents that match. Numbers are doubles."""
 
     total: int
-    columns: list[bytes | Encoded]
-    keys: bytes | Encoded  # empty if they are not needed, like the scores
+    columns: list[bytes | DictionaryColumn]
+    keys: bytes | DictionaryColumn  # empty if not requested, as are the scores
     scores: bytes
 
 
-class Held:
+class LoadedIndex:
     """One index, with its declaration, the stems of its words, and the shapes and fences of its documents."""
 
     def __init__(self, schema: Schema) -> None:
-        self.schema, self.stems = schema, Stems(schema.language)
-        self.index = Index([field.spec(schema) for field in schema.fields], map(schema.fold, schema.stopwords))
+        self.schema, self.stems = schema, StemIndex(schema.language)
+        self.index = SearchIndex(
+            [field.native_spec(schema) for field in schema.fields], map(schema.fold_word, schema.stopwords)
+        )
         self.places: Geofences | None = None
-        self.lacks = ""  # an error for clients: some of it cannot be known here
-        self.rescanning = False  # it was full, and its rows are being sent again
+        self.lacks = ""  # the error for clients if a package that the index needs is missing
+        self.rescanning = False  # the index ran out of memory, and its rows are being sent again
 
-    def enclose(self, fences: list[Fence]) -> None:
-        """These are its fences now."""
+    def set_fences(self, fences: list[Fence]) -> None:
+        """Sets the index's geofences."""
         if self.places is None and (fences or any(field.kind == "GEOSHAPE" for field in self.schema.fields)):
             try:
-                from workers.engines.search.geofence import Geofences  # it takes a tenth of a second, and needs shapely
+                from workers.engines.search.geofence import Geofences  # slow to import, and needs shapely
             except ImportError as error:
-                self.lacks = dependencies.text(error.name or str(error))
+                self.lacks = dependencies.install_message(error.name or str(error))
                 return
             self.places = Geofences(self.schema)
         if self.places is not None:
-            self.places.fence(fences, self.index)
+            self.places.set_fences(fences, self.index)
 
-    def resolved(self, conditions: list[Condition]) -> list[Condition]:
-        """The conditions with the keys of documents in the place of shapes."""
+    def resolve_shape_conditions(self, conditions: list[QueryCondition]) -> list[QueryCondition]:
+        """Returns the conditions with each shape condition replaced by the keys of its matching documents."""
         if self.places is None or all(condition.op != SHAPE for condition in conditions):
             return conditions
-        return [self.places.resolved(condition) if condition.op == SHAPE else condition for condition in conditions]
+        return [
+            self.places.resolve_shape_condition(condition) if condition.op == SHAPE else condition
+            for condition in conditions
+        ]
 
 
-class Indexes:
+class IndexManager:
     """The indexes of one process."""
 
     def __init__(self, bytes_max: int, now_ms: Callable[[], int]) -> None:
         self._bytes_max, self._now_ms = bytes_max, now_ms
-        self._places = native.Places()
-        self._held: dict[int, Held] = {}  # by place
-        self._by_number: dict[int, Held] = {}
-        self._geofences: dict[int, Geofences] = {}  # by place
-        self.graphed = False  # there may be work on graphs
+        self._places = native.IndexSlots()
+        self._held: dict[int, LoadedIndex] = {}  # by slot in the change feed
+        self._by_number: dict[int, LoadedIndex] = {}
+        self._geofences: dict[int, Geofences] = {}  # by slot in the change feed
+        self.graphed = False  # some index has an HNSW field
 
     def open(self, wanted: dict[int, Schema], fences: Sequence[Fence] = ()) -> None:
-        """These are the indexes and fences from now on; indexes that stay keep their documents."""
+        """Sets the indexes and geofences. Unchanged indexes keep their documents."""
         for place in [place for place, held in self._held.items() if held.schema != wanted.get(place)]:
             self._places.put(place, None)
             del self._held[place]
@@ -104,55 +109,55 @@ class Indexes:
             around.setdefault(fence.index, []).append(fence)
         for place, schema in wanted.items():
             if place not in self._held:
-                held = self._held[place] = Held(schema)
+                held = self._held[place] = LoadedIndex(schema)
                 self._places.put(place, held.index)
-            self._held[place].enclose(around.get(schema.name, []))
+            self._held[place].set_fences(around.get(schema.name, []))
         self._by_number = {held.schema.number: held for held in self._held.values()}
         self._geofences = {place: held.places for place, held in self._held.items() if held.places is not None}
-        self.graphed = any(field.graphed for schema in wanted.values() for field in schema.fields)
+        self.graphed = any(field.uses_hnsw for schema in wanted.values() for field in schema.fields)
 
-    def take(self, records: bytes) -> list[Crossing]:
-        """Changed rows. Returns who crosses a fence."""
+    def apply_changes(self, records: bytes) -> list[FenceCrossing]:
+        """Indexes changed rows, and returns their geofence crossings."""
         if not self._geofences:
-            self._places.take(records, self._room())
+            self._places.take(records, self._memory_limit())
             return []
-        from workers.engines.search.geofence import look
+        from workers.engines.search.geofence import apply_change_records
 
         changed = bytearray(records)
-        crossings = look(changed, self._geofences)
-        self._places.take(changed, self._room())
+        crossings = apply_change_records(changed, self._geofences)
+        self._places.take(changed, self._memory_limit())
         return crossings
 
-    def _room(self) -> int:
-        """Bytes for all that C keeps."""
-        return max(0, self._bytes_max - sum(places.bytes for places in self._geofences.values()))
+    def _memory_limit(self) -> int:
+        """Returns the memory available to the C indexes."""
+        return max(0, self._bytes_max - sum(places.memory_bytes for places in self._geofences.values()))
 
-    def tend(self, until_ms: int) -> bool:
-        """Works on the graphs of vectors that were taken; False: nothing is left to do."""
-        room = self._room()
-        while self._places.tend(room):
+    def build_hnsw_graphs(self, until_ms: int) -> bool:
+        """Inserts new vectors into the HNSW graphs until `until_ms`. Returns False if no work is left."""
+        room = self._memory_limit()
+        while self._places.maintain_graphs(room):
             if self._now_ms() >= until_ms:
                 return True
         return False
 
-    def graphs(self) -> dict[bytes, FieldGraph]:
-        """The fields that may have a graph, by the labels of their files. An altered index keeps its labels."""
+    def hnsw_fields(self) -> dict[bytes, FieldGraph]:
+        """Returns the HNSW fields by the labels of their saved graphs. An altered index keeps its labels."""
         return {
-            raw(f"{held.schema.name}\0{field.name}"): FieldGraph(held.index, number)
+            to_bytes(f"{held.schema.name}\0{field.name}"): FieldGraph(held.index, number)
             for held in self._held.values()
             for number, field in enumerate(held.schema.fields)
-            if field.graphed
+            if field.uses_hnsw
         }
 
-    def room_for_graphs(self) -> int:
-        """The bytes that one more graph may take. Half of what is free stays for documents."""
-        return max(0, self._room() - self._places.size()) // 2
+    def graph_memory_available(self) -> int:
+        """Returns the bytes available for loading another HNSW graph: half of the free memory."""
+        return max(0, self._memory_limit() - self._places.size()) // 2
 
-    def find(self, number: int) -> Held | None:
+    def find(self, number: int) -> LoadedIndex | None:
         return self._by_number.get(number)
 
     def vectors_by_vshard(self) -> dict[int, int]:
-        """Each document counts once for each vector field of its index."""
+        """Counts the vectors in each vShard, as one for each document and vector field."""
         found: dict[int, int] = {}
         for held in self._held.values():
             if fields := sum(field.kind == "VECTOR" for field in held.schema.fields):
@@ -160,36 +165,36 @@ class Indexes:
                     found[vshard] = found.get(vshard, 0) + fields * documents
         return found
 
-    def refillable(self) -> list[int]:
+    def take_indexes_to_rebuild(self) -> list[int]:
         """The numbers of full indexes, once deletions have freed a quarter of the memory. Each is returned once."""
-        if not self._places.is_full() or 4 * self._places.size() > 3 * self._room():
+        if not self._places.is_full() or 4 * self._places.size() > 3 * self._memory_limit():
             return []
         found = [held for held in self._held.values() if held.index.stats().full and not held.rescanning]
         for held in found:
             held.rescanning = True
         return [held.schema.number for held in found]
 
-    def rescan(self, number: int, done: bool) -> None:
-        """The worker begins to send an index's rows again, or has finished."""
+    def track_rescan(self, number: int, done: bool) -> None:
+        """Records that the worker has begun to resend an index's rows or, with `done`, that it has finished."""
         if (held := self.find(number)) is None:
             return
         held.rescanning = not done
         if not done:
-            held.index.retry()
+            held.index.clear_full()
 
     def answer(self, question: Question, until_ms: int, vshards: bytes) -> Any:
-        """This process's part, of these vShards (none: of those that were asked for last); raises Refused."""
+        """Answers a request for these vShards, or if empty, for those of the previous request. Raises Refused."""
         held = self.find(question.index)
         if held is None:
             raise Refused(UNKNOWN)
         if vshards:
-            held.index.serve(vshards)
+            held.index.restrict_to_vshards(vshards)
         stats = held.index.stats()
         match question:
-            case Measure():
-                size = stats.bytes + (held.places.bytes if held.places else 0)
+            case GetIndexStats():
+                size = stats.bytes + (held.places.memory_bytes if held.places else 0)
                 sizes = stats.documents, stats.terms, size, stats.refused
-                return Figure(*sizes, bool(stats.full), stats.held, stats.drawn)
+                return IndexStats(*sizes, bool(stats.full), stats.held, stats.drawn)
             case _ if held.lacks:
                 raise Refused(held.lacks)
             case _ if held.rescanning:
@@ -199,29 +204,29 @@ class Indexes:
                     "OVERLOAD the index ran out of memory and is missing documents: raise [index] memory_bytes_max, "
                     "delete documents, or drop an index"
                 )
-            case Count(_, patterns):
-                terms = [self._terms(held, pattern, until_ms) for pattern in patterns]
-                return Known(int(stats.documents), int(stats.words), terms)
-            case Find():
-                return self._find(held, question, until_ms)
-            case List():
-                return self._list(held, question, until_ms)
+            case CountTerms(_, patterns):
+                terms = [self._term_frequencies(held, pattern, until_ms) for pattern in patterns]
+                return TermStats(int(stats.documents), int(stats.words), terms)
+            case FindHits():
+                return self._find_top_hits(held, question, until_ms)
+            case ListMatches():
+                return self._list_matches(held, question, until_ms)
             case Aggregate():
-                return self._matches(held, question, until_ms)
+                return self._columns_of_matches(held, question, until_ms)
 
-    def _terms(self, held: Held, pattern: Pattern, until_ms: int) -> dict[bytes, int]:
-        if self._now_ms() > until_ms:  # each may look at all terms
+    def _term_frequencies(self, held: LoadedIndex, pattern: Pattern, until_ms: int) -> dict[bytes, int]:
+        if self._now_ms() > until_ms:  # each pattern may scan all terms
             raise Refused(LATE)
         index, terms = held.index, [pattern.text]
         if pattern.how == STEM:
-            terms = held.stems.words(index, pattern.text)
+            terms = held.stems.words_with_stem(index, pattern.text)
         elif pattern.how != AS_IT_IS:
-            terms = index.expand(pattern.how, pattern.text, pattern.head, pattern.most)
-        return {term: index.frequency(term) for term in terms}
+            terms = index.expand_pattern(pattern.how, pattern.text, pattern.head, pattern.most)
+        return {term: index.document_frequency(term) for term in terms}
 
-    def _hits(self, held: Held, question: Find | List | Aggregate, until_ms: int) -> Hits:
-        conditions = held.resolved(question.conditions)
-        reach = question.reach if isinstance(question, Find) else 0
+    def _run_query(self, held: LoadedIndex, question: FindHits | ListMatches | Aggregate, until_ms: int) -> SearchHits:
+        conditions = held.resolve_shape_conditions(question.conditions)
+        reach = question.reach if isinstance(question, FindHits) else 0
         try:
             return held.index.hits(
                 conditions, question.wanted, lambda: self._now_ms() < until_ms, reach, question.scorer
@@ -229,36 +234,38 @@ class Indexes:
         except OutOfTime:
             raise Refused(LATE) from None
 
-    def _matches(self, held: Held, question: Aggregate, until_ms: int) -> Matches:
+    def _columns_of_matches(self, held: LoadedIndex, question: Aggregate, until_ms: int) -> MatchedColumns:
         if any(map(held.index.had_arrays, question.fields)):
             raise Refused(NOT_HELD)
-        hits, fields = self._hits(held, question, until_ms), held.schema.fields
-        columns = [hits.numbers(at) if fields[at].kind == "NUMERIC" else hits.texts(at) for at in question.fields]
+        hits, fields = self._run_query(held, question, until_ms), held.schema.fields
+        columns = [
+            hits.numeric_field_values(at) if fields[at].kind == "NUMERIC" else hits.texts(at) for at in question.fields
+        ]
         scores = hits.scores() if question.wanted.by == lib.ND_BY_SCORE else b""
-        return Matches(hits.total, columns, hits.keys() if question.keys else b"", scores)
+        return MatchedColumns(hits.total, columns, hits.keys() if question.keys else b"", scores)
 
-    def _list(self, held: Held, question: List, until_ms: int) -> Listed:
-        index, found = held.index, self._hits(held, question, until_ms)
-        hits = found.each()
-        columns = [[value(index, hit.document, field) for hit in hits] for field in question.fields]
-        return Listed(found.total, [index.key(hit.document) for hit in hits], [hit.score for hit in hits], columns)
+    def _list_matches(self, held: LoadedIndex, question: ListMatches, until_ms: int) -> MatchList:
+        index, found = held.index, self._run_query(held, question, until_ms)
+        hits = found.to_list()
+        columns = [[stored_field_value(index, hit.document, field) for hit in hits] for field in question.fields]
+        return MatchList(found.total, [index.key(hit.document) for hit in hits], [hit.score for hit in hits], columns)
 
-    def _find(self, held: Held, question: Find, until_ms: int) -> Found:
-        index, hits = held.index, self._hits(held, question, until_ms)
+    def _find_top_hits(self, held: LoadedIndex, question: FindHits, until_ms: int) -> TopHits:
+        index, hits = held.index, self._run_query(held, question, until_ms)
         wanted, rows = question.wanted, list[Hit]()
-        for document, score, number in hits.each():
-            order = index.text(document, wanted.field) if wanted.by == lib.ND_BY_TEXT else some(number)
-            beside = value(index, document, question.beside) if question.beside >= 0 else None
+        for document, score, number in hits.to_list():
+            order = index.text(document, wanted.field) if wanted.by == lib.ND_BY_TEXT else nan_to_none(number)
+            beside = stored_field_value(index, document, question.beside) if question.beside >= 0 else None
             rows.append(Hit(index.key(document), score, order, beside))
-        return Found(hits.total, rows)
+        return TopHits(hits.total, rows)
 
 
-def value(index: Index, document: int, field: int) -> Value:
+def stored_field_value(index: SearchIndex, document: int, field: int) -> Value:
     """The value of a field that the index keeps."""
     found = index.text(document, field)
-    return some(index.number(document, field)) if found is None else found
+    return nan_to_none(index.numeric_field_value(document, field)) if found is None else found
 
 
-def some(number: float) -> float | None:
-    """NaN is none."""
+def nan_to_none(number: float) -> float | None:
+    """Converts NaN to None."""
     return None if math.isnan(number) else number

@@ -1,27 +1,26 @@
-"""The answer of FT.INFO about an index. Pure. Client libraries take the attributes of vector fields by their
-positions."""
+"""Builds the reply of FT.INFO. Pure. Client libraries read the attributes of vector fields by position."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
 from workers.engines.search.schema import STOPWORDS, Field, Schema
-from workers.engines.search.wire import Figure
+from workers.engines.search.wire import IndexStats
 from workers.resp import Value
 
 MIB = 1 << 20
 
 
 class Progress(Struct, frozen=True, array_like=True):
-    """The progress of an index at one worker: parts of its keys that are still to be looked at, and what it holds."""
+    """An index's state at one worker: the vShards left to scan, their total, and its statistics."""
 
     left: int
     parts: int
-    figure: Figure
+    figure: IndexStats
 
 
-def attribute(field: Field) -> list[Value]:
-    """One field, as names and values, then words that stand alone."""
+def describe_field(field: Field) -> list[Value]:
+    """Describes one field as name-value pairs, followed by its flags."""
     told: list[Value] = ["identifier", field.path, "attribute", field.name, "type", field.kind]
     match field.kind:
         case "TEXT":
@@ -33,7 +32,7 @@ def attribute(field: Field) -> list[Value]:
         case "VECTOR":
             told += ["algorithm", field.algorithm, "data_type", field.data_type]
             told += ["dim", field.dimension, "distance_metric", field.metric]
-            told += ["M", field.links, "ef_construction", field.tries] if field.graphed else []
+            told += ["M", field.links, "ef_construction", field.tries] if field.uses_hnsw else []
             for name, value in field.tuning.items():
                 if name not in ("M", "EF_CONSTRUCTION"):
                     told += [name.lower(), int(value) if value.isdecimal() else value]
@@ -43,8 +42,8 @@ def attribute(field: Field) -> list[Value]:
     return told + [word for word, holds in words.items() if holds]
 
 
-def described(schema: Schema, workers: list[Progress]) -> dict[Value, Value]:
-    """The reply; of all workers together."""
+def describe_index(schema: Schema, workers: list[Progress]) -> dict[Value, Value]:
+    """Builds the reply of FT.INFO from all workers' states."""
     figures = [worker.figure for worker in workers]
     documents, size = sum(figure.documents for figure in figures), sum(figure.bytes for figure in figures)
     left, parts = sum(worker.left for worker in workers), sum(worker.parts for worker in workers)
@@ -56,7 +55,7 @@ def described(schema: Schema, workers: list[Progress]) -> dict[Value, Value]:
         "index_name": schema.name,
         "index_options": [*schema.hints],
         "index_definition": definition,
-        "attributes": [attribute(field) for field in schema.fields],
+        "attributes": [describe_field(field) for field in schema.fields],
         "num_docs": documents,
         "max_doc_id": documents,
         "num_terms": max(figure.terms for figure in figures),

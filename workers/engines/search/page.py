@@ -13,7 +13,7 @@ from msgspec import Struct
 from workers import resp
 
 Value = float | bytes | None
-Document = list[bytes | None] | None  # its fields and values, or the values of named fields; None: it has gone
+Document = list[bytes | None] | None  # a document's fields and values, or the named fields' values; None if deleted
 BULK = b"$%d\r\n%b\r\n"
 
 
@@ -22,19 +22,19 @@ class Row(Struct, array_like=True):
 
     key: bytes
     score: float
-    order: Value  # what it was sorted by
-    fields: list[bytes]  # names and values
+    order: Value  # the document's sort value
+    fields: list[bytes]  # alternating field names and values
 
 
-class Stored(Struct, frozen=True, array_like=True):
+class FieldsToRead(Struct, frozen=True, array_like=True):
     """The fields to read from each document."""
 
-    names: list[bytes] | None  # None: all
-    labels: list[bytes]  # what the named ones are called in the reply
+    names: list[bytes] | None  # None selects all fields
+    labels: list[bytes]  # the fields' names in the reply
 
 
-class Shown(Struct, frozen=True, array_like=True):
-    """The parts of each row that the reply has."""
+class ReplyOptions(Struct, frozen=True, array_like=True):
+    """Selects which parts of each row the reply includes."""
 
     scores: bool
     payloads: bool
@@ -47,15 +47,15 @@ class Page(Struct, array_like=True):
 
     total: int
     rows: list[Row]
-    shown: Shown
-    unread: Stored | None = None  # what the rows still lack
+    shown: ReplyOptions
+    unread: FieldsToRead | None = None  # the fields that must still be read from the documents
 
     @property
     def keys(self) -> list[bytes]:
         return [row.key for row in self.rows]
 
-    def fill(self, documents: Sequence[Document]) -> None:
-        """Adds what was unread. The rows of documents that have gone are dropped."""
+    def add_documents(self, documents: Sequence[Document]) -> None:
+        """Adds the documents' fields to the rows, and drops the rows of deleted documents."""
         assert self.unread is not None
         stored, rows = self.unread, list[Row]()
         for row, values in zip(self.rows, documents, strict=True):
@@ -70,47 +70,49 @@ class Page(Struct, array_like=True):
             rows.append(row)
         self.rows, self.unread = rows, None
 
-    def reply(self, version: int) -> bytes:
-        """As RESP2 or RESP3 has it."""
+    def encode_reply(self, version: int) -> bytes:
+        """Encodes the page as a RESP2 or RESP3 reply."""
         assert self.unread is None
-        return _reply3(self) if version == 3 else _reply2(self)
+        return _encode_resp3(self) if version == 3 else _encode_resp2(self)
 
 
-def short(value: float) -> bytes:
-    """As few digits as tell it apart: 12 of them, like the distances and numbers of other servers."""
+def format_number(value: float) -> bytes:
+    """Formats a number with at most 12 significant digits, as other servers do, or as an integer."""
     return b"%d" % int(value) if value.is_integer() and abs(value) < 1e15 else b"%.12g" % value
 
 
 def sort_key(order: Value) -> bytes | None:
     if order is None:
         return None
-    return b"$" + order if isinstance(order, bytes) else b"#" + short(order)
+    return b"$" + order if isinstance(order, bytes) else b"#" + format_number(order)
 
 
-def _reply2(page: Page) -> bytes:
+def _encode_resp2(page: Page) -> bytes:
     shown = page.shown
     width = 1 + shown.scores + shown.payloads + shown.sortkeys + shown.fields
-    parts = [resp.array_head(1 + len(page.rows) * width), b":%d\r\n" % page.total]
+    parts = [resp.encode_array_header(1 + len(page.rows) * width), b":%d\r\n" % page.total]
     for row in page.rows:
         parts.append(BULK % (len(row.key), row.key))
         if shown.scores:
             parts.append(resp.double(row.score, 2))
         if shown.payloads:
-            parts.append(resp.encode(None, 2))  # no index keeps any
+            parts.append(resp.encode(None, 2))  # indexes store no payloads
         if shown.sortkeys:
             parts.append(resp.encode(sort_key(row.order), 2))
         if shown.fields:
-            parts.append(resp.array_head(len(row.fields)))
+            parts.append(resp.encode_array_header(len(row.fields)))
             for value in row.fields:
                 parts.append(BULK % (len(value), value))
     return b"".join(parts)
 
 
-def _reply3(page: Page) -> bytes:
+def _encode_resp3(page: Page) -> bytes:
     shown = page.shown
-    row_head = resp.map_head(2 + shown.scores + shown.payloads + shown.sortkeys + shown.fields, 3) + b"$2\r\nid\r\n"
+    row_head = (
+        resp.encode_map_header(2 + shown.scores + shown.payloads + shown.sortkeys + shown.fields, 3) + b"$2\r\nid\r\n"
+    )
     parts = [b"%%5\r\n$10\r\nattributes\r\n*0\r\n$13\r\ntotal_results\r\n:%d\r\n" % page.total]
-    parts.append(b"$7\r\nresults\r\n" + resp.array_head(len(page.rows)))
+    parts.append(b"$7\r\nresults\r\n" + resp.encode_array_header(len(page.rows)))
     for row in page.rows:
         parts += (row_head, BULK % (len(row.key), row.key))
         if shown.scores:

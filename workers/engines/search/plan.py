@@ -1,8 +1,8 @@
-"""From a parsed query to the conditions that C evaluates (csrc/search/query.h). Pure.
+"""Compiles a parsed query to the conditions that C evaluates (csrc/search/query.h). Pure.
 
-The weight of a word follows from the documents of all processes together. So a query first asks each process in how
-many documents its words stand, and which terms a pattern means there; the sums make the conditions, which are the same
-everywhere. Invariant: they are made once, by whoever answers the client, so scores are the same to the last bit.
+A word's weight depends on the documents of all processes. So a query first collects each process's document frequencies
+and pattern expansions, and builds the conditions from their sums. Invariant: the process that answers the client builds
+them once for all, so scores are identical to the last bit.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from functools import lru_cache
 
 from nodedb_node._native import lib
 from nodedb_node.errors import Kind
-from nodedb_node.native.index import TAG_MARK, Condition, floats, fold, normal, tokenize
+from nodedb_node.native.index import TAG_MARK, QueryCondition, normalize_term, normalize_vector, to_float32, tokenize
 from workers.engines.search.lexicon import Synonyms
-from workers.engines.search.query import Node, QueryError, bounded, unescaped
-from workers.engines.search.schema import CHINESE, VECTOR_TYPES, Field, Schema, raw, text
+from workers.engines.search.query import Node, QueryError, check_pattern_length, unescape
+from workers.engines.search.schema import CHINESE, VECTOR_TYPES, Field, Schema, to_bytes, to_str
 from workers.engines.search.scorers import USUAL, idf
 from workers.engines.search.stems import stem
-from workers.engines.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Known, Pattern
+from workers.engines.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Pattern, TermStats
 
 ALL_FIELDS = (1 << 64) - 1
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
-PLAIN_CHARS_MAX = 64  # All text rules fold so short a word of ASCII alike.
+PLAIN_CHARS_MAX = 64  # ASCII words up to this length are simply lower-cased, under all text rules.
 LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
 HOW = {
     "prefix": lib.ND_EXPAND_PREFIX,
@@ -36,25 +36,25 @@ HOW = {
 }
 
 
-def joined(answers: Sequence[Known]) -> Known:
-    """The answers of all processes together."""
+def merge_term_stats(answers: Sequence[TermStats]) -> TermStats:
+    """Sums the term statistics of all processes."""
     terms: list[dict[bytes, int]] = [{} for _ in answers[0].terms]
     for answer in answers:
         for all_, own in zip(terms, answer.terms, strict=True):
             for term, count in own.items():
                 all_[term] = all_.get(term, 0) + count
     chosen = [dict(sorted(found.items())) for found in terms]
-    return Known(sum(answer.documents for answer in answers), sum(answer.words for answer in answers), chosen)
+    return TermStats(sum(answer.documents for answer in answers), sum(answer.words for answer in answers), chosen)
 
 
 @lru_cache(64)
-def folded_words(words: tuple[str, ...], rules: int) -> frozenset[bytes]:
+def folded_stopwords(words: tuple[str, ...], rules: int) -> frozenset[bytes]:
     """The words that a query skips: the stop words, and the empty word that stands for punctuation."""
-    return frozenset(fold(word, rules) for word in (*words, ""))
+    return frozenset(normalize_term(word, rules) for word in (*words, ""))
 
 
-class Plan:
-    """A query on an index: first what has to be known, then its conditions."""
+class QueryPlan:
+    """A query's plan: the term statistics to collect, and the conditions that are built from them."""
 
     def __init__(
         self,
@@ -67,66 +67,68 @@ class Plan:
         scorer: str = USUAL,
         stopwords: bool = True,
     ) -> None:
-        """language: of the query, the index's own without one; stopwords: whether the query skips them."""
+        """`language` is the query's, and defaults to the index's. With `stopwords`, stop words are skipped."""
         self._scorer = scorer
-        tree = by_ideographs(tree, schema)
+        tree = segment_chinese(tree, schema)
         self._expansions_max = LEGACY_EXPANSIONS_MAX if schema.legacy else EXPANSIONS_MAX
         self._schema, self._tree, self._scored, self._verbatim = schema, tree, scored, verbatim
         self._language = language or schema.language
-        self._texts = schema.texts()
+        self._texts = schema.text_field_bits()
         texts = (field for field in schema.fields if field.kind == "TEXT")
         self._with_stems = sum(1 << bit for bit, field in enumerate(texts) if not field.nostem)
-        self._stopwords = folded_words(tuple(schema.stopwords) if stopwords else (), schema.rules)
+        self._stopwords = folded_stopwords(tuple(schema.stopwords) if stopwords else (), schema.tokenizer_flags)
         self._infields = tuple(infields)
-        self.patterns: list[Pattern] = list(dict.fromkeys(self._patterns(tree)))
+        self.patterns: list[Pattern] = list(dict.fromkeys(self._term_patterns(tree)))
         self._known: Mapping[Pattern, dict[bytes, int]] = {}
         self._documents = 0
 
-    def conditions(self, known: Known) -> list[Condition]:
+    def conditions(self, known: TermStats) -> list[QueryCondition]:
         self._known = dict(zip(self.patterns, known.terms, strict=True))
         self._documents = known.documents
-        return self._compiled(self._tree, 1.0)
+        return self._compile_node(self._tree, 1.0)
 
-    def _fold(self, word: str) -> bytes:
+    def _fold_word_case(self, word: str) -> bytes:
         is_plain = len(word) <= PLAIN_CHARS_MAX and word.isascii() and word.isalnum()
-        return word.lower().encode() if is_plain else self._schema.fold(word)
+        return word.lower().encode() if is_plain else self._schema.fold_word(word)
 
-    # ---- what has to be known ----
+    # ---- term statistics ----
 
-    def _patterns(self, node: Node) -> Iterator[Pattern]:
+    def _term_patterns(self, node: Node) -> Iterator[Pattern]:
         for child in node.children:
-            yield from self._patterns(child)
+            yield from self._term_patterns(child)
         if node.op == "tag":
-            yield from (pattern for pattern in self._tags(node) if pattern.how >= 0)
-        elif node.op == "term" and (word := self._fold(node.words[0])) not in self._stopwords:
-            with_stem = self._stemmed(node, word)
+            yield from (pattern for pattern in self._tag_patterns(node) if pattern.how >= 0)
+        elif node.op == "term" and (word := self._fold_word_case(node.words[0])) not in self._stopwords:
+            with_stem = self._stem_pattern(node, word)
             if with_stem is not None:
                 yield with_stem
-            if (with_stem is None and self._scored) or self._is_foreign(with_stem):
+            if (with_stem is None and self._scored) or self._stems_in_other_language(with_stem):
                 yield Pattern(AS_IT_IS, word)
         elif node.op == "phrase" and self._scored:
-            yield from (Pattern(AS_IT_IS, word) for word in map(self._fold, node.words) if word not in self._stopwords)
+            yield from (
+                Pattern(AS_IT_IS, word) for word in map(self._fold_word_case, node.words) if word not in self._stopwords
+            )
         elif node.op in HOW:
-            yield self._pattern(node)
+            yield self._expansion_pattern(node)
 
-    def _stemmed(self, node: Node, word: bytes) -> Pattern | None:
-        """All words with the same stem, where one of the fields has stems."""
-        if self._verbatim or not self._bits(node) & self._with_stems:
+    def _stem_pattern(self, node: Node, word: bytes) -> Pattern | None:
+        """Returns the pattern for all words with this word's stem, or None if stemming does not apply."""
+        if self._verbatim or not self._field_mask(node) & self._with_stems:
             return None
         return Pattern(STEM, stem(self._language, word))
 
-    def _is_foreign(self, with_stem: Pattern | None) -> bool:
-        """The query's language is another one: the word itself may have another stem in the index."""
+    def _stems_in_other_language(self, with_stem: Pattern | None) -> bool:
+        """Whether the word is stemmed in a language other than the index's, which may give it a different stem."""
         return with_stem is not None and self._language != self._schema.language
 
-    def _pattern(self, node: Node) -> Pattern:
+    def _expansion_pattern(self, node: Node) -> Pattern:
         how = HOW[node.op] + sum(map(int, node.numbers))
-        return Pattern(how, self._fold(node.words[0]), 0, self._expansions_max + 1)
+        return Pattern(how, self._fold_word_case(node.words[0]), 0, self._expansions_max + 1)
 
-    def _field(self, node: Node, *kinds: str) -> tuple[int, Field]:
+    def _resolve_field(self, node: Node, *kinds: str) -> tuple[int, Field]:
         name = node.fields[0]
         try:
-            number = self._schema.number_of(name)
+            number = self._schema.field_number(name)
         except KeyError:
             raise QueryError(f"Unknown field `{name}`") from None
         field = self._schema.fields[number]
@@ -136,207 +138,221 @@ class Plan:
             raise QueryError(f"Field `{name}` is NOINDEX, so it can be sorted by but not searched")
         return number, field
 
-    def _tags(self, node: Node) -> list[Pattern]:
-        number, field = self._field(node, "TAG")
-        head, rules = bytes([TAG_MARK, number + 1]), self._schema.rules | field.exact * lib.ND_TEXT_EXACT
+    def _tag_patterns(self, node: Node) -> list[Pattern]:
+        number, field = self._resolve_field(node, "TAG")
+        head, rules = bytes([TAG_MARK, number + 1]), self._schema.tokenizer_flags | field.exact * lib.ND_TEXT_EXACT
         return [tag_pattern(head, tag, rules, self._expansions_max + 1) for tag in node.words]
 
     # ---- conditions ----
 
-    def _bits(self, node: Node) -> int:
-        """The text fields that a word may stand in."""
+    def _field_mask(self, node: Node) -> int:
+        """Returns the bit mask of the text fields in which the node may match."""
         names = node.fields or self._infields
         for name in names:
             if name not in self._texts:
-                self._field(Node("term", fields=(name,)), "TEXT")
+                self._resolve_field(Node("term", fields=(name,)), "TEXT")
         return sum(1 << self._texts[name] for name in names) if names else ALL_FIELDS
 
-    def _checked(self, node: Node) -> tuple[str, ...]:
-        """The names of its fields, which are there."""
+    def _checked_field_names(self, node: Node) -> tuple[str, ...]:
+        """Returns the names of the node's fields, after checking that they exist."""
         for name in node.fields:
-            self._field(Node("empty", fields=(name,)), "TEXT", "TAG")
+            self._resolve_field(Node("empty", fields=(name,)), "TEXT", "TAG")
         return node.fields
 
-    def _word(self, node: Node, text: bytes, pattern: Pattern, weight: float, bits: int = ALL_FIELDS) -> Condition:
+    def _word_condition(
+        self, node: Node, text: bytes, pattern: Pattern, weight: float, bits: int = ALL_FIELDS
+    ) -> QueryCondition:
         count = self._known.get(pattern, {}).get(text, 0)
         weight *= idf(self._scorer, self._documents, count) if self._scored else 0.0
-        return Condition(lib.ND_NODE_TERM, text=text, fields=self._bits(node) & bits, weight=weight)
+        return QueryCondition(lib.ND_NODE_TERM, text=text, fields=self._field_mask(node) & bits, weight=weight)
 
-    def _compiled(self, node: Node, weight: float) -> list[Condition]:
+    def _compile_node(self, node: Node, weight: float) -> list[QueryCondition]:
         weight *= float(node.attributes.get("$weight", 1))
         match node.op:
             case "all":
-                return [Condition(lib.ND_NODE_ALL)]
+                return [QueryCondition(lib.ND_NODE_ALL)]
             case "term":
-                return self._term(node, self._fold(node.words[0]), weight)
+                return self._compile_term(node, self._fold_word_case(node.words[0]), weight)
             case "phrase":
-                texts = [text for text in map(self._fold, node.words) if text not in self._stopwords]
-                words = [[self._word(node, text, Pattern(AS_IT_IS, text), weight)] for text in texts]
+                texts = [text for text in map(self._fold_word_case, node.words) if text not in self._stopwords]
+                words = [[self._word_condition(node, text, Pattern(AS_IT_IS, text), weight)] for text in texts]
                 if not words:
-                    return _nothing()
+                    return _match_nothing()
                 anyhow = node.attributes.get("$inorder", "").lower() == "false"
                 slop = max(0.0, float(node.attributes.get("$slop", 0)))
-                return _joined(lib.ND_NODE_PHRASE, words, slop, float(anyhow))
+                return _combine_conditions(lib.ND_NODE_PHRASE, words, slop, float(anyhow))
             case "empty":
-                heads = [bytes([TAG_MARK, self._schema.number_of(name) + 1]) for name in self._checked(node)]
-                return _any([[Condition(lib.ND_NODE_TERM, text=head, fields=ALL_FIELDS)] for head in heads])
+                heads = [
+                    bytes([TAG_MARK, self._schema.field_number(name) + 1]) for name in self._checked_field_names(node)
+                ]
+                return _match_any([[QueryCondition(lib.ND_NODE_TERM, text=head, fields=ALL_FIELDS)] for head in heads])
             case "tag":
-                return _any([[condition] for pattern in self._tags(node) for condition in self._tag(pattern)])
+                return _match_any(
+                    [[condition] for pattern in self._tag_patterns(node) for condition in self._compile_tag(pattern)]
+                )
             case "keys":
-                listed = b"".join(struct.pack("<I", len(key)) + key for key in map(raw, node.words))
-                return [Condition(lib.ND_NODE_KEYS, text=listed)]
+                listed = b"".join(struct.pack("<I", len(key)) + key for key in map(to_bytes, node.words))
+                return [QueryCondition(lib.ND_NODE_KEYS, text=listed)]
             case "range" | "geo" | "near" | "missing":
-                return self._column(node)
+                return self._compile_value_filter(node)
             case "shape":
-                number, _ = self._field(node, "GEOSHAPE")
-                return [shape(number, *node.words)]
+                number, _ = self._resolve_field(node, "GEOSHAPE")
+                return [shape_condition(number, *node.words)]
             case "not" | "optional":
                 op = lib.ND_NODE_NOT if node.op == "not" else lib.ND_NODE_OPTIONAL
-                return _joined(op, [self._compiled(node.children[0], weight)])
+                return _combine_conditions(op, [self._compile_node(node.children[0], weight)])
             case "and":
-                kept = [child for child in node.children if not self._is_passed_over(child)] or node.children
-                return _joined(lib.ND_NODE_AND, [self._compiled(child, weight) for child in kept])
+                kept = [child for child in node.children if not self._is_stopword(child)] or node.children
+                return _combine_conditions(lib.ND_NODE_AND, [self._compile_node(child, weight) for child in kept])
             case "or":
-                return _joined(lib.ND_NODE_OR, [self._compiled(child, weight) for child in node.children])
-        pattern = self._pattern(node)
+                return _combine_conditions(
+                    lib.ND_NODE_OR, [self._compile_node(child, weight) for child in node.children]
+                )
+        pattern = self._expansion_pattern(node)
         terms = self._known.get(pattern, {})
         if len(terms) > self._expansions_max:
-            return [self._unexpanded(pattern, self._bits(node), weight if self._scored else 0.0)]
-        return _any([[self._word(node, text, pattern, weight)] for text in terms])
+            return [self._unexpanded_condition(pattern, self._field_mask(node), weight if self._scored else 0.0)]
+        return _match_any([[self._word_condition(node, text, pattern, weight)] for text in terms])
 
-    def _tag(self, pattern: Pattern) -> list[Condition]:
-        """Alternatives that together match the tag or pattern."""
+    def _compile_tag(self, pattern: Pattern) -> list[QueryCondition]:
+        """Returns the conditions whose union matches the tag or tag pattern."""
         terms = [*self._known.get(pattern, {})] if pattern.how >= 0 else [pattern.text]
         if len(terms) > self._expansions_max:
-            return [self._unexpanded(pattern, ALL_FIELDS, 0.0)]
-        return [Condition(lib.ND_NODE_TERM, text=term, fields=ALL_FIELDS) for term in terms]
+            return [self._unexpanded_condition(pattern, ALL_FIELDS, 0.0)]
+        return [QueryCondition(lib.ND_NODE_TERM, text=term, fields=ALL_FIELDS) for term in terms]
 
-    def _unexpanded(self, pattern: Pattern, fields: int, weight: float) -> Condition:
+    def _unexpanded_condition(self, pattern: Pattern, fields: int, weight: float) -> QueryCondition:
         """The condition for a pattern with too many terms to list: each process expands it by itself."""
         if self._schema.legacy:
             raise QueryError(Kind.NEWER.value)
         how, head = pattern.how, pattern.head
-        return Condition(lib.ND_NODE_PATTERN, text=pattern.text, fields=fields, weight=weight, low=how, high=head)
+        return QueryCondition(lib.ND_NODE_PATTERN, text=pattern.text, fields=fields, weight=weight, low=how, high=head)
 
-    def _term(self, node: Node, word: bytes, weight: float) -> list[Condition]:
-        """The word itself in any of the fields, others with its stem only where stems count."""
-        pattern = self._stemmed(node, word)
+    def _compile_term(self, node: Node, word: bytes, weight: float) -> list[QueryCondition]:
+        """Compiles a word. It matches in any of the node's fields, and its other forms only in fields with stemming."""
+        pattern = self._stem_pattern(node, word)
         if pattern is None:
-            return [self._word(node, word, Pattern(AS_IT_IS, word), weight)]
+            return [self._word_condition(node, word, Pattern(AS_IT_IS, word), weight)]
         found = [
-            [self._word(node, text, pattern, weight, ALL_FIELDS if text == word else self._with_stems)]
+            [self._word_condition(node, text, pattern, weight, ALL_FIELDS if text == word else self._with_stems)]
             for text in self._known.get(pattern, {})
         ]
-        if self._is_foreign(pattern) and word not in self._known.get(pattern, {}):
-            found.append([self._word(node, word, Pattern(AS_IT_IS, word), weight)])
-        return found[0] if len(found) == 1 else _any(found)
+        if self._stems_in_other_language(pattern) and word not in self._known.get(pattern, {}):
+            found.append([self._word_condition(node, word, Pattern(AS_IT_IS, word), weight)])
+        return found[0] if len(found) == 1 else _match_any(found)
 
-    def _is_passed_over(self, node: Node) -> bool:
-        return node.op == "term" and self._fold(node.words[0]) in self._stopwords
+    def _is_stopword(self, node: Node) -> bool:
+        return node.op == "term" and self._fold_word_case(node.words[0]) in self._stopwords
 
-    def _column(self, node: Node) -> list[Condition]:
+    def _compile_value_filter(self, node: Node) -> list[QueryCondition]:
         if node.op == "range":
             low, above, high, below = node.numbers
             low, high = (
                 math.nextafter(low, math.inf) if above else low,
                 math.nextafter(high, -math.inf) if below else high,
             )
-            return [Condition(lib.ND_NODE_RANGE, field=self._field(node, "NUMERIC")[0], low=low, high=high)]
+            return [
+                QueryCondition(lib.ND_NODE_RANGE, field=self._resolve_field(node, "NUMERIC")[0], low=low, high=high)
+            ]
         if node.op == "geo":
             longitude, latitude, radius = node.numbers
-            number, _ = self._field(node, "GEO")
-            return [Condition(lib.ND_NODE_CIRCLE, field=number, low=longitude, high=latitude, radius=radius)]
+            number, _ = self._resolve_field(node, "GEO")
+            return [QueryCondition(lib.ND_NODE_CIRCLE, field=number, low=longitude, high=latitude, radius=radius)]
         if node.op == "missing":
-            number, field = self._field(node)
+            number, field = self._resolve_field(node)
             if field.kind == "GEOSHAPE":
-                return _joined(lib.ND_NODE_NOT, [[shape(number, "THERE", "")]])
-            return [Condition(lib.ND_NODE_MISSING, field=number)]
-        number, field = self._field(node, "VECTOR")
-        vector = vector_for(field, node.vector)
-        return [Condition(lib.ND_NODE_NEAR, field=number, radius=node.numbers[0], vector=vector)]
+                return _combine_conditions(lib.ND_NODE_NOT, [[shape_condition(number, "THERE", "")]])
+            return [QueryCondition(lib.ND_NODE_MISSING, field=number)]
+        number, field = self._resolve_field(node, "VECTOR")
+        vector = query_vector(field, node.vector)
+        return [QueryCondition(lib.ND_NODE_NEAR, field=number, radius=node.numbers[0], vector=vector)]
 
 
-def shape(field: int, relation: str, text: str) -> Condition:
-    return Condition(SHAPE, field=field, text=raw(text), low=RELATIONS.index(relation))
+def shape_condition(field: int, relation: str, text: str) -> QueryCondition:
+    return QueryCondition(SHAPE, field=field, text=to_bytes(text), low=RELATIONS.index(relation))
 
 
 def tag_pattern(head: bytes, tag: str, rules: int, most: int) -> Pattern:
-    """What to look for, given a tag as the query has it: plain, with stars at its ends, or as w'pattern'."""
+    """Converts a tag of the query to a Pattern. The tag is plain, has `*` at either end, or is w'pattern'."""
     if len(tag) > 2 and tag.startswith("w'") and tag.endswith("'"):
-        return Pattern(HOW["pattern"], head + fold(bounded(unescaped(tag[2:-1])), rules), len(head), most)
+        return Pattern(
+            HOW["pattern"], head + normalize_term(check_pattern_length(unescape(tag[2:-1])), rules), len(head), most
+        )
     rest = tag[:-1]
     before, after = tag.startswith("*"), tag.endswith("*") and (len(rest) - len(rest.rstrip("\\"))) % 2 == 0
-    plain = unescaped(tag[before : len(tag) - after])
+    plain = unescape(tag[before : len(tag) - after])
     how = {(True, True): "infix", (True, False): "suffix", (False, True): "prefix"}.get((before, after))
-    return Pattern(HOW[how] if how else AS_IT_IS, head + fold(plain, rules), len(head), most)
+    return Pattern(HOW[how] if how else AS_IT_IS, head + normalize_term(plain, rules), len(head), most)
 
 
-def vector_for(field: Field, raw: bytes) -> bytes:
-    """As the index has them: floats, of length 1 for cosines. Raises QueryError."""
+def query_vector(field: Field, raw: bytes) -> bytes:
+    """Converts a query vector to the index's form: floats, normalized for cosine distance. Raises QueryError."""
     width = lib.nd_vector_width(VECTOR_TYPES[field.data_type])
     if len(raw) != width * field.dimension:
         raise QueryError(
             f"Error parsing vector similarity query: query vector blob size ({len(raw)}) does not match index's "
             f"expected size ({width * field.dimension})."
         )
-    if (vector := floats(VECTOR_TYPES[field.data_type], raw)) is None:
+    if (vector := to_float32(VECTOR_TYPES[field.data_type], raw)) is None:
         raise QueryError("ERR the query vector must consist of finite numbers within the range of FLOAT32")
-    return normal(vector) if field.metric == "COSINE" else vector
+    return normalize_vector(vector) if field.metric == "COSINE" else vector
 
 
-def _joined(op: int, parts: Sequence[list[Condition]], low: float = 0.0, high: float = 0.0) -> list[Condition]:
-    return [Condition(op, 1 + sum(map(len, parts)), low=low, high=high), *(row for part in parts for row in part)]
+def _combine_conditions(
+    op: int, parts: Sequence[list[QueryCondition]], low: float = 0.0, high: float = 0.0
+) -> list[QueryCondition]:
+    return [QueryCondition(op, 1 + sum(map(len, parts)), low=low, high=high), *(row for part in parts for row in part)]
 
 
-def _any(parts: Sequence[list[Condition]]) -> list[Condition]:
-    return _joined(lib.ND_NODE_OR, parts)
+def _match_any(parts: Sequence[list[QueryCondition]]) -> list[QueryCondition]:
+    return _combine_conditions(lib.ND_NODE_OR, parts)
 
 
-def _nothing() -> list[Condition]:
-    return _any([])
+def _match_nothing() -> list[QueryCondition]:
+    return _match_any([])
 
 
-def by_ideographs(node: Node, schema: Schema) -> Node:
-    """The query for a Chinese index, in which each ideograph is a word and a run of them is a phrase."""
+def segment_chinese(node: Node, schema: Schema) -> Node:
+    """Rewrites a query for a Chinese index, where each ideograph is a word and a run of them is a phrase."""
     if schema.language != CHINESE:
         return node
     if node.op not in ("term", "phrase", "prefix", "suffix", "infix"):
-        return replace(node, children=tuple(by_ideographs(child, schema) for child in node.children))
-    words = tuple(part for word in node.words for part in _split_ideographs(word, schema.rules))
+        return replace(node, children=tuple(segment_chinese(child, schema) for child in node.children))
+    words = tuple(part for word in node.words for part in _split_ideographs(word, schema.tokenizer_flags))
     if len(words) == len(node.words):
         return node
     if node.op in ("term", "phrase"):
         return replace(node, op="phrase", words=words)
     first = Node("term" if node.op == "prefix" else "suffix", words[:1], fields=node.fields)
     last = Node("term" if node.op == "suffix" else "prefix", words[-1:], fields=node.fields)
-    whole = tuple(word for word in words if not word.isascii())  # stars add nothing to an ideograph
+    whole = tuple(word for word in words if not word.isascii())  # wildcards add nothing to an ideograph
     inner = (Node("phrase", whole, fields=node.fields),) if len(whole) == len(words) else ()
     middle = (Node("term", (word,), fields=node.fields) for word in words[1:-1])
     return Node("and", children=inner or (first, *middle, last), attributes=node.attributes)
 
 
 def _split_ideographs(word: str, rules: int) -> list[str]:
-    """The word's parts. Any punctuation in it was escaped, and stays."""
+    """Splits a word at its ideographs. Punctuation is kept, since the query must have escaped it."""
     escaped = "".join(char if char.isalnum() or not char.isascii() else f"\\{char}" for char in word)
-    return [text(part.folded) for part in tokenize(raw(escaped), rules)] or [word]
+    return [to_str(part.folded) for part in tokenize(to_bytes(escaped), rules)] or [word]
 
 
 def with_synonyms(node: Node, synonyms: Synonyms, schema: Schema) -> Node:
-    """The query that looks for each word or any of its synonyms."""
+    """Rewrites the query so that each word also matches its synonyms."""
     same = dict[bytes, list[list[bytes]]]()  # the groups of each word
     for group in synonyms.values():
-        words = [*map(schema.fold, group)]  # they may have been stored under other rules
+        words = [*map(schema.fold_word, group)]  # the catalog may have folded them by older rules
         for word in words:
             same.setdefault(word, []).append(words)
-    return _widened(node, same, schema) if same else node
+    return _expand_synonyms(node, same, schema) if same else node
 
 
-def _widened(node: Node, same: Mapping[bytes, list[list[bytes]]], schema: Schema) -> Node:
+def _expand_synonyms(node: Node, same: Mapping[bytes, list[list[bytes]]], schema: Schema) -> Node:
     if node.op != "term":
-        return replace(node, children=tuple(_widened(child, same, schema) for child in node.children))
-    own = schema.fold(node.words[0])
+        return replace(node, children=tuple(_expand_synonyms(child, same, schema) for child in node.children))
+    own = schema.fold_word(node.words[0])
     words = {word: None for group in same.get(own, []) for word in group if word != own}
     if not words:
         return node
-    others = tuple(replace(node, words=(text(word),), attributes={}) for word in words)
+    others = tuple(replace(node, words=(to_str(word),), attributes={}) for word in words)
     return Node("or", children=(replace(node, attributes={}), *others), attributes=node.attributes)

@@ -1,7 +1,7 @@
-"""An index process: holds the indexes of one worker's rows, and answers what clients and other index processes ask.
+"""An index process: holds the indexes of one worker's rows, and serves clients' and other index processes' requests.
 
-Invariant: changes and questions come by one stream, in their order, so an answer knows what was changed before the
-question. It ends with its worker. Does I/O: it is a process, with a clock.
+Invariant: changes and requests arrive in order on one stream, so a reply reflects all changes before its request. The
+process exits with its worker. Does I/O: it is a process, with a clock.
 """
 
 from __future__ import annotations
@@ -20,144 +20,146 @@ from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS, SEARCH_COLUMNS
-from nodedb_node.native.index import Condition
+from nodedb_node.native.index import QueryCondition
 from workers import resp
 from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck, table
 from workers.engines.search.aggregation import Parser
-from workers.engines.search.cursors import Cursors, Rows
+from workers.engines.search.cursors import CursorRegistry, Rows
 from workers.engines.search.evaluation import Check
-from workers.engines.search.explain import explained
-from workers.engines.search.indexes import LATE, Indexes, Matches
+from workers.engines.search.explain import explain_query
+from workers.engines.search.indexes import LATE, IndexManager, MatchedColumns
 from workers.engines.search.lexicon import Lexicon, Synonyms
 from workers.engines.search.page import Page
-from workers.engines.search.plan import Plan, with_synonyms
+from workers.engines.search.plan import QueryPlan, with_synonyms
 from workers.engines.search.query import QueryError
 from workers.engines.search.request import parse_search
-from workers.engines.search.schema import Schema, SchemaError, raw, text
-from workers.engines.search.scorers import usable
+from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
+from workers.engines.search.scorers import scorer_supported_by_cluster
 from workers.engines.search.wire import (
     UNKNOWN,
     Aggregate,
-    Aggregated,
-    Ask,
-    Complete,
+    CompletePage,
     CountVectors,
-    Crossed,
-    Fetch,
-    Find,
-    Judge,
-    List,
-    Listed,
-    Open,
-    Part,
+    FetchDocuments,
+    FindHits,
+    ListMatches,
+    MatchList,
+    OpenIndexes,
+    PartialAggregate,
     PartQuestion,
+    PeerQuery,
+    PublishCrossings,
     Question,
     ReadCursor,
-    Refill,
     Rescan,
+    ResendRows,
+    RunCommand,
     Scatter,
     ToIndex,
+    ValidateShape,
 )
 from workers.sidecar.hnsw_files import INDEXES, GraphFiles
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 from workers.tasks import Tasks
 
-Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # of documents; a text is an error
-FETCHED_AT_ONCE = 1000  # documents: about a millisecond of the worker's
-UNREAD_ROWS_MAX = 100  # of a page that the worker completes
-TEND_MS = 2  # that a query may have to wait for work on graphs
-TEND_REST_S = 0.01  # between such work while rows come: taking them is more urgent
-THREADS = 4  # for aggregations
-THREAD_ROWS_MIN = 500  # fewer are handled at once, in the event loop
-SWITCH_S = 0.0002  # the event loop may wait so long for such a thread after each call into C
+Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # fetched documents; a str is an error
+FETCHED_AT_ONCE = 1000  # documents per request, which takes the worker about a millisecond
+UNREAD_ROWS_MAX = 100  # the largest page whose documents the worker fills in itself
+TEND_MS = 2  # time slice for HNSW work, for which a query may have to wait
+TEND_REST_S = 0.01  # pause between those slices while rows arrive, since indexing them is more urgent
+THREADS = 4  # the size of the thread pool for aggregations
+THREAD_ROWS_MIN = 500  # smaller aggregations run on the event loop
+SWITCH_S = 0.0002  # Python's thread switch interval, which bounds the event loop's wait after each call into C
 T = TypeVar("T")
-PART_MS = 60_000  # the worker that asked has stopped waiting long before
+PART_MS = 60_000  # time limit for another process's request; its sender gives up much earlier
 
 
 class Process:
     """One index process."""
 
     def __init__(self, begin: Begin) -> None:
-        self.indexes = Indexes(begin.bytes_max, wall_ms)
-        self.cursors = Cursors(begin.worker)
+        self.indexes = IndexManager(begin.bytes_max, wall_ms)
+        self.cursors = CursorRegistry(begin.worker)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
-        self.link = Link(self._answer, self._take, self.ended.set)
+        self.link = Link(self._handle_request, self._apply_changes, self.ended.set)
         self._tasks = Tasks()
         self._threads = ThreadPoolExecutor(THREADS)
         self._takes = 0
         self._tending = False
-        self._files = GraphFiles(begin, INDEXES, self.indexes.room_for_graphs, self._begin_tending)
-        self._runs = {  # FT.SEARCH is not among them
+        self._files = GraphFiles(begin, INDEXES, self.indexes.graph_memory_available, self._start_graph_building)
+        self._runs = {  # the handlers of all commands except FT.SEARCH
             b"ft.aggregate": self._aggregate,
-            b"ft.tagvals": self._tags,
+            b"ft.tagvals": self._tag_values,
             b"ft.explain": self._explain,
             b"ft.explaincli": self._explain,
-            b"ft.spellcheck": self._spell,
+            b"ft.spellcheck": self._spellcheck,
             b"ft.profile": self._profile,
-            b"ft.hybrid": self._hybrid,
+            b"ft.hybrid": self._run_hybrid_search,
         }
 
-    def _take(self, records: bytes) -> None:
-        """Changed rows."""
-        if crossings := self.indexes.take(records):
-            self._tasks.start(self.link.call(Crossed(crossings), None))
-        self._refill()
+    def _apply_changes(self, records: bytes) -> None:
+        """Indexes changed rows, and reports their geofence crossings."""
+        if crossings := self.indexes.apply_changes(records):
+            self._tasks.start(self.link.call(PublishCrossings(crossings), None))
+        self._request_index_rebuilds()
         self._takes += 1
-        self._begin_tending()
+        self._start_graph_building()
 
-    def _begin_tending(self) -> None:
+    def _start_graph_building(self) -> None:
         if self.indexes.graphed and not self._tending:
             self._tending = True
-            self._tasks.start(self._tend())
+            self._tasks.start(self._build_hnsw_graphs())
 
-    def _refill(self) -> None:
-        """Asks for the rows of full indexes, if there is room for them again."""
-        if numbers := self.indexes.refillable():
-            self._tasks.start(self.link.call(Refill(numbers), None))
+    def _request_index_rebuilds(self) -> None:
+        """Requests the rows of indexes that ran out of memory, once memory is free again."""
+        if numbers := self.indexes.take_indexes_to_rebuild():
+            self._tasks.start(self.link.call(ResendRows(numbers), None))
 
-    async def _tend(self) -> None:
-        """Brings vectors into their graphs, a little at a time."""
+    async def _build_hnsw_graphs(self) -> None:
+        """Inserts new vectors into the HNSW graphs, in short time slices."""
         takes = self._takes
-        while await self._files.idle() and self.indexes.tend(wall_ms() + TEND_MS):
+        while await self._files.wait_idle() and self.indexes.build_hnsw_graphs(wall_ms() + TEND_MS):
             rest, takes = TEND_REST_S * (takes != self._takes), self._takes
             await asyncio.sleep(rest)
         self._tending = False
 
-    def _answer(self, body: bytes) -> Any:
+    def _handle_request(self, body: bytes) -> Any:
         match decode(body, ToIndex):
-            case Ask() as asked:
-                return self._command(asked)
-            case Complete(asked, page):
-                return _completed(Node(self, asked.index, asked, 0), page, asked)
-            case Open(indexes, fences, lexicon):
+            case RunCommand() as asked:
+                return self._run_command(asked)
+            case CompletePage(asked, page):
+                return _add_documents_to_page(DistributedQuery(self, asked.index, asked, 0), page, asked)
+            case OpenIndexes(indexes, fences, lexicon):
                 self.indexes.open(indexes, fences)
-                self._files.follow(self.indexes.graphs())
+                self._files.set_graphs(self.indexes.hnsw_fields())
                 self.lexicon = lexicon
-                return self._refill()
+                return self._request_index_rebuilds()
             case Rescan(number, done):
-                return self.indexes.rescan(number, done)
+                return self.indexes.track_rescan(number, done)
             case CountVectors():
                 return self.indexes.vectors_by_vshard()
-            case Part(question, vshards):
+            case PeerQuery(question, vshards):
                 wanted = decode(question, PartQuestion)
-                self.cursors.forget(wall_ms())  # its worker asks for its figures each second
+                self.cursors.drop_expired(wall_ms())  # runs regularly, since the worker polls metrics every second
                 if isinstance(wanted, ReadCursor):
-                    return self._read(wanted)
-                if isinstance(wanted, Judge):
-                    from workers.engines.search.shapes import one  # only who has shapes needs shapely
+                    return self._read_cursor(wanted)
+                if isinstance(wanted, ValidateShape):
+                    from workers.engines.search.shapes import parse_query_shape  # imported late: shapely is optional
 
-                    one(raw(wanted.shape), wanted.earth)
+                    parse_query_shape(to_bytes(wanted.shape), wanted.earth)
                     return None
                 until_ms = wall_ms() + PART_MS
                 found = self.indexes.answer(wanted, until_ms, vshards)
                 if isinstance(wanted, Aggregate) and (held := self.indexes.find(wanted.index)):
-                    return self.compute(found.total, partial(_aggregated, held.schema, wanted, found), until_ms)
+                    return self.offload(
+                        found.total, partial(_packed_partial_result, held.schema, wanted, found), until_ms
+                    )
                 return found
 
-    async def compute(self, rows: int, work: Callable[[Check], T], until_ms: int) -> T:
-        """Work on many rows runs in a thread, so that other queries go on. It must not use an index."""
+    async def offload(self, rows: int, work: Callable[[Check], T], until_ms: int) -> T:
+        """Runs `work`, in a thread if there are many rows, so that other queries continue. It must not use an index."""
 
         def check() -> None:
             if wall_ms() > until_ms:
@@ -167,182 +169,192 @@ class Process:
             return work(check)
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, check)
 
-    async def _command(self, asked: Ask) -> bytes | Page:
+    async def _run_command(self, asked: RunCommand) -> bytes | Page:
         held = self.indexes.find(asked.index)
         if held is None:
             return resp.error(UNKNOWN)
         try:
             if (run := self._runs.get(asked.argv[0].lower())) is not None:
                 return await run(held.schema, asked.argv[2:], asked)
-            return await self._page(held.schema, asked.argv[2:], asked, asked.reads_documents)
+            return await self._search_page(held.schema, asked.argv[2:], asked, asked.reads_documents)
         except (QueryError, SchemaError) as error:
             return resp.error(str(error))
 
-    async def _page(self, schema: Schema, argv: list[bytes], asked: Ask, may_be_unread: bool) -> bytes | Page:
+    async def _search_page(
+        self, schema: Schema, argv: list[bytes], asked: RunCommand, may_be_unread: bool
+    ) -> bytes | Page:
         """The reply to FT.SEARCH, or a page that the worker completes."""
         request = parse_search(argv)
-        request.scorer = usable(request.scorer, asked.level)
-        others = Node(self, schema.number, asked, request.timeout_ms)
-        page = await execute.Search(others, schema, request, self._synonyms(schema)).run()
+        request.scorer = scorer_supported_by_cluster(request.scorer, asked.level)
+        others = DistributedQuery(self, schema.number, asked, request.timeout_ms)
+        page = await execute.SearchExecution(others, schema, request, self._synonym_groups(schema)).run()
         if may_be_unread and page.unread is not None and len(page.rows) <= UNREAD_ROWS_MAX:
             return page
-        return await _completed(others, page, asked)
+        return await _add_documents_to_page(others, page, asked)
 
-    async def _search(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
-        return cast(bytes, await self._page(schema, argv, asked, may_be_unread=False))
+    async def _search(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
+        return cast(bytes, await self._search_page(schema, argv, asked, may_be_unread=False))
 
-    def _synonyms(self, schema: Schema) -> Synonyms:
+    def _synonym_groups(self, schema: Schema) -> Synonyms:
         return self.lexicon.synonyms.get(schema.name, {})
 
-    async def _explain(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+    async def _explain(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         request = parse_search(argv)
-        tree, nearest = request.parsed(schema)
-        tree = with_synonyms(tree, self._synonyms(schema), schema) if request.synonyms else tree
-        Plan(schema, tree)  # which refuses fields that are not there
-        told = explained(schema, tree, nearest, not request.stems, request.language or schema.language)
+        tree, nearest = request.parse_query(schema)
+        tree = with_synonyms(tree, self._synonym_groups(schema), schema) if request.uses_synonyms else tree
+        QueryPlan(schema, tree)  # raises for unknown fields
+        told = explain_query(schema, tree, nearest, not request.uses_stemming, request.language or schema.language)
         return resp.encode([*told.split("\n")] if asked.argv[0].lower() == b"ft.explaincli" else told, asked.resp)
 
-    async def _spell(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
-        others, check = Node(self, schema.number, asked, 0), spellcheck.parse_check(argv)
+    async def _spellcheck(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
+        others, check = DistributedQuery(self, schema.number, asked, 0), spellcheck.parse_spellcheck(argv)
         try:
             async with asyncio.timeout(asked.timeout_ms / 1000):
-                found = await spellcheck.checked(others, schema, check, self.lexicon, lambda: asyncio.sleep(0))
-                return spellcheck.reply(found, asked.resp)
+                found = await spellcheck.suggest_corrections(
+                    others, schema, check, self.lexicon, lambda: asyncio.sleep(0)
+                )
+                return spellcheck.encode_reply(found, asked.resp)
         except TimeoutError:
             raise Refused(LATE) from None
 
-    async def _hybrid(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+    async def _run_hybrid_search(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         begun, wanted = now_us(), hybrid.parse_hybrid(argv)
-        wanted.scorer = usable(wanted.scorer, asked.level)
-        others = Node(self, schema.number, asked, wanted.after.timeout_ms)
-        total, rows = await hybrid.hybrid(others, schema, wanted, self._synonyms(schema))
-        return hybrid.reply(total, rows, (now_us() - begun) / 1000, asked.resp)
+        wanted.scorer = scorer_supported_by_cluster(wanted.scorer, asked.level)
+        others = DistributedQuery(self, schema.number, asked, wanted.after.timeout_ms)
+        total, rows = await hybrid.hybrid_search(others, schema, wanted, self._synonym_groups(schema))
+        return hybrid.encode_reply(total, rows, (now_us() - begun) / 1000, asked.resp)
 
-    async def _profile(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+    async def _profile(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         """FT.PROFILE index SEARCH|AGGREGATE [LIMITED] QUERY query …"""
         wanted = profile.parse_profile(argv)
         begun = now_us()
         run = self._search if wanted.searches else self._aggregate
         answer = await run(schema, wanted.argv, asked)
         whole_us = now_us() - begun
-        profiler = profile.Profiler(Node(self, schema.number, asked, 0), schema, now_us)
-        return profile.reply(answer, await profiler.profile(wanted), whole_us, asked.resp)
+        profiler = profile.Profiler(DistributedQuery(self, schema.number, asked, 0), schema, now_us)
+        return profile.encode_reply(answer, await profiler.profile(wanted), whole_us, asked.resp)
 
-    async def _tags(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
-        tags = await execute.tags(Node(self, schema.number, asked, 0), schema, text(argv[0]))
-        return resp.set_head(len(tags), asked.resp) + b"".join(map(resp.bulk, tags))
+    async def _tag_values(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
+        tags = await execute.distinct_tags(DistributedQuery(self, schema.number, asked, 0), schema, to_str(argv[0]))
+        return resp.encode_set_header(len(tags), asked.resp) + b"".join(map(resp.bulk, tags))
 
-    async def _aggregate(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+    async def _aggregate(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         wanted = Parser(argv).found
-        wanted.scorer = usable(wanted.scorer, asked.level)
-        others = Node(self, schema.number, asked, wanted.timeout_ms)
-        rows = await aggregate.aggregate(others, schema, wanted, self._synonyms(schema))
+        wanted.scorer = scorer_supported_by_cluster(wanted.scorer, asked.level)
+        others = DistributedQuery(self, schema.number, asked, wanted.timeout_ms)
+        rows = await aggregate.aggregate(others, schema, wanted, self._synonym_groups(schema))
         if not wanted.cursor:
-            return await others.compute(len(rows), lambda _: aggregate.reply(rows, asked.resp))
-        return _piece(*self.cursors.keep(schema.number, rows, wanted.cursor, wanted.idle_ms, wall_ms()), asked.resp)
+            return await others.offload(len(rows), lambda _: aggregate.encode_reply(rows, asked.resp))
+        return _cursor_reply(
+            *self.cursors.open(schema.number, rows, wanted.cursor, wanted.idle_ms, wall_ms()), asked.resp
+        )
 
-    def _read(self, asked: ReadCursor) -> bytes:
+    def _read_cursor(self, asked: ReadCursor) -> bytes:
         try:
             if asked.count >= 0:
-                return _piece(*self.cursors.read(asked.index, asked.number, asked.count, wall_ms()), asked.resp)
+                return _cursor_reply(*self.cursors.read(asked.index, asked.number, asked.count, wall_ms()), asked.resp)
             self.cursors.drop(asked.index, asked.number)
             return resp.OK
         except SchemaError as error:
             return resp.error(str(error))
 
 
-async def _completed(others: Node, page: Page, asked: Ask) -> bytes:
-    return (await execute.read(others, page)).reply(asked.resp)
+async def _add_documents_to_page(others: DistributedQuery, page: Page, asked: RunCommand) -> bytes:
+    return (await execute.read_page_documents(others, page)).encode_reply(asked.resp)
 
 
-def _aggregated(schema: Schema, question: Aggregate, matches: Matches, check: Check) -> Aggregated:
-    part = aggregate.part_of(schema, question, matches, check)
-    return Aggregated(part.total, table.packed(part.table))
+def _packed_partial_result(
+    schema: Schema, question: Aggregate, matches: MatchedColumns, check: Check
+) -> PartialAggregate:
+    part = aggregate.partial_aggregation(schema, question, matches, check)
+    return PartialAggregate(part.total, table.pack_table(part.table))
 
 
-def _piece(rows: Rows, cursor: int, version: int) -> bytes:
-    return b"*2\r\n" + aggregate.reply(rows, version) + b":%d\r\n" % cursor
+def _cursor_reply(rows: Rows, cursor: int, version: int) -> bytes:
+    return b"*2\r\n" + aggregate.encode_reply(rows, version) + b":%d\r\n" % cursor
 
 
-def is_newer(condition: Condition, schema: Schema) -> bool:
-    """Versions before this apply level take it for another one."""
+def needs_newer_nodes(condition: QueryCondition, schema: Schema) -> bool:
+    """Whether versions below the apply level SCORERS would misread this condition."""
     in_any_order = condition.op == lib.ND_NODE_PHRASE and condition.high != 0
     return in_any_order or (condition.op == lib.ND_NODE_MISSING and schema.fields[condition.field].kind == "TEXT")
 
 
-class Node:
-    """The other index processes, and the documents, for one query."""
+class DistributedQuery:
+    """One query's access to all index processes and to the documents."""
 
-    def __init__(self, process: Process, index: int, asked: Ask, timeout_ms: int) -> None:
-        """timeout_ms: that the client wants; 0 = as long as is usual."""
+    def __init__(self, process: Process, index: int, asked: RunCommand, timeout_ms: int) -> None:
+        """timeout_ms: the client's TIMEOUT, or 0 for the default."""
         self._process, self._index, self._asked = process, index, asked
         self._until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
 
     def now_ms(self) -> int:
         return wall_ms()
 
-    async def ask(self, question: Question, answer: Any) -> list[Any]:
-        """The others work while this process does."""
+    async def query_all(self, question: Question, answer: Any) -> list[Any]:
+        """Runs a request in this process and all others concurrently, and returns the replies."""
         if not self._asked.others:
-            return self._own(question)
-        if self._asked.level < SCORERS and isinstance(question, Find | List):
+            return self._query_local(question)
+        if self._asked.level < SCORERS and isinstance(question, FindHits | ListMatches):
             held = self._process.indexes.find(self._index)
-            if held is not None and any(is_newer(condition, held.schema) for condition in question.conditions):
+            if held is not None and any(needs_newer_nodes(condition, held.schema) for condition in question.conditions):
                 raise Refused(Kind.NEWER.value)
 
-        async def later() -> list[Any]:
-            return self._own(question)
+        async def query_local_async() -> list[Any]:
+            return self._query_local(question)
 
-        parts, own = await asyncio.gather(self._theirs(question, answer), later())
+        parts, own = await asyncio.gather(self._query_remote(question, answer), query_local_async())
         return own + parts
 
-    async def compute(self, rows: int, work: Callable[[Check], T]) -> T:
-        return await self._process.compute(rows, work, self._until_ms)
+    async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
+        return await self._process.offload(rows, work, self._until_ms)
 
     @property
-    def has_columns(self) -> bool:
+    def supports_columnar(self) -> bool:
         return not self._asked.others or self._asked.level >= SEARCH_COLUMNS
 
-    async def parts(self, schema: Schema, question: Aggregate) -> list[aggregate.Part]:
-        """Older nodes can only list their matches, so this process runs the steps for them."""
+    async def gather_partials(self, schema: Schema, question: Aggregate) -> list[aggregate.PartialResult]:
+        """Collects all processes' partial results. Older nodes only list their matches, so their steps run here."""
 
-        async def reduced(found: list[Matches | Listed]) -> list[aggregate.Part]:
-            work = partial(aggregate.part_of, schema, question)
-            return [await self.compute(matches.total, partial(work, matches)) for matches in found]
+        async def reduce_matches(found: list[MatchedColumns | MatchList]) -> list[aggregate.PartialResult]:
+            work = partial(aggregate.partial_aggregation, schema, question)
+            return [await self.offload(matches.total, partial(work, matches)) for matches in found]
 
-        async def own() -> list[aggregate.Part]:
-            return await reduced(self._own(question))
+        async def reduce_local_matches() -> list[aggregate.PartialResult]:
+            return await reduce_matches(self._query_local(question))
 
         if not self._asked.others:
-            return await own()
-        if not self.has_columns:
-            listing = List(question.index, question.conditions, question.wanted, question.fields, question.scorer)
-            return await reduced(await self.ask(listing, Listed))
-        theirs, mine = await asyncio.gather(self._theirs(question, Aggregated), own())
-        return mine + await self.compute(
+            return await reduce_local_matches()
+        if not self.supports_columnar:
+            listing = ListMatches(
+                question.index, question.conditions, question.wanted, question.fields, question.scorer
+            )
+            return await reduce_matches(await self.query_all(listing, MatchList))
+        theirs, mine = await asyncio.gather(self._query_remote(question, PartialAggregate), reduce_local_matches())
+        return mine + await self.offload(
             sum(part.table.size for part in theirs),
-            lambda _: [aggregate.Part(part.total, table.unpacked(part.table)) for part in theirs],
+            lambda _: [aggregate.PartialResult(part.total, table.unpack_table(part.table)) for part in theirs],
         )
 
-    async def _theirs(self, question: Question, answer: Any) -> list[Any]:
+    async def _query_remote(self, question: Question, answer: Any) -> list[Any]:
         scatter = Scatter(self._index, msgspec.msgpack.encode(question), self._asked.others)
         parts = await self._process.link.call(scatter, list[bytes])
         return [msgspec.msgpack.decode(part, type=answer) for part in parts]
 
-    def _own(self, question: Question) -> list[Any]:
+    def _query_local(self, question: Question) -> list[Any]:
         if not any(self._asked.vshards):
             return []
         return [self._process.indexes.answer(question, self._until_ms, self._asked.vshards)]
 
-    async def fetch(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
-        """Some at a time: the worker serves others between them."""
+    async def fetch_documents(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
+        """Reads documents in batches, between which the worker serves other clients."""
         found = list[list[bytes | None] | None]()
         for at in range(0, len(keys), FETCHED_AT_ONCE):
             if wall_ms() > self._until_ms:
                 raise Refused(LATE)
             some = keys[at : at + FETCHED_AT_ONCE]
             documents = dict[int, list[bytes | None] | None]()
-            for places, contents in await self._process.link.call(Fetch(some, names), Contents):
+            for places, contents in await self._process.link.call(FetchDocuments(some, names), Contents):
                 documents |= zip(places, contents, strict=True)
             if error := next((one for one in documents.values() if isinstance(one, str)), ""):
                 raise Refused(error)

@@ -1,4 +1,4 @@
-"""How documents are scored: the names that clients have for it, and what is done with the sums of words. Pure."""
+"""The scoring functions of search: their names, their term weights, and the scaling of final scores. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from nodedb_node._native import lib
 from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS as LEVEL
-from workers.engines.search.schema import SchemaError, Words
+from workers.engines.search.schema import ArgumentReader, SchemaError
 
 USUAL = "BM25STD"
 BY_WORDS: dict[str, int] = {
@@ -20,37 +20,37 @@ BY_WORDS: dict[str, int] = {
     "BM25": lib.ND_SCORER_BM25,
     "DISMAX": lib.ND_SCORER_DISMAX,
 }
-BY_DOCUMENT = {"DOCSCORE": 1.0, "HAMMING": 0.0}  # all count the same, as no index keeps scores or payloads
+BY_DOCUMENT = {"DOCSCORE": 1.0, "HAMMING": 0.0}  # constant scores, since indexes store no document scores or payloads
 TANH_FACTOR = 4
 
 
-def parse_scorer(words: Words) -> str:
-    """Behind SCORER."""
+def parse_scorer(words: ArgumentReader) -> str:
+    """Parses the argument of SCORER."""
     name = words.take("the scorer").upper()
     if name not in BY_WORDS and name not in BY_DOCUMENT:
         raise SchemaError(f"No such scorer {name[:64]}: use one of {', '.join([*BY_WORDS, *BY_DOCUMENT])}")
     return name
 
 
-def usable(name: str, level: int) -> str:
-    """The scorer that all nodes know, some of which may be older; raises SchemaError."""
+def scorer_supported_by_cluster(name: str, level: int) -> str:
+    """Returns the scorer to use at the cluster's apply level. Raises SchemaError if older nodes lack it."""
     if level >= LEVEL or name == USUAL:
         return name
     if name == "BM25":
-        return USUAL  # as older versions have it
+        return USUAL  # older versions treat BM25 as BM25STD
     raise SchemaError(Kind.NEWER.value)
 
 
 def idf(name: str, documents: int, count: int) -> float:
-    """The weight of a word that stands in so many of all documents."""
+    """Returns the inverse document frequency of a word that occurs in `count` documents."""
     scorer = BY_WORDS.get(name, lib.ND_SCORER_DISMAX)
     if scorer == lib.ND_SCORER_BM25STD:
         return math.log(1 + (documents - count + 0.5) / (count + 0.5))
     return 1.0 if scorer == lib.ND_SCORER_DISMAX else math.floor(math.log2(1 + documents / max(count, 1)))
 
 
-def scaled(name: str, best: float) -> Callable[[float], float]:
-    """The way from a document's sum to the score that is told, where the best document has the sum `best`."""
+def score_scaler(name: str, best: float) -> Callable[[float], float]:
+    """Returns the function from a raw score to the reported one, given the best raw score."""
     if name in BY_DOCUMENT:
         return lambda score: BY_DOCUMENT[name]
     if name == "BM25STD.NORM":

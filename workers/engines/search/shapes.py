@@ -1,4 +1,4 @@
-"""The shapes that documents have in a field, in a plane or on the earth, and which of them a query's shape meets. Pure.
+"""Stores the shapes of a GEOSHAPE field, planar or spherical, and finds those that match a query's shape. Pure.
 
 On the earth an edge is a great circle. A plane that touches the earth shows great circles as straight lines (the
 gnomonic projection), so two shapes are compared there, about the centre of the query's. It shows less than half of the
@@ -17,21 +17,21 @@ import shapely
 from workers.sidecar.link import Refused
 
 TEXT_BYTES_MAX = 1 << 20
-NESTED = re.compile(rb"collection", re.IGNORECASE)  # may be deep: reading it could take more than the stack
-NEARLY = 0.9999  # of a right angle: beyond it the plane shows nothing that numbers can tell apart
-ROUNDED = 1e-7  # angles: the arc cosine of what is nearly 1 is that wrong
-BORDER = 1e-10  # of the earth's radius, or 0.6 mm: what is so near a border is on it, since a projection rounds
-LARGE = 0.5  # cosine of the angle from which on the mean of its points may not do as a shape's centre
+NESTED = re.compile(rb"collection", re.IGNORECASE)  # collections can nest deeply enough to overflow the parser's stack
+NEARLY = 0.9999  # share of a right angle, beyond which the projection loses all precision
+ROUNDED = 1e-7  # the angular error of the arc cosine near 1
+BORDER = 1e-10  # the tolerance at a border for rounding errors, in earth radii (0.6 mm)
+LARGE = 0.5  # if the cosine of a shape's angular radius is smaller, the mean of its points may be a poor centre
 CLOSER = 200
-SHAPE_BYTES = 500  # of one without its points, about
+SHAPE_BYTES = 500  # approximate memory of a shape without its points
 POINT_BYTES = 24
-Array = Any  # of numpy: shapes, or their numbers
+Array = Any  # a numpy array of shapes or numbers
 RIGHT = np.pi / 2 * NEARLY
 
 
-@np.errstate(all="ignore")  # what has no number is refused
-def read(texts: Sequence[bytes], earth: bool) -> Array:
-    """Shapes of WKT; None for what is none, or cannot be compared."""
+@np.errstate(all="ignore")  # shapes with non-finite results are rejected
+def parse_shapes(texts: Sequence[bytes], earth: bool) -> Array:
+    """Parses WKT texts. A shape that is invalid or cannot be compared becomes None."""
     plain = [text if len(text) <= TEXT_BYTES_MAX and not NESTED.search(text) else b"" for text in texts]
     found = shapely.from_wkt([text.decode("utf-8", "replace") for text in plain], on_invalid="fix")
     points, at = shapely.get_coordinates(found, return_index=True)
@@ -41,18 +41,18 @@ def read(texts: Sequence[bytes], earth: bool) -> Array:
         good[at[(np.abs(points) > (180, 90)).any(axis=1)]] = False
     found[~good] = None
     if earth:
-        centres, angles = caps(found)
+        centres, angles = bounding_caps(found)
         found[~(angles < RIGHT)] = None
-        good = shapely.is_valid(projected(found, centres))
+        good = shapely.is_valid(gnomonic_projection(found, centres))
     else:
         good = shapely.is_valid(found)
     found[~good] = None
     return found
 
 
-def one(text: bytes, earth: bool) -> Array:
-    """The shape of a query; raises Refused."""
-    found = read([text], earth)
+def parse_query_shape(text: bytes, earth: bool) -> Array:
+    """Parses the WKT shape of a query. Raises Refused if it is invalid."""
+    found = parse_shapes([text], earth)
     if found[0] is None:
         raise Refused(
             f"ERR {text[:64].decode('utf-8', 'replace')} is not a valid shape: write it as WKT"
@@ -64,44 +64,44 @@ def one(text: bytes, earth: bool) -> Array:
 # ---- the earth ----
 
 
-def vectors(points: Array) -> Array:
-    """From degrees of longitude and latitude to places on a globe of radius 1."""
+def to_unit_vectors(points: Array) -> Array:
+    """Converts degrees of longitude and latitude to points on the unit sphere."""
     longitude, latitude = np.radians(points).T
     flat = np.cos(latitude)
     return np.stack((flat * np.cos(longitude), flat * np.sin(longitude), np.sin(latitude)), axis=1)
 
 
-def unit(found: Array) -> Array:
+def normalize_vectors(found: Array) -> Array:
     length = np.linalg.norm(found, axis=-1, keepdims=True)
     anywhere = np.broadcast_to((1.0, 0.0, 0.0), found.shape).copy()
     return np.divide(found, length, out=anywhere, where=length > 1e-12)
 
 
-def caps(shapes: Array) -> tuple[Array, Array]:
-    """A centre of each shape, and the angle at the centre of the earth that reaches all of it; NaN: there is none."""
+def bounding_caps(shapes: Array) -> tuple[Array, Array]:
+    """Returns the centre and angular radius of a spherical cap around each shape. A missing shape has radius NaN."""
     points, at = shapely.get_coordinates(shapes, return_index=True)
-    places, count = vectors(points), len(shapes)
-    centres = unit(np.stack([np.bincount(at, places[:, axis], count) for axis in range(3)], axis=1))
+    places, count = to_unit_vectors(points), len(shapes)
+    centres = normalize_vectors(np.stack([np.bincount(at, places[:, axis], count) for axis in range(3)], axis=1))
     least = np.full(count, np.inf)
     np.minimum.at(least, at, (places * centres[at]).sum(axis=1))
     for large in np.flatnonzero(least < LARGE):
-        centres[large], least[large] = smallest(places[at == large], centres[large])
+        centres[large], least[large] = smallest_cap(places[at == large], centres[large])
     return centres, np.arccos(np.clip(least, -1, 1), out=np.full(count, np.nan), where=least <= 2)
 
 
-def smallest(places: Array, centre: Array) -> tuple[Array, float]:
-    """The centre of the smallest cap around the places, and the cosine of its angle, within a percent: again and again
-    it goes a shorter way towards the farthest place (Badoiu and Clarkson)."""
+def smallest_cap(places: Array, centre: Array) -> tuple[Array, float]:
+    """Returns the centre of the smallest cap around the points, and the cosine of its radius, within a percent. The
+    centre takes ever shorter steps towards the farthest point (Badoiu and Clarkson)."""
     for step in range(2, CLOSER):
-        centre = unit(centre + (places[np.argmin(places @ centre)] - centre) / step)
+        centre = normalize_vectors(centre + (places[np.argmin(places @ centre)] - centre) / step)
     return centre, float((places @ centre).min())
 
 
-def projected(shapes: Array, centres: Array) -> Array:
-    """The shapes in the planes that touch the earth at their centres, or at the one centre."""
+def gnomonic_projection(shapes: Array, centres: Array) -> Array:
+    """Projects the shapes onto the planes tangent to the earth at `centres`: one for each shape, or one for all."""
     points, at = shapely.get_coordinates(shapes, return_index=True)
-    places, centre = vectors(points), np.broadcast_to(centres, (len(shapes), 3))[at]
-    east = unit(np.cross((0.0, 0.0, 1.0), centre))
+    places, centre = to_unit_vectors(points), np.broadcast_to(centres, (len(shapes), 3))[at]
+    east = normalize_vectors(np.cross((0.0, 0.0, 1.0), centre))
     axes = (east, np.cross(centre, east))
     depth = (places * centre).sum(axis=1)
     flat = np.stack([(places * axis).sum(axis=1) / depth for axis in axes], axis=1)
@@ -111,8 +111,8 @@ def projected(shapes: Array, centres: Array) -> Array:
 # ---- comparing ----
 
 
-def compared(relation: str, area: Array, shapes: Array) -> Array:
-    """Whether each shape is so related to the one area, in a plane."""
+def relate_planar(relation: str, area: Array, shapes: Array) -> Array:
+    """Tests whether each planar shape has this relation to the area."""
     shapely.prepare(area)
     if relation == "WITHIN":
         return shapely.covers(area, shapes)
@@ -121,56 +121,56 @@ def compared(relation: str, area: Array, shapes: Array) -> Array:
     return shapely.intersects(area, shapes)
 
 
-def compared_on_earth(relation: str, area: Array, shapes: Array) -> Array:
-    """The same for projected shapes, whose borders may have moved by a rounding error."""
-    met = compared(relation, area, shapes)
+def relate_projected(relation: str, area: Array, shapes: Array) -> Array:
+    """Tests the relation for projected shapes, with a tolerance for rounding errors at their borders."""
+    met = relate_planar(relation, area, shapes)
     close = np.flatnonzero(~met)
     close = close[shapely.dwithin(area, shapes[close], BORDER)]
     if relation == "WITHIN" and len(close):
-        met[close] = compared(relation, shapely.buffer(area, BORDER, quad_segs=2), shapes[close])
+        met[close] = relate_planar(relation, shapely.buffer(area, BORDER, quad_segs=2), shapes[close])
     elif relation == "CONTAINS":
-        met[close] = compared(relation, area, shapely.buffer(shapes[close], BORDER, quad_segs=2))
+        met[close] = relate_planar(relation, area, shapely.buffer(shapes[close], BORDER, quad_segs=2))
     else:
         met[close] = True
     return met
 
 
-class Area:
+class QueryShape:
     """The shape of a query or a fence."""
 
     def __init__(self, text: bytes, earth: bool) -> None:
-        self._shape, self._earth = one(text, earth), earth
+        self._shape, self._earth = parse_query_shape(text, earth), earth
         if earth:
-            centres, angles = caps(self._shape)
+            centres, angles = bounding_caps(self._shape)
             self._centre, self._angle = centres[0], angles[0]
-            self._flat = projected(self._shape, self._centre)
+            self._flat = gnomonic_projection(self._shape, self._centre)
 
-    def judge(self, relation: str, shapes: Array, around: tuple[Array, Array] | None = None) -> Array:
-        """Whether each shape is so related to the area; around: their caps, where they are known."""
+    def test_relation(self, relation: str, shapes: Array, around: tuple[Array, Array] | None = None) -> Array:
+        """Whether each shape has this relation to the area. around: their bounding caps, if known."""
         if not self._earth:
-            return compared(relation, self._shape, shapes)
-        centres, angles = caps(shapes) if around is None else around
+            return relate_planar(relation, self._shape, shapes)
+        centres, angles = bounding_caps(shapes) if around is None else around
         far = np.arccos(np.clip(centres @ self._centre, -1, 1))
         met, near = np.zeros(len(shapes), bool), far <= angles + self._angle + ROUNDED
         shown = np.flatnonzero(near & (far + angles < RIGHT))
-        met[shown] = compared_on_earth(relation, self._flat, projected(shapes[shown], self._centre))
+        met[shown] = relate_projected(relation, self._flat, gnomonic_projection(shapes[shown], self._centre))
         large = near & (far + angles >= RIGHT)
-        for other in np.flatnonzero(large) if relation != "WITHIN" else ():  # they reach further than the area
-            met[other] = self._judge_large(relation, shapes[other : other + 1])
+        for other in np.flatnonzero(large) if relation != "WITHIN" else ():  # too large to lie within the area
+            met[other] = self._relate_large_shape(relation, shapes[other : other + 1])
         return met
 
-    def _judge_large(self, relation: str, shape: Array) -> bool:
-        """The plane about the centre of both."""
+    def _relate_large_shape(self, relation: str, shape: Array) -> bool:
+        """Compares a large shape with the area, in the plane that is tangent at their common centre."""
         both = np.concatenate((self._shape, shape))
-        places = vectors(shapely.get_coordinates(both))
-        centre, least = smallest(places, unit(places.sum(axis=0)))
+        places = to_unit_vectors(shapely.get_coordinates(both))
+        centre, least = smallest_cap(places, normalize_vectors(places.sum(axis=0)))
         if least <= np.cos(RIGHT):
             raise Refused("ERR the query's shape and a document's together span half of the earth: use a smaller one")
-        flat = projected(both, centre)
-        return bool(compared_on_earth(relation, flat[:1], flat[1:])[0])
+        flat = gnomonic_projection(both, centre)
+        return bool(relate_projected(relation, flat[:1], flat[1:])[0])
 
 
-class Shapes:
+class ShapeIndex:
     """The shapes of one field, by key."""
 
     def __init__(self, earth: bool) -> None:
@@ -178,7 +178,7 @@ class Shapes:
         self.bytes = 0
         self._slots = dict[bytes, int]()
         self._free = list[int]()
-        self._keys = list[bytes]()  # as conditions have them: behind their lengths
+        self._keys = list[bytes]()  # length-prefixed, as in conditions
         self._shapes: Array = np.empty(0, object)
         self._centres: Array = np.empty((0, 3))
         self._angles: Array = np.empty(0)
@@ -186,33 +186,33 @@ class Shapes:
         self._vshards: Array = np.empty(0, int)
 
     def put(self, documents: Sequence[tuple[bytes, int]], shapes: Array) -> None:
-        """The documents, by key and vShard, have these shapes now; None: none any more. No key comes twice."""
-        self._drop([slot for key, _ in documents if (slot := self._slots.pop(key, -1)) >= 0])
+        """Sets the shapes of documents, given as distinct (key, vShard) pairs. None removes a shape."""
+        self._free_slots([slot for key, _ in documents if (slot := self._slots.pop(key, -1)) >= 0])
         there = ~shapely.is_missing(shapes)
         fresh = [documents[at] for at in np.flatnonzero(there).tolist()]
-        slots = [self._slot(key) for key, _ in fresh]
+        slots = [self._allocate_slot(key) for key, _ in fresh]
         self._grow()
         self._shapes[slots] = shapes[there]
         self._vshards[slots] = [vshard for _, vshard in fresh]
         self._sizes[slots] = SHAPE_BYTES + POINT_BYTES * shapely.get_num_coordinates(shapes[there])
         if self.earth:
-            self._centres[slots], self._angles[slots] = caps(shapes[there])
+            self._centres[slots], self._angles[slots] = bounding_caps(shapes[there])
         self.bytes += int(self._sizes[slots].sum())
 
-    def forget(self, vshard: int) -> None:
-        """Its documents are told anew."""
+    def drop_vshard(self, vshard: int) -> None:
+        """Drops a vShard's shapes, because its documents will be sent again."""
         slots = np.flatnonzero(self._vshards == vshard).tolist()
         for slot in slots:
             del self._slots[self._keys[slot][4:]]
-        self._drop(slots)
+        self._free_slots(slots)
 
-    def _drop(self, slots: list[int]) -> None:
+    def _free_slots(self, slots: list[int]) -> None:
         self.bytes -= int(self._sizes[slots].sum())
         self._shapes[slots] = None
         self._vshards[slots] = -1
         self._free += slots
 
-    def _slot(self, key: bytes) -> int:
+    def _allocate_slot(self, key: bytes) -> int:
         packed = len(key).to_bytes(4, "little") + key
         if self._free:
             slot = self._free.pop()
@@ -234,12 +234,12 @@ class Shapes:
         self._sizes = np.concatenate((self._sizes, np.zeros(more, int)))
         self._vshards = np.concatenate((self._vshards, np.full(more, -1)))
 
-    def matching(self, relation: str, text: bytes) -> bytes:
-        """The keys of documents whose shapes are so related to this one, as a condition has them."""
+    def matching_keys(self, relation: str, text: bytes) -> bytes:
+        """Returns the length-prefixed keys of the documents whose shapes have this relation to the WKT shape `text`."""
         there = ~shapely.is_missing(self._shapes)
         if relation != "THERE":
             around = (self._centres[there], self._angles[there]) if self.earth else None
             met = np.zeros(len(there), bool)
-            met[there] = Area(text, self.earth).judge(relation, self._shapes[there], around)
+            met[there] = QueryShape(text, self.earth).test_relation(relation, self._shapes[there], around)
             there = there & ~met if relation == "DISJOINT" else met
         return b"".join(map(self._keys.__getitem__, np.flatnonzero(there).tolist()))

@@ -6,40 +6,40 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import is_close
+from nodedb_node.native.index import within_edit_distance
 from workers import resp
-from workers.engines.search.execute import Others
+from workers.engines.search.execute import QueryContext
 from workers.engines.search.lexicon import Lexicon
-from workers.engines.search.plan import joined
-from workers.engines.search.query import Node, bounded, parse
-from workers.engines.search.schema import Schema, SchemaError, Words, text
-from workers.engines.search.wire import AS_IT_IS, TERMS_MAX, Count, Known, Pattern
+from workers.engines.search.plan import merge_term_stats
+from workers.engines.search.query import Node, check_pattern_length, parse
+from workers.engines.search.schema import ArgumentReader, Schema, SchemaError, to_str
+from workers.engines.search.wire import AS_IT_IS, TERMS_MAX, CountTerms, Pattern, TermStats
 
 DISTANCE_MAX = 4
 
 
 @dataclass
-class Check:
-    """One FT.SPELLCHECK."""
+class SpellcheckRequest:
+    """The parsed arguments of FT.SPELLCHECK."""
 
     query: str
     distance: int = 1
-    include: list[str] = field(default_factory=list)  # dictionaries of right words
-    exclude: list[str] = field(default_factory=list)  # of words that are right as they are
+    include: list[str] = field(default_factory=list)  # dictionaries of additional suggestions
+    exclude: list[str] = field(default_factory=list)  # dictionaries of words that need no correction
 
 
-def parse_check(argv: list[bytes]) -> Check:
-    """From the query on; raises SchemaError."""
-    words = Words(map(text, argv))
-    found = Check(words.take("the query"))
+def parse_spellcheck(argv: list[bytes]) -> SpellcheckRequest:
+    """Parses FT.SPELLCHECK's arguments, starting at the query. Raises SchemaError."""
+    words = ArgumentReader(map(to_str, argv))
+    found = SpellcheckRequest(words.take("the query"))
     while words:
         match words.take("an option").upper():
             case "DISTANCE":
-                found.distance = words.integer("DISTANCE", 1, DISTANCE_MAX)
+                found.distance = words.take_integer("DISTANCE", 1, DISTANCE_MAX)
             case "DIALECT":
-                words.integer("DIALECT", 1, 4)
+                words.take_integer("DIALECT", 1, 4)
             case "TERMS":
-                which = words.word("INCLUDE", "EXCLUDE")
+                which = words.accept_keyword("INCLUDE", "EXCLUDE")
                 if not which:
                     raise SchemaError("ERR TERMS must be followed by INCLUDE or EXCLUDE and a dictionary")
                 (found.include if which == "INCLUDE" else found.exclude).append(words.take("the dictionary"))
@@ -48,36 +48,44 @@ def parse_check(argv: list[bytes]) -> Check:
     return found
 
 
-def words_in(node: Node, schema: Schema) -> Iterator[str]:
+def query_words(node: Node, schema: Schema) -> Iterator[str]:
     if node.op in ("term", "phrase"):
-        yield from (text(schema.fold(bounded(word))) for word in node.words if word)
+        yield from (to_str(schema.fold_word(check_pattern_length(word))) for word in node.words if word)
     for child in node.children:
-        yield from words_in(child, schema)
+        yield from query_words(child, schema)
 
 
-async def checked(
-    others: Others, schema: Schema, check: Check, lexicon: Lexicon, rest: Callable[[], Awaitable[None]]
+async def suggest_corrections(
+    others: QueryContext,
+    schema: Schema,
+    check: SpellcheckRequest,
+    lexicon: Lexicon,
+    rest: Callable[[], Awaitable[None]],
 ) -> dict[str, dict[str, float]]:
-    """Each unknown word with what may be meant, and in what share of the documents that stands, the most frequent
-    first. rest: lets others be served."""
-    fold = schema.fold
-    passed = {text(fold(word)) for word in (*schema.stopwords, *dictionary(lexicon, check.exclude))}
-    tree, _ = parse(check.query, {}, schema.rules)
-    words = [word for word in dict.fromkeys(words_in(tree, schema)) if word not in passed]
+    """Returns suggestions for each unknown word, with the share of documents that contain them, most frequent first.
+    `rest` yields to other queries."""
+    fold = schema.fold_word
+    passed = {to_str(fold(word)) for word in (*schema.stopwords, *dictionary_words(lexicon, check.exclude))}
+    tree, _ = parse(check.query, {}, schema.tokenizer_flags)
+    words = [word for word in dict.fromkeys(query_words(tree, schema)) if word not in passed]
     patterns = [Pattern(how, fold(word)) for word in words for how in (AS_IT_IS, lib.ND_EXPAND_FUZZY + check.distance)]
-    known = joined(await others.ask(Count(schema.number, patterns), Known)) if patterns else Known()
-    right = {word: fold(word) for word in dictionary(lexicon, check.include)}
+    known = (
+        merge_term_stats(await others.query_all(CountTerms(schema.number, patterns), TermStats))
+        if patterns
+        else TermStats()
+    )
+    right = {word: fold(word) for word in dictionary_words(lexicon, check.include)}
     found = dict[str, dict[str, float]]()
     for word, itself, close in zip(words, known.terms[::2], known.terms[1::2], strict=True):
         if len(close) > TERMS_MAX:
             raise SchemaError(f"ERR more than {TERMS_MAX} terms are close to a word: lower the DISTANCE")
         if not any(itself.values()):
-            found[word] = ranked(close, known.documents, close_words(fold(word), right, check.distance))
+            found[word] = rank_suggestions(close, known.documents, similar_words(fold(word), right, check.distance))
             await rest()  # dictionaries may be long, and words many
     return found
 
 
-def dictionary(lexicon: Lexicon, names: Sequence[str]) -> list[str]:
+def dictionary_words(lexicon: Lexicon, names: Sequence[str]) -> list[str]:
     """The words of these dictionaries; raises SchemaError."""
     for name in names:
         if name not in lexicon.dictionaries:
@@ -85,19 +93,19 @@ def dictionary(lexicon: Lexicon, names: Sequence[str]) -> list[str]:
     return [word for name in names for word in lexicon.dictionaries[name]]
 
 
-def close_words(word: bytes, words: Mapping[str, bytes], distance: int) -> list[str]:
-    return [other for other, folded in words.items() if is_close(word, folded, distance)]
+def similar_words(word: bytes, words: Mapping[str, bytes], distance: int) -> list[str]:
+    return [other for other, folded in words.items() if within_edit_distance(word, folded, distance)]
 
 
-def ranked(close: Mapping[bytes, int], documents: int, right: Sequence[str]) -> dict[str, float]:
+def rank_suggestions(close: Mapping[bytes, int], documents: int, right: Sequence[str]) -> dict[str, float]:
     worth = dict.fromkeys(right, 0.0) | {
-        text(term): count / max(documents, 1) for term, count in close.items() if count
+        to_str(term): count / max(documents, 1) for term, count in close.items() if count
     }
     return dict(sorted(worth.items(), key=lambda one: (-one[1], one[0])))
 
 
-def reply(found: dict[str, dict[str, float]], version: int) -> bytes:
-    """As RESP2 or RESP3 has it."""
+def encode_reply(found: dict[str, dict[str, float]], version: int) -> bytes:
+    """Encodes the suggestions as a RESP2 or RESP3 reply."""
     if version == 3:
         return resp.encode(
             {"results": {word: [{one: worth} for one, worth in of.items()] for word, of in found.items()}}, 3

@@ -1,7 +1,7 @@
 """The steps of an aggregation, each from a table to a table, and their division among processes. Pure.
 
-Invariant: `divided` does not change the result. Sorting is stable and groups keep the order of their first rows, so
-even ties come out the same wherever a step runs.
+Invariant: `split_shard_and_merge_steps` does not change the result. Sorting is stable and groups keep the
+order of their first rows, so even ties come out the same wherever a step runs.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import numpy as np
 from workers.engines.search import reducers
 from workers.engines.search.evaluation import Check, evaluate
 from workers.engines.search.expression import Expression
-from workers.engines.search.reducers import MERGEABLE, Groups, Reducer
-from workers.engines.search.table import Column, Floats, Numbers, Table, classify
+from workers.engines.search.reducers import MERGEABLE, Reducer, RowGrouping
+from workers.engines.search.table import Column, Floats, NumberColumn, Table, group_rows
 
 INTERNAL = "\0\udcff"  # begins the names of internal columns
 
@@ -28,7 +28,7 @@ class Apply:
     name: str
 
     def run(self, table: Table, check: Check) -> Table:
-        return table.extended({self.name: evaluate(self.expression, table, check)})
+        return table.with_columns({self.name: evaluate(self.expression, table, check)})
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ class Filter:
     reads: Sequence[str]
 
     def run(self, table: Table, check: Check) -> Table:
-        return table.take(np.flatnonzero(evaluate(self.expression, table, check).truth()))
+        return table.take(np.flatnonzero(evaluate(self.expression, table, check).truth_mask()))
 
 
 @dataclass(frozen=True)
@@ -51,18 +51,18 @@ class Limit:
 
 
 @dataclass(frozen=True)
-class Keep:
+class KeepColumns:
     """Drops the columns that no later step reads."""
 
     reads: Sequence[str]
 
     def run(self, table: Table, check: Check) -> Table:
-        return table.only(self.reads)
+        return table.select_columns(self.reads)
 
 
 @dataclass(frozen=True)
 class Sort:
-    """Rows without a value come last in both directions."""
+    """The SORTBY step. Rows without a value come last in both directions."""
 
     reads: Sequence[str]
     down: Sequence[bool]
@@ -74,7 +74,7 @@ class Sort:
         for name, down in zip(self.reads, self.down, strict=True):
             check()
             column = table.column(name)
-            ranks = (column.take(rows) if keys else column).ranks(name in self.caseless)
+            ranks = (column.take(rows) if keys else column).sort_ranks(name in self.caseless)
             ranks = -ranks if down else ranks
             if not keys and self.most < table.size:  # the first key rules most rows out
                 rows = np.flatnonzero(~(ranks > np.partition(ranks, self.most)[self.most]))
@@ -85,8 +85,8 @@ class Sort:
 
 @dataclass(frozen=True)
 class Group:
-    """A row whose key is a list belongs to the group of each element. The phase `part` gives the reducers' states
-    instead of their results, and the phase `merge` takes such states."""
+    """The GROUPBY step. A row whose key is a list belongs to the group of each element. The phase `part` gives the
+    reducers' states instead of their results, and the phase `merge` takes such states."""
 
     keys: Sequence[str]
     reducers: Sequence[Reducer]
@@ -94,36 +94,40 @@ class Group:
 
     @property
     def reads(self) -> Sequence[str]:
-        return [*(name for reducer in self.reducers for name in reducer.reads), *self.keys]
+        return [*(name for reducer in self.reducers for name in reducer.input_fields), *self.keys]
 
     def _state_names(self, at: int) -> list[str]:
         return [f"{INTERNAL}{at}.{part}" for part in range(MERGEABLE[self.reducers[at].kind])]
 
     def run(self, table: Table, check: Check) -> Table:
-        table, keys = table if self.phase == "merge" else table.only(self.reads), Table(table.size, {})
+        table, keys = table if self.phase == "merge" else table.select_columns(self.reads), Table(table.size, {})
         for name in self.keys:
-            rows, elements = reducers.expanded(table.column(name), table.size)
+            rows, elements = reducers.unnest_lists(table.column(name), table.size)
             if len(rows) > table.size:
                 table, keys = table.take(rows), keys.take(rows)
-            keys = keys.extended({name: elements})
-        numbers, firsts = classify((key.distinct() for key in keys.columns.values()), table.size)
-        groups, made = Groups(numbers, len(firsts)), dict[str, Column]()
+            keys = keys.with_columns({name: elements})
+        numbers, firsts = group_rows((key.distinct_codes() for key in keys.columns.values()), table.size)
+        groups, made = RowGrouping(numbers, len(firsts)), dict[str, Column]()
         for at, reducer in enumerate(self.reducers):
             check()
             if self.phase == "whole":
-                made[reducer.label] = reducers.reduced(reducer, table, groups)
+                made[reducer.label] = reducers.reduce_groups(reducer, table, groups)
             elif self.phase == "part":
-                made |= zip(self._state_names(at), map(Numbers, reducers.state_of(reducer, table, groups)), strict=True)
+                made |= zip(
+                    self._state_names(at),
+                    map(NumberColumn, reducers.partial_state(reducer, table, groups)),
+                    strict=True,
+                )
             else:
                 states = [table.column(name).numbers() for name in self._state_names(at)]
-                made[reducer.label] = reducers.result(reducer, reducers.merged(reducer, states, groups))
-        return keys.take(firsts).extended(made)
+                made[reducer.label] = reducers.finalize_state(reducer, reducers.merge_states(reducer, states, groups))
+        return keys.take(firsts).with_columns(made)
 
 
-Step = Apply | Filter | Limit | Keep | Sort | Group
+Step = Apply | Filter | Limit | KeepColumns | Sort | Group
 
 
-def run(steps: Sequence[Step], table: Table, check: Check) -> Table:
+def run_steps(steps: Sequence[Step], table: Table, check: Check) -> Table:
     with np.errstate(all="ignore"):
         for step in steps:
             check()
@@ -131,7 +135,7 @@ def run(steps: Sequence[Step], table: Table, check: Check) -> Table:
     return table
 
 
-def divided(steps: Sequence[Step], count: int) -> tuple[list[Step], list[Step]]:
+def split_shard_and_merge_steps(steps: Sequence[Step], count: int) -> tuple[list[Step], list[Step]]:
     """The steps that each process runs on its own rows, and those that run on all of their results. Only the first
     `count` steps may run in each process."""
     for at, step in enumerate(steps[:count]):
@@ -143,5 +147,5 @@ def divided(steps: Sequence[Step], count: int) -> tuple[list[Step], list[Step]]:
         if isinstance(step, Group) and all(reducer.kind in MERGEABLE for reducer in step.reducers):
             return [*before, replace(step, phase="part")], [replace(step, phase="merge"), *rest[1:]]
         if isinstance(step, Group):
-            return [*before, Keep(step.reads)], [*rest]
+            return [*before, KeepColumns(step.reads)], [*rest]
     return [*steps[:count]], [*steps[count:]]

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from nodedb_node.native.index import Condition, Wanted
+from nodedb_node.native.index import QueryCondition, ResultOptions
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.page import Page
 from workers.engines.search.page import Value as Value
@@ -15,42 +15,43 @@ from workers.engines.search.schema import Fence, Schema
 from workers.sidecar.wire import Share
 
 UNKNOWN = "TRYAGAIN the index has just been created or dropped: try again in a moment"
-NOT_HELD = "ERR the index does not hold the values of a field"  # between processes: the documents must be read
+NOT_HELD = "ERR the index does not hold the values of a field"  # internal: retry by reading the documents
 
 # ---- from the worker ----
 
 
-class Open(Struct, frozen=True, tag="open"):
-    """The indexes there are now, by place; an index keeps its own. Answer: null."""
+class OpenIndexes(Struct, frozen=True, tag="open"):
+    """Sets the current indexes by their slot in the change feed, which never changes for an index. Answer: null."""
 
     indexes: dict[int, Schema]
     fences: list[Fence] = []
     lexicon: Lexicon = Lexicon()
 
 
-class Ask(Struct, frozen=True, tag="ask"):
+class RunCommand(Struct, frozen=True, tag="ask"):
     """A client's command. Answer: its reply, as bytes; with `reads_documents`, FT.SEARCH may give a Page instead."""
 
-    index: int  # number
+    index: int  # the index's number
     argv: list[bytes]
     resp: int
     timeout_ms: int
-    level: int  # of what all nodes understand
-    usual_ms: int  # the time of a query that names none; 0 = timeout_ms
-    vshards: bytes  # that this process answers for
+    level: int  # the cluster's apply level
+    usual_ms: int  # the default query timeout; 0 = timeout_ms
+    vshards: bytes  # a bitmap of the vShards that this process answers for
     others: list[Share]
     reads_documents: bool = False  # the worker leads all keys, and completes a page itself
 
 
-class Complete(Struct, frozen=True, tag="complete"):
-    """The worker could not read the documents of this page in one short step. Answer: the reply, as bytes."""
+class CompletePage(Struct, frozen=True, tag="complete"):
+    """Has the index process read a page's documents, which the worker could not do quickly. Answer: the reply, as
+    bytes."""
 
-    asked: Ask
+    asked: RunCommand
     page: Page
 
 
-class Part(Struct, frozen=True, tag="part"):
-    """The question of another index process about these vShards, as msgpack. Answer: msgpack."""
+class PeerQuery(Struct, frozen=True, tag="part"):
+    """Runs another index process's request, encoded as msgpack, on these vShards. Answer: msgpack."""
 
     question: bytes
     vshards: bytes
@@ -59,36 +60,36 @@ class Part(Struct, frozen=True, tag="part"):
 class Rescan(Struct, frozen=True, tag="rescan"):
     """All rows of a full index are about to be sent again, or (done) have been. Answer: null."""
 
-    index: int  # number
+    index: int  # the index's number
     done: bool
 
 
 class CountVectors(Struct, frozen=True, tag="vectors"):
-    """Answer: the number of indexed vectors by vShard."""
+    """Requests the number of indexed vectors in each vShard."""
 
 
-ToIndex = Open | Ask | Complete | Part | Rescan | CountVectors
+ToIndex = OpenIndexes | RunCommand | CompletePage | PeerQuery | Rescan | CountVectors
 
 # ---- from the index process ----
 
 
 class Scatter(Struct, frozen=True, tag="scatter"):
-    """Ask the index processes of other workers. Answer: what each says."""
+    """Sends a request to the index processes of other workers. Answer: their replies."""
 
-    index: int  # number
+    index: int  # the index's number
     question: bytes
     shares: list[Share]
 
 
-class Fetch(Struct, frozen=True, tag="fetch"):
-    """Read documents. Answer: lists of their places among the keys and of their contents: of each its fields and
-    values, or of the named ones the values; null = it has gone, a text = an error."""
+class FetchDocuments(Struct, frozen=True, tag="fetch"):
+    """Reads documents. Answer: lists of their positions in `keys` and of their contents. A document is its fields and
+    values, or the values of the named fields; null if it was deleted; or a string for an error."""
 
     keys: list[bytes]
     names: list[bytes] | None = None
 
 
-class Crossing(Struct, frozen=True, array_like=True):
+class FenceCrossing(Struct, frozen=True, array_like=True):
     """A document that came into a fence, or left it."""
 
     fence: str
@@ -97,40 +98,40 @@ class Crossing(Struct, frozen=True, array_like=True):
     enters: bool
 
 
-class Crossed(Struct, frozen=True, tag="crossed"):
-    """Tell subscribers of the documents that are led here. Answer: null."""
+class PublishCrossings(Struct, frozen=True, tag="crossed"):
+    """Publishes the geofence crossings of documents that are led here. Answer: null."""
 
-    crossings: list[Crossing]
-
-
-class Refill(Struct, frozen=True, tag="refill"):
-    """These indexes are full, and there is room again: send their rows, between two Rescans. Answer: null."""
-
-    indexes: list[int]  # numbers
+    crossings: list[FenceCrossing]
 
 
-ToWorker = Scatter | Fetch | Crossed | Refill
+class ResendRows(Struct, frozen=True, tag="refill"):
+    """Requests all rows of indexes that ran out of memory, to be sent between two Rescans. Answer: null."""
+
+    indexes: list[int]  # the indexes' numbers
+
+
+ToWorker = Scatter | FetchDocuments | PublishCrossings | ResendRows
 
 # ---- between workers ----
 
 
-class AskIndex(Struct, frozen=True, tag="search"):
-    """Answer: what the worker's index process says of its share, once it knows all changes so far."""
+class QueryIndex(Struct, frozen=True, tag="search"):
+    """Queries a worker's index process about its share, once it has all earlier changes. Answer: its reply."""
 
     index: int
     question: bytes
     share: Share
 
 
-class LookAtIndex(Struct, frozen=True, tag="look"):
-    """Answer: Progress of workers/engines/search/info.py, as it is now."""
+class GetIndexProgress(Struct, frozen=True, tag="look"):
+    """Requests an index's backfill progress and statistics. Answer: Progress (workers/engines/search/info.py)."""
 
     index: int
     share: Share
 
 
 class ReadDocuments(Struct, frozen=True, tag="read"):
-    """To who leads them. Answer: the contents of documents (csrc/groups/engines/search_documents.h)."""
+    """Reads documents at their leader. Answer: their contents (csrc/groups/engines/search_documents.h)."""
 
     keys: bytes
     names: bytes
@@ -140,86 +141,84 @@ class ReadDocuments(Struct, frozen=True, tag="read"):
 # ---- between index processes ----
 
 AS_IT_IS, STEM = -1, -2
-HITS_MAX = 1_000_000  # that a search may ask for
-ROWS_MAX = 1_000_000  # that an aggregation may have
-TERMS_MAX = 1_000_000  # that FT.TAGVALS and FT.SPELLCHECK may list
+HITS_MAX = 1_000_000  # the most hits that a search may request
+ROWS_MAX = 1_000_000  # the most rows that an aggregation may have
+TERMS_MAX = 1_000_000  # the most terms that FT.TAGVALS and FT.SPELLCHECK may list
 
 
 class Pattern(Struct, frozen=True, array_like=True):
-    """The question to each process: a term as it stands, the words that have a stem, or (how >= 0) a pattern of
-    terms."""
+    """A term lookup in each process: an exact term, all words with a stem, or (how >= 0) a pattern."""
 
     how: int
     text: bytes
-    head: int = 0  # bytes at its beginning that are a tag's field
-    most: int = TERMS_MAX + 1  # terms that a process tells of: the first ones of all together are among them
+    head: int = 0  # length of the prefix that identifies a tag's field
+    most: int = TERMS_MAX + 1  # limit per process; the first terms overall are among those returned
 
 
-class Known(Struct, frozen=True, array_like=True):
-    """The answer of each process: its documents and words, and in how many documents the terms of each pattern
-    stand."""
+class TermStats(Struct, frozen=True, array_like=True):
+    """Term statistics: the numbers of documents and words, and the document frequency of each pattern's terms."""
 
     documents: int = 0
     words: int = 0
     terms: list[dict[bytes, int]] = []
 
     @property
-    def average(self) -> float:
-        """Words of a document."""
+    def average_length(self) -> float:
+        """The average number of words per document."""
         return self.words / self.documents if self.documents else 1.0
 
 
-class Count(Struct, frozen=True, tag="count"):
-    """Answer: Known."""
+class CountTerms(Struct, frozen=True, tag="count"):
+    """Collects the term statistics of these patterns. Answer: TermStats."""
 
     index: int
     patterns: list[Pattern]
 
 
-class Find(Struct, frozen=True, tag="find"):
-    """Answer: Found."""
+class FindHits(Struct, frozen=True, tag="find"):
+    """Runs a query's conditions in one process. Answer: TopHits."""
 
     index: int
-    conditions: list[Condition]
-    wanted: Wanted
+    conditions: list[QueryCondition]
+    wanted: ResultOptions
     beside: int = -1  # a field whose values come with the hits
-    reach: int = 0  # near vectors that are looked at in a graph; 0: the nearest ones are found exactly
+    reach: int = 0  # the number of candidates in an HNSW search; 0 = exact search
     scorer: int = 0  # ND_SCORER_…, which versions before apply level 7 do not know
 
 
-SHAPE = 100  # the op of a condition that each process replaces by the keys it found: low is a place in RELATIONS
+SHAPE = 100  # the op of a shape condition, which each process resolves to keys; its `low` indexes RELATIONS
 RELATIONS = ("WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT", "THERE")  # THERE: documents that have any shape
 
 
 class Hit(Struct, frozen=True, array_like=True):
-    """One document."""
+    """A document that matches a query."""
 
     key: bytes
     score: float
-    order: Value  # what it was sorted by
+    order: Value  # the document's sort value
     beside: Value = None
 
 
-class Found(Struct, frozen=True, array_like=True):
-    """How many match, and the first ones."""
+class TopHits(Struct, frozen=True, array_like=True):
+    """The number of matches, and the top hits."""
 
     total: int
     hits: list[Hit]
 
 
-class List(Struct, frozen=True, tag="list"):
-    """All documents that match, with the values of these fields. It stands for Aggregate below levels.SEARCH_COLUMNS.
-    Answer: Listed."""
+class ListMatches(Struct, frozen=True, tag="list"):
+    """Lists all matching documents with the values of these fields. It replaces Aggregate below
+    levels.SEARCH_COLUMNS. Answer: MatchList."""
 
     index: int
-    conditions: list[Condition]
-    wanted: Wanted
+    conditions: list[QueryCondition]
+    wanted: ResultOptions
     fields: list[int]
-    scorer: int = 0  # as above
+    scorer: int = 0  # as in FindHits
 
 
-class Listed(Struct, frozen=True, array_like=True):
-    """Each field's values are a column."""
+class MatchList(Struct, frozen=True, array_like=True):
+    """The matching documents, with a column of values for each requested field."""
 
     total: int
     keys: list[bytes]
@@ -228,16 +227,16 @@ class Listed(Struct, frozen=True, array_like=True):
 
 
 class Aggregate(Struct, frozen=True, tag="aggregate"):
-    """The documents that match, after the first steps of an aggregation. Answer: Aggregated."""
+    """Finds the matching documents, and runs the first steps of an aggregation on them. Answer: PartialAggregate."""
 
     index: int
-    conditions: list[Condition]
-    wanted: Wanted
-    fields: list[int]  # whose columns the rows begin with
+    conditions: list[QueryCondition]
+    wanted: ResultOptions
+    fields: list[int]  # the indexed fields to load as columns
     scorer: int
-    keys: bool  # the rows need their keys
-    argv: list[bytes]  # of the command, after the query
-    steps: int  # how many of its steps may run in each process
+    keys: bool  # also load the documents' keys
+    argv: list[bytes]  # the command's arguments after the query
+    steps: int  # the number of steps that may run in each process
     json_texts: bool  # `fields` has texts of JSON documents; the answer may be the error NOT_HELD
 
 
@@ -256,15 +255,15 @@ class PackedTable(Struct, frozen=True, array_like=True):
     columns: list[PackedColumn]
 
 
-class Aggregated(Struct, frozen=True, array_like=True):
-    """How many documents match, and what the steps have made of them."""
+class PartialAggregate(Struct, frozen=True, array_like=True):
+    """One process's number of matches, and its rows after the local steps of an aggregation."""
 
     total: int
     table: PackedTable
 
 
 class ReadCursor(Struct, frozen=True, tag="cursor"):
-    """Answer: the reply to FT.CURSOR READ, as bytes; count < 0: to FT.CURSOR DEL."""
+    """Runs FT.CURSOR READ, or FT.CURSOR DEL if `count` is negative. Answer: the reply, as bytes."""
 
     index: int
     number: int
@@ -272,14 +271,14 @@ class ReadCursor(Struct, frozen=True, tag="cursor"):
     resp: int
 
 
-class Measure(Struct, frozen=True, tag="measure"):
-    """Answer: Figure."""
+class GetIndexStats(Struct, frozen=True, tag="measure"):
+    """Reads an index's statistics. Answer: IndexStats."""
 
     index: int
 
 
-class Figure(Struct, frozen=True, array_like=True):
-    """The figures of an index in one process."""
+class IndexStats(Struct, frozen=True, array_like=True):
+    """The statistics of an index in one process."""
 
     documents: int
     terms: int
@@ -287,16 +286,16 @@ class Figure(Struct, frozen=True, array_like=True):
     refused: int
     full: bool
     held: int  # documents of all vShards that the process has, replicas too
-    drawn: int = 0  # vectors in graphs
+    drawn: int = 0  # the number of vectors in HNSW graphs
 
 
-class Judge(Struct, frozen=True, tag="judge"):
-    """The question whether a shape can be compared. Answer: null, or an error."""
+class ValidateShape(Struct, frozen=True, tag="judge"):
+    """Validates a shape. Answer: null, or an error."""
 
     index: int
     shape: str
     earth: bool
 
 
-Question = Count | Find | List | Aggregate | Measure
-PartQuestion = Question | ReadCursor | Judge
+Question = CountTerms | FindHits | ListMatches | Aggregate | GetIndexStats
+PartQuestion = Question | ReadCursor | ValidateShape

@@ -12,77 +12,78 @@ import time
 from collections import deque
 from contextlib import suppress
 
-from nodedb_node.native.vector_sets import Copies
-from workers.engines.vectors.wire import Figures
+from nodedb_node.native.vector_sets import VectorSetCopies
+from workers.engines.vectors.wire import ProcessMetrics
 from workers.sidecar.hnsw_files import SETS, GraphFiles
-from workers.sidecar.link import Ended, Link
+from workers.sidecar.link import Link, ProcessExited
 from workers.sidecar.wire import Begin
 
-WORK_S = 0.002  # on messages, or on graphs, before the stream is looked at again
+WORK_S = 0.002  # time slice for messages or graphs, before the stream is read again
 TEND_S_MAX = 0.05
-FIGURES_S = 0.1  # how old the worker's may be
+FIGURES_S = 0.1  # maximum age of the worker's metrics
 
 
 class Process:
     """One vector process."""
 
     def __init__(self, begin: Begin) -> None:
-        self.copies = Copies(begin.bytes_max)
+        self.copies = VectorSetCopies(begin.bytes_max)
         self.ended = asyncio.Event()
-        self.link = Link(lambda _: None, self._take, self.ended.set)
+        self.link = Link(lambda _: None, self._queue_messages, self.ended.set)
         self._loop = asyncio.get_running_loop()
         self._waiting = deque[bytes]()
-        self._at = 0  # in the first of these
-        self._worked_s = 0.0  # on messages, since the last work on graphs
-        self._changed, self._outdated = asyncio.Event(), asyncio.Event()  # the copies; the worker's figures
+        self._at = 0  # the offset in the first waiting batch
+        self._worked_s = 0.0  # the time spent on messages since the graphs were last built
+        # Set when the copies change, and when the worker's metrics are stale.
+        self._changed, self._outdated = asyncio.Event(), asyncio.Event()
         self._files = GraphFiles(begin, SETS, lambda: max(0, begin.bytes_max - self.copies.size()), self._changed.set)
-        self._version = 0  # of the copies, as the files know them
+        self._version = 0  # the version of the copies that the graph files were last updated for
 
-    def _take(self, messages: bytes) -> None:
+    def _queue_messages(self, messages: bytes) -> None:
         self._waiting.append(messages)
         if len(self._waiting) == 1:
-            self._work()
+            self._process_messages()
 
-    def _work(self) -> None:
-        """Takes some of the messages that wait."""
+    def _process_messages(self) -> None:
+        """Processes waiting messages for one time slice, and sends their answers."""
         begun = now = time.monotonic()
         while self._waiting and now < begun + WORK_S:
-            self._at = self.copies.take(self._waiting[0], self._at)
+            self._at = self.copies.apply_messages(self._waiting[0], self._at)
             if self._at == len(self._waiting[0]):
                 self._waiting.popleft()
                 self._at = 0
             now = time.monotonic()
-        if answers := self.copies.answers():
+        if answers := self.copies.take_replies():
             self.link.send_records(answers)
         if self._at == 0 and self._version != self.copies.version():  # a set that is copied again keeps its file
             self._version = self.copies.version()
-            self._files.follow(self.copies.graphs())
+            self._files.set_graphs(self.copies.graphs())
         if self._waiting:
-            self._loop.call_soon(self._work)
+            self._loop.call_soon(self._process_messages)
         self._worked_s += now - begun
         self._changed.set()
         self._outdated.set()
 
-    async def tend(self) -> None:
-        """Works on graphs. They get as much time as the messages took, or queries could keep them from being built."""
-        while await self._changed.wait() and await self._files.idle():
+    async def build_graphs(self) -> None:
+        """Builds the HNSW graphs. This gets as much time as the messages took, so that queries cannot starve it."""
+        while await self._changed.wait() and await self._files.wait_idle():
             self._changed.clear()
             until, self._worked_s = time.monotonic() + min(max(WORK_S, self._worked_s), TEND_S_MAX), 0.0
-            while self.copies.tend():
+            while self.copies.maintain_graphs():
                 if time.monotonic() > until:
                     self._changed.set()
                     await asyncio.sleep(0)
                     break
             self._outdated.set()
 
-    async def report(self) -> None:
+    async def report_metrics(self) -> None:
         """Keeps the worker's metrics current."""
-        told = Figures(0, 0)
+        told = ProcessMetrics(0, 0)
         while await self._outdated.wait():
             await asyncio.sleep(FIGURES_S)
             self._outdated.clear()
-            if (figures := Figures(self.copies.size(), self.copies.linked())) != told:
-                with suppress(Ended):
+            if (figures := ProcessMetrics(self.copies.size(), self.copies.linked_members())) != told:
+                with suppress(ProcessExited):
                     await self.link.call(told := figures, None)
 
 
@@ -90,7 +91,7 @@ async def serve(fd: int, begin: Begin) -> None:
     process = Process(begin)
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(work) for work in (process.tend(), process.report())]
+        tasks = [group.create_task(work) for work in (process.build_graphs(), process.report_metrics())]
         await process.ended.wait()
         for task in tasks:
             task.cancel()

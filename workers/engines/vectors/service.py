@@ -15,73 +15,80 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
 from nodedb_node.native.vector_sets import VectorSetsEngine
-from workers.engines.vectors.wire import Figures
+from workers.engines.vectors.wire import ProcessMetrics
 from workers.sidecar import hnsw_files, on_demand
 from workers.sidecar.link import Link, Refused
-from workers.sidecar.manager import Host
+from workers.sidecar.manager import OwningWorker
 
-BASE_BYTES = 24 << 20  # of a process without data
-AGAIN_S, AGAIN_S_MAX = 0.5, 60.0  # the pause before a new start doubles, until a process has lived for the longest
-SILENCE_CHECKS = 4  # within half of the deadline
+BASE_BYTES = 24 << 20  # the memory of a process without data
+AGAIN_S, AGAIN_S_MAX = 0.5, 60.0  # the restart backoff; it is reset once a process has run for the maximum
+SILENCE_CHECKS = 4  # checks for an answer within half of the deadline
 
 
-class VectorSets:
-    """The large vector sets of one worker."""
+class VectorSetService:
+    """Manages the vector process that serves one worker's large vector sets."""
 
-    def __init__(self, host: Host, flush: Callable[[], None]) -> None:
-        """flush sends the replies that were delivered."""
+    def __init__(self, host: OwningWorker, flush: Callable[[], None]) -> None:
+        """`flush` writes the delivered replies to the clients."""
         self._host, self._flush = host, flush
         self._engine = VectorSetsEngine(host.engine, host.boot.config.index.vector_set_members_min)
-        self._process = on_demand.OnDemand(
-            host, "workers.engines.vectors", "vector", BASE_BYTES, None, self._show, self._answers, self._ended
+        self._process = on_demand.OnDemandSidecar(
+            host,
+            "workers.engines.vectors",
+            "vector",
+            BASE_BYTES,
+            None,
+            self._on_metrics,
+            self._on_answers,
+            self._on_process_exit,
         )
         self._starting: asyncio.Task[None] | None = None
         self._again_s = self._started_at = 0.0
         self._pumping = self._watching = False
         self._check_s = host.boot.config.clients.deadline_ms / 1000 / 2 / SILENCE_CHECKS
         self._silent = 0  # checks since the last answer
-        self._copy_metrics(Figures(0, 0))
+        self._copy_metrics(ProcessMetrics(0, 0))
         host.metrics.vector_sets = 0
 
-    async def resume(self) -> None:
-        """Follows the sets that have a saved graph, and deletes the files of those that are gone."""
+    async def resume_saved_sets(self) -> None:
+        """Resumes copying the sets that have a saved graph, and deletes the graph files of deleted sets."""
         directory = f"{self._host.boot.worker_dir}/{hnsw_files.SETS}"
-        kept = {hnsw_files.file_name(key) for key in hnsw_files.labels(directory) if self._engine.follow(key)}
-        await hnsw_files.prune(directory, kept)
-        self.look()
+        kept = {hnsw_files.file_name(key) for key in hnsw_files.saved_labels(directory) if self._engine.follow(key)}
+        await hnsw_files.prune_graph_files(directory, kept)
+        self.send_if_pending()
 
-    def look(self) -> None:
-        """There may be messages for the process."""
-        if self._engine.due():
-            self._pump()
+    def send_if_pending(self) -> None:
+        """Sends pending messages to the vector process, if there are any."""
+        if self._engine.has_new_messages():
+            self._send_messages()
 
-    def _pump(self) -> None:
+    def _send_messages(self) -> None:
         link = self._process.link
         if link is None:
-            self._starting = self._starting or asyncio.ensure_future(self._start())
+            self._starting = self._starting or asyncio.ensure_future(self._start_process())
             return
         if not link.full:
-            messages, more = self._engine.take()
+            messages, more = self._engine.take_messages()
             if messages:
                 link.send_records(messages)
             if more and not self._pumping:
                 self._pumping = True
-                self._host.loop.call_soon(self._pump_again)
+                self._host.loop.call_soon(self._continue_sending)
         if not self._watching and self._engine.waiting():
             self._watching, self._silent = True, 0
-            self._host.loop.call_later(self._check_s, self._watch)
+            self._host.loop.call_later(self._check_s, self._check_responsive)
 
-    def _pump_again(self) -> None:
+    def _continue_sending(self) -> None:
         self._pumping = False
-        self._pump()
+        self._send_messages()
 
-    def _answers(self, messages: bytes) -> None:
+    def _on_answers(self, messages: bytes) -> None:
         self._silent = 0
-        self._engine.answers(messages, now_us())
+        self._engine.deliver_replies(messages, now_us())
         self._flush()
 
-    def _watch(self) -> None:
-        """Ends a process that leaves questions open. Checks are counted, so a stall of the worker is only one."""
+    def _check_responsive(self) -> None:
+        """Stops a process that leaves requests unanswered. It counts checks, so a stall of the worker counts once."""
         link, self._silent = self._process.link, self._silent + 1
         self._watching = link is not None and self._engine.waiting()
         if link is None or not self._watching:
@@ -89,40 +96,40 @@ class VectorSets:
         if self._silent > SILENCE_CHECKS:
             log.error("the vector process does not answer, and will be restarted")
             link.close()
-        self._host.loop.call_later(self._check_s, self._watch)
+        self._host.loop.call_later(self._check_s, self._check_responsive)
 
     # ---- the process ----
 
-    async def _start(self) -> None:
-        """Tries for as long as a set is followed."""
+    async def _start_process(self) -> None:
+        """Starts the process, retrying for as long as any set needs it."""
         link: Link | None = None
-        while link is None and self._engine.followed():
+        while link is None and self._engine.followed_count():
             await asyncio.sleep(self._again_s)
             self._again_s = min(max(2 * self._again_s, AGAIN_S), AGAIN_S_MAX)
             self._started_at = self._host.loop.time()
             try:
-                await self._process.ready()
+                await self._process.ensure_started()
             except Refused as refused:
                 log.warning("VSIM compares all members: there is no vector process", why=str(refused))
             link = self._process.link
         self._starting = None
         if link is None:
-            await self.resume()
+            await self.resume_saved_sets()
         else:
             self._host.metrics.vector_starts += 1
-            link.drained = self._pump
-            self._pump()
+            link.drained = self._send_messages
+            self._send_messages()
 
-    def _ended(self) -> None:
+    def _on_process_exit(self) -> None:
         if self._host.loop.time() - self._started_at > AGAIN_S_MAX:
             self._again_s = AGAIN_S
-        self._copy_metrics(Figures(0, 0))
-        self._engine.lost(now_us())
+        self._copy_metrics(ProcessMetrics(0, 0))
+        self._engine.on_process_exit(now_us())
         self._flush()
 
-    def _show(self, body: bytes) -> None:
-        self._copy_metrics(msgspec.msgpack.decode(body, type=Figures))
+    def _on_metrics(self, body: bytes) -> None:
+        self._copy_metrics(msgspec.msgpack.decode(body, type=ProcessMetrics))
 
-    def _copy_metrics(self, figures: Figures) -> None:
+    def _copy_metrics(self, figures: ProcessMetrics) -> None:
         metrics = self._host.metrics
         metrics.vector_set_bytes, metrics.vector_set_linked = figures.bytes, figures.linked

@@ -1,10 +1,10 @@
-"""What a vector process tells its worker beside the messages of csrc/commands/vset/messages.h. Data only."""
+"""The metrics message of a vector process. Its other messages are in csrc/commands/vset/messages.h. Data only."""
 
 from msgspec import Struct
 
 
-class Figures(Struct, frozen=True, array_like=True):
-    """For the metrics."""
+class ProcessMetrics(Struct, frozen=True, array_like=True):
+    """The vector process's metrics."""
 
     bytes: int
-    linked: int  # members that are in graphs
+    linked: int  # the number of set members in HNSW graphs

@@ -12,14 +12,14 @@ from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX, USE
 from nodedb_node.native import access as native
 from workers import resp
 from workers.acl import commandset, rules
-from workers.acl.access import Known
+from workers.acl.access import LoadedUser
 from workers.acl.user import DEFAULT, Selector, User, encode
 from workers.commands import table
 from workers.commands.row import Flag
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 
-Handler = Callable[[Context, list[bytes]], bytes]
+Handler = Callable[[HandlerContext, list[bytes]], bytes]
 
 NO_FILE = (
     "ERR This Redis instance is not configured to use an ACL file. None is needed: ACL SETUSER stores each change "
@@ -33,34 +33,39 @@ GENPASS_RANGE = (
 LOG_COUNT = 10
 
 
-def whoami(ctx: Context, argv: list[bytes]) -> bytes:
+def whoami(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.bulk(ctx.user)
 
 
-def users(ctx: Context, argv: list[bytes]) -> bytes:
-    return resp.encode(list(ctx.access.names), ctx.resp)
+def acl_users(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    return resp.encode(list(ctx.access.user_names), ctx.resp)
 
 
-def list_(ctx: Context, argv: list[bytes]) -> bytes:
-    known = [ctx.access.find(name) for name in ctx.access.names]
-    return resp.encode([one.user.line() for one in known if one is not None], ctx.resp)
+def acl_list(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    known = [ctx.access.find_user(name) for name in ctx.access.user_names]
+    return resp.encode([one.user.acl_list_line() for one in known if one is not None], ctx.resp)
 
 
-def getuser(ctx: Context, argv: list[bytes]) -> bytes:
-    known = ctx.access.find(argv[2])
+def getuser(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    known = ctx.access.find_user(argv[2])
     if known is None:
         return resp.encode(None, ctx.resp)
     user = known.user
-    flags = resp.set_head(len(user.flags), ctx.resp) + b"".join(resp.bulk(flag.encode()) for flag in user.flags)
+    flags = resp.encode_set_header(len(user.flags), ctx.resp) + b"".join(
+        resp.bulk(flag.encode()) for flag in user.flags
+    )
     root, *others = user.selectors
-    parts = [resp.map_head(6, ctx.resp), resp.bulk(b"flags"), flags, resp.bulk(b"passwords")]
-    parts += [resp.encode(list(user.passwords), ctx.resp), _selector(root), resp.bulk(b"selectors")]
-    parts += [resp.array_head(len(others)), *(resp.map_head(3, ctx.resp) + _selector(other) for other in others)]
+    parts = [resp.encode_map_header(6, ctx.resp), resp.bulk(b"flags"), flags, resp.bulk(b"passwords")]
+    parts += [resp.encode(list(user.passwords), ctx.resp), _encode_selector(root), resp.bulk(b"selectors")]
+    parts += [
+        resp.encode_array_header(len(others)),
+        *(resp.encode_map_header(3, ctx.resp) + _encode_selector(other) for other in others),
+    ]
     return b"".join(parts)
 
 
-def _selector(selector: Selector) -> bytes:
-    """The pairs of a selector."""
+def _encode_selector(selector: Selector) -> bytes:
+    """Encodes a selector's name-value pairs for ACL GETUSER."""
     pairs = {
         b"commands": selector.commands_text(),
         b"keys": selector.keys_text(),
@@ -69,20 +74,20 @@ def _selector(selector: Selector) -> bytes:
     return b"".join(resp.bulk(name) + resp.bulk(text) for name, text in pairs.items())
 
 
-def cat(ctx: Context, argv: list[bytes]) -> bytes:
+def acl_cat(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if len(argv) > 3:
-        return _arguments(argv)
+        return _wrong_arguments_error(argv)
     if len(argv) == 2:
         return resp.encode(list(commandset.CATEGORY_NAMES), ctx.resp)
     category = argv[2].decode("latin-1").lower()
     if category not in commandset.CATEGORY_NAMES:
         return resp.error(f"ERR Unknown category '{argv[2].decode('latin-1')}'")
-    return resp.encode([row.name for row in commandset.in_category(category)], ctx.resp)
+    return resp.encode([row.name for row in commandset.commands_in_category(category)], ctx.resp)
 
 
-def genpass(ctx: Context, argv: list[bytes]) -> bytes:
+def genpass(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if len(argv) > 3:
-        return _arguments(argv)
+        return _wrong_arguments_error(argv)
     bits = 256
     if len(argv) == 3:
         asked = resp.integer(argv[2])
@@ -95,25 +100,25 @@ def genpass(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.bulk(secrets.token_hex((digits + 1) // 2)[:digits].encode())
 
 
-def dryrun(ctx: Context, argv: list[bytes]) -> bytes:
-    known = ctx.access.find(argv[2])
+def dryrun(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    known = ctx.access.find_user(argv[2])
     if known is None:
         return resp.error(f"ERR User '{argv[2].decode('latin-1')}' not found")
     command = argv[3:]
-    row = table.find(command)
+    row = table.find_command(command)
     parts = [command, command[2:]] if row is not None and Flag.ONCE in row.flags and len(command) > 2 else [command]
-    refusals = (_refusal(ctx, known, part) for part in parts)
+    refusals = (_denial_reply(ctx, known, part) for part in parts)
     return next((refusal for refusal in refusals if refusal), resp.OK)
 
 
-def _refusal(ctx: Context, known: Known, command: list[bytes]) -> bytes:
-    """Why the user may not run this; empty: it may."""
-    row = table.find(command)
+def _denial_reply(ctx: HandlerContext, known: LoadedUser, command: list[bytes]) -> bytes:
+    """Returns the reply that explains why the user may not run the command, or b"" if it is allowed."""
+    row = table.find_command(command)
     if row is None:
         return resp.error(f"ERR Command '{command[0].decode('latin-1')}' not found")
     if len(command) != row.arity if row.arity >= 0 else len(command) < -row.arity:
         return resp.error(f"ERR wrong number of arguments for '{row.name}' command")
-    verdict, at = ctx.access.judge(known, command)
+    verdict, at = ctx.access.check_command_permission(known, command)
     if verdict == native.OK:
         return b""
     if verdict == native.DENIED_COMMAND:
@@ -122,78 +127,78 @@ def _refusal(ctx: Context, known: Known, command: list[bytes]) -> bytes:
     return resp.bulk(b"This user has no permissions to access the '%s' %s" % (command[at], kind))
 
 
-def no_file(ctx: Context, argv: list[bytes]) -> bytes:
+def refuse_acl_file(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.error(NO_FILE)
 
 
-def _arguments(argv: list[bytes]) -> bytes:
+def _wrong_arguments_error(argv: list[bytes]) -> bytes:
     sent = argv[1].decode("latin-1")
     return resp.error(f"ERR unknown subcommand or wrong number of arguments for '{sent}'. Try ACL HELP.")
 
 
-# ---- changes, and what control keeps ----
+# ---- changes, and state that control stores ----
 
 
-async def setuser(ctx: Context, argv: list[bytes]) -> bytes:
+async def setuser(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     access, name = ctx.access, argv[2]
     if rules.SPACES.search(name):
         return resp.error("ERR Usernames can't contain spaces or null characters")
     if len(name) > USER_NAME_BYTES_MAX:
         return resp.error(f"ERR a user's name has at most {USER_NAME_BYTES_MAX} bytes")
     try:
-        words = rules.merged(argv[3:])
-    except rules.Unmatched as error:
+        words = rules.join_selector_words(argv[3:])
+    except rules.UnmatchedParenthesis as error:
         return resp.error(f"ERR Unmatched parenthesis in acl selector starting at '{error}'.")
 
     def make() -> tuple[list[User], list[bytes]]:
-        known = access.find(name)
-        user = rules.apply(known.user if known else User(name), words, access.hasher())
+        known = access.find_user(name)
+        user = rules.apply_rules(known.user if known else User(name), words, access.hasher())
         return ([] if known and known.user == user else [user]), []
 
     def checked() -> tuple[list[User], list[bytes]]:
         puts, drops = make()
         if any(len(encode(user)) > USER_BYTES_MAX for user in puts):
             raise rules.BadRule(words[-1], f"a user's rules take at most {USER_BYTES_MAX} bytes")
-        if access.find(name) is None and len(access.names) >= USERS_MAX:
+        if access.find_user(name) is None and len(access.user_names) >= USERS_MAX:
             raise rules.BadRule(words[-1] if words else b"", f"a node has at most {USERS_MAX} users")
         return puts, drops
 
     try:
-        await access.change(checked, slow=rules.hashes(words))
+        await access.change_users(checked, slow=rules.needs_hashing(words))
     except rules.BadRule as error:
         return resp.error(f"ERR Error in ACL SETUSER modifier '{error.rule.decode('latin-1')}': {error.why}")
     return resp.OK
 
 
-async def deluser(ctx: Context, argv: list[bytes]) -> bytes:
+async def deluser(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     access, deleted = ctx.access, 0
     if DEFAULT in argv[2:]:
         return resp.error("ERR The 'default' user cannot be removed")
 
     def make() -> tuple[list[User], list[bytes]]:
         nonlocal deleted
-        found = [name for name in dict.fromkeys(argv[2:]) if access.find(name) is not None]
+        found = [name for name in dict.fromkeys(argv[2:]) if access.find_user(name) is not None]
         deleted = len(found)
         return [], found
 
-    await access.change(make, slow=False)
+    await access.change_users(make, slow=False)
     return resp.encode(deleted, ctx.resp)
 
 
-async def log(ctx: Context, argv: list[bytes]) -> bytes:
+async def acl_log(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if len(argv) > 3:
-        return _arguments(argv)
+        return _wrong_arguments_error(argv)
     if len(argv) == 3 and argv[2].lower() == b"reset":
-        await ctx.access.denials(0, reset=True)
+        await ctx.access.read_acl_log(0, reset=True)
         return resp.OK
     count = resp.integer(argv[2]) if len(argv) == 3 else LOG_COUNT
     if count is None:
         return resp.error("ERR value is not an integer or out of range")
     now_ms = wall_ms()
-    entries = await ctx.access.denials(max(0, min(count, 1 << 31)))
-    parts = [resp.array_head(len(entries))]
+    entries = await ctx.access.read_acl_log(max(0, min(count, 1 << 31)))
+    parts = [resp.encode_array_header(len(entries))]
     for entry in entries:
-        parts += [resp.map_head(10, ctx.resp), resp.bulk(b"count"), resp.encode(entry.count, ctx.resp)]
+        parts += [resp.encode_map_header(10, ctx.resp), resp.bulk(b"count"), resp.encode(entry.count, ctx.resp)]
         parts += [resp.bulk(b"reason"), resp.bulk(entry.reason.encode())]
         parts += [
             resp.bulk(b"context"),
@@ -212,13 +217,13 @@ async def log(ctx: Context, argv: list[bytes]) -> bytes:
 
 HANDLERS: dict[str, Handler] = {
     "acl|whoami": whoami,
-    "acl|users": users,
-    "acl|list": list_,
+    "acl|users": acl_users,
+    "acl|list": acl_list,
     "acl|getuser": getuser,
-    "acl|cat": cat,
+    "acl|cat": acl_cat,
     "acl|genpass": genpass,
     "acl|dryrun": dryrun,
-    "acl|load": no_file,
-    "acl|save": no_file,
+    "acl|load": refuse_acl_file,
+    "acl|save": refuse_acl_file,
 }
-ASYNC_HANDLERS: dict[str, AsyncHandler] = {"acl|setuser": setuser, "acl|deluser": deluser, "acl|log": log}
+ASYNC_HANDLERS: dict[str, AsyncHandler] = {"acl|setuser": setuser, "acl|deluser": deluser, "acl|log": acl_log}

@@ -7,32 +7,38 @@ from nodedb_node.errors import Kind
 from nodedb_node.routing.table import groups_of_slots
 from workers import resp
 from workers.frontend import live_settings
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.clients import lines
-from workers.frontend.handlers.keyspace import figures
+from workers.frontend.handlers.clients import client_list_lines
+from workers.frontend.handlers.keyspace import keyspace_stats
 from workers.frontend.requests import (
-    Change,
-    Count,
-    CountAnew,
-    CountCommands,
-    Filter,
-    Latency,
+    ChangeSettings,
+    ClientFilter,
+    GetCommandStats,
+    GetLatencyEvents,
+    GetSlowlog,
+    GetStats,
+    ResetStats,
     SlowCommand,
-    SlowCommands,
 )
-from workers.frontend.server_info import Calls, Figures, command_stats, total
+from workers.frontend.server_info import CommandStats, WorkerStats, command_stats, sum_stats
 
 SLOW_COUNT = 10
 SHUTDOWN_WORDS = {b"nosave", b"save", b"now", b"force"}
 
 
-async def info(ctx: Context, argv: list[bytes]) -> bytes:
+async def info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     wanted = {name.decode("latin-1").lower() for name in argv[1:]}
     everything = not wanted or wanted & {"default", "all", "everything"}
-    sections = dict(ctx.info(await ctx.ask_scope(Count(), Figures), await figures(ctx, ctx.served())))
+    sections = dict(
+        ctx.info(
+            await ctx.query_workers_in_scope(GetStats(), WorkerStats), await keyspace_stats(ctx, ctx.served_groups())
+        )
+    )
     if wanted & {"commandstats", "all", "everything"}:
-        sections["commandstats"] = command_stats(await ctx.ask_scope(CountCommands(), dict[str, Calls]))
+        sections["commandstats"] = command_stats(
+            await ctx.query_workers_in_scope(GetCommandStats(), dict[str, CommandStats])
+        )
     parts = []
     for name, facts in sections.items():
         if everything or name in wanted:
@@ -41,10 +47,13 @@ async def info(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.verbatim("\r\n".join(parts), ctx.resp)
 
 
-async def memory_stats(ctx: Context, argv: list[bytes]) -> bytes:
-    """The figures of Redis's answer that mean something here."""
-    counted, rows = await ctx.ask_scope(Count(), Figures), await figures(ctx, ctx.served())
-    all_, keys = total(counted), sum(number for number, _, _ in rows)
+async def memory_stats(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """MEMORY STATS, with those of Redis's fields that apply here."""
+    counted, rows = (
+        await ctx.query_workers_in_scope(GetStats(), WorkerStats),
+        await keyspace_stats(ctx, ctx.served_groups()),
+    )
+    all_, keys = sum_stats(counted), sum(number for number, _, _ in rows)
     overhead = max(0, all_.memory_bytes - all_.data_bytes)
     facts: dict[str, int | float] = {
         "total.allocated": all_.memory_bytes,
@@ -62,11 +71,11 @@ async def memory_stats(ctx: Context, argv: list[bytes]) -> bytes:
         + (resp.encode(value, ctx.resp) if isinstance(value, int) else resp.double(value, ctx.resp))
         for name, value in facts.items()
     ]
-    return resp.map_head(len(facts), ctx.resp) + b"".join(parts)
+    return resp.encode_map_header(len(facts), ctx.resp) + b"".join(parts)
 
 
-async def config_set(ctx: Context, argv: list[bytes]) -> bytes:
-    """All of them or none."""
+async def config_set(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """CONFIG SET: changes all of the given settings, or none."""
     present, values = ctx.settings(), dict[str, int]()
     names = [name.decode("latin-1").lower() for name in argv[2::2]]
     for name, text in zip(names, argv[3::2], strict=False):
@@ -75,7 +84,7 @@ async def config_set(ctx: Context, argv: list[bytes]) -> bytes:
         try:
             if names.count(name) > 1:
                 raise live_settings.Refused("duplicate parameter")
-            value = live_settings.parse(name, text.decode("latin-1"), present)
+            value = live_settings.parse_setting(name, text.decode("latin-1"), present)
         except live_settings.Refused as error:
             return resp.error(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}")
         if value is not None:
@@ -83,34 +92,34 @@ async def config_set(ctx: Context, argv: list[bytes]) -> bytes:
     if len(argv) % 2:
         return resp.error(Kind.WRONG_ARITY.value.format(name="config|set"))
     if values:
-        await ctx.ask_all(Change(values), None)
+        await ctx.query_all_workers(ChangeSettings(values), None)
     return resp.OK
 
 
-async def config_resetstat(ctx: Context, argv: list[bytes]) -> bytes:
-    """Begins the counts of INFO anew, at the workers that it is about; `/metrics` counts on."""
-    await ctx.ask_scope(CountAnew(), None)
+async def config_resetstat(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Resets INFO's counters in the workers that the port covers. `/metrics` is not reset."""
+    await ctx.query_workers_in_scope(ResetStats(), None)
     return resp.OK
 
 
-async def _slow(ctx: Context, reset: bool) -> list[SlowCommand]:
+async def _collect_slowlog(ctx: HandlerContext, reset: bool) -> list[SlowCommand]:
     """The slow commands, the newest first. A worker's port lists only its own, since cluster clients ask them all."""
-    found = await (ctx.ask_all if reset else ctx.ask_scope)(SlowCommands(reset), list[SlowCommand])
+    found = await (ctx.query_all_workers if reset else ctx.query_workers_in_scope)(GetSlowlog(reset), list[SlowCommand])
     return sorted(
         (slow for of_worker in found for slow in of_worker), key=lambda slow: (slow.at_s, slow.id), reverse=True
     )
 
 
-async def slowlog_get(ctx: Context, argv: list[bytes]) -> bytes:
+async def slowlog_get(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     count = resp.integer(argv[2]) if len(argv) > 2 else SLOW_COUNT
     if len(argv) > 3:
         return resp.error("ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.")
     if count is None or count < -1:
         return resp.error("ERR count should be greater than or equal to -1")
-    found = await _slow(ctx, reset=False)
+    found = await _collect_slowlog(ctx, reset=False)
     found = found if count < 0 else found[:count]
-    elsewhere = [slow.client for slow in found if slow.client and not slow.address]  # another worker knows who it was
-    known = await lines(ctx, Filter(ids=elsewhere)) if elsewhere else {}
+    elsewhere = [slow.client for slow in found if slow.client and not slow.address]  # clients of other workers
+    known = await client_list_lines(ctx, ClientFilter(ids=elsewhere)) if elsewhere else {}
     clients = {number: dict(field.split("=", 1) for field in line.split(" ")) for number, line in known.items()}
     entries: list[resp.Value] = []
     for slow in found:
@@ -120,48 +129,48 @@ async def slowlog_get(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.encode(entries, ctx.resp)
 
 
-async def slowlog_len(ctx: Context, argv: list[bytes]) -> bytes:
-    return resp.encode(len(await _slow(ctx, reset=False)), ctx.resp)
+async def slowlog_len(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    return resp.encode(len(await _collect_slowlog(ctx, reset=False)), ctx.resp)
 
 
-async def slowlog_reset(ctx: Context, argv: list[bytes]) -> bytes:
-    await _slow(ctx, reset=True)
+async def slowlog_reset(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    await _collect_slowlog(ctx, reset=True)
     return resp.OK
 
 
 Samples = list[tuple[int, int]]
 
 
-async def _events(ctx: Context, reset: list[str] | None = None) -> dict[str, tuple[int, Samples]]:
-    """The events of all workers: the largest time, and samples by time."""
+async def _latency_events(ctx: HandlerContext, reset: list[str] | None = None) -> dict[str, tuple[int, Samples]]:
+    """Merges all workers' LATENCY events into {event: (largest latency, samples in time order)}."""
     joined: dict[str, tuple[int, Samples]] = {}
-    for of_worker in await ctx.ask_all(Latency(reset), dict[str, tuple[int, Samples]]):
+    for of_worker in await ctx.query_all_workers(GetLatencyEvents(reset), dict[str, tuple[int, Samples]]):
         for event, (largest, samples) in of_worker.items():
             before, others = joined.get(event, (0, []))
             joined[event] = (max(before, largest), sorted([*others, *samples]))
     return joined
 
 
-async def latency_latest(ctx: Context, argv: list[bytes]) -> bytes:
+async def latency_latest(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     rows: list[resp.Value] = []
-    for event, (largest, samples) in (await _events(ctx)).items():
+    for event, (largest, samples) in (await _latency_events(ctx)).items():
         rows.append([event, *samples[-1], largest])
     return resp.encode(rows, ctx.resp)
 
 
-async def latency_history(ctx: Context, argv: list[bytes]) -> bytes:
-    _, samples = (await _events(ctx)).get(argv[2].decode("latin-1"), (0, []))
+async def latency_history(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    _, samples = (await _latency_events(ctx)).get(argv[2].decode("latin-1"), (0, []))
     return resp.encode([[*sample] for sample in samples], ctx.resp)
 
 
-async def latency_reset(ctx: Context, argv: list[bytes]) -> bytes:
+async def latency_reset(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     names = [name.decode("latin-1") for name in argv[2:]]
-    known = await _events(ctx, reset=names)
+    known = await _latency_events(ctx, reset=names)
     return resp.encode(len([event for event in known if not names or event in names]), ctx.resp)
 
 
-async def shutdown(ctx: Context, argv: list[bytes]) -> bytes:
-    """No answer but the end of the connection, as in Redis. Acknowledged writes are on the disk, whatever is asked."""
+async def shutdown(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """SHUTDOWN closes the connection without a reply, as in Redis. Acknowledged writes are durable with any option."""
     words = [word.lower() for word in argv[1:]]
     if words == [b"abort"]:
         return resp.error("ERR No shutdown in progress.")
@@ -172,9 +181,9 @@ async def shutdown(ctx: Context, argv: list[bytes]) -> bytes:
     return b""
 
 
-async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
-    """OK: the worker will lead these groups, as soon as it has all that they hold. A majority always decides who leads,
-    so FORCE only does without the master's answer, and there is no TAKEOVER."""
+async def cluster_failover(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """CLUSTER FAILOVER: after OK, this worker takes over the groups once it has caught up. A majority always elects the
+    leader, so FORCE only skips the master's consent, and TAKEOVER is refused."""
     how = [word.lower() for word in argv[2:]]
     if how not in ([], [b"force"], [b"takeover"]):
         return resp.error(Kind.SYNTAX.value)
@@ -184,7 +193,7 @@ async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
             "for good"
         )
     members = {member.id: member for member in ctx.members()}
-    if ctx.myself not in members or not (own := members[ctx.myself]).master:
+    if ctx.member_id not in members or not (own := members[ctx.member_id]).master:
         return resp.error(
             "ERR You should send CLUSTER FAILOVER to a replica; this worker already leads keys, so use "
             "nodedb-node group transfer"
@@ -192,7 +201,7 @@ async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
     master = members[own.master]
     if not master.up and not how:
         return resp.error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
-    refused = await ctx.access.take_over(groups_of_slots(master.slots, ctx.routes()))
+    refused = await ctx.access.request_leadership(groups_of_slots(master.slots, ctx.routes()))
     return resp.error(f"ERR {refused}") if refused else resp.OK
 
 

@@ -10,10 +10,10 @@ from workers import resp
 from workers.acl.access import Denied
 from workers.acl.user import DEFAULT
 from workers.frontend import server_info
-from workers.frontend.context import Context, Login
-from workers.frontend.handlers.connection import BAD_NAME, client_id_of, good_name
+from workers.frontend.context import HandlerContext, Login
+from workers.frontend.handlers.connection import BAD_NAME, client_id_of, is_valid_client_name
 
-AsyncHandler = Callable[[Context, list[bytes]], Awaitable[bytes]]
+AsyncHandler = Callable[[HandlerContext, list[bytes]], Awaitable[bytes]]
 
 NO_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user. "
@@ -29,7 +29,7 @@ async def auth(ctx: Login, argv: list[bytes]) -> bytes:
     if len(argv) > 3:
         return resp.error(Kind.SYNTAX.value)
     name, password = (DEFAULT, argv[1]) if len(argv) == 2 else (argv[1], argv[2])
-    default = ctx.access.find(DEFAULT)
+    default = ctx.access.find_user(DEFAULT)
     if len(argv) == 2 and default is not None and default.user.nopass:
         return resp.error(NO_PASSWORD)
     try:
@@ -39,11 +39,11 @@ async def auth(ctx: Login, argv: list[bytes]) -> bytes:
     return resp.OK
 
 
-async def hello(ctx: Context, argv: list[bytes]) -> bytes:
-    return await greet(ctx, argv) or resp.encode(_facts(ctx, ctx.resp), ctx.resp)
+async def hello(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    return await apply_hello_options(ctx, argv) or resp.encode(_hello_fields(ctx, ctx.resp), ctx.resp)
 
 
-async def greet(ctx: Login, argv: list[bytes]) -> bytes | None:
+async def apply_hello_options(ctx: Login, argv: list[bytes]) -> bytes | None:
     """Applies the options of HELLO. Returns the error, if there is one."""
     version, name = ctx.resp, None
     rest = argv[1:]
@@ -65,7 +65,7 @@ async def greet(ctx: Login, argv: list[bytes]) -> bytes | None:
             rest = rest[3:]
         elif option == b"setname" and len(rest) >= 2:
             name, rest = rest[1], rest[2:]
-            if not good_name(name):
+            if not is_valid_client_name(name):
                 return resp.error(BAD_NAME)
         else:
             return resp.error(f"ERR Syntax error in HELLO option '{rest[0].decode('latin-1')}'")
@@ -77,13 +77,13 @@ async def greet(ctx: Login, argv: list[bytes]) -> bytes | None:
     return None
 
 
-def _facts(ctx: Context, version: int) -> dict[resp.Value, resp.Value]:
+def _hello_fields(ctx: HandlerContext, version: int) -> dict[resp.Value, resp.Value]:
     return {
         "server": "redis",
         "version": server_info.REDIS_VERSION,
         "proto": version,
         "id": client_id_of(ctx),
-        "mode": server_info.mode(ctx.shared_port),
+        "mode": server_info.redis_mode(ctx.shared_port),
         "role": "master" if ctx.role()[0] == "master" else "replica",
         "modules": [],
     }

@@ -8,95 +8,96 @@ from nodedb_node.errors import Kind
 from nodedb_node.native import clients as native
 from workers import resp
 from workers.engines.sql.wire import Disconnect
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.connection import client_id_of
-from workers.frontend.requests import EndClients, Filter, ListClients, Pause, Unblock
+from workers.frontend.requests import ClientFilter, KillClients, ListClients, Pause, Unblock
 
 TYPES = {b"normal": "normal", b"pubsub": "pubsub", b"master": "master", b"replica": "replica", b"slave": "replica"}
 SYNTAX = resp.error(Kind.SYNTAX.value)
 
 
-class Wrong(resp.ReplyError):
-    """The text is the reply."""
+class ArgumentError(resp.ReplyError):
+    """A command has invalid arguments. The message is the error reply."""
 
 
-def _type(word: bytes) -> str:
+def _parse_client_type(word: bytes) -> str:
     if word.lower() not in TYPES:
-        raise Wrong(f"ERR Unknown client type '{word.decode('latin-1')}'")
+        raise ArgumentError(f"ERR Unknown client type '{word.decode('latin-1')}'")
     return TYPES[word.lower()]
 
 
-def _listed(argv: list[bytes]) -> Filter:
+def _list_filter(argv: list[bytes]) -> ClientFilter:
     if len(argv) == 2:
-        return Filter()
+        return ClientFilter()
     if len(argv) == 4 and argv[2].lower() == b"type":
-        return Filter(kind=_type(argv[3]))
+        return ClientFilter(kind=_parse_client_type(argv[3]))
     if len(argv) > 3 and argv[2].lower() == b"id":
         numbers = [resp.integer(argument) for argument in argv[3:]]
         if None in numbers:
-            raise Wrong("ERR Invalid client ID")
-        return Filter(ids=[number for number in numbers if number is not None])
-    raise Wrong(Kind.SYNTAX.value)
+            raise ArgumentError("ERR Invalid client ID")
+        return ClientFilter(ids=[number for number in numbers if number is not None])
+    raise ArgumentError(Kind.SYNTAX.value)
 
 
-async def lines(ctx: Context, wanted: Filter) -> dict[int, str]:
-    """By their numbers, what CLIENT LIST shows of the clients: some at a time, others are served between them."""
+async def client_list_lines(ctx: HandlerContext, wanted: ClientFilter) -> dict[int, str]:
+    """Returns the lines of CLIENT LIST by client id. It fetches them in batches, so other clients are served
+    meanwhile."""
     found: dict[int, str] = {}
     for worker in range(ctx.workers):
         first = -1
         while first:
-            some, first = await ctx.ask_one(
+            some, first = await ctx.query_worker(
                 worker, ListClients(wanted, max(0, first)), tuple[list[tuple[int, str]], int]
             )
             found.update(some)
     return found
 
 
-async def client_list(ctx: Context, argv: list[bytes]) -> bytes:
-    found = await lines(ctx, _listed(argv))
+async def client_list(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    found = await client_list_lines(ctx, _list_filter(argv))
     return resp.verbatim("".join(f"{found[number]}\n" for number in sorted(found)), ctx.resp)
 
 
-def _ended(ctx: Context, options: list[bytes]) -> Filter:
-    """KILL's options: a word and its value each."""
+def _kill_filter(ctx: HandlerContext, options: list[bytes]) -> ClientFilter:
+    """Parses the name-value options of CLIENT KILL."""
     found: dict[str, object] = {"but": client_id_of(ctx)}
     if len(options) % 2:
-        raise Wrong(Kind.SYNTAX.value)
+        raise ArgumentError(Kind.SYNTAX.value)
     for word, value in zip(options[::2], options[1::2], strict=True):
         match word.lower():
             case b"id":
                 number = resp.integer(value)
                 if number is None or number < 1:
-                    raise Wrong("ERR client-id should be greater than 0")
+                    raise ArgumentError("ERR client-id should be greater than 0")
                 found["ids"] = [number]
             case b"type":
-                found["kind"] = _type(value)
+                found["kind"] = _parse_client_type(value)
             case b"addr":
                 found["address"] = value.decode("latin-1")
             case b"laddr":
                 found["local_address"] = value.decode("latin-1")
             case b"user":
-                if ctx.access.find(value) is None:
-                    raise Wrong(f"ERR No such user '{value.decode('latin-1')}'")
+                if ctx.access.find_user(value) is None:
+                    raise ArgumentError(f"ERR No such user '{value.decode('latin-1')}'")
                 found["user"] = value
             case b"maxage":
                 age_s = resp.integer(value)
                 if age_s is None or age_s < 1:
                     wrong = "not an integer or out of range" if age_s is None else ""
-                    raise Wrong(f"ERR maxage is {wrong}" if wrong else "ERR maxage should be greater than 0")
+                    raise ArgumentError(f"ERR maxage is {wrong}" if wrong else "ERR maxage should be greater than 0")
                 found["age_s"] = age_s
             case b"skipme" if value.lower() in (b"yes", b"no"):
                 found["but"] = client_id_of(ctx) if value.lower() == b"yes" else 0
             case _:
-                raise Wrong(Kind.SYNTAX.value)
-    return Filter(**found)  # type: ignore[arg-type]
+                raise ArgumentError(Kind.SYNTAX.value)
+    return ClientFilter(**found)  # type: ignore[arg-type]
 
 
-async def client_kill(ctx: Context, argv: list[bytes]) -> bytes:
+async def client_kill(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     own, by_address = client_id_of(ctx), len(argv) == 3
-    wanted = Filter(address=argv[2].decode("latin-1")) if by_address else _ended(ctx, argv[2:])
-    found = await ctx.ask_all(EndClients(wanted, own), tuple[int, bool])
+    wanted = ClientFilter(address=argv[2].decode("latin-1")) if by_address else _kill_filter(ctx, argv[2:])
+    found = await ctx.query_all_workers(KillClients(wanted, own), tuple[int, bool])
     ended = sum(count for count, _ in found)
     if wanted.user is not None and wanted.ids is None and wanted.kind in ("", "normal"):
         ended += await ctx.sql.kill_clients(Disconnect(wanted.user, wanted.address, wanted.local_address, wanted.age_s))
@@ -106,7 +107,7 @@ async def client_kill(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.encode(ended, ctx.resp)
 
 
-async def client_pause(ctx: Context, argv: list[bytes]) -> bytes:
+async def client_pause(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     timeout_ms = resp.integer(argv[2])
     if len(argv) > 4 or (len(argv) == 4 and argv[3].lower() not in (b"write", b"all")):
         return resp.error("ERR CLIENT PAUSE mode must be WRITE or ALL") if len(argv) == 4 else SYNTAX
@@ -116,16 +117,16 @@ async def client_pause(ctx: Context, argv: list[bytes]) -> bytes:
         return resp.error("ERR timeout is negative")
     what = native.PAUSE_WRITES if len(argv) == 4 and argv[3].lower() == b"write" else native.PAUSE_ALL
     until_us = min(now_us() + timeout_ms * 1000, (1 << 63) - 1)
-    await ctx.ask_all(Pause(what, until_us), None)
+    await ctx.query_all_workers(Pause(what, until_us), None)
     return resp.OK
 
 
-async def client_unpause(ctx: Context, argv: list[bytes]) -> bytes:
-    await ctx.ask_all(Pause(native.PAUSE_NONE, 0), None)
+async def client_unpause(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    await ctx.query_all_workers(Pause(native.PAUSE_NONE, 0), None)
     return resp.OK
 
 
-async def client_unblock(ctx: Context, argv: list[bytes]) -> bytes:
+async def client_unblock(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     number = resp.integer(argv[2])
     if len(argv) > 4:
         return SYNTAX
@@ -133,20 +134,20 @@ async def client_unblock(ctx: Context, argv: list[bytes]) -> bytes:
         return resp.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     if number is None:
         return resp.error("ERR value is not an integer or out of range")
-    waited = await ctx.ask_all(Unblock(number, len(argv) == 4 and argv[3].lower() == b"error"), bool)
+    waited = await ctx.query_all_workers(Unblock(number, len(argv) == 4 and argv[3].lower() == b"error"), bool)
     return resp.encode(int(any(waited)), ctx.resp)
 
 
-async def client_reply(ctx: Context, argv: list[bytes]) -> bytes:
+async def client_reply(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     match argv[2].lower():
         case b"on":
-            ctx.set_quiet(0)
+            ctx.set_reply_mode(0)
             return resp.OK
         case b"off":
-            ctx.set_quiet(native.QUIET_OFF)
+            ctx.set_reply_mode(native.QUIET_OFF)
             return b""
         case b"skip":
-            ctx.set_quiet(native.QUIET_NEXT)
+            ctx.set_reply_mode(native.QUIET_NEXT)
             return b""
         case _:
             return SYNTAX

@@ -5,29 +5,29 @@ from collections.abc import Callable
 from nodedb_node.config import STALE_MS_MAX
 from nodedb_node.errors import Kind
 from workers import resp
-from workers.frontend.context import Context, Login
+from workers.frontend.context import HandlerContext, Login
 
-Handler = Callable[[Context, list[bytes]], bytes]
+Handler = Callable[[HandlerContext, list[bytes]], bytes]
 
 BAD_NAME = "ERR Client names cannot contain spaces, newlines or special characters."
 
 
-def reset(ctx: Context, argv: list[bytes]) -> bytes:
+def reset(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     ctx.set_resp(2)
     ctx.set_readonly(False)
     ctx.select(0)
-    ctx.forget_user()
+    ctx.reset_authentication()
     ctx.session.told, ctx.session.prefixes = 0, []
-    ctx.session.name = b""  # the library's name and version stay true
+    ctx.session.name = b""  # the client library's name and version are kept
     return b"+RESET\r\n"
 
 
-def quit_(ctx: Context, argv: list[bytes]) -> bytes:
+def quit_(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     ctx.closing = True
     return resp.OK
 
 
-def select(ctx: Context, argv: list[bytes]) -> bytes:
+def select(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     index = resp.integer(argv[1])
     if index is None:
         return resp.error("ERR value is not an integer or out of range")
@@ -39,8 +39,8 @@ def select(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.OK
 
 
-def readonly(ctx: Context, argv: list[bytes]) -> bytes:
-    """READONLY [milliseconds]: the connected node answers the connection's reads, if its values are no older."""
+def readonly(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """READONLY [milliseconds]: lets the connected node serve reads locally, within this maximum staleness."""
     stale_ms = resp.integer(argv[1]) if len(argv) > 1 else ctx.stale_ms
     if len(argv) > 2:
         return resp.error(Kind.SYNTAX.value)
@@ -50,21 +50,21 @@ def readonly(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.OK
 
 
-def readwrite(ctx: Context, argv: list[bytes]) -> bytes:
+def readwrite(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     ctx.set_readonly(False)
     return resp.OK
 
 
-def client_id(ctx: Context, argv: list[bytes]) -> bytes:
+def client_id(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.encode(client_id_of(ctx), 2)
 
 
-def client_getname(ctx: Context, argv: list[bytes]) -> bytes:
+def client_getname(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.encode(ctx.session.name or None, ctx.resp)
 
 
 def client_setname(ctx: Login, argv: list[bytes]) -> bytes:
-    if not good_name(argv[2]):
+    if not is_valid_client_name(argv[2]):
         return resp.error(BAD_NAME)
     ctx.session.name = argv[2]
     return resp.OK
@@ -74,7 +74,7 @@ def client_setinfo(ctx: Login, argv: list[bytes]) -> bytes:
     field, value = argv[2].lower(), argv[3]
     if field not in (b"lib-name", b"lib-ver"):
         return resp.error(f"ERR Unrecognized option '{argv[2].decode('latin-1')}'")
-    if not good_name(value):
+    if not is_valid_client_name(value):
         word = field.decode()
         return resp.error(f"ERR {word} cannot contain spaces, newlines or special characters.")
     if field == b"lib-name":
@@ -84,20 +84,21 @@ def client_setinfo(ctx: Login, argv: list[bytes]) -> bytes:
     return resp.OK
 
 
-def client_on_off(ctx: Context, argv: list[bytes]) -> bytes:
-    """NO-EVICT and NO-TOUCH: no client is exempt from the limit on buffers, and idle times are coarse."""
+def client_on_off(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Accepts CLIENT NO-EVICT and NO-TOUCH without effect: buffer limits apply to all clients, and idle times are
+    coarse."""
     return resp.OK if argv[2].lower() in (b"on", b"off") else resp.error(Kind.SYNTAX.value)
 
 
-def client_info(ctx: Context, argv: list[bytes]) -> bytes:
+def client_info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.verbatim(ctx.client_line() + "\n", ctx.resp)
 
 
-def good_name(name: bytes) -> bool:
+def is_valid_client_name(name: bytes) -> bool:
     return all(33 <= byte <= 126 for byte in name)
 
 
-def client_id_of(ctx: Context) -> int:
+def client_id_of(ctx: HandlerContext) -> int:
     return (ctx.worker << 40) | (ctx.session.gen & 0xFFFFFFFF)
 
 

@@ -15,16 +15,16 @@ from nodedb_node.native.access import OK
 from workers import resp
 from workers.engines.graph import registry, wire
 from workers.engines.graph.model import AFTER_UPGRADE
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.keyspace import each_group
+from workers.frontend.handlers.keyspace import call_each_group
 from workers.sidecar.wire import HIDDEN
 
 NAME_BYTES_MAX = 1024
-OWN_PREFIX = HIDDEN[:-1]  # No client may name a key that begins so.
-SEARCHED_BYTES_MAX = 1 << 16  # A longer query is taken for a write without a look.
+OWN_PREFIX = HIDDEN[:-1]  # No client may use a key with this prefix.
+SEARCHED_BYTES_MAX = 1 << 16  # A longer query is routed as a write, without a search for keywords.
 PROPERTIES_MAX = 255
-# Every query that writes has one of these words. One that has them in a string or a name merely runs elsewhere.
+# Every query that writes has one of these words. A false match only routes a read to the graph's writer.
 WRITES = re.compile(rb"(?<![a-z_])(?:create(?:\w*index)?|merge|set|delete|remove|drop)(?![a-z_])")
 SYNTAX = Kind.SYNTAX.value
 SECTIONS = {
@@ -33,7 +33,7 @@ SECTIONS = {
 }
 
 
-def _check(ctx: Context, name: bytes = b"") -> bytes:
+def _check_graph_usable(ctx: HandlerContext, name: bytes = b"") -> bytes:
     """Returns the graph's name. Raises ReplyError if graphs cannot be used here, or not under this name."""
     if ctx.db:
         raise resp.ReplyError("ERR graphs are available only in database 0")
@@ -44,22 +44,22 @@ def _check(ctx: Context, name: bytes = b"") -> bytes:
     return name
 
 
-def _count(word: bytes, what: str) -> int:
+def _parse_count(word: bytes, what: str) -> int:
     number = resp.integer(word)
     if number is None or not 0 <= number < 1 << 40:
         raise resp.ReplyError(f"ERR {what} must be a non-negative integer")
     return number
 
 
-async def query(mode: wire.Mode, ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_query_command(mode: wire.Mode, ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.QUERY, GRAPH.RO_QUERY, GRAPH.EXPLAIN and GRAPH.PROFILE: graph query [--compact] [TIMEOUT ms]."""
-    name, text, options = _check(ctx, argv[1]), argv[2], iter(argv[3:])
+    name, text, options = _check_graph_usable(ctx, argv[1]), argv[2], iter(argv[3:])
     compact, timeout_ms = False, 0
     for option in options:
         if option.lower() == b"--compact":
             compact = True
         elif option.lower() == b"timeout":
-            timeout_ms = _count(next(options, b""), "the query's timeout")
+            timeout_ms = _parse_count(next(options, b""), "the query's timeout")
         else:
             return resp.error(SYNTAX)
     allows_writes = mode in (wire.Mode.QUERY, wire.Mode.PROFILE)
@@ -67,48 +67,50 @@ async def query(mode: wire.Mode, ctx: Context, argv: list[bytes]) -> bytes:
     return await ctx.graphs.run(wire.RunQuery(name, text, mode, compact, ctx.resp, timeout_ms), may_write)
 
 
-async def delete(ctx: Context, argv: list[bytes]) -> bytes:
-    return await ctx.graphs.run(wire.Delete(_check(ctx, argv[1])), may_write=True)
+async def graph_delete_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    return await ctx.graphs.run(wire.Delete(_check_graph_usable(ctx, argv[1])), may_write=True)
 
 
-async def copy(ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_copy_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.COPY graph destination"""
-    request = wire.Copy(_check(ctx, argv[1]), _check(ctx, argv[2]))
-    if ctx.graphs.level < levels.GRAPH_RENAME:
+    request = wire.Copy(_check_graph_usable(ctx, argv[1]), _check_graph_usable(ctx, argv[2]))
+    if ctx.graphs.cluster_apply_level < levels.GRAPH_RENAME:
         return resp.error(f"ERR GRAPH.COPY works only {AFTER_UPGRADE}")
     return await ctx.graphs.run(request, may_write=True)
 
 
-async def memory(ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_memory_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.MEMORY USAGE graph [SAMPLES count]. It reads the whole graph, so the count makes no difference."""
-    name, options = _check(ctx, argv[2]), argv[3:]
+    name, options = _check_graph_usable(ctx, argv[2]), argv[3:]
     if argv[1].lower() != b"usage" or (options and (len(options) != 2 or options[0].lower() != b"samples")):
         return resp.error(SYNTAX)
     if options:
-        _count(options[1], "the number of samples")
+        _parse_count(options[1], "the number of samples")
     return await ctx.graphs.run(wire.MeasureMemory(name), may_write=False)
 
 
-def _may_read(ctx: Context, name: bytes) -> bool:
-    user, commands = ctx.access.find(ctx.user), (b"graph.ro_query", b"graph.query")
-    return user is not None and any(ctx.access.judge(user, [command, name, b""])[0] == OK for command in commands)
+def _may_read_graph(ctx: HandlerContext, name: bytes) -> bool:
+    user, commands = ctx.access.find_user(ctx.user), (b"graph.ro_query", b"graph.query")
+    return user is not None and any(
+        ctx.access.check_command_permission(user, [command, name, b""])[0] == OK for command in commands
+    )
 
 
-async def names(ctx: Context, argv: list[bytes]) -> bytes:
+async def list_graphs(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.LIST: the graphs that the user may read."""
-    _check(ctx)
-    counts: list[Any] = await each_group(ctx, ctx.graphs.groups, registry.COUNT_ROWS)
-    found = await ctx.graphs.names(vshard for pairs in counts for vshard in pairs[::2])
-    return resp.encode([name for name in found if _may_read(ctx, name)], ctx.resp)
+    _check_graph_usable(ctx)
+    counts: list[Any] = await call_each_group(ctx, ctx.graphs.vshards_by_group, registry.COUNT_ROWS)
+    found = await ctx.graphs.graph_names(vshard for pairs in counts for vshard in pairs[::2])
+    return resp.encode([name for name in found if _may_read_graph(ctx, name)], ctx.resp)
 
 
-async def info(ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_info_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.INFO [RunningQueries] [WaitingQueries]: the queries of this node, on graphs that the user may read."""
-    _check(ctx)
+    _check_graph_usable(ctx)
     wanted = [word.lower() for word in argv[1:]] or list(SECTIONS)
     if not SECTIONS.keys() >= set(wanted):
         return resp.error("ERR GRAPH.INFO has the sections RunningQueries and WaitingQueries")
-    queries = [one for one in await ctx.graphs.queries() if _may_read(ctx, one.name)]
+    queries = [one for one in await ctx.graphs.list_queries() if _may_read_graph(ctx, one.name)]
     reply: list[Any] = []
     for running, title, duration in (section for word, section in SECTIONS.items() if word in wanted):
         rows = [
@@ -129,9 +131,9 @@ async def info(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.encode(reply, ctx.resp)
 
 
-async def constraint(ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_constraint_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.CONSTRAINT CREATE|DROP graph UNIQUE|MANDATORY NODE|RELATIONSHIP label PROPERTIES count key…"""
-    name = _check(ctx, argv[2])
+    name = _check_graph_usable(ctx, argv[2])
     verb, kind, entity, word = (argv[at].decode("latin-1").upper() for at in (1, 3, 4, 6))
     if verb not in ("CREATE", "DROP") or kind not in ("UNIQUE", "MANDATORY"):
         return resp.error(SYNTAX)
@@ -149,20 +151,20 @@ async def constraint(ctx: Context, argv: list[bytes]) -> bytes:
     return await ctx.graphs.run(request, may_write=True)
 
 
-async def load(ctx: Context, argv: list[bytes]) -> bytes:
+async def bulk_load(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.BULK graph [BEGIN] nodes edges node-tables edge-tables table…"""
-    name, begins = _check(ctx, argv[1]), argv[2].upper() == b"BEGIN"
+    name, begins = _check_graph_usable(ctx, argv[1]), argv[2].upper() == b"BEGIN"
     counts, tables = argv[2 + begins : 6 + begins], argv[6 + begins :]
     if len(counts) < 4:
         return resp.error(SYNTAX)
-    nodes, edges, node_tables, edge_tables = (_count(word, "each count of GRAPH.BULK") for word in counts)
+    nodes, edges, node_tables, edge_tables = (_parse_count(word, "each count of GRAPH.BULK") for word in counts)
     if node_tables + edge_tables != len(tables):
         return resp.error(f"ERR GRAPH.BULK announces {node_tables + edge_tables} tables, but has {len(tables)}")
     request = wire.Load(name, begins, nodes, edges, tables[:node_tables], tables[node_tables:])
     return await ctx.graphs.run(request, may_write=True)
 
 
-async def config(ctx: Context, argv: list[bytes]) -> bytes:
+async def graph_config_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """GRAPH.CONFIG GET name, or * for all."""
     if argv[1].lower() == b"set":
         return resp.error("ERR GRAPH.CONFIG SET is not supported: change the [graph] settings and restart the node")
@@ -178,16 +180,16 @@ async def config(ctx: Context, argv: list[bytes]) -> bytes:
 
 
 HANDLERS: dict[str, AsyncHandler] = {
-    "graph.query": partial(query, wire.Mode.QUERY),
-    "graph.ro_query": partial(query, wire.Mode.READ_ONLY),
-    "graph.explain": partial(query, wire.Mode.EXPLAIN),
-    "graph.profile": partial(query, wire.Mode.PROFILE),
-    "graph.delete": delete,
-    "graph.copy": copy,
-    "graph.memory": memory,
-    "graph.info": info,
-    "graph.list": names,
-    "graph.constraint": constraint,
-    "graph.bulk": load,
-    "graph.config": config,
+    "graph.query": partial(graph_query_command, wire.Mode.QUERY),
+    "graph.ro_query": partial(graph_query_command, wire.Mode.READ_ONLY),
+    "graph.explain": partial(graph_query_command, wire.Mode.EXPLAIN),
+    "graph.profile": partial(graph_query_command, wire.Mode.PROFILE),
+    "graph.delete": graph_delete_command,
+    "graph.copy": graph_copy_command,
+    "graph.memory": graph_memory_command,
+    "graph.info": graph_info_command,
+    "graph.list": list_graphs,
+    "graph.constraint": graph_constraint_command,
+    "graph.bulk": bulk_load,
+    "graph.config": graph_config_command,
 }

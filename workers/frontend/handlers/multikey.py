@@ -10,13 +10,16 @@ from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.partition import worker_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 
 TOO_LARGE = "ERR these values exceed output_bytes_max: ask for fewer at a time"
 
 
-async def _parts(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[tuple[list[int], bytes]]:
-    """The places of each vShard's keys in argv, with the raw reply; `shared`: arguments behind all keys."""
+async def _call_per_vshard(
+    ctx: HandlerContext, argv: list[bytes], shared: list[bytes]
+) -> list[tuple[list[int], bytes]]:
+    """Runs the command once per vShard. Returns the positions of each vShard's keys in argv, with its raw reply.
+    shared: the arguments that follow the keys."""
     places: dict[int, list[int]] = {}
     for at, key in enumerate(argv[1:], 1):
         places.setdefault(vshard_of_slot(slot_of_key(key)), []).append(at)
@@ -31,23 +34,23 @@ async def _parts(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[t
     return await asyncio.gather(*(ask(vshard, at) for vshard, at in places.items()))
 
 
-async def counted(ctx: Context, argv: list[bytes]) -> bytes:
-    """The sum of what the parts answer."""
-    return resp.encode(sum(int(reply[1:-2]) for _, reply in await _parts(ctx, argv, [])), ctx.resp)
+async def sum_per_vshard(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Runs the command once per vShard, and sums the integer replies."""
+    return resp.encode(sum(int(reply[1:-2]) for _, reply in await _call_per_vshard(ctx, argv, [])), ctx.resp)
 
 
-async def mget(ctx: Context, argv: list[bytes]) -> bytes:
-    return resp.encode(await values(ctx, argv, []), ctx.resp)
+async def mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    return resp.encode(await fetch_values(ctx, argv, []), ctx.resp)
 
 
-async def json_mget(ctx: Context, argv: list[bytes]) -> bytes:
-    """The last argument is the path for all keys."""
-    return resp.encode(await values(ctx, argv[:-1], argv[-1:]), ctx.resp)
+async def json_mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """JSON.MGET key … path: returns the value at the path in each document."""
+    return resp.encode(await fetch_values(ctx, argv[:-1], argv[-1:]), ctx.resp)
 
 
-async def values(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[resp.Value]:
-    """The value of each key, or nothing; raises ReplyError."""
-    found = await _parts(ctx, argv, shared)
+async def fetch_values(ctx: HandlerContext, argv: list[bytes], shared: list[bytes]) -> list[resp.Value]:
+    """Returns each key's value, or None for a missing key. Raises ReplyError."""
+    found = await _call_per_vshard(ctx, argv, shared)
     if sum(len(reply) for _, reply in found) > ctx.output_bytes_max:
         raise resp.ReplyError(TOO_LARGE)
     answers: list[resp.Value] = [None] * (len(argv) - 1)
@@ -60,4 +63,4 @@ async def values(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[r
     return answers
 
 
-HANDLERS = {"mget": mget, "json.mget": json_mget} | dict.fromkeys(("exists", "touch", "del", "unlink"), counted)
+HANDLERS = {"mget": mget, "json.mget": json_mget} | dict.fromkeys(("exists", "touch", "del", "unlink"), sum_per_vshard)

@@ -12,74 +12,77 @@ from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple, TypeVar
 
 from nodedb_node.membership import levels
-from nodedb_node.native.series import reduced
+from nodedb_node.native.series import reduce_samples
 from workers import resp
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 from workers.frontend.handlers import latest
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.keyspace import ask_leaders
-from workers.frontend.handlers.sort import named
+from workers.frontend.handlers.keyspace import call_leaders
+from workers.frontend.handlers.sort import stored_key_name
 
 TOO_LARGE = "ERR these samples exceed output_bytes_max: ask for fewer at a time"
 DENIED = "NOPERM current user doesn't have read permission to one or more keys that match the specified filter"
 COUNT_MAX = (1 << 64) - 1
-ASKED_FIRST = 4  # groups
-SMALL_BYTES = 4096  # of replies, which take no time worth a pause
+ASKED_FIRST = 4  # groups queried in the first round
+SMALL_BYTES = 4096  # replies up to this size are processed without yielding to the event loop
 BATCH = 1000  # series that Python handles between two turns
-THREAD_BYTES = 1 << 20  # more samples of one group are reduced in a thread
+THREAD_BYTES = 1 << 20  # a group with more sample bytes than this is reduced in a thread
 
 T = TypeVar("T")
 
 
-class Found(NamedTuple):
-    """One series: its key, the label's value by which it is grouped, and what stands behind the key in the reply."""
+class MatchedSeries(NamedTuple):
+    """One series: its key, the value of its GROUPBY label, and the encoded reply elements that follow the key."""
 
     key: bytes
     group: bytes
     told: bytes
 
 
-async def _find_latest(ctx: Context, argv: list[bytes], options_at: int) -> list[Found]:
-    """As _find. If LATEST needs series of other vShards, their open buckets are fetched first."""
+async def _find_series_with_latest(ctx: HandlerContext, argv: list[bytes], options_at: int) -> list[MatchedSeries]:
+    """Returns the matching series, after fetching any open buckets that LATEST needs from other vShards."""
     try:
-        return await _find(ctx, argv)
+        return await _find_series(ctx, argv)
     except resp.ReplyError as error:
         if not str(error).startswith(latest.FAR):
             raise
     words = [word.lower() for word in argv]
     first = words.index(b"filter", options_at) + 1
     end = words.index(b"groupby", first) if b"groupby" in words[first:] else len(words)
-    keys = [named(ctx.db, one.key) for one in await _find(ctx, [b"ts.queryindex", *argv[first:end]])]
-    return await _find(ctx, [*argv[:options_at], *await latest.open_buckets(ctx, keys), *argv[options_at:]])
+    keys = [stored_key_name(ctx.db, one.key) for one in await _find_series(ctx, [b"ts.queryindex", *argv[first:end]])]
+    return await _find_series(
+        ctx, [*argv[:options_at], *await latest.fetch_open_buckets(ctx, keys), *argv[options_at:]]
+    )
 
 
-async def _find(ctx: Context, argv: list[bytes], denied: bool = True) -> list[Found]:
-    """The series of all groups, by key; raises ReplyError, also for one that the user may not read if that is
-    `denied`."""
-    known, command = ctx.access.find(ctx.user), argv[0].decode()
-    parts, size = list[list[Found]](), 0
-    async for strings in _slices(ctx, argv):
+async def _find_series(ctx: HandlerContext, argv: list[bytes], denied: bool = True) -> list[MatchedSeries]:
+    """Returns the matching series of all groups, sorted by key. Raises ReplyError, with `denied` also for a series that
+    the user may not read."""
+    known, command = ctx.access.find_user(ctx.user), argv[0].decode()
+    parts, size = list[list[MatchedSeries]](), 0
+    async for strings in _query_leaders(ctx, argv):
         size += sum(map(len, strings))
         if size > ctx.output_bytes_max:
             raise resp.ReplyError(TOO_LARGE)
-        found = map(Found, strings[::3], strings[1::3], strings[2::3])
-        parts.append(sorted(one for one in found if known is not None and known.user.reads(one.key, command)))
+        found = map(MatchedSeries, strings[::3], strings[1::3], strings[2::3])
+        parts.append(sorted(one for one in found if known is not None and known.user.may_read(one.key, command)))
         if denied and 3 * len(parts[-1]) < len(strings):
             raise resp.ReplyError(DENIED)
-    merged = list[Found]()
-    async for some in _paced(heapq.merge(*parts)):
+    merged = list[MatchedSeries]()
+    async for some in _yielding_batches(heapq.merge(*parts)):
         merged += some
     return merged
 
 
-async def _slices(ctx: Context, argv: list[bytes]) -> AsyncIterator[list[bytes]]:
-    """The strings that the leaders answer with, in bounded parts between which other clients are served."""
+async def _query_leaders(ctx: HandlerContext, argv: list[bytes]) -> AsyncIterator[list[bytes]]:
+    """Queries all groups' leaders, and yields their replies in bounded parts, between which other clients are
+    served."""
     head = [b"nd.series", b"%d" % ctx.db, b"%d" % ctx.resp]
-    in_slices = ctx.search.sidecar.level >= levels.SERIES_SLICES
-    left, at_once = list(ctx.covered()), ASKED_FIRST
-    while left:  # all at once could answer with many times what a client may be owed
+    in_slices = ctx.search.sidecar.cluster_apply_level >= levels.SERIES_SLICES
+    left, at_once = list(ctx.covered_groups()), ASKED_FIRST
+    while left:  # querying all groups at once could far exceed the client's output limit
         asked, left = left[:at_once], left[at_once:]
-        replies = await ask_leaders(
+        replies = await call_leaders(
             ctx, asked, lambda at: [*head, *([b"FROM", b"%d" % at] if in_slices else []), *argv]
         )
         at_once = ASKED_FIRST if sum(len(reply) for _, reply in replies) > SMALL_BYTES else at_once * 4
@@ -93,8 +96,8 @@ async def _slices(ctx: Context, argv: list[bytes]) -> AsyncIterator[list[bytes]]
                 await asyncio.sleep(0)
 
 
-async def _paced(items: Iterable[T]) -> AsyncIterator[list[T]]:
-    """The items in batches, between which other clients are served."""
+async def _yielding_batches(items: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Yields the items in batches, and lets other clients run between them."""
     rest = iter(items)
     while some := list(itertools.islice(rest, BATCH)):
         yield some
@@ -102,64 +105,68 @@ async def _paced(items: Iterable[T]) -> AsyncIterator[list[T]]:
             await asyncio.sleep(0)
 
 
-async def _joined(ctx: Context, series: Iterable[tuple[bytes, bytes]], told: int) -> bytes:
-    """The reply with the name of each series and what is told of it, which are `told` replies: a map, or in RESP2 an
-    array of arrays."""
+async def _series_reply(ctx: HandlerContext, series: Iterable[tuple[bytes, bytes]], told: int) -> bytes:
+    """Builds the reply from each series' name and its `told` encoded elements: a map, or in RESP2 an array of
+    arrays."""
     parts, count = list[bytes](), 0
-    size = resp.array_head(told + (ctx.resp == 2))
-    async for some in _paced(series):
+    size = resp.encode_array_header(told + (ctx.resp == 2))
+    async for some in _yielding_batches(series):
         count += len(some)
         for name, replies in some:
             parts += [resp.bulk(name) + size if ctx.resp == 3 else size + resp.bulk(name), replies]
-    return b"".join([resp.map_head(count, 3) if ctx.resp == 3 else resp.array_head(count), *parts])
+    return b"".join([resp.encode_map_header(count, 3) if ctx.resp == 3 else resp.encode_array_header(count), *parts])
 
 
-async def querylabels(ctx: Context, argv: list[bytes]) -> bytes:
-    """The labels that series have, or the values of one. A series that the user may not read is left out."""
+async def querylabels(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """TS.QUERYLABELS: returns the label names, or one label's values, of the series that the user may read."""
     found = set[bytes]()
-    async for some in _paced(await _find(ctx, argv, denied=False)):
+    async for some in _yielding_batches(await _find_series(ctx, argv, denied=False)):
         parts = [part for part in map(resp.decode, {one.told for one in some}) if isinstance(part, list)]
         found.update(name for part in parts for name in part if isinstance(name, bytes))
     names = sorted(found)
-    return resp.set_head(len(names), ctx.resp) + b"".join(resp.encode(name, ctx.resp) for name in names)
+    return resp.encode_set_header(len(names), ctx.resp) + b"".join(resp.encode(name, ctx.resp) for name in names)
 
 
-async def queryindex(ctx: Context, argv: list[bytes]) -> bytes:
-    found = await _find(ctx, argv)
-    keys = [b"".join(resp.bulk(one.key) for one in some) async for some in _paced(found)]
-    return b"".join([resp.array_head(len(found)), *keys])
+async def queryindex(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    found = await _find_series(ctx, argv)
+    keys = [b"".join(resp.bulk(one.key) for one in some) async for some in _yielding_batches(found)]
+    return b"".join([resp.encode_array_header(len(found)), *keys])
 
 
-async def mget(ctx: Context, argv: list[bytes]) -> bytes:
-    """Labels and the newest sample."""
-    return await _joined(ctx, ((one.key, one.told) for one in await _find_latest(ctx, argv, 1)), 2)
+async def mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """TS.MGET: returns each series' labels and newest sample."""
+    return await _series_reply(ctx, ((one.key, one.told) for one in await _find_series_with_latest(ctx, argv, 1)), 2)
 
 
-async def mrange(ctx: Context, argv: list[bytes]) -> bytes:
-    """Labels, in RESP3 the aggregators, and the samples."""
-    found = await _find_latest(ctx, argv, 3)
+async def mrange(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """TS.MRANGE and TS.MREVRANGE: returns each series' labels, its aggregators (in RESP3) and its samples."""
+    found = await _find_series_with_latest(ctx, argv, 3)
     words = [word.lower() for word in argv]
     if b"groupby" in words[words.index(b"filter") :]:
-        return await _grouped(ctx, argv, words, found)
-    return await _joined(ctx, ((one.key, one.told) for one in found), 2 + (ctx.resp == 3))
+        return await _grouped_reply(ctx, argv, words, found)
+    return await _series_reply(ctx, ((one.key, one.told) for one in found), 2 + (ctx.resp == 3))
 
 
-async def _grouped(ctx: Context, argv: list[bytes], words: list[bytes], found: list[Found]) -> bytes:
-    """They end with GROUPBY label REDUCE reducer."""
+async def _grouped_reply(
+    ctx: HandlerContext, argv: list[bytes], words: list[bytes], found: list[MatchedSeries]
+) -> bytes:
+    """Builds the reply of a range query whose arguments end with GROUPBY label REDUCE reducer."""
     label, reducer, options = argv[-3], words[-1], words[: words.index(b"filter")]
     count = COUNT_MAX
     for at, word in enumerate(options):
-        if word == b"count" and options[at - 1] != b"aggregation":  # it is an aggregator's name, too
+        if word == b"count" and options[at - 1] != b"aggregation":  # `count` is also an aggregator's name
             count = int(options[at + 1])
-    groups: dict[bytes, list[Found]] = {}
-    async for some in _paced(found):
+    groups: dict[bytes, list[MatchedSeries]] = {}
+    async for some in _yielding_batches(found):
         for one in some:
             groups.setdefault(one.group, []).append(one)
     series, work = list[tuple[bytes, bytes]](), 0
     for value, of_group in sorted(groups.items()):
         samples = b"".join(one.told for one in of_group)
         asked = (samples, reducer.decode("latin-1"), words[0] == b"ts.mrevrange", count, ctx.resp)
-        rows = await asyncio.to_thread(reduced, *asked) if len(samples) > THREAD_BYTES else reduced(*asked)
+        rows = (
+            await asyncio.to_thread(reduce_samples, *asked) if len(samples) > THREAD_BYTES else reduce_samples(*asked)
+        )
         work += len(of_group) + len(samples) // 256
         if work >= BATCH:
             work = 0
@@ -167,11 +174,13 @@ async def _grouped(ctx: Context, argv: list[bytes], words: list[bytes], found: l
         if rows is None:
             return resp.error("ERR TSDB: Invalid reducer type")
         labels: dict[resp.Value, resp.Value] = {label: value} if b"withlabels" in options else {}
-        series.append((label + b"=" + value, _about(ctx, labels, reducer, [one.key for one in of_group]) + rows))
-    return await _joined(ctx, series, 4 if ctx.resp == 3 else 2)
+        series.append((label + b"=" + value, _group_header(ctx, labels, reducer, [one.key for one in of_group]) + rows))
+    return await _series_reply(ctx, series, 4 if ctx.resp == 3 else 2)
 
 
-def _about(ctx: Context, labels: dict[resp.Value, resp.Value], reducer: bytes, keys: list[bytes]) -> bytes:
+def _group_header(
+    ctx: HandlerContext, labels: dict[resp.Value, resp.Value], reducer: bytes, keys: list[bytes]
+) -> bytes:
     """The part of the reply between a group's name and its samples."""
     if ctx.resp == 3:
         maps: list[resp.Value] = [labels, {"reducers": [reducer]}, {"sources": [*keys]}]

@@ -12,16 +12,16 @@ from dataclasses import dataclass, field
 
 from nodedb_node.errors import Kind
 from nodedb_node.native.kernels import slot_of_key
-from nodedb_node.native.rdb import VERSION, checksum
+from nodedb_node.native.rdb import VERSION, dump_payload_crc64
 from nodedb_node.partition import worker_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
-from workers.frontend.context import Context
-from workers.frontend.function_libraries import length
+from workers.frontend.context import HandlerContext
+from workers.frontend.function_libraries import encode_rdb_length
 from workers.frontend.handlers.auth import AsyncHandler
-from workers.frontend.handlers.multikey import TOO_LARGE, values
+from workers.frontend.handlers.multikey import TOO_LARGE, fetch_values
 
-NUMBER = re.compile(  # what strtod reads
+NUMBER = re.compile(  # the syntax that strtod accepts
     rb"\s*[+-]?(?:(?P<decimal>\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?"
     rb"|0x(?P<hex>[\da-f]+\.?[\da-f]*|\.[\da-f]+)(?:p[+-]?\d+)?|inf|infinity)",
     re.IGNORECASE,
@@ -30,11 +30,11 @@ NOT_A_NUMBER = "ERR One or more scores can't be converted into double"
 OWN, DATABASES, ODD_BYTES = b"\0once\0", 16, 15  # see csrc/base/database.h
 READS = {b"list": (b"lrange", b"0", b"-1"), b"set": (b"smembers",), b"zset": (b"zrange", b"0", b"-1")}
 LIST = b"\x01"
-FIELDS_AT_ONCE = 128  # each may be large, and others have their turn between them
+FIELDS_AT_ONCE = 128  # fields fetched per batch; each may be large, and other clients run between batches
 
 
 @dataclass(slots=True)
-class Order:
+class SortOptions:
     """The options of a SORT."""
 
     by: bytes | None = None
@@ -46,9 +46,9 @@ class Order:
     to: bytes | None = None
 
 
-def read(argv: list[bytes]) -> Order:
-    """The words behind the key; raises ReplyError."""
-    order, words, at = Order(), argv[2:], 0
+def parse_options(argv: list[bytes]) -> SortOptions:
+    """Parses SORT's options, which follow the key. Raises ReplyError."""
+    order, words, at = SortOptions(), argv[2:], 0
     while at < len(words):
         word, behind = words[at].lower(), words[at + 1 :]
         at += 1
@@ -72,15 +72,16 @@ def read(argv: list[bytes]) -> Order:
     return order
 
 
-def named(db: int, name: bytes) -> bytes:
-    """The key as it lies in the store."""
+def stored_key_name(db: int, name: bytes) -> bytes:
+    """Returns the key's stored name, which includes its database."""
     if db == 0:
         return name
     return OWN + (bytes([DATABASES + db, 0]) if len(name) == ODD_BYTES else bytes([db])) + name
 
 
-def weight(value: bytes | None) -> float:
-    """Reads up to a zero byte, as Redis does. Nothing is 0, and a number that no normal double holds is an error."""
+def parse_weight(value: bytes | None) -> float:
+    """Parses a sort weight up to the first zero byte, as Redis does. A missing value is 0, and a number outside the
+    range of normal doubles is an error."""
     text = (value or b"").partition(b"\0")[0] or b"0"
     if (found := NUMBER.fullmatch(text)) is None:
         raise resp.ReplyError(NOT_A_NUMBER)
@@ -94,19 +95,19 @@ def weight(value: bytes | None) -> float:
     return number
 
 
-def arranged(elements: list[bytes], weights: Sequence[bytes | None] | None, order: Order) -> list[bytes]:
-    """The elements in their order; equal ones keep theirs."""
+def sort_elements(elements: list[bytes], weights: Sequence[bytes | None] | None, order: SortOptions) -> list[bytes]:
+    """Sorts the elements stably by their weights."""
     by = elements if weights is None else weights
     if not order.alpha:
-        keys: list[object] = [(weight(value), element) for value, element in zip(by, elements, strict=True)]
+        keys: list[object] = [(parse_weight(value), element) for value, element in zip(by, elements, strict=True)]
     else:
         keys = [(value is not None, value or b"") for value in by]
     places = sorted(range(len(elements)), key=keys.__getitem__, reverse=order.back)  # type: ignore[arg-type]
     return [elements[place] for place in places]
 
 
-async def ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
-    """The answer of the worker that has the command's first key."""
+async def call_key_owner(ctx: HandlerContext, argv: list[bytes]) -> resp.Reply:
+    """Runs a command in the worker that has its first key, and returns the decoded reply."""
     vshard = vshard_of_slot(slot_of_key(argv[1]))
     reply = resp.decode(await ctx.call(worker_of_vshard(vshard, ctx.groups, ctx.workers), vshard, argv))
     if isinstance(reply, resp.Error):
@@ -114,9 +115,9 @@ async def ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
     return reply
 
 
-async def _field(ctx: Context, key: bytes, name: bytes) -> bytes | None:
+async def _fetch_hash_field(ctx: HandlerContext, key: bytes, name: bytes) -> bytes | None:
     try:
-        found = await ask(ctx, [b"hget", key, name])
+        found = await call_key_owner(ctx, [b"hget", key, name])
     except resp.ReplyError as error:
         if str(error).startswith("WRONGTYPE"):
             return None
@@ -124,18 +125,18 @@ async def _field(ctx: Context, key: bytes, name: bytes) -> bytes | None:
     return found if isinstance(found, bytes) else None
 
 
-async def _fields(ctx: Context, keys: list[bytes], name: bytes) -> list[bytes | None]:
+async def _fetch_hash_fields(ctx: HandlerContext, keys: list[bytes], name: bytes) -> list[bytes | None]:
     found, size = list[bytes | None](), 0
     for at in range(0, len(keys), FIELDS_AT_ONCE):
-        found += await asyncio.gather(*(_field(ctx, key, name) for key in keys[at : at + FIELDS_AT_ONCE]))
+        found += await asyncio.gather(*(_fetch_hash_field(ctx, key, name) for key in keys[at : at + FIELDS_AT_ONCE]))
         size += sum(len(value or b"") for value in found[at:])
         if size > ctx.output_bytes_max:
             raise resp.ReplyError(TOO_LARGE)
     return found
 
 
-async def _fetched(ctx: Context, pattern: bytes, elements: list[bytes]) -> list[bytes | None]:
-    """What the pattern's key has for each element."""
+async def _fetch_by_pattern(ctx: HandlerContext, pattern: bytes, elements: list[bytes]) -> list[bytes | None]:
+    """Returns the value that a BY or GET pattern refers to for each element."""
     if pattern == b"#":
         return [*elements]
     before, star, after = pattern.partition(b"*")
@@ -144,14 +145,14 @@ async def _fetched(ctx: Context, pattern: bytes, elements: list[bytes]) -> list[
     after, arrow, name = after.partition(b"->")
     if arrow and not name:
         after, arrow = after + arrow, b""
-    keys = [named(ctx.db, before + element + after) for element in elements]
+    keys = [stored_key_name(ctx.db, before + element + after) for element in elements]
     if arrow:
-        return await _fields(ctx, keys, name)
-    return [value if isinstance(value, bytes) else None for value in await values(ctx, [b"mget", *keys], [])]
+        return await _fetch_hash_fields(ctx, keys, name)
+    return [value if isinstance(value, bytes) else None for value in await fetch_values(ctx, [b"mget", *keys], [])]
 
 
-async def _elements(ctx: Context, key: bytes) -> tuple[str, list[bytes]]:
-    told = await ask(ctx, [b"type", key])
+async def _fetch_elements(ctx: HandlerContext, key: bytes) -> tuple[str, list[bytes]]:
+    told = await call_key_owner(ctx, [b"type", key])
     assert isinstance(told, resp.Simple)
     kind = told.text
     if kind == "none":
@@ -159,41 +160,45 @@ async def _elements(ctx: Context, key: bytes) -> tuple[str, list[bytes]]:
     if kind.encode() not in READS:
         raise resp.ReplyError("WRONGTYPE Operation against a key holding the wrong kind of value")
     name, *rest = READS[kind.encode()]
-    found = await ask(ctx, [name, key, *rest])
+    found = await call_key_owner(ctx, [name, key, *rest])
     assert isinstance(found, list)
     return kind, [one for one in found if isinstance(one, bytes)]
 
 
-async def sort(ctx: Context, argv: list[bytes]) -> bytes:
-    order = read(argv)
-    kind, elements = await _elements(ctx, argv[1])
+async def sort(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    order = parse_options(argv)
+    kind, elements = await _fetch_elements(ctx, argv[1])
     weights: list[bytes | None] | None = None
     unsorted = order.by is not None and b"*" not in order.by
-    if unsorted and kind == "set" and order.to is not None:  # a stored result has an order
+    if unsorted and kind == "set" and order.to is not None:  # a stored result needs a defined order
         unsorted, order.alpha = False, True
     elif order.by is not None and not unsorted:
-        weights = await _fetched(ctx, order.by, elements)
+        weights = await _fetch_by_pattern(ctx, order.by, elements)
     if not unsorted:
-        elements = arranged(elements, weights, order)
+        elements = sort_elements(elements, weights, order)
     elif order.back and kind != "set":
         elements.reverse()
     first = max(0, order.first)
     elements = elements[first:] if order.count < 0 else elements[first : first + order.count]
-    columns = [await _fetched(ctx, pattern, elements) for pattern in order.gets or [b"#"]]
+    columns = [await _fetch_by_pattern(ctx, pattern, elements) for pattern in order.gets or [b"#"]]
     result: list[resp.Value] = [value for row in zip(*columns, strict=True) for value in row]
     if order.to is None:
         return resp.encode(result, ctx.resp)
-    await _store(ctx, order.to, [value if isinstance(value, bytes) else b"" for value in result])
+    await _store_result(ctx, order.to, [value if isinstance(value, bytes) else b"" for value in result])
     return resp.encode(len(result), ctx.resp)
 
 
-async def _store(ctx: Context, key: bytes, result: list[bytes]) -> None:
+async def _store_result(ctx: HandlerContext, key: bytes, result: list[bytes]) -> None:
     if not result:
-        await ask(ctx, [b"del", key])
+        await call_key_owner(ctx, [b"del", key])
         return
-    payload = LIST + length(len(result)) + b"".join(length(len(value)) + value for value in result)
+    payload = (
+        LIST + encode_rdb_length(len(result)) + b"".join(encode_rdb_length(len(value)) + value for value in result)
+    )
     payload += VERSION.to_bytes(2, "little")
-    await ask(ctx, [b"restore", key, b"0", payload + checksum(payload).to_bytes(8, "little"), b"REPLACE"])
+    await call_key_owner(
+        ctx, [b"restore", key, b"0", payload + dump_payload_crc64(payload).to_bytes(8, "little"), b"REPLACE"]
+    )
 
 
 HANDLERS: dict[str, AsyncHandler] = {"sort": sort, "sort_ro": sort}

@@ -12,24 +12,24 @@ from collections.abc import AsyncIterator
 
 from nodedb_node import log
 from nodedb_node.errors import NOT_APPLIED
-from nodedb_node.native.rdb import VERSION, checksum
+from nodedb_node.native.rdb import VERSION, dump_payload_crc64
 from nodedb_node.partition import worker_of_vshard
 from workers import resp
 from workers.acl.user import READ
-from workers.frontend.context import Context
-from workers.frontend.function_libraries import records as libraries_of
+from workers.frontend.context import HandlerContext
+from workers.frontend.function_libraries import rdb_records as libraries_of
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import LEADERS_CHANGE, RESTART
 
-PATIENCE_S = 30.0  # for a group that changes its leader
+PATIENCE_S = 30.0  # how long to wait while a group changes its leader
 PAUSE_S = 0.1
 FACT, END = b"\xfa", b"\xff"
 NOPERM = "NOPERM this user may not read all keys"
 REPLICA = "ERR Redis cannot replicate from this node: use redis-cli --rdb to take a copy"
 
 
-async def replconf(ctx: Context, argv: list[bytes]) -> bytes:
-    """What the client says of itself, in pairs."""
+async def replconf(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """REPLCONF: accepts the client's options as name-value pairs."""
     if len(argv) % 2 == 0:
         return resp.error("ERR syntax error")
     for word, value in zip(argv[1::2], argv[2::2], strict=True):
@@ -48,22 +48,21 @@ async def replconf(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.OK
 
 
-def _fact(name: bytes, value: bytes) -> bytes:
-    """A short name and a short value."""
+def _rdb_aux_field(name: bytes, value: bytes) -> bytes:
+    """Encodes an RDB auxiliary field with a short name and a short value."""
     return FACT + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
-async def _records(ctx: Context, group: range) -> AsyncIterator[tuple[bytes, int]]:
-    """The keys of a group in parts, each with the number of keys that Redis would not read."""
+async def _group_rdb_records(ctx: HandlerContext, group: range) -> AsyncIterator[tuple[bytes, int]]:
+    """Yields a group's keys as batches of RDB records, each with the number of keys omitted because Redis lacks
+    their type."""
     at, scanned, deadline = group.start, b"0", time.monotonic() + PATIENCE_S
     worker = int(worker_of_vshard(at, ctx.groups, ctx.workers))
     while at < group.stop:
         reply = await ctx.call(worker, at, [b"nd.records", b"%d" % at, scanned])
         if reply.startswith(b"-"):
             error = reply[1:-2].decode()
-            if error.startswith(
-                RESTART
-            ):  # what was sent cannot be taken back, and Redis refuses a key that comes twice
+            if error.startswith(RESTART):  # the scan cannot restart, because Redis refuses a file with a duplicate key
                 raise resp.ReplyError(LEADERS_CHANGE)
             if not error.startswith(NOT_APPLIED) or time.monotonic() > deadline:
                 raise resp.ReplyError(error)
@@ -78,13 +77,13 @@ async def _records(ctx: Context, group: range) -> AsyncIterator[tuple[bytes, int
         yield records, left_out
 
 
-async def _file(ctx: Context) -> AsyncIterator[bytes]:
-    yield b"REDIS%04d" % VERSION + _fact(b"redis-bits", b"64") + _fact(b"ctime", b"%d" % time.time())
-    await ctx.libraries.current()
+async def _stream_rdb(ctx: HandlerContext) -> AsyncIterator[bytes]:
+    yield b"REDIS%04d" % VERSION + _rdb_aux_field(b"redis-bits", b"64") + _rdb_aux_field(b"ctime", b"%d" % time.time())
+    await ctx.libraries.wait_until_loaded()
     yield libraries_of(ctx.functions.libraries)
     lacking = 0
-    for group in () if ctx.session.functions_only else ctx.covered():
-        async for records, left_out in _records(ctx, group):
+    for group in () if ctx.session.functions_only else ctx.covered_groups():
+        async for records, left_out in _group_rdb_records(ctx, group):
             lacking += left_out
             yield records
     if lacking:
@@ -92,24 +91,24 @@ async def _file(ctx: Context) -> AsyncIterator[bytes]:
     yield END
 
 
-def _is_permitted(ctx: Context) -> bool:
-    known = ctx.access.find(ctx.user)
-    return ctx.session.functions_only or (known is not None and known.user.reaches_all(b"", READ, "sync"))
+def _user_may_sync(ctx: HandlerContext) -> bool:
+    known = ctx.access.find_user(ctx.user)
+    return ctx.session.functions_only or (known is not None and known.user.may_access_prefix(b"", READ, "sync"))
 
 
-async def sync(ctx: Context, argv: list[bytes]) -> bytes:
-    """A mark, the file, and the mark again. What goes wrong on the way can only end the connection."""
-    if not _is_permitted(ctx):
+async def sync(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Streams the RDB file between two EOF marks. An error in mid-stream can only close the connection."""
+    if not _user_may_sync(ctx):
         return resp.error(NOPERM)
     mark, crc = secrets.token_hex(20).encode(), 0
-    if not await ctx.say(b"$EOF:" + mark + b"\r\n"):
+    if not await ctx.send_reply_part(b"$EOF:" + mark + b"\r\n"):
         return b""
     try:
-        async for part in _file(ctx):
-            if not _is_permitted(ctx):  # the user has lost the right meanwhile
+        async for part in _stream_rdb(ctx):
+            if not _user_may_sync(ctx):  # the user has lost the right meanwhile
                 raise resp.ReplyError(NOPERM)
-            crc = checksum(part, crc)
-            if not await ctx.say(part):
+            crc = dump_payload_crc64(part, crc)
+            if not await ctx.send_reply_part(part):
                 return b""
     except resp.ReplyError as error:
         log.warning("an RDB export was aborted", reason=str(error))

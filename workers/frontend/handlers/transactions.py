@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 from workers import resp
 from workers.commands import table
-from workers.frontend.context import Context
+from workers.frontend.context import HandlerContext
 
-DB_MASK, BEHIND = 15, 16  # csrc/turn/asked.h
+DB_MASK, BEHIND = 15, 16  # csrc/turn/multi_python.h
 PLACE, ASKED, COUNT = struct.Struct("=II"), struct.Struct("=IIII"), struct.Struct("=I")
-# With these subcommands the commands only tell what is, and change nothing.
+# The read-only subcommands of each container command.
 TELLERS = {
     "client": ("getname", "id", "info", "list"),
     "cluster": ("countkeysinslot", "getkeysinslot", "info", "nodes"),
@@ -26,18 +26,18 @@ TELLERS = {
 } | dict.fromkeys(("dbsize", "info", "keys", "randomkey", "role", "scan", "time"), ("",))
 
 
-class Asked(NamedTuple):
-    """A command that Python answers."""
+class QueuedCommand(NamedTuple):
+    """A queued command that is implemented in Python."""
 
     name: str
     db: int
-    first: bool  # it is answered before the writes
+    first: bool  # the command runs before the transaction's writes
     place: int
     argv: list[bytes]
 
 
-def commands(argv: list[bytes]) -> list[Asked]:
-    found, at = list[Asked](), 0
+def decode_commands(argv: list[bytes]) -> list[QueuedCommand]:
+    found, at = list[QueuedCommand](), 0
     changed = set[str]()  # containers of commands that change something
     while at < len(argv):
         number, how, place, count = ASKED.unpack(argv[at])
@@ -46,31 +46,31 @@ def commands(argv: list[bytes]) -> list[Asked]:
         tells = subcommand in TELLERS.get(container, ())
         changed |= set() if tells else {container}
         first = tells and not how & BEHIND and container not in changed
-        found.append(Asked(name, how & DB_MASK, first, place, argv[at + 1 : at + 1 + count]))
+        found.append(QueuedCommand(name, how & DB_MASK, first, place, argv[at + 1 : at + 1 + count]))
         at += 1 + count
     return found
 
 
-async def execute(ctx: Context, argv: list[bytes]) -> bytes:
-    """argv: what csrc/turn/asked.c makes of EXEC."""
-    (worker, vshard), (count,), asked = PLACE.unpack(argv[1]), COUNT.unpack(argv[6]), commands(argv[7:])
+async def execute(ctx: HandlerContext, argv: list[bytes]) -> bytes:
+    """Runs the transaction. `argv` is EXEC as csrc/turn/multi_python.c encodes it."""
+    (worker, vshard), (count,), asked = PLACE.unpack(argv[1]), COUNT.unpack(argv[6]), decode_commands(argv[7:])
     assert count == len(asked)
-    if any(one.name == "sql" for one in asked):  # it would see another moment than the transaction
+    if any(one.name == "sql" for one in asked):  # SQL would read a different snapshot than the transaction
         return resp.error("ERR SQL is not allowed between MULTI and EXEC: nothing was done")
-    if any(one.name.startswith("graph.") for one in asked):  # it would commit apart from the transaction
+    if any(one.name.startswith("graph.") for one in asked):  # a graph query commits separately
         return resp.error("ERR graph commands are not allowed between MULTI and EXEC: nothing was done")
-    if any(one.name.startswith("array.") for one in asked):  # it makes a version of its own
+    if any(one.name.startswith("array.") for one in asked):  # an array write commits separately
         return resp.error("ERR ARRAY commands are not allowed between MULTI and EXEC: nothing was done")
-    replies = {one.place: await ctx.answer(one.name, one.argv, one.db) for one in asked if one.first}
+    replies = {one.place: await ctx.run_nested(one.name, one.argv, one.db) for one in asked if one.first}
     done = list[bytes]()
     if argv[4] or argv[5]:  # keys are watched, or the engine has commands
         reply = await ctx.transact(worker, vshard, argv[2:6])
         if not reply.startswith(b"*") or reply.startswith(b"*-"):
             return reply
-        done = resp.elements(reply)
+        done = resp.split_array(reply)
     for one in asked:
         if not one.first:
-            replies[one.place] = await ctx.answer(one.name, one.argv, one.db)
+            replies[one.place] = await ctx.run_nested(one.name, one.argv, one.db)
     others = iter(done)
     every = [replies[place] if place in replies else next(others) for place in range(len(done) + len(asked))]
     return resp.array(every)

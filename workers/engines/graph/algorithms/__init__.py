@@ -1,3 +1,2 @@
-"""Graph algorithms. Those over the whole graph run as supersteps in the processes beside its parts; those that start
-at a node run in the query's process, and read each frontier from all shards at once.
-"""
+"""Graph algorithms. Whole-graph algorithms run as supersteps, distributed over the graph processes. Traversals from
+one node run in the query's process, and read each frontier from all shards at once."""

@@ -1,4 +1,4 @@
-"""What the coordinator of an algorithm asks of the other graph processes.
+"""The requests that an algorithm's coordinator sends to the other graph processes.
 
 Each request names its parts and carries all the state it needs, so any process can answer it at any step.
 """
@@ -22,25 +22,25 @@ class _Request(msgspec.Struct, frozen=True, array_like=True, tag=True):
 class Spread(_Request, frozen=True):
     """One step of PageRank. The reply is the targets of the parts' edges, and the rank that flows to each."""
 
-    run: int  # The receiver keeps the parts' edges under this number.
+    run: int  # Identifies the PageRank run. The receiver caches the parts' edges under this id.
     subgraph: Subgraph
-    ranks: bytes  # One for each of the parts' nodes, in the order of their ids.
+    ranks: bytes  # The current rank of each node in the parts, in id order.
 
 
 class Release(_Request, frozen=True):
-    """The run has ended. The reply is empty."""
+    """Lets the receiver free the cached edges of a finished PageRank run. The reply is empty."""
 
     run: int
 
 
 class Connect(_Request, frozen=True):
-    """The reply is the nodes that the parts' edges touch, and for each the least node that those edges join it to."""
+    """Requests the connected components of the parts' edges. The reply maps each node to its component's lowest id."""
 
     subgraph: Subgraph
 
 
 class Summarize(_Request, frozen=True):
-    """A scan by columns. The reply is a packed summary."""
+    """Requests a column scan of the parts. The reply is a packed Summary."""
 
     query: str
     parameters: bytes

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from workers.engines.graph.access import Host
-from workers.engines.graph.algorithms.steps import Steps
+from workers.engines.graph.access import QueryEnvironment
+from workers.engines.graph.algorithms.steps import EdgeReader
 
 NODES_AT_ONCE = 4096
 
 
-def reachable(steps: Steps, host: Host, start: int, hops: tuple[int, int]) -> Iterator[int]:
-    """Each end of a path from `start` that repeats no edge, once. The least of `hops` is 0 or 1.
+def reachable_nodes(steps: EdgeReader, host: QueryEnvironment, start: int, hops: tuple[int, int]) -> Iterator[int]:
+    """Yields each node that `start` reaches without repeating an edge, once. The minimum in `hops` must be 0 or 1.
 
     The shortest way to another node repeats no edge. The start itself is an end if it lies on a cycle that is short
-    enough. Without a direction, such a cycle shows as an edge between two branches of the search."""
+    enough. Without a direction, such a cycle shows as an edge between two branches of the search.
+    """
     least, most = hops
     is_directed, has_start = len(steps.directions) == 1, least == 0
     if has_start:

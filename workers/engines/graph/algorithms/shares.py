@@ -4,39 +4,43 @@ from __future__ import annotations
 
 import numpy as np
 
-from workers.engines.graph.access import Graph, Host
+from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.algorithms import messages
-from workers.engines.graph.algorithms.whole_graph import EdgeShare, pack_pairs
+from workers.engines.graph.algorithms.whole_graph import EdgePartition, pack_node_values
 from workers.engines.graph.cypher.query import prepare
 from workers.engines.graph.cypher.runtime import Context
-from workers.engines.graph.cypher.summaries import pack, unpack
+from workers.engines.graph.cypher.summaries import pack_values, unpack_values
 
-KEPT_SHARES = 8  # A run whose coordinator died or timed out never releases its share, so the oldest one makes room.
+KEPT_SHARES = 8  # A run whose coordinator died or timed out never releases its cached edges, so the oldest are evicted.
 
 
-class Shares:
-    """The edges that this process keeps between the steps of PageRank. It reads again whatever it has lost."""
+class SuperstepServer:
+    """Serves superstep requests, and caches edges between the steps of PageRank. Evicted edges are read again."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[int, tuple[int, ...]], EdgeShare] = {}
+        self._kept: dict[tuple[int, tuple[int, ...]], EdgePartition] = {}
 
-    def answer(self, graph: Graph, request: bytes, host: Host) -> bytes:
-        """`graph` is at the version of the coordinator's query. Several threads may call this at once."""
+    def handle_request(self, graph: Graph, request: bytes, host: QueryEnvironment) -> bytes:
+        """Executes one superstep request. `graph` must be at the version of the coordinator's query. Thread-safe."""
         match message := messages.decode(request):
             case messages.Spread():
                 key = message.run, message.parts
-                share = self._kept.pop(key, None) or EdgeShare(graph, message.subgraph, key[1], host.check_deadline)
+                share = self._kept.pop(key, None) or EdgePartition(graph, message.subgraph, key[1], host.check_deadline)
                 self._kept[key] = share
                 for oldest in list(self._kept)[:-KEPT_SHARES]:
                     self._kept.pop(oldest, None)
-                return pack_pairs(share.spread(np.frombuffer(message.ranks, "<f8")))
+                return pack_node_values(share.spread_ranks(np.frombuffer(message.ranks, "<f8")))
             case messages.Release():
                 for key in list(self._kept):
                     if key[0] == message.run:
                         self._kept.pop(key, None)
                 return b""
             case messages.Connect():
-                return pack_pairs(EdgeShare(graph, message.subgraph, message.parts, host.check_deadline).connect())
+                return pack_node_values(
+                    EdgePartition(graph, message.subgraph, message.parts, host.check_deadline).find_components()
+                )
         assert isinstance(message, messages.Summarize)
         query, _ = prepare(message.query)
-        return pack(query.summarize(Context(graph, unpack(message.parameters), host), message.parts))
+        return pack_values(
+            query.summarize_parts(Context(graph, unpack_values(message.parameters), host), message.parts)
+        )

@@ -9,7 +9,7 @@ from workers.engines.graph.access import Graph
 from workers.engines.graph.model import Direction, Edge
 
 
-def reverse(directions: tuple[Direction, ...]) -> tuple[Direction, ...]:
+def reverse_directions(directions: tuple[Direction, ...]) -> tuple[Direction, ...]:
     if len(directions) == 2:
         return directions
     return (Direction.IN if directions[0] is Direction.OUT else Direction.OUT,)
@@ -19,13 +19,13 @@ def other_end(edge: Edge, node: int) -> int:
     return edge.target if edge.source == node else edge.source
 
 
-class Steps(NamedTuple):
-    """A step in both directions finds a loop once."""
+class EdgeReader(NamedTuple):
+    """Reads the edges of given types and directions. A self-loop is returned once, even for both directions."""
 
     graph: Graph
     directions: tuple[Direction, ...]
     types: Collection[str]
-    keep: Callable[[list[Edge]], list[Edge]] | None = None  # Chooses among the edges by their properties.
+    keep: Callable[[list[Edge]], list[Edge]] | None = None  # Filters the edges by their properties.
 
     def edges(self, nodes: Iterable[int]) -> Mapping[int, list[Edge]]:
         distinct = list(dict.fromkeys(nodes))
@@ -34,16 +34,18 @@ class Steps(NamedTuple):
             others = self.graph.edges(distinct, self.directions[1], self.types)
             pairs = zip(lists, others, strict=True)
             lists = [first + [edge for edge in second if edge.source != edge.target] for first, second in pairs]
-        return dict(zip(distinct, self._kept(lists), strict=True))
+        return dict(zip(distinct, self._filter_edges(lists), strict=True))
 
-    def pages(self, node: int) -> Iterator[list[Edge]]:
-        """What `edges` finds for one node, read only as far as the caller goes."""
+    def edge_pages(self, node: int) -> Iterator[list[Edge]]:
+        """Yields one node's edges in pages, which are fetched on demand."""
         for position, direction in enumerate(self.directions):
             for page in self.graph.edge_pages(node, direction, self.types):
-                yield from self._kept([[edge for edge in page if edge.source != edge.target] if position else page])
+                yield from self._filter_edges(
+                    [[edge for edge in page if edge.source != edge.target] if position else page]
+                )
 
-    def hubs(self, nodes: Sequence[int], edges_max: int) -> dict[int, int]:
-        """The nodes that have more edges than this, of any type, with their numbers."""
+    def high_degree_nodes(self, nodes: Sequence[int], edges_max: int) -> dict[int, int]:
+        """Returns the nodes with more than `edges_max` edges of any type, each with its degree."""
         degrees = map(sum, zip(*[self.graph.degrees(nodes, way) for way in self.directions], strict=True))
         return {node: degree for node, degree in zip(nodes, degrees, strict=True) if degree > edges_max}
 
@@ -60,17 +62,17 @@ class Steps(NamedTuple):
                 found[node] = [*found[node], *(other for other in others if other != node)]
         return found
 
-    def between(self, pairs: Sequence[tuple[int, int]]) -> list[list[Edge]]:
+    def edges_between(self, pairs: Sequence[tuple[int, int]]) -> list[list[Edge]]:
         """The edges that lead from the first node of each pair to the second."""
         if self.directions == (Direction.OUT,):
-            return self._kept(self.graph.edges_between(pairs, self.types))
+            return self._filter_edges(self.graph.edges_between(pairs, self.types))
         lists = self.graph.edges_between([(end, start) for start, end in pairs], self.types)
         if len(self.directions) == 2:
             both = zip(pairs, self.graph.edges_between(pairs, self.types), lists, strict=True)
             lists = [outgoing if start == end else outgoing + incoming for (start, end), outgoing, incoming in both]
-        return self._kept(lists)
+        return self._filter_edges(lists)
 
-    def _kept(self, lists: list[list[Edge]]) -> list[list[Edge]]:
+    def _filter_edges(self, lists: list[list[Edge]]) -> list[list[Edge]]:
         if self.keep is None:
             return lists
         kept = set(self.keep([edge for edges in lists for edge in edges]))

@@ -6,26 +6,26 @@ import functools
 from collections.abc import Callable, Hashable, Sequence
 from typing import TypeVar
 
-from workers.engines.graph.access import Host
+from workers.engines.graph.access import QueryEnvironment
 
 Answer = TypeVar("Answer")
 Share = tuple[int, ...]  # The parts that one process works on.
 
 
-class Supersteps:
-    """Keeps each share with its process from step to step, since that process has the share's data at hand."""
+class SuperstepCoordinator:
+    """Distributes supersteps over processes. A process keeps its parts in all steps, because it caches their data."""
 
-    def __init__(self, host: Host, parts: Sequence[int]) -> None:
+    def __init__(self, host: QueryEnvironment, parts: Sequence[int]) -> None:
         self._host = host
-        self._shares = self._deal(parts)
+        self._shares = self._assign_partitions(parts)
 
-    def _deal(self, parts: Sequence[int]) -> list[tuple[Hashable, Share]]:
-        return [(process, tuple(sorted(share))) for process, share in self._host.deal(parts).items() if share]
+    def _assign_partitions(self, parts: Sequence[int]) -> list[tuple[Hashable, Share]]:
+        return [(process, tuple(sorted(share))) for process, share in self._host.assign_parts(parts).items() if share]
 
-    def step(
+    def run_superstep(
         self, request: Callable[[Share], bytes], decode: Callable[[bytes], Answer], local: Callable[[Share], Answer]
     ) -> list[Answer]:
-        """Returns an answer for each share. The shares of processes that do not reply are dealt out again."""
+        """Runs one superstep, and returns each share's result. The shares of processes that fail are reassigned."""
         answers: list[Answer] = []
 
         def work(share: Share | None) -> None:
@@ -41,7 +41,7 @@ class Supersteps:
             requests = {process: request(share) for process, share in asked.items() if process is not None}
             meanwhile = functools.partial(work, asked.get(None))
             if requests:
-                replies = self._host.exchange(requests, meanwhile)
+                replies = self._host.run_superstep(requests, meanwhile)
                 answers.extend(map(decode, replies.values()))
             else:
                 replies = {}
@@ -50,10 +50,10 @@ class Supersteps:
                 if process is None or process in replies:
                     self._shares.append((process, share))
                 else:
-                    pending += self._deal(share)
+                    pending += self._assign_partitions(share)
         return answers
 
-    def notify(self, request: Callable[[Share], bytes]) -> None:
+    def notify_other_processes(self, request: Callable[[Share], bytes]) -> None:
         """Sends each other process one message, whose loss does not matter."""
         if requests := {process: request(share) for process, share in self._shares if process is not None}:
-            self._host.exchange(requests, lambda: None)
+            self._host.run_superstep(requests, lambda: None)

@@ -12,9 +12,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from workers.engines.graph.access import Graph, Host, Ids
+from workers.engines.graph.access import Graph, Ids, QueryEnvironment
 from workers.engines.graph.algorithms.messages import Connect, Release, Spread, Subgraph, encode
-from workers.engines.graph.algorithms.supersteps import Share, Supersteps
+from workers.engines.graph.algorithms.supersteps import Share, SuperstepCoordinator
 from workers.engines.graph.model import PART_BITS, PART_NODES
 
 DAMPING = 0.85
@@ -22,37 +22,37 @@ TOLERANCE = 1e-6  # PageRank ends when all ranks together change by less than th
 NODES_PER_READ = 8 * PART_NODES
 
 Ranks = NDArray[np.float64]
-Mask = NDArray[np.bool_]  # For each id, whether the node is meant.
-Pairs = tuple[Mask, NDArray[Any]]  # Nodes, and a number of 8 bytes for each.
+Mask = NDArray[np.bool_]  # Selects nodes: one flag for each node id.
+Pairs = tuple[Mask, NDArray[Any]]  # A set of nodes, and an 8-byte number for each of them.
 
 
-def pack_pairs(pairs: Pairs) -> bytes:
+def pack_node_values(pairs: Pairs) -> bytes:
     return pairs[1].tobytes() + np.packbits(pairs[0]).tobytes()
 
 
-def _unpack_pairs(reply: bytes, ids: int, kind: str) -> Pairs:
+def _unpack_node_values(reply: bytes, ids: int, kind: str) -> Pairs:
     start = len(reply) - (ids + 7) // 8
     mask = np.unpackbits(np.frombuffer(reply, np.uint8, offset=start), count=ids).view(bool)
     return mask, np.frombuffer(reply, kind, start // 8)
 
 
-def _nodes_of(graph: Graph, subgraph: Subgraph) -> Mask:
+def _node_mask(graph: Graph, subgraph: Subgraph) -> Mask:
     """Whether each id is a node of the subgraph."""
     inside = np.zeros(graph.node_id_limit(), bool)
     parts = range(-(-len(inside) // PART_NODES))
     for label in subgraph.labels or (None,):
-        for members in graph.members(parts, label):
+        for members in graph.node_ids_by_part(parts, label):
             inside[members] = True
     return inside
 
 
-def _in_parts(nodes: Ids, parts: Sequence[int]) -> Ids:
+def _nodes_in_parts(nodes: Ids, parts: Sequence[int]) -> Ids:
     return nodes[np.isin(nodes >> PART_BITS, parts)]
 
 
-def _least_joined(size: int, one: Ids, other: Ids) -> Ids:
-    """For each of `size` vertices, the least vertex that these edges connect it with."""
-    # scipy takes a third of a second and 30 MB to import, which a process that never finds components is spared.
+def _component_ids(size: int, one: Ids, other: Ids) -> Ids:
+    """Returns, for each of `size` vertices, the lowest vertex of its connected component."""
+    # scipy is imported on first use, because that takes a third of a second and 30 MB.
     from scipy.sparse import coo_array
     from scipy.sparse.csgraph import connected_components
 
@@ -61,12 +61,12 @@ def _least_joined(size: int, one: Ids, other: Ids) -> Ids:
     return least
 
 
-class EdgeShare:
-    """The edges of a subgraph that leave some parts."""
+class EdgePartition:
+    """One process's share of a subgraph: the edges whose source nodes are in the given parts."""
 
     def __init__(self, graph: Graph, subgraph: Subgraph, parts: Sequence[int], check: Callable[[], None]) -> None:
-        inside = _nodes_of(graph, subgraph)
-        self.nodes = _in_parts(np.flatnonzero(inside), parts)
+        inside = _node_mask(graph, subgraph)
+        self.nodes = _nodes_in_parts(np.flatnonzero(inside), parts)
         sources, targets = [self.nodes[:0]], [self.nodes[:0]]
         for start in range(0, len(self.nodes), NODES_PER_READ):
             check()
@@ -74,7 +74,7 @@ class EdgeShare:
             kept = inside[target]
             sources.append(source if kept.all() else source[kept])
             targets.append(target if kept.all() else target[kept])
-        # The share numbers the nodes that it touches from 0, so that a step costs no more than the share is large.
+        # Renumber the touched nodes from 0, so that a step's cost depends only on the size of this share.
         target = np.concatenate(targets)
         self._touched = np.zeros(len(inside), bool)
         self._touched[self.nodes] = self._touched[target] = True
@@ -83,63 +83,65 @@ class EdgeShare:
         self._own, self._targets = numbers[self.nodes], numbers[target]  # The edges are in the order of their sources.
         self._degrees = np.bincount(np.concatenate(sources), minlength=len(inside))[self.nodes]
 
-    def spread(self, ranks: Ranks) -> Pairs:
+    def spread_ranks(self, ranks: Ranks) -> Pairs:
         """Divides each node's rank among its edges, and returns the sums by target."""
         flows = np.repeat(ranks / np.maximum(self._degrees, 1), self._degrees)
         return self._touched, np.bincount(self._targets, flows, self._count).astype("<f8", copy=False)
 
-    def connect(self) -> Pairs:
+    def find_components(self) -> Pairs:
         ids = np.flatnonzero(self._touched).astype("<i8")
         if not self._count:
             return self._touched, ids
-        return self._touched, ids[_least_joined(len(ids), np.repeat(self._own, self._degrees), self._targets)]
+        return self._touched, ids[_component_ids(len(ids), np.repeat(self._own, self._degrees), self._targets)]
 
 
-def page_rank(graph: Graph, host: Host, subgraph: Subgraph) -> tuple[Ids, Ranks]:
+def page_rank(graph: Graph, host: QueryEnvironment, subgraph: Subgraph) -> tuple[Ids, Ranks]:
     """Returns the nodes and their ranks, which add up to 1. Parallel edges count as often as they occur."""
-    inside = _nodes_of(graph, subgraph)
+    inside = _node_mask(graph, subgraph)
     nodes = np.flatnonzero(inside)
     if not len(nodes):
         return nodes, np.zeros(0)
-    supersteps, run = Supersteps(host, np.unique(nodes >> PART_BITS).tolist()), int(host.random() * (1 << 53))
+    supersteps, run = SuperstepCoordinator(host, np.unique(nodes >> PART_BITS).tolist()), int(host.random() * (1 << 53))
     ranks = np.zeros(graph.node_id_limit())
     ranks[nodes] = 1 / len(nodes)
-    own: dict[Share, EdgeShare] = {}
+    own: dict[Share, EdgePartition] = {}
     dealt: dict[Share, Ids] = {}
 
     def request(share: Share) -> bytes:
         if share not in dealt:
-            dealt[share] = _in_parts(nodes, share)
+            dealt[share] = _nodes_in_parts(nodes, share)
         return encode(Spread(share, run, subgraph, ranks[dealt[share]].astype("<f8").tobytes()))
 
     def local(share: Share) -> Pairs:
         if share not in own:
-            own[share] = EdgeShare(graph, subgraph, share, host.check_deadline)
-        return own[share].spread(ranks[own[share].nodes])
+            own[share] = EdgePartition(graph, subgraph, share, host.check_deadline)
+        return own[share].spread_ranks(ranks[own[share].nodes])
 
     change = 1.0
     while change >= TOLERANCE:
         following = np.zeros_like(ranks)
-        for targets, sums in supersteps.step(request, lambda reply: _unpack_pairs(reply, len(inside), "<f8"), local):
+        for targets, sums in supersteps.run_superstep(
+            request, lambda reply: _unpack_node_values(reply, len(inside), "<f8"), local
+        ):
             following[targets] += sums
         following *= DAMPING
         # What did not flow along an edge, because of damping or because a node has none, goes to all nodes alike.
         following += inside * ((1 - following.sum()) / len(nodes))
         change, ranks = np.abs(following - ranks).sum(), following
-    supersteps.notify(lambda share: encode(Release(share, run)))
+    supersteps.notify_other_processes(lambda share: encode(Release(share, run)))
     return nodes, ranks[nodes]
 
 
-def components(graph: Graph, host: Host, subgraph: Subgraph) -> tuple[Ids, Ids]:
+def connected_components(graph: Graph, host: QueryEnvironment, subgraph: Subgraph) -> tuple[Ids, Ids]:
     """Returns the nodes, and for each the least id in its component. It takes one superstep."""
-    nodes = np.flatnonzero(_nodes_of(graph, subgraph))
+    nodes = np.flatnonzero(_node_mask(graph, subgraph))
     if not len(nodes):
         return nodes, nodes
-    answers = Supersteps(host, np.unique(nodes >> PART_BITS).tolist()).step(
+    answers = SuperstepCoordinator(host, np.unique(nodes >> PART_BITS).tolist()).run_superstep(
         lambda share: encode(Connect(share, subgraph)),
-        lambda reply: _unpack_pairs(reply, graph.node_id_limit(), "<i8"),
-        lambda share: EdgeShare(graph, subgraph, share, host.check_deadline).connect(),
+        lambda reply: _unpack_node_values(reply, graph.node_id_limit(), "<i8"),
+        lambda share: EdgePartition(graph, subgraph, share, host.check_deadline).find_components(),
     )
     touched = np.concatenate([np.flatnonzero(mask) for mask, _ in answers])
     joined = np.concatenate([least for _, least in answers])
-    return nodes, _least_joined(graph.node_id_limit(), touched, joined)[nodes]
+    return nodes, _component_ids(graph.node_id_limit(), touched, joined)[nodes]

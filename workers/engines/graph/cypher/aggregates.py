@@ -9,8 +9,8 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple
 
 from workers.engines.graph.cypher import values
-from workers.engines.graph.cypher.operations import Column, checked
-from workers.engines.graph.cypher.runtime import Holding
+from workers.engines.graph.cypher.operations import Column, check_overflow
+from workers.engines.graph.cypher.runtime import RowBudget
 from workers.engines.graph.cypher.values import ANY, NUMBER, Types
 from workers.engines.graph.model import GraphError, Value
 
@@ -24,7 +24,7 @@ class Accumulator(abc.ABC):
 
     @abc.abstractmethod
     def result(self, group: int, argument: Value) -> Value:
-        """`argument` is the function's second argument, if it has one."""
+        """Returns the aggregate of one group. `argument` is the function's second argument, if it has one."""
 
 
 class _Count(Accumulator):
@@ -50,7 +50,7 @@ class _Sum(Accumulator):
             sums[group] += value * weight
 
     def result(self, group: int, argument: Value) -> Value:
-        return checked(self._sums[group])
+        return check_overflow(self._sums[group])
 
 
 class _Average(Accumulator):
@@ -68,7 +68,7 @@ class _Average(Accumulator):
         return self._sums[group] / self._counts[group] if self._counts[group] else None
 
 
-class _Extreme(Accumulator):
+class _MinOrMax(Accumulator):
     def __init__(self, greatest: bool) -> None:
         self._greatest = greatest
         self._best: dict[int, tuple[Value, Value]] = {}
@@ -83,7 +83,7 @@ class _Extreme(Accumulator):
         return self._best[group][1] if group in self._best else None
 
 
-class _Collected(Accumulator):
+class _CollectingAccumulator(Accumulator):
     """Keeps all values, and computes the result from them at the end."""
 
     def __init__(self, finish: Callable[[Column, Value], Value]) -> None:
@@ -100,9 +100,9 @@ class _Collected(Accumulator):
 
 
 class Distinct(Accumulator):
-    """Passes each value of a group on once."""
+    """Implements DISTINCT: passes each value of a group to the inner accumulator only once."""
 
-    def __init__(self, inner: Accumulator, holding: Holding) -> None:
+    def __init__(self, inner: Accumulator, holding: RowBudget) -> None:
         self._inner = inner
         self._holding = holding
         self._seen: set[tuple[int, Hashable]] = set()
@@ -121,7 +121,7 @@ class Distinct(Accumulator):
         return self._inner.result(group, argument)
 
 
-def _deviation(numbers: Column, lost_degrees: int) -> float:
+def _standard_deviation(numbers: Column, lost_degrees: int) -> float:
     if len(numbers) < 2:
         return 0.0
     mean = sum(numbers) / len(numbers)
@@ -149,22 +149,22 @@ class Aggregate(NamedTuple):
     start: Callable[[], Accumulator]
     operands: tuple[Types, ...]
     result: type | None
-    keeps_values: bool = False  # Its memory grows with the rows, and it ignores the weights of entries.
+    keeps_values: bool = False  # The accumulator stores every value, and ignores the weights of entries.
 
 
-def _collecting(finish: Callable[[Column, Value], Value], result: type | None, *operands: Types) -> Aggregate:
-    return Aggregate(lambda: _Collected(finish), operands, result, keeps_values=True)
+def _collecting_aggregate(finish: Callable[[Column, Value], Value], result: type | None, *operands: Types) -> Aggregate:
+    return Aggregate(lambda: _CollectingAccumulator(finish), operands, result, keeps_values=True)
 
 
 AGGREGATES: dict[str, Aggregate] = {
     "count": Aggregate(_Count, (ANY,), int),
     "sum": Aggregate(_Sum, (NUMBER,), None),
     "avg": Aggregate(_Average, (NUMBER,), float),
-    "min": Aggregate(lambda: _Extreme(greatest=False), (ANY,), None),
-    "max": Aggregate(lambda: _Extreme(greatest=True), (ANY,), None),
-    "collect": _collecting(lambda items, _: values.bounded([items])[0], list, ANY),
-    "stdev": _collecting(lambda numbers, _: _deviation(numbers, 1), float, NUMBER),
-    "stdevp": _collecting(lambda numbers, _: _deviation(numbers, 0), float, NUMBER),
-    "percentiledisc": _collecting(_discrete_percentile, None, NUMBER, NUMBER),
-    "percentilecont": _collecting(_continuous_percentile, float, NUMBER, NUMBER),
+    "min": Aggregate(lambda: _MinOrMax(greatest=False), (ANY,), None),
+    "max": Aggregate(lambda: _MinOrMax(greatest=True), (ANY,), None),
+    "collect": _collecting_aggregate(lambda items, _: values.check_value_sizes([items])[0], list, ANY),
+    "stdev": _collecting_aggregate(lambda numbers, _: _standard_deviation(numbers, 1), float, NUMBER),
+    "stdevp": _collecting_aggregate(lambda numbers, _: _standard_deviation(numbers, 0), float, NUMBER),
+    "percentiledisc": _collecting_aggregate(_discrete_percentile, None, NUMBER, NUMBER),
+    "percentilecont": _collecting_aggregate(_continuous_percentile, float, NUMBER, NUMBER),
 }

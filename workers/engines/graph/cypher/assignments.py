@@ -13,9 +13,9 @@ from typing import Any, NamedTuple, cast
 from workers.engines.graph.access import Graph
 from workers.engines.graph.cypher import evaluators, syntax, values
 from workers.engines.graph.cypher.compiler import Compiler
-from workers.engines.graph.cypher.matching import keys_read
+from workers.engines.graph.cypher.matching import properties_read
 from workers.engines.graph.cypher.operations import Column, property_maps
-from workers.engines.graph.cypher.runtime import Batch, Context, Evaluator, Holding, Row, batched
+from workers.engines.graph.cypher.runtime import Batch, Context, Evaluator, Row, RowBudget, batched
 from workers.engines.graph.cypher.scope import Scope
 from workers.engines.graph.cypher.syntax import SetLabels, SetProperty, Variable
 from workers.engines.graph.cypher.values import ENTITY, KEYED
@@ -27,10 +27,10 @@ class _Assignment(NamedTuple):
     value: Evaluator
     apply: Callable[[Context, Value, Value], None]  # Takes the target and the value.
     reads_target: bool = False
-    is_local: bool = False  # It reads nothing but properties of its target, so its values need not be held.
+    is_local: bool = False  # The value reads only the target's properties, so it need not be computed in advance.
 
 
-class _Before:
+class _GraphBeforeClause:
     """The graph with the labels and properties from before a clause, except for those of one target."""
 
     def __init__(self, graph: Graph) -> None:
@@ -42,8 +42,8 @@ class _Before:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._graph, name)
 
-    def remember(self, entity: Entity) -> None:
-        """Called before each change."""
+    def save_original_values(self, entity: Entity) -> None:
+        """Saves the entity's original labels and properties. Must be called before each change."""
         if entity not in self._properties:
             self._properties[entity] = self._graph.properties([entity])[0]
             if type(entity) is Node:
@@ -56,28 +56,28 @@ class _Before:
         finally:
             context.graph = self._graph
 
-    def _is_former(self, entity: Value) -> bool:
+    def _uses_original_values(self, entity: Value) -> bool:
         return entity in self._properties and entity != self._target
 
     def labels(self, nodes: Sequence[int]) -> list[Sequence[str]]:
         pairs = zip(nodes, self._graph.labels(nodes), strict=True)
-        return [self._labels[node] if self._is_former(node) else now for node, now in pairs]
+        return [self._labels[node] if self._uses_original_values(node) else now for node, now in pairs]
 
-    def values(self, entities: Sequence[Entity], key: str) -> list[Value]:
-        pairs = zip(entities, self._graph.values(entities, key), strict=True)
-        return [self._properties[one].get(key) if self._is_former(one) else now for one, now in pairs]
+    def property_values(self, entities: Sequence[Entity], key: str) -> list[Value]:
+        pairs = zip(entities, self._graph.property_values(entities, key), strict=True)
+        return [self._properties[one].get(key) if self._uses_original_values(one) else now for one, now in pairs]
 
     def properties(self, entities: Sequence[Entity]) -> list[dict[str, Value]]:
         pairs = zip(entities, self._graph.properties(entities), strict=True)
-        return [self._properties[one] if self._is_former(one) else now for one, now in pairs]
+        return [self._properties[one] if self._uses_original_values(one) else now for one, now in pairs]
 
-    def derived(self, part: int, name: Hashable, build: Callable[[], tuple[Value, int]]) -> Value:
-        """Columns of former values must stay out of the cache."""
+    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[Value, int]]) -> Value:
+        """Builds the value without caching it, because it may reflect properties that have since changed."""
         return build()[0]
 
 
-def prefetch(context: Context, rows: Batch, names: Iterable[str]) -> None:
-    """Fetches at once what changing the entities in these variables will need."""
+def prefetch_assigned_entities(context: Context, rows: Batch, names: Iterable[str]) -> None:
+    """Fetches in one batch the data that is needed to change the entities in these variables."""
     if len(rows) > 1 and (entities := {row[name] for name in names for row in rows if type(row[name]) in ENTITY}):
         context.graph.prepare_writes(entities - context.deleted)
 
@@ -87,10 +87,10 @@ class Assignments:
 
     def __init__(self, compiler: Compiler, trees: Sequence[syntax.Assignment], scope: Scope) -> None:
         self._compiler, self._scope = compiler, scope
-        self._names = {name for tree in trees for name in syntax.variables(tree) if name in scope}
-        self._assignments = [self._plan(tree) for tree in trees]
+        self._names = {name for tree in trees for name in syntax.free_variables(tree) if name in scope}
+        self._assignments = [self._plan_assignment(tree) for tree in trees]
 
-    def _plan(self, tree: syntax.Assignment) -> _Assignment:
+    def _plan_assignment(self, tree: syntax.Assignment) -> _Assignment:
         if isinstance(tree, SetLabels):
 
             def set_labels(context: Context, node: Node, _: Value) -> None:
@@ -98,14 +98,14 @@ class Assignments:
                     context.graph.set_label(node, label, tree.present)
 
             target = self._compiler.evaluator(tree.subject, self._scope, (Node,))
-            return _Assignment(target, evaluators.constant(None), set_labels)
+            return _Assignment(target, evaluators.constant_evaluator(None), set_labels)
         subject = tree.target.subject if isinstance(tree, SetProperty) else tree.subject
         target = self._compiler.evaluator(subject, self._scope, ENTITY)
-        read = syntax.variables(tree.value)
+        read = syntax.free_variables(tree.value)
         is_local = (
-            isinstance(subject, Variable) and read == {subject.name} and bool(keys_read(tree.value, subject.name))
+            isinstance(subject, Variable) and read == {subject.name} and bool(properties_read(tree.value, subject.name))
         )
-        reads = not read.isdisjoint(syntax.variables(subject)), is_local
+        reads = not read.isdisjoint(syntax.free_variables(subject)), is_local
         if isinstance(tree, SetProperty):
 
             def set_property(context: Context, entity: Value, value: Value) -> None:
@@ -117,28 +117,28 @@ class Assignments:
 
         def set_properties(context: Context, entity: Value, given: Value) -> None:
             if given is None:
-                raise values.mismatch(KEYED, type(None))
+                raise values.type_mismatch(KEYED, type(None))
             values.check_properties(given.values())
             context.graph.set_properties(entity, given, tree.replace)
 
-        def maps(context: Context, rows: Batch) -> Column:
+        def evaluate_property_maps(context: Context, rows: Batch) -> Column:
             return property_maps(context, source(context, rows))
 
-        return _Assignment(target, maps, set_properties, *reads)
+        return _Assignment(target, evaluate_property_maps, set_properties, *reads)
 
     def run(self, context: Context, rows: Batch) -> None:
         if not self._assignments:
             return
-        holding, seen = Holding(context), set[Value]()
-        batches = [(batch, self._read(context, batch, holding, seen)) for batch in batched(context, rows)]
+        holding, seen = RowBudget(context), set[Value]()
+        batches = [(batch, self._evaluate_batch(context, batch, holding, seen)) for batch in batched(context, rows)]
         needs_formers = any(
             not one.is_local and len(found) + targets.count(None) < len(targets)
             for _, columns in batches
             for one, (targets, found) in zip(self._assignments, columns, strict=True)
         )
-        before = _Before(context.graph)
+        before = _GraphBeforeClause(context.graph)
         for batch, columns in batches:
-            prefetch(context, batch, self._names)
+            prefetch_assigned_entities(context, batch, self._names)
             for at, row in enumerate(batch):
                 context.host.check_deadline()
                 changes = [
@@ -148,15 +148,17 @@ class Assignments:
                 ]
                 for apply, entity, value in changes:
                     if needs_formers:
-                        before.remember(entity)
+                        before.save_original_values(entity)
                     apply(context, entity, value)
 
-    def _read(
-        self, context: Context, batch: Batch, holding: Holding, seen: set[Value]
+    def _evaluate_batch(
+        self, context: Context, batch: Batch, holding: RowBudget, seen: set[Value]
     ) -> list[tuple[Column, dict[int, Value]]]:
-        """For each assignment its targets, and by position the values that do not depend on earlier rows.
+        """Returns each assignment's targets, and its values by row position where they do not depend on earlier
+        rows.
 
-        `seen` collects the targets of all rows so far."""
+        `seen` collects the targets of all rows so far.
+        """
         targets = [assignment.target(context, batch) for assignment in self._assignments]
         due: list[list[int]] = [[] for _ in targets]
         for at, entities in enumerate(zip(*targets, strict=True)):
@@ -166,8 +168,8 @@ class Assignments:
             seen.update(entities)
         columns = []
         for assignment, column, positions in zip(self._assignments, targets, due, strict=True):
-            context.check_present(column)
-            found = dict(evaluators.at_positions(assignment.value, context, batch, positions))
+            context.check_not_deleted(column)
+            found = dict(evaluators.evaluate_selected_rows(assignment.value, context, batch, positions))
             holding.add(0, found.values())
             columns.append((column, found))
         return columns

@@ -20,7 +20,7 @@ from workers.engines.graph.cypher.runtime import Context, Evaluator
 from workers.engines.graph.model import PART_NODES, Node, Value
 
 PARTS_PER_FETCH = 64
-TESTED = "value"  # The only variable of the rows that a ColumnTest gets.
+TESTED = "value"  # The variable in which a ColumnPredicate receives the property's value.
 
 # The distinct combinations of some properties in some parts, each with the number of nodes that have it.
 Summary = list[tuple[Sequence[Value], int]]
@@ -31,29 +31,29 @@ class _Column(NamedTuple):
     codes: NDArray[np.uint16]  # For each node with the label, in the order of ids, its position in `values`.
 
 
-class ColumnTest(NamedTuple):
+class ColumnPredicate(NamedTuple):
     """A condition that depends on one property alone."""
 
     key: str
     evaluate: Evaluator
 
 
-def all_parts(graph: Graph) -> range:
+def all_partition_numbers(graph: Graph) -> range:
     return range(-(-graph.node_id_limit() // PART_NODES))
 
 
-def _identity(value: Value) -> object:
-    """Tells apart what Python's equality does not: 1, 1.0 and true, or 0.0 and -0.0. Lists are never shared."""
+def _exact_value_key(value: Value) -> object:
+    """Returns a key that distinguishes 1, 1.0 and true, and 0.0 from -0.0. Each list object has its own key."""
     kind = type(value)
     return kind, id(value) if kind is list else value.hex() if kind is float else value
 
 
-def _encode(stored: list[Value]) -> tuple[_Column, int]:
+def _encode_column(stored: list[Value]) -> tuple[_Column, int]:
     distinct: list[Value] = []
     known: dict[object, int] = {}
     codes = []
     for value in stored:
-        key = value if type(value) is str or type(value) is int else _identity(value)
+        key = value if type(value) is str or type(value) is int else _exact_value_key(value)
         code = known.setdefault(key, len(distinct))
         if code == len(distinct):
             distinct.append(value)
@@ -67,17 +67,17 @@ class ColumnScan:
     """The nodes with a label, or all nodes, that pass some tests."""
 
     label: str | None
-    tests: Sequence[ColumnTest]
+    tests: Sequence[ColumnPredicate]
 
     def node_ids(self, context: Context) -> Iterator[list[int]]:
-        for part, members in self._members(context, all_parts(context.graph)):
-            yield (members[self._passing(context, part, members)] if self.tests else members).tolist()
+        for part, members in self._node_ids_by_part(context, all_partition_numbers(context.graph)):
+            yield (members[self._matching_positions(context, part, members)] if self.tests else members).tolist()
 
     def summarize(self, context: Context, parts: Sequence[int], keys: Sequence[str]) -> Summary:
         summary: Summary = []
-        for part, members in self._members(context, parts):
-            positions = self._passing(context, part, members)
-            columns = [self._column(context.graph, part, members, key) for key in keys]
+        for part, members in self._node_ids_by_part(context, parts):
+            positions = self._matching_positions(context, part, members)
+            columns = [self._load_column(context.graph, part, members, key) for key in keys]
             combined = np.zeros(len(positions), np.int64)
             for number, column in enumerate(columns):
                 if number >= 2:  # Renumber the combinations, so that their codes never overflow.
@@ -88,27 +88,28 @@ class ColumnScan:
             summary += zip(zip(*found, strict=True) if keys else [()] * len(counts), counts.tolist(), strict=True)
         return summary
 
-    def _members(self, context: Context, parts: Sequence[int]) -> Iterator[tuple[int, Ids]]:
+    def _node_ids_by_part(self, context: Context, parts: Sequence[int]) -> Iterator[tuple[int, Ids]]:
         for start in range(0, len(parts), PARTS_PER_FETCH):
             some = parts[start : start + PARTS_PER_FETCH]
-            for part, members in zip(some, context.graph.members(some, self.label), strict=True):
+            for part, members in zip(some, context.graph.node_ids_by_part(some, self.label), strict=True):
                 context.host.check_deadline()
                 if len(members):
                     yield part, members
 
-    def _column(self, graph: Graph, part: int, members: Ids, key: str) -> _Column:
+    def _load_column(self, graph: Graph, part: int, members: Ids, key: str) -> _Column:
         def build() -> tuple[_Column, int]:
-            return _encode(graph.values(list(map(Node, members.tolist())), key))
+            return _encode_column(graph.property_values(list(map(Node, members.tolist())), key))
 
-        return graph.derived(part, (self.label, key), build)
+        return graph.cached_for_part(part, (self.label, key), build)
 
-    def _passing(self, context: Context, part: int, members: Ids) -> Ids:
-        """The positions in `members` that pass. A test sees only the values of nodes that passed those before it."""
+    def _matching_positions(self, context: Context, part: int, members: Ids) -> Ids:
+        """Returns the positions in `members` that pass all tests. Each test sees only nodes that passed earlier
+        ones."""
         positions = np.arange(len(members))
         for key, evaluate in self.tests:
             if not len(positions):
                 break
-            column = self._column(context.graph, part, members, key)
+            column = self._load_column(context.graph, part, members, key)
             codes = column.codes[positions]
             used = np.flatnonzero(np.bincount(codes))
             passes = np.zeros(len(column.values), bool)

@@ -1,4 +1,4 @@
-"""Recognizes the conditions that can find a variable, where others only test it."""
+"""Recognizes the WHERE conditions that an index or a lookup by id can answer."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Comparison(NamedTuple):
     """A condition in the form `subject operator value`, whose subject is a variable's id or one of its properties."""
 
     condition: Expression
-    key: str | None  # None stands for the id.
+    key: str | None  # The property's name, or None if the id is compared.
     operator: str  # IN, STARTS WITH, IS NOT NULL, `=`, or an inequality other than `<>`
     value: Expression
 
@@ -24,12 +24,13 @@ class Comparison(NamedTuple):
         return self.operator in ("=", "IN")
 
 
-def comparisons(condition: Expression, name: str, known: Set[str]) -> Iterator[Comparison]:
-    """The ways to read a condition as a comparison of this variable with a value of the known ones."""
+def extract_comparisons(condition: Expression, name: str, known: Set[str]) -> Iterator[Comparison]:
+    """Yields each way to read a condition as a comparison of variable `name` with an expression of `known`
+    variables."""
     if not isinstance(condition, Operation):
         return
     if condition.operator == "OR":
-        yield from _alternatives(condition, name, known)
+        yield from _or_as_in_list(condition, name, known)
         return
     readings = []
     if condition.operator in (*_MIRRORED, "IN", "STARTS WITH"):
@@ -39,15 +40,15 @@ def comparisons(condition: Expression, name: str, known: Set[str]) -> Iterator[C
     for subject, operator, value in readings:
         key = subject.key if isinstance(subject, Property) and subject.subject == Variable(name) else None
         is_subject = key is not None or subject == syntax.Call("id", (Variable(name),))
-        if is_subject and syntax.variables(value) <= known and not syntax.is_random(value):
+        if is_subject and syntax.free_variables(value) <= known and not syntax.calls_random_function(value):
             yield Comparison(condition, key, operator, value)
 
 
-def _alternatives(condition: Operation, name: str, known: Set[str]) -> Iterator[Comparison]:
-    """`x = a OR x = b` is `x IN [a, b]`."""
+def _or_as_in_list(condition: Operation, name: str, known: Set[str]) -> Iterator[Comparison]:
+    """Rewrites `x = a OR x = b` as `x IN [a, b]`."""
     keys, items = set(), list[Expression]()
     for operand in condition.operands:
-        found = next(comparisons(operand, name, known), None)
+        found = next(extract_comparisons(operand, name, known), None)
         if found and found.operator == "=":
             items.append(found.value)
         elif found and found.operator == "IN" and isinstance(found.value, syntax.ListLiteral):

@@ -12,7 +12,7 @@ from fractions import Fraction
 
 from workers.engines.graph.cypher import values
 from workers.engines.graph.model import GraphError, Value
-from workers.engines.graph.temporal import DAY_S, EPOCH, Date, DateTime, Duration, Instant, Temporal, Time, shifted
+from workers.engines.graph.temporal import DAY_S, EPOCH, Date, DateTime, Duration, Instant, Temporal, Time, add_duration
 
 WHOLE_SECONDS = "Times and durations have whole seconds: leave out the fraction"
 NO_ZONE = "Times have no zone: convert the time to UTC, and leave out the offset"
@@ -41,16 +41,18 @@ _SECONDS: dict[str, int | Fraction] = {"weeks": 7 * DAY_S, "days": DAY_S, "hours
 _SECONDS |= {f"{unit}s": Fraction(1, 1000**power) for power, unit in enumerate(_FRACTIONS, 1)}
 
 
-def _fields(form: re.Pattern[str], text: str) -> dict[str, str]:
+def _match_fields(form: re.Pattern[str], text: str) -> dict[str, str]:
     match = form.fullmatch(text)
     if match is None:
         raise ValueError("it is not in the form of ISO 8601")
     return {name: found for name, found in match.groupdict().items() if found}
 
 
-def _parsed(kind: type[Instant], text: str) -> dict[str, int]:
+def _parse_iso_fields(kind: type[Instant], text: str) -> dict[str, int]:
     date, time = ("", text) if kind is Time else [*re.split("[T ]", text, maxsplit=1), ""][:2]
-    fields = ({} if kind is Time else _fields(_DATE, date)) | (_fields(_TIME, time) if time or kind is Time else {})
+    fields = ({} if kind is Time else _match_fields(_DATE, date)) | (
+        _match_fields(_TIME, time) if time or kind is Time else {}
+    )
     if fields.pop("offset", "").strip("0:"):
         raise GraphError(NO_ZONE)
     return {name: int(found) for name, found in fields.items() if kind is not Date or name not in _CLOCK + _FRACTIONS}
@@ -60,8 +62,8 @@ def _first_of_quarter(moment: datetime.datetime) -> datetime.datetime:
     return moment.replace(month=(moment.month - 1) // 3 * 3 + 1, day=1)
 
 
-def _day(fields: dict[str, int]) -> datetime.datetime:
-    """Takes the keys that name the day out of `fields`."""
+def _pop_date(fields: dict[str, int]) -> datetime.datetime:
+    """Returns the date that `fields` specifies, and removes the keys that it has used."""
     if "year" not in fields:
         raise ValueError("the year is missing")
     first = EPOCH.replace(year=fields.pop("year"))
@@ -75,21 +77,21 @@ def _day(fields: dict[str, int]) -> datetime.datetime:
         first = first.replace(month=3 * numbers[0] - 2)
     if not keys:
         return first
-    day = shifted(first, 0, (numbers[-1] - 1) * DAY_S)
+    day = add_duration(first, 0, (numbers[-1] - 1) * DAY_S)
     if day.year != first.year or ("quarter" in keys and _first_of_quarter(day) != first):
         raise ValueError(f"{keys[-1]} is out of range")
     return day
 
 
-def _instant(kind: type[Instant], given: Value) -> Instant:
+def _make_instant(kind: type[Instant], given: Value) -> Instant:
     if isinstance(given, Instant):
-        return kind.of(given.moment)
-    fields = _parsed(kind, given) if type(given) is str else dict(given)
+        return kind.from_datetime(given.as_datetime)
+    fields = _parse_iso_fields(kind, given) if type(given) is str else dict(given)
     if "timezone" in fields:
         raise GraphError(NO_ZONE)
     if any(type(number) is not int for number in fields.values()):
         raise ValueError("its components must be integers")
-    moment = EPOCH if kind is Time else _day(fields)
+    moment = EPOCH if kind is Time else _pop_date(fields)
     if kind is not Date:
         hour, minute, second = (fields.pop(unit, 0) for unit in _CLOCK)
         moment = moment.replace(hour=hour, minute=minute, second=second)
@@ -97,13 +99,13 @@ def _instant(kind: type[Instant], given: Value) -> Instant:
             raise GraphError(WHOLE_SECONDS)
     if fields:
         raise ValueError(f"'{next(iter(fields))[:40]}' does not belong to it")
-    return kind.of(moment)
+    return kind.from_datetime(moment)
 
 
-def _duration(given: str | Mapping[str, Value]) -> Duration:
+def _make_duration(given: str | Mapping[str, Value]) -> Duration:
     if not isinstance(given, str) and any(type(amount) not in values.NUMBER for amount in given.values()):
         raise ValueError("its components must be numbers")
-    fields = _fields(_DURATION, given) if isinstance(given, str) else given
+    fields = _match_fields(_DURATION, given) if isinstance(given, str) else given
     if unknown := fields.keys() - _MONTHS - _SECONDS.keys():
         raise ValueError(f"'{min(unknown)[:40]}' does not belong to it")
     months, seconds = (
@@ -116,12 +118,12 @@ def _duration(given: str | Mapping[str, Value]) -> Duration:
     return Duration(0).plus(int(months), int(seconds))
 
 
-def maker(kind: type[Temporal]) -> Callable[[Value], Temporal]:
-    """The function that makes a value of this type."""
+def temporal_constructor(kind: type[Temporal]) -> Callable[[Value], Temporal]:
+    """Returns the Cypher function that constructs values of this temporal type."""
 
     def make(given: Value) -> Temporal:
         try:
-            return _instant(kind, given) if issubclass(kind, Instant) else _duration(given)
+            return _make_instant(kind, given) if issubclass(kind, Instant) else _make_duration(given)
         except (ValueError, OverflowError) as error:
             shown = f" '{given[:40]}'" if type(given) is str else ""
             raise GraphError(f"Failed to parse {values.TYPE_NAMES[kind].lower()}{shown}: {error}") from None
@@ -150,10 +152,10 @@ _OF_TIMES: _Components = {
 _COMPONENTS: dict[type, _Components] = {Date: _OF_DATES, Time: _OF_TIMES, DateTime: _OF_DATES | _OF_TIMES}
 
 
-def component(value: Temporal, key: str) -> int:
+def temporal_component(value: Temporal, key: str) -> int:
     name = key.lower()
     if isinstance(value, Instant) and name in _COMPONENTS[type(value)]:
-        return _COMPONENTS[type(value)][name](value.moment)
-    if isinstance(value, Duration) and name in value.units():
-        return value.units()[name]
+        return _COMPONENTS[type(value)][name](value.as_datetime)
+    if isinstance(value, Duration) and name in value.components():
+        return value.components()[name]
     raise GraphError(f"A {values.TYPE_NAMES[type(value)]} has no component '{key}'")

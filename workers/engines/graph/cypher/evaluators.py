@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 
 from workers.engines.graph.cypher import values
-from workers.engines.graph.cypher.functions import labels_of
+from workers.engines.graph.cypher.functions import node_labels
 from workers.engines.graph.cypher.operations import Column, Signature, property_maps, property_values
 from workers.engines.graph.cypher.runtime import (
     FIRST_BATCH_ROWS,
@@ -19,45 +19,45 @@ from workers.engines.graph.cypher.runtime import (
     Evaluator,
     Operator,
     batched,
-    numbered,
     run_plan,
+    with_row_numbers,
 )
 from workers.engines.graph.cypher.values import Types
 from workers.engines.graph.model import Edge, Node, Value
 
 
-def constant(value: Value) -> Evaluator:
+def constant_evaluator(value: Value) -> Evaluator:
     return lambda context, rows: [value] * len(rows)
 
 
-def parameter(name: str) -> Evaluator:
+def parameter_evaluator(name: str) -> Evaluator:
     return lambda context, rows: [context.parameters[name]] * len(rows)
 
 
-def variable(name: str) -> Evaluator:
+def variable_evaluator(name: str) -> Evaluator:
     read = itemgetter(name)
     return lambda context, rows: list(map(read, rows))
 
 
 def once_per_batch(inner: Evaluator) -> Evaluator:
-    """For an expression that has the same value in all rows."""
+    """Wraps a constant expression, so that it is evaluated once for each batch."""
     return lambda context, rows: inner(context, rows[:1]) * len(rows) if rows else []
 
 
-def type_checked(inner: Evaluator, expected: Types) -> Evaluator:
+def type_checked_evaluator(inner: Evaluator, expected: Types) -> Evaluator:
     def evaluate(context: Context, rows: Batch) -> Column:
         column = inner(context, rows)
-        values.require(column, expected)
+        values.require_types(column, expected)
         return column
 
     return evaluate
 
 
-def property_of(subject: Evaluator, key: str) -> Evaluator:
+def property_access(subject: Evaluator, key: str) -> Evaluator:
     return lambda context, rows: property_values(context, subject(context, rows), key)
 
 
-def applied(signature: Signature, operands: Sequence[Evaluator]) -> Evaluator:
+def function_call(signature: Signature, operands: Sequence[Evaluator]) -> Evaluator:
     apply = signature.apply
     if len(operands) == 1:
         (only,) = operands
@@ -68,17 +68,17 @@ def applied(signature: Signature, operands: Sequence[Evaluator]) -> Evaluator:
     return lambda context, rows: apply(context, *[operand(context, rows) for operand in operands])
 
 
-def nullary(function: Callable[[Context], Value]) -> Evaluator:
+def nullary_call_evaluator(function: Callable[[Context], Value]) -> Evaluator:
     return lambda context, rows: [function(context) for _ in rows]
 
 
 def has_labels(subject: Evaluator, labels: Sequence[str]) -> Evaluator:
-    """An edge has its type as its only label."""
+    """Builds the test `x:Label`. An edge's type counts as its only label."""
     wanted = frozenset(labels)
 
     def evaluate(context: Context, rows: Batch) -> Column:
         subjects = subject(context, rows)
-        found = labels_of(context, [entity if type(entity) is Node else None for entity in subjects])
+        found = node_labels(context, [entity if type(entity) is Node else None for entity in subjects])
         return [
             wanted == {context.graph.type_names()[entity.type]}
             if type(entity) is Edge
@@ -89,18 +89,20 @@ def has_labels(subject: Evaluator, labels: Sequence[str]) -> Evaluator:
     return evaluate
 
 
-def tuples(operands: Sequence[Evaluator], context: Context, rows: Batch) -> Iterable[tuple[Value, ...]]:
+def evaluate_tuples(operands: Sequence[Evaluator], context: Context, rows: Batch) -> Iterable[tuple[Value, ...]]:
     """The values of several expressions, row by row."""
     return zip(*[operand(context, rows) for operand in operands], strict=True) if operands else [()] * len(rows)
 
 
-def list_of(items: Sequence[Evaluator]) -> Evaluator:
-    return lambda context, rows: values.bounded(list(map(list, tuples(items, context, rows))))
+def list_literal(items: Sequence[Evaluator]) -> Evaluator:
+    return lambda context, rows: values.check_value_sizes(list(map(list, evaluate_tuples(items, context, rows))))
 
 
-def map_of(keys: Sequence[str], items: Sequence[Evaluator]) -> Evaluator:
+def map_literal(keys: Sequence[str], items: Sequence[Evaluator]) -> Evaluator:
     def evaluate(context: Context, rows: Batch) -> Column:
-        return values.bounded([dict(zip(keys, row, strict=True)) for row in tuples(items, context, rows)])
+        return values.check_value_sizes(
+            [dict(zip(keys, row, strict=True)) for row in evaluate_tuples(items, context, rows)]
+        )
 
     return evaluate
 
@@ -118,7 +120,7 @@ def map_projection(subject: Evaluator, everything: bool, entries: Evaluator) -> 
     return evaluate
 
 
-def at_positions(
+def evaluate_selected_rows(
     inner: Evaluator, context: Context, rows: Batch, positions: Sequence[int]
 ) -> Iterable[tuple[int, Value]]:
     """Evaluates an expression for some of the rows."""
@@ -128,15 +130,15 @@ def at_positions(
     return zip(positions, inner(context, chosen), strict=True)
 
 
-def connective(operands: Sequence[Evaluator], decisive: bool) -> Evaluator:
-    """AND, where False decides the result, or OR, where True does."""
+def and_or(operands: Sequence[Evaluator], decisive: bool) -> Evaluator:
+    """Builds a short-circuiting AND if `decisive` is False, or OR if it is True."""
 
     def evaluate(context: Context, rows: Batch) -> Column:
         results: Column = [not decisive] * len(rows)
         undecided: Sequence[int] = range(len(rows))
         for operand in operands:
             context.host.check_deadline()
-            for position, truth in at_positions(operand, context, rows, undecided):
+            for position, truth in evaluate_selected_rows(operand, context, rows, undecided):
                 if truth is decisive or truth is None:
                     results[position] = truth
             undecided = [position for position in undecided if results[position] is not decisive]
@@ -150,14 +152,16 @@ def coalesce(operands: Sequence[Evaluator]) -> Evaluator:
         results: Column = [None] * len(rows)
         for operand in operands:
             missing = [position for position, value in enumerate(results) if value is None]
-            for position, value in at_positions(operand, context, rows, missing):
+            for position, value in evaluate_selected_rows(operand, context, rows, missing):
                 results[position] = value
         return results
 
     return evaluate
 
 
-def case(subject: Evaluator | None, branches: Sequence[tuple[Evaluator, Evaluator]], default: Evaluator) -> Evaluator:
+def case_evaluator(
+    subject: Evaluator | None, branches: Sequence[tuple[Evaluator, Evaluator]], default: Evaluator
+) -> Evaluator:
     def evaluate(context: Context, rows: Batch) -> Column:
         wanted = subject(context, rows) if subject else [True] * len(rows)
         results: Column = [None] * len(rows)
@@ -165,19 +169,19 @@ def case(subject: Evaluator | None, branches: Sequence[tuple[Evaluator, Evaluato
         for test, result in branches:
             taken: list[int] = []
             others: list[int] = []
-            for position, value in at_positions(test, context, rows, remaining):
+            for position, value in evaluate_selected_rows(test, context, rows, remaining):
                 (taken if values.equal(wanted[position], value) else others).append(position)
-            for position, value in at_positions(result, context, rows, taken):
+            for position, value in evaluate_selected_rows(result, context, rows, taken):
                 results[position] = value
             remaining = others
-        for position, value in at_positions(default, context, rows, remaining):
+        for position, value in evaluate_selected_rows(default, context, rows, remaining):
             results[position] = value
         return results
 
     return evaluate
 
 
-def _iterated(context: Context, rows: Batch, lists: Column, name: str) -> Iterator[tuple[list[int], Batch]]:
+def _list_item_batches(context: Context, rows: Batch, lists: Column, name: str) -> Iterator[tuple[list[int], Batch]]:
     """Yields batches with a row for each item of each list, and the position of the row that each came from."""
     pairs = ((position, item) for position, items in enumerate(lists) for item in items or ())
     for some in batched(context, pairs):
@@ -189,18 +193,18 @@ def list_comprehension(name: str, source: Evaluator, where: Evaluator | None, re
         lists = source(context, rows)
         results: Column = [None if items is None else [] for items in lists]
         count = 0
-        for origins, inner in _iterated(context, rows, lists, name):
+        for origins, inner in _list_item_batches(context, rows, lists, name):
             kept = [at for at, truth in enumerate(where(context, inner)) if truth] if where else range(len(inner))
-            for at, value in at_positions(result, context, inner, kept):
+            for at, value in evaluate_selected_rows(result, context, inner, kept):
                 results[origins[at]].append(value)
                 count += 1 + (len(value) if type(value) is list else 0)
-            values.check_items(count)
-        return values.bounded(results)
+            values.check_item_count(count)
+        return values.check_value_sizes(results)
 
     return evaluate
 
 
-def _single(truths: list[bool | None]) -> bool | None:
+def _exactly_one_true(truths: list[bool | None]) -> bool | None:
     count = truths.count(True)
     return False if count > 1 else None if None in truths else count == 1
 
@@ -209,16 +213,16 @@ _QUANTIFIERS: dict[str, Callable[[list[bool | None]], bool | None]] = {
     "all": values.all_true,
     "any": values.any_true,
     "none": lambda truths: values.negate(values.any_true(truths)),
-    "single": _single,
+    "single": _exactly_one_true,
 }
 
 
-def quantifier(kind: str, name: str, source: Evaluator, where: Evaluator) -> Evaluator:
+def quantifier_evaluator(kind: str, name: str, source: Evaluator, where: Evaluator) -> Evaluator:
     decide, truths = _QUANTIFIERS[kind], list_comprehension(name, source, None, where)
     return lambda context, rows: [None if found is None else decide(found) for found in truths(context, rows)]
 
 
-def reduction(accumulator: str, initial: Evaluator, name: str, source: Evaluator, step: Evaluator) -> Evaluator:
+def reduce_expression(accumulator: str, initial: Evaluator, name: str, source: Evaluator, step: Evaluator) -> Evaluator:
     def evaluate(context: Context, rows: Batch) -> Column:
         lists = source(context, rows)
         totals = [None if items is None else first for items, first in zip(lists, initial(context, rows), strict=True)]
@@ -239,11 +243,11 @@ def pattern_comprehension(plan: Sequence[Operator], origin: str, result: Evaluat
     def evaluate(context: Context, rows: Batch) -> Column:
         results: Column = [[] for _ in rows]
         count = 0
-        for batch in run_plan(plan, context, numbered(rows, origin)):
+        for batch in run_plan(plan, context, with_row_numbers(rows, origin)):
             for match, value in zip(batch, result(context, batch), strict=True):
                 results[match[origin]].append(value)
-            values.check_items(count := count + len(batch))
-        return values.bounded(results)
+            values.check_item_count(count := count + len(batch))
+        return values.check_value_sizes(results)
 
     return evaluate
 
@@ -257,7 +261,7 @@ def count_by_batch(plan: Sequence[Operator], origin: str, only_existence: bool) 
         first = 0
         while first < len(rows):
             begun, first = first, len(rows)
-            for batch in run_plan(plan, context, numbered(rows[begun:], origin)):
+            for batch in run_plan(plan, context, with_row_numbers(rows[begun:], origin)):
                 for match in batch:
                     counts[begun + match[origin]] += 1
                 if only_existence and counts[last := begun + batch[-1][origin]] >= FIRST_BATCH_ROWS:
@@ -269,7 +273,7 @@ def count_by_batch(plan: Sequence[Operator], origin: str, only_existence: bool) 
 
 
 def count_by_row(plan: Sequence[Operator], only_existence: bool) -> Evaluator:
-    """The same for a plan that must run for one row at a time, or that should stop at each row's first match."""
+    """Counts a plan's matches, or tests whether one exists, by running the plan separately for each row."""
 
     def evaluate(context: Context, rows: Batch) -> Column:
         results: Column = []

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from workers.engines.graph.cypher import syntax
-from workers.engines.graph.cypher.lexer import Cursor, Kind, name_value, number_value, string_value
+from workers.engines.graph.cypher.lexer import Cursor, TokenKind, number_value, string_value, unquote_name
 from workers.engines.graph.cypher.syntax import Expression, Literal, Operation
 from workers.engines.graph.model import Direction, GraphError, Value
 
-DEPTH_MAX = 100  # Of nested expressions and subqueries. Every later stage recurses over the tree.
+DEPTH_MAX = 100  # The maximum nesting of expressions and subqueries. Every later stage recurses over the tree.
 
 Item = TypeVar("Item")
 
-# Binding strengths, weakest first.
+# Operator precedence, lowest first.
 _OR, _XOR, _AND, _NOT, _COMPARISON, _PREDICATE, _SUM, _PRODUCT, _POWER, _SIGN = range(10)
 _STRENGTHS = {
     "OR": _OR,
@@ -41,22 +41,22 @@ class ExpressionParser(Cursor, abc.ABC):
         self._depth = 0
 
     @abc.abstractmethod
-    def union(self) -> syntax.Union:
+    def parse_union(self) -> syntax.Union:
         """Parses the clauses of a query or subquery."""
 
-    def separated(self, item: Callable[[], Item]) -> tuple[Item, ...]:
+    def parse_comma_list(self, item: Callable[[], Item]) -> tuple[Item, ...]:
         items = [item()]
         while self.accept(","):
             items.append(item())
         return tuple(items)
 
-    def enclosed(self, opener: str, item: Callable[[], Item], closer: str) -> tuple[Item, ...]:
+    def parse_bracketed_list(self, opener: str, item: Callable[[], Item], closer: str) -> tuple[Item, ...]:
         self.expect(opener)
-        items = () if self.at(closer) else self.separated(item)
+        items = () if self.at_token(closer) else self.parse_comma_list(item)
         self.expect(closer)
         return items
 
-    def nested(self, parse: Callable[[], Item]) -> Item:
+    def parse_nested(self, parse: Callable[[], Item]) -> Item:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise GraphError(f"The query is nested more than {DEPTH_MAX} levels deep")
@@ -64,24 +64,24 @@ class ExpressionParser(Cursor, abc.ABC):
         self._depth -= 1
         return item
 
-    def where(self) -> Expression | None:
-        return self.expression() if self.accept("WHERE") else None
+    def parse_where(self) -> Expression | None:
+        return self.parse_expression() if self.accept("WHERE") else None
 
     # Operators.
 
-    def expression(self, weakest: int = _OR) -> Expression:
-        return self.nested(lambda: self._operators(weakest))
+    def parse_expression(self, weakest: int = _OR) -> Expression:
+        return self.parse_nested(lambda: self._parse_operators(weakest))
 
-    def _operators(self, weakest: int) -> Expression:
-        left = self._prefixed(weakest)
+    def _parse_operators(self, weakest: int) -> Expression:
+        left = self._parse_unary(weakest)
         while (strength := _STRENGTHS.get(self.peek().key, -1)) >= weakest:
             if strength <= _AND:
                 operator, operands = self.peek().key, [left]
                 while self.accept(operator):
-                    operands.append(self.expression(strength + 1))
+                    operands.append(self.parse_expression(strength + 1))
                 left = Operation(operator, tuple(operands))
             elif strength == _COMPARISON:
-                left = self._comparisons(left)
+                left = self._parse_comparisons(left)
             elif self.accept("IS"):
                 left = Operation("IS NOT NULL" if self.accept("NOT") else "IS NULL", (left,))
                 self.expect("NULL")
@@ -90,10 +90,10 @@ class ExpressionParser(Cursor, abc.ABC):
                 if operator in ("STARTS", "ENDS"):
                     self.expect("WITH")
                     operator += " WITH"
-                left = Operation(operator, (left, self.expression(strength + 1)))
+                left = Operation(operator, (left, self.parse_expression(strength + 1)))
         return left
 
-    def _comparisons(self, left: Expression) -> Expression:
+    def _parse_comparisons(self, left: Expression) -> Expression:
         """`a < b < c` means `a < b AND b < c`."""
         tests: list[Expression] = []
         while _STRENGTHS.get(self.peek().key) == _COMPARISON:
@@ -101,257 +101,259 @@ class ExpressionParser(Cursor, abc.ABC):
             if tests and _has_comparison_chain(left):
                 raise GraphError("A chain of comparisons cannot be the middle operand of another; use AND")
             operator = self.advance().key.replace("!=", "<>")
-            right = self.expression(_COMPARISON + 1)
+            right = self.parse_expression(_COMPARISON + 1)
             tests.append(Operation(operator, (left, right)))
             left = right
         return tests[0] if len(tests) == 1 else Operation("AND", tuple(tests))
 
-    def _prefixed(self, weakest: int) -> Expression:
+    def _parse_unary(self, weakest: int) -> Expression:
         key = self.peek().key
         if key == "NOT" and weakest <= _PREDICATE:
             self.advance()
-            return Operation("NOT", (self.expression(max(weakest, _NOT)),))
-        if key == "-" and self.peek(1).kind is Kind.NUMBER:
+            return Operation("NOT", (self.parse_expression(max(weakest, _NOT)),))
+        if key == "-" and self.peek(1).kind is TokenKind.NUMBER:
             self.advance()
             return literal(number_value("-" + self.advance().text))
         if key in ("-", "+"):
             self.advance()
-            return Operation(f"unary {key}", (self.expression(_SIGN),))
-        return self.postfixed()
+            return Operation(f"unary {key}", (self.parse_expression(_SIGN),))
+        return self.parse_postfix()
 
-    def postfixed(self) -> Expression:
-        subject = self._atom()
+    def parse_postfix(self) -> Expression:
+        subject = self._parse_atom()
         while (key := self.peek().key) in (".", "[", ":"):
             if key == ":":
-                return syntax.HasLabels(subject, self.labels())
+                return syntax.HasLabels(subject, self.parse_labels())
             self.advance()
-            subject = syntax.Property(subject, self.name()) if key == "." else self._subscript(subject)
+            subject = syntax.Property(subject, self.expect_name()) if key == "." else self._parse_subscript(subject)
         return subject
 
-    def _subscript(self, subject: Expression) -> Expression:
-        low = literal(0) if self.at("..") else self.expression()
+    def _parse_subscript(self, subject: Expression) -> Expression:
+        low = literal(0) if self.at_token("..") else self.parse_expression()
         if self.accept("]"):
             return Operation("[]", (subject, low))
         self.expect("..")
-        high = literal(syntax.UNBOUNDED) if self.at("]") else self.expression()
+        high = literal(syntax.UNBOUNDED) if self.at_token("]") else self.parse_expression()
         self.expect("]")
         return Operation("[..]", (subject, low, high))
 
     # Atoms.
 
-    def _atom(self) -> Expression:
+    def _parse_atom(self) -> Expression:
         token = self.peek()
-        if token.kind is Kind.NUMBER:
+        if token.kind is TokenKind.NUMBER:
             return literal(number_value(self.advance().text))
-        if token.kind is Kind.STRING:
+        if token.kind is TokenKind.STRING:
             return literal(string_value(self.advance().text))
-        if token.kind is Kind.PARAMETER:
-            return self._parameter()
+        if token.kind is TokenKind.PARAMETER:
+            return self._parse_parameter()
         if token.key == "[":
-            return self._bracketed()
+            return self._parse_list_or_comprehension()
         if token.key == "{":
-            return self._map()
+            return self._parse_map()
         if self._at_pattern(0):
-            return syntax.PatternPredicate(self.pattern())
+            return syntax.PatternPredicate(self.parse_pattern())
         if self.accept("("):
-            inner = self.expression()
+            inner = self.parse_expression()
             self.expect(")")
             return inner
         if not self.at_name():
-            raise self.unexpected("an expression")
-        return self._keyword_atom() or self._named_atom()
+            raise self.syntax_error("an expression")
+        return self._parse_keyword_atom() or self._parse_named_atom()
 
-    def _parameter(self) -> syntax.Parameter:
-        return syntax.Parameter(name_value(self.advance().text[1:]))
+    def _parse_parameter(self) -> syntax.Parameter:
+        return syntax.Parameter(unquote_name(self.advance().text[1:]))
 
-    def _keyword_atom(self) -> Expression | None:
+    def _parse_keyword_atom(self) -> Expression | None:
         key = self.peek().key
         if key in _CONSTANTS:
             return literal(_CONSTANTS[self.advance().key])
         if self.accept("CASE"):
-            return self._case()
+            return self._parse_case()
         if self.accept("COUNT", "(", "*", ")"):
             return syntax.Call("count", ())
-        if key in ("EXISTS", "COUNT") and self.at("{", ahead=1) and not self.at(".", ahead=2):
-            return self._subquery()
-        if not self.at("(", ahead=1):
+        if key in ("EXISTS", "COUNT") and self.at_token("{", ahead=1) and not self.at_token(".", ahead=2):
+            return self._parse_subquery()
+        if not self.at_token("(", ahead=1):
             return None
         if key in _SHORTEST:
-            return syntax.ShortestPath(self.pattern())
+            return syntax.ShortestPath(self.parse_pattern())
         if key in ("ALL", "ANY", "NONE", "SINGLE"):
             self.position += 2
-            variable, source = self.iteration()
+            variable, source = self.parse_iteration()
             self.expect("WHERE")
-            quantifier = syntax.Comprehension(key.lower(), variable, source, self.expression(), None)
+            quantifier = syntax.Comprehension(key.lower(), variable, source, self.parse_expression(), None)
             self.expect(")")
             return quantifier
-        return self._reduce() if key == "REDUCE" else None
+        return self._parse_reduce() if key == "REDUCE" else None
 
-    def _named_atom(self) -> Expression:
+    def _parse_named_atom(self) -> Expression:
         ahead = 1
-        while self.at(".", ahead=ahead) and self.at_name(ahead + 1):
+        while self.at_token(".", ahead=ahead) and self.at_name(ahead + 1):
             ahead += 2
-        if self.at("(", ahead=ahead):
-            name = self.dotted_name().lower()
+        if self.at_token("(", ahead=ahead):
+            name = self.parse_dotted_name().lower()
             self.expect("(")
             distinct = self.accept("DISTINCT")
-            if name == "count" and self.at(")"):
-                raise self.unexpected("an expression or '*'")
-            arguments = () if self.at(")") else self.separated(self.expression)
+            if name == "count" and self.at_token(")"):
+                raise self.syntax_error("an expression or '*'")
+            arguments = () if self.at_token(")") else self.parse_comma_list(self.parse_expression)
             self.expect(")")
             return syntax.Call(name, arguments, distinct)
-        variable = syntax.Variable(self.name())
-        return self._map_projection(variable) if self.at("{") else variable
+        variable = syntax.Variable(self.expect_name())
+        return self._parse_map_projection(variable) if self.at_token("{") else variable
 
-    def dotted_name(self) -> str:
-        parts = [self.name()]
+    def parse_dotted_name(self) -> str:
+        parts = [self.expect_name()]
         while self.accept("."):
-            parts.append(self.name())
+            parts.append(self.expect_name())
         return ".".join(parts)
 
-    def iteration(self) -> tuple[str, Expression]:
+    def parse_iteration(self) -> tuple[str, Expression]:
         """Parses `variable IN list`."""
-        variable = self.name()
+        variable = self.expect_name()
         self.expect("IN")
-        return variable, self.expression()
+        return variable, self.parse_expression()
 
-    def _case(self) -> Expression:
-        subject = None if self.at("WHEN") else self.expression()
+    def _parse_case(self) -> Expression:
+        subject = None if self.at_token("WHEN") else self.parse_expression()
         branches: list[tuple[Expression, Expression]] = []
-        while not branches or self.at("WHEN"):
+        while not branches or self.at_token("WHEN"):
             self.expect("WHEN")
-            condition = self.expression()
+            condition = self.parse_expression()
             self.expect("THEN")
-            branches.append((condition, self.expression()))
-        default = self.expression() if self.accept("ELSE") else syntax.NULL
+            branches.append((condition, self.parse_expression()))
+        default = self.parse_expression() if self.accept("ELSE") else syntax.NULL
         self.expect("END")
         return syntax.Case(tuple(branches), default, subject)
 
-    def _reduce(self) -> Expression:
+    def _parse_reduce(self) -> Expression:
         self.expect("REDUCE", "(")
-        accumulator = self.name()
+        accumulator = self.expect_name()
         self.expect("=")
-        initial = self.expression()
+        initial = self.parse_expression()
         self.expect(",")
-        variable, source = self.iteration()
+        variable, source = self.parse_iteration()
         self.expect("|")
-        step = self.expression()
+        step = self.parse_expression()
         self.expect(")")
         return syntax.Reduce(accumulator, initial, variable, source, step)
 
-    def _subquery(self) -> Expression:
+    def _parse_subquery(self) -> Expression:
         counts = self.advance().key == "COUNT"
         self.expect("{")
-        if self.at("(") or self.at("=", ahead=1):
-            query = syntax.Union(((syntax.Match(self.separated(self.pattern), self.where()),),))
+        if self.at_token("(") or self.at_token("=", ahead=1):
+            query = syntax.Union(((syntax.Match(self.parse_comma_list(self.parse_pattern), self.parse_where()),),))
         else:
-            query = self.nested(self.union)
+            query = self.parse_nested(self.parse_union)
         self.expect("}")
         return syntax.SubqueryExpression(counts, query)
 
-    def _bracketed(self) -> Expression:
+    def _parse_list_or_comprehension(self) -> Expression:
         found: Expression
         is_variable = self.at_name(1) and self.peek(1).key not in _CONSTANTS
-        if is_variable and self.at("IN", ahead=2) and not self.encloses(","):
+        if is_variable and self.at_token("IN", ahead=2) and not self.bracket_contains(","):
             self.advance()
-            variable, source = self.iteration()
-            where = self.where()
-            result = self.expression() if self.accept("|") else None
+            variable, source = self.parse_iteration()
+            where = self.parse_where()
+            result = self.parse_expression() if self.accept("|") else None
             found = syntax.Comprehension("list", variable, source, where, result)
-        elif self._at_pattern(3 if is_variable and self.at("=", ahead=2) else 1) and self.encloses("|"):
+        elif self._at_pattern(3 if is_variable and self.at_token("=", ahead=2) else 1) and self.bracket_contains("|"):
             self.advance()
-            pattern, where = self.pattern(), self.where()
+            pattern, where = self.parse_pattern(), self.parse_where()
             self.expect("|")
-            found = syntax.PatternComprehension(pattern, where, self.expression())
+            found = syntax.PatternComprehension(pattern, where, self.parse_expression())
         else:
-            return syntax.ListLiteral(self.enclosed("[", self.expression, "]"))
+            return syntax.ListLiteral(self.parse_bracketed_list("[", self.parse_expression, "]"))
         self.expect("]")
         return found
 
-    def _map(self) -> syntax.MapLiteral:
-        return syntax.MapLiteral(self.enclosed("{", self._map_entry, "}"))
+    def _parse_map(self) -> syntax.MapLiteral:
+        return syntax.MapLiteral(self.parse_bracketed_list("{", self._parse_map_entry, "}"))
 
-    def _map_entry(self) -> tuple[str, Expression]:
-        key = self.name()
+    def _parse_map_entry(self) -> tuple[str, Expression]:
+        key = self.expect_name()
         self.expect(":")
-        return key, self.expression()
+        return key, self.parse_expression()
 
-    def _map_projection(self, subject: Expression) -> Expression:
-        def selector() -> tuple[str, Expression] | None:
+    def _parse_map_projection(self, subject: Expression) -> Expression:
+        def parse_map_selector() -> tuple[str, Expression] | None:
             if self.accept(".", "*"):
                 return None
             if self.accept("."):
-                key = self.name()
+                key = self.expect_name()
                 return key, syntax.Property(subject, key)
-            if self.at(":", ahead=1):
-                return self._map_entry()
-            key = self.name()
+            if self.at_token(":", ahead=1):
+                return self._parse_map_entry()
+            key = self.expect_name()
             return key, syntax.Variable(key)
 
-        selectors = self.enclosed("{", selector, "}")
+        selectors = self.parse_bracketed_list("{", parse_map_selector, "}")
         return syntax.MapProjection(subject, None in selectors, syntax.MapLiteral(tuple(filter(None, selectors))))
 
     # Patterns.
 
     def _at_pattern(self, ahead: int) -> bool:
-        """Tells a node followed by an edge from an expression in parentheses."""
-        if not self.at("(", ahead=ahead):
+        """Whether a graph pattern starts here, as opposed to an expression in parentheses."""
+        if not self.at_token("(", ahead=ahead):
             return False
         if self.peek(ahead + 1 + self.at_name(ahead + 1)).key not in (")", ":", "{"):
             return False
-        ahead = self.after(ahead)
-        ahead += self.at("<", ahead=ahead)
-        if not self.at("-", ahead=ahead):
+        ahead = self.offset_after_token(ahead)
+        ahead += self.at_token("<", ahead=ahead)
+        if not self.at_token("-", ahead=ahead):
             return False
-        ahead = self.after(ahead + 1) if self.at("[", ahead=ahead + 1) else ahead + 1
-        return self.at("-", "(", ahead=ahead) or self.at("-", ">", ahead=ahead)
+        ahead = self.offset_after_token(ahead + 1) if self.at_token("[", ahead=ahead + 1) else ahead + 1
+        return self.at_token("-", "(", ahead=ahead) or self.at_token("-", ">", ahead=ahead)
 
-    def pattern(self) -> syntax.Pattern:
+    def parse_pattern(self) -> syntax.Pattern:
         variable = None
-        if self.at("=", ahead=1):
-            variable = self.name()
+        if self.at_token("=", ahead=1):
+            variable = self.expect_name()
             self.advance()
         shortest = _SHORTEST.get(self.peek().key)
         if shortest:
             self.advance()
             self.expect("(")
-        nodes, edges = [self.node_pattern()], []
-        while self.at("-") or self.at("<", "-"):
-            edges.append(self.edge_pattern())
-            nodes.append(self.node_pattern())
+        nodes, edges = [self.parse_node_pattern()], []
+        while self.at_token("-") or self.at_token("<", "-"):
+            edges.append(self.parse_edge_pattern())
+            nodes.append(self.parse_node_pattern())
         if shortest:
             self.expect(")")
         return syntax.Pattern(variable, tuple(nodes), tuple(edges), shortest)
 
-    def labels(self) -> tuple[str, ...]:
+    def parse_labels(self) -> tuple[str, ...]:
         labels = []
         while self.accept(":"):
-            labels.append(self.name())
+            labels.append(self.expect_name())
         return tuple(dict.fromkeys(labels))
 
-    def _properties(self) -> syntax.MapLiteral | syntax.Parameter | None:
-        if self.peek().kind is Kind.PARAMETER:
-            return self._parameter()
-        return self._map() if self.at("{") else None
+    def _parse_properties(self) -> syntax.MapLiteral | syntax.Parameter | None:
+        if self.peek().kind is TokenKind.PARAMETER:
+            return self._parse_parameter()
+        return self._parse_map() if self.at_token("{") else None
 
-    def node_pattern(self) -> syntax.NodePattern:
+    def parse_node_pattern(self) -> syntax.NodePattern:
         self.expect("(")
-        node = syntax.NodePattern(self.name() if self.at_name() else None, self.labels(), self._properties())
+        node = syntax.NodePattern(
+            self.expect_name() if self.at_name() else None, self.parse_labels(), self._parse_properties()
+        )
         self.expect(")")
         return node
 
-    def edge_pattern(self) -> syntax.EdgePattern:
+    def parse_edge_pattern(self) -> syntax.EdgePattern:
         points_left = self.accept("<")
         self.expect("-")
         variable, types, hops, properties = None, [], None, None
         if self.accept("["):
-            variable = self.name() if self.at_name() else None
+            variable = self.expect_name() if self.at_name() else None
             if self.accept(":"):
-                types.append(self.name())
+                types.append(self.expect_name())
                 while self.accept("|", ":") or self.accept("|"):
-                    types.append(self.name())
-            hops = self._hops() if self.accept("*") else None
-            properties = self._properties()
+                    types.append(self.expect_name())
+            hops = self._parse_hop_range() if self.accept("*") else None
+            properties = self._parse_properties()
             self.expect("]")
         self.expect("-")
         points_right = self.accept(">")
@@ -360,23 +362,23 @@ class ExpressionParser(Cursor, abc.ABC):
             directions = (Direction.IN if points_left else Direction.OUT,)
         return syntax.EdgePattern(variable, tuple(dict.fromkeys(types)), properties, directions, hops)
 
-    def _hops(self) -> tuple[int, int]:
-        least = self._bound()
-        most = self._bound() if self.accept("..") else least
+    def _parse_hop_range(self) -> tuple[int, int]:
+        least = self._parse_hop_bound()
+        most = self._parse_hop_bound() if self.accept("..") else least
         return 1 if least is None else least, syntax.UNBOUNDED if most is None else most
 
-    def _bound(self) -> int | None:
-        if self.peek().kind is not Kind.NUMBER:
+    def _parse_hop_bound(self) -> int | None:
+        if self.peek().kind is not TokenKind.NUMBER:
             return None
         bound = number_value(self.peek().text)
         if not isinstance(bound, int):
-            raise self.unexpected("an integer")
+            raise self.syntax_error("an integer")
         self.advance()
         return bound
 
 
 def _has_comparison_chain(expression: Expression) -> bool:
-    """A chain shows as neighbouring comparisons that share the very same operand."""
+    """Whether the expression contains a chain like `a < b < c`, whose comparisons share one operand object."""
     for part in syntax.walk(expression):
         if isinstance(part, Operation) and part.operator == "AND":
             first, second = part.operands[:2]

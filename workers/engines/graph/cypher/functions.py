@@ -16,18 +16,18 @@ from workers.engines.graph.cypher.lexer import INTEGER_MAX, INTEGER_MIN
 from workers.engines.graph.cypher.operations import (
     Column,
     Signature,
-    checked,
-    each,
-    each_growing,
-    ieee,
+    check_overflow,
     power,
     property_maps,
     regex_for,
+    vectorize,
+    vectorize_with_size_limit,
+    with_ieee_semantics,
 )
 from workers.engines.graph.cypher.runtime import Context
 from workers.engines.graph.cypher.values import ANY, ENTITY, KEYED, NUMBER, TEMPORAL, Types
 from workers.engines.graph.model import Direction, Edge, GraphError, Node, Path, Value, Vector
-from workers.engines.graph.temporal import EPOCH, Date, DateTime, Duration, Instant, Time, shifted
+from workers.engines.graph.temporal import EPOCH, Date, DateTime, Duration, Instant, Time, add_duration
 
 _TEXT: Types = (str,)
 _LIST: Types = (list,)
@@ -40,28 +40,28 @@ _REAL_NUMBER = re.compile(r"[-+]?(?:(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[
 # Nodes and edges.
 
 
-def labels_of(context: Context, nodes: Column) -> Column:
+def node_labels(context: Context, nodes: Column) -> Column:
     present = [node for node in nodes if node is not None]
-    context.check_present(present)
+    context.check_not_deleted(present)
     found = iter(context.graph.labels(present))
     return [None if node is None else list(next(found)) for node in nodes]
 
 
-def _types_of(context: Context, edges: Column) -> Column:
+def _edge_type_names(context: Context, edges: Column) -> Column:
     names = context.graph.type_names()
     return [None if edge is None else names[edge.type] for edge in edges]
 
 
-def _keys(context: Context, subjects: Column) -> Column:
+def _property_keys(context: Context, subjects: Column) -> Column:
     return [None if entries is None else list(entries) for entries in property_maps(context, subjects)]
 
 
 def _has_labels(context: Context, nodes: Column, wanted: Column) -> Column:
-    test = each(lambda labels, names: all(name in labels for name in names))
-    return test(context, labels_of(context, nodes), wanted)
+    test = vectorize(lambda labels, names: all(name in labels for name in names))
+    return test(context, node_labels(context, nodes), wanted)
 
 
-def _degree(direction: Direction) -> Signature:
+def _degree_function(direction: Direction) -> Signature:
     def apply(context: Context, nodes: Column, types: Column | None = None) -> Column:
         if types is None:
             found = iter(context.graph.degrees([node for node in nodes if node is not None], direction))
@@ -69,10 +69,10 @@ def _degree(direction: Direction) -> Signature:
 
         def degree(node: Node, names: str | list[Value]) -> int:
             names = [names] if isinstance(names, str) else names
-            values.require(names, _TEXT)
+            values.require_types(names, _TEXT)
             return len(context.graph.neighbours([node], direction, names)[0])
 
-        return each(degree)(context, nodes, types)
+        return vectorize(degree)(context, nodes, types)
 
     return Signature(apply, ((Node,), (str, list)), int, optional=1)
 
@@ -98,14 +98,16 @@ def _to_boolean(value: Value) -> bool | None:
     return {"true": True, "false": False}.get(value.strip().lower()) if type(value) is str else bool(value)
 
 
-def _conversions(name: str, convert: Callable[[Value], Value], accepted: Types, result: type) -> dict[str, Signature]:
+def _conversion_functions(
+    name: str, convert: Callable[[Value], Value], accepted: Types, result: type
+) -> dict[str, Signature]:
     def or_null(value: Value) -> Value:
         return convert(value) if type(value) in accepted else None
 
     return {
-        name: Signature(each(convert), (accepted,), result),
-        f"{name}ornull": Signature(each(or_null), (ANY,), result),
-        f"{name}list": Signature(each_growing(lambda items: list(map(or_null, items))), (_LIST,), list),
+        name: Signature(vectorize(convert), (accepted,), result),
+        f"{name}ornull": Signature(vectorize(or_null), (ANY,), result),
+        f"{name}list": Signature(vectorize_with_size_limit(lambda items: list(map(or_null, items))), (_LIST,), list),
     }
 
 
@@ -120,34 +122,34 @@ def integer_range(first: int, last: int, step: int = 1) -> range:
 
 def _range(first: int, last: int, step: int = 1) -> list[int]:
     numbers = integer_range(first, last, step)
-    values.check_items((last - first) // step + 1)
+    values.check_item_count((last - first) // step + 1)
     return list(numbers)
 
 
-def _not_negative(number: int) -> int:
+def _require_non_negative(number: int) -> int:
     if number < 0:
         raise GraphError("A position or length in a string must be a non-negative integer")
     return number
 
 
 def _substring(text: str, start: int, length: int = INTEGER_MAX) -> str:
-    return text[_not_negative(start) : start + _not_negative(length)]
+    return text[_require_non_negative(start) : start + _require_non_negative(length)]
 
 
-def _replace(text: str, old: str, new: str) -> str:
-    values.check_characters(len(text) + text.count(old) * (len(new) - len(old)))
+def _replace_substring(text: str, old: str, new: str) -> str:
+    values.check_character_count(len(text) + text.count(old) * (len(new) - len(old)))
     return text.replace(old, new)
 
 
-def _split(text: str, separator: str) -> list[str]:
-    values.check_items(text.count(separator))
+def _split_string(text: str, separator: str) -> list[str]:
+    values.check_item_count(text.count(separator))
     return text.split(separator) if separator else list(text)
 
 
-def _join(texts: list[Value], separator: str = "") -> str:
-    if NoneType in values.require(texts, _TEXT):
-        raise values.mismatch(_TEXT, NoneType)
-    values.check_characters(sum(map(len, texts)) + len(texts) * len(separator))
+def _join_strings(texts: list[Value], separator: str = "") -> str:
+    if NoneType in values.require_types(texts, _TEXT):
+        raise values.type_mismatch(_TEXT, NoneType)
+    values.check_character_count(sum(map(len, texts)) + len(texts) * len(separator))
     return separator.join(texts)
 
 
@@ -157,20 +159,20 @@ def _match_regex(context: Context, texts: Column, patterns: Column) -> Column:
         for match in regex_for(context, pattern, text).finditer(text):
             context.host.check_deadline()
             found.append([match.group(0), *(group for group in match.groups() if group is not None)])
-            context.check_held(len(found))
+            context.check_row_limit(len(found))
         return found
 
-    return each_growing(matches)(context, texts, patterns)
+    return vectorize_with_size_limit(matches)(context, texts, patterns)
 
 
-def _deduplicate(items: list[Value]) -> list[Value]:
+def _deduplicate_list(items: list[Value]) -> list[Value]:
     firsts: dict[object, Value] = {}
     for key, item in zip(values.distinct_keys(items), items, strict=True):
         firsts.setdefault(key, item)
     return list(firsts.values())
 
 
-def _sort(items: list[Value], ascending: bool = True) -> list[Value]:
+def _sort_list(items: list[Value], ascending: bool = True) -> list[Value]:
     return sorted(items, key=values.order_key, reverse=not ascending)
 
 
@@ -185,20 +187,20 @@ def _round(number: float, digits: int = 0) -> float:
     return float(exact.quantize(decimal.Decimal(repr(number)), decimal.Decimal(f"1e{-max(digits, -340)}")))
 
 
-def _vector_pair(left: Vector, right: Vector) -> tuple[Value, Value]:
+def _decode_vector_pair(left: Vector, right: Vector) -> tuple[Value, Value]:
     if len(left) != len(right):
         raise GraphError(f"Vector dimension mismatch, expected {len(left) // 4} but got {len(right) // 4}")
     return np.frombuffer(left, "<f4").astype(float), np.frombuffer(right, "<f4").astype(float)
 
 
 def _cosine_distance(left: Vector, right: Vector) -> float:
-    one, other = _vector_pair(left, right)
+    one, other = _decode_vector_pair(left, right)
     lengths = math.sqrt(one.dot(one) * other.dot(other))
     return 1 - float(one.dot(other)) / lengths if lengths else math.nan
 
 
 def _euclidean_distance(left: Vector, right: Vector) -> float:
-    one, other = _vector_pair(left, right)
+    one, other = _decode_vector_pair(left, right)
     difference = one - other
     return math.sqrt(difference.dot(difference))
 
@@ -207,76 +209,82 @@ def _to_vector(value: Value) -> Value:
     return value if type(value) is Vector else values.make_vector(value)
 
 
-def _real(function: Callable[..., Value], operands: int = 1) -> Signature:
-    return Signature(each(ieee(function)), (NUMBER,) * operands, float)
+def _float_function(function: Callable[..., Value], operands: int = 1) -> Signature:
+    return Signature(vectorize(with_ieee_semantics(function)), (NUMBER,) * operands, float)
 
 
-def _text(function: Callable[[str], str]) -> Signature:
-    return Signature(each_growing(function), (_TEXT,), str)
+def _string_function(function: Callable[[str], str]) -> Signature:
+    return Signature(vectorize_with_size_limit(function), (_TEXT,), str)
 
 
 FUNCTIONS: dict[str, Signature] = {
-    "id": Signature(each(lambda entity: int(entity) if type(entity) is Node else entity.id), (ENTITY,), int),
-    "labels": Signature(labels_of, ((Node,),), list),
+    "id": Signature(vectorize(lambda entity: int(entity) if type(entity) is Node else entity.id), (ENTITY,), int),
+    "labels": Signature(node_labels, ((Node,),), list),
     "haslabels": Signature(_has_labels, ((Node,), _LIST), bool),
-    "type": Signature(_types_of, ((Edge,),), str),
+    "type": Signature(_edge_type_names, ((Edge,),), str),
     "properties": Signature(property_maps, (KEYED,), dict),
-    "keys": Signature(_keys, (KEYED,), list),
-    "startnode": Signature(each(lambda edge: Node(edge.source)), ((Edge,),), Node),
-    "endnode": Signature(each(lambda edge: Node(edge.target)), ((Edge,),), Node),
-    "indegree": _degree(Direction.IN),
-    "outdegree": _degree(Direction.OUT),
-    "nodes": Signature(each(lambda path: list(path.nodes)), ((Path,),), list),
-    "relationships": Signature(each(lambda path: list(path.edges)), ((Path,),), list),
-    "length": Signature(each(lambda path: len(path.edges)), ((Path,),), int),
+    "keys": Signature(_property_keys, (KEYED,), list),
+    "startnode": Signature(vectorize(lambda edge: Node(edge.source)), ((Edge,),), Node),
+    "endnode": Signature(vectorize(lambda edge: Node(edge.target)), ((Edge,),), Node),
+    "indegree": _degree_function(Direction.IN),
+    "outdegree": _degree_function(Direction.OUT),
+    "nodes": Signature(vectorize(lambda path: list(path.nodes)), ((Path,),), list),
+    "relationships": Signature(vectorize(lambda path: list(path.edges)), ((Path,),), list),
+    "length": Signature(vectorize(lambda path: len(path.edges)), ((Path,),), int),
     "typeof": Signature(lambda context, column: [values.TYPE_NAMES[type(value)] for value in column], (ANY,), str),
-    **_conversions("tointeger", _to_integer, _SCALAR, int),
-    **_conversions("tofloat", _to_float, (str, int, float), float),
-    **_conversions("toboolean", _to_boolean, (str, bool, int), bool),
-    **_conversions("tostring", values.to_text, (*_SCALAR, *TEMPORAL), str),
-    "size": Signature(each(len), ((list, str),), int),
-    "isempty": Signature(each(lambda value: not value), ((list, str, dict),), bool),
-    "head": Signature(each(lambda items: items[0] if items else None), (_LIST,), None),
-    "last": Signature(each(lambda items: items[-1] if items else None), (_LIST,), None),
-    "tail": Signature(each_growing(lambda items: items[1:]), (_LIST,), list),
-    "reverse": Signature(each_growing(lambda items: items[::-1]), ((list, str),), None),
-    "range": Signature(each_growing(_range), (_INTEGER,) * 3, list, optional=1),
-    "list.dedup": Signature(each_growing(_deduplicate), (_LIST,), list),
-    "list.sort": Signature(each_growing(_sort), (_LIST, (bool,)), list, optional=1),
-    "tolower": _text(str.lower),
-    "toupper": _text(str.upper),
-    "trim": _text(str.strip),
-    "ltrim": _text(str.lstrip),
-    "rtrim": _text(str.rstrip),
-    "left": Signature(each_growing(lambda text, count: text[: _not_negative(count)]), (_TEXT, _INTEGER), str),
-    "right": Signature(
-        each_growing(lambda text, count: text[max(len(text) - _not_negative(count), 0) :]), (_TEXT, _INTEGER), str
+    **_conversion_functions("tointeger", _to_integer, _SCALAR, int),
+    **_conversion_functions("tofloat", _to_float, (str, int, float), float),
+    **_conversion_functions("toboolean", _to_boolean, (str, bool, int), bool),
+    **_conversion_functions("tostring", values.to_text, (*_SCALAR, *TEMPORAL), str),
+    "size": Signature(vectorize(len), ((list, str),), int),
+    "isempty": Signature(vectorize(lambda value: not value), ((list, str, dict),), bool),
+    "head": Signature(vectorize(lambda items: items[0] if items else None), (_LIST,), None),
+    "last": Signature(vectorize(lambda items: items[-1] if items else None), (_LIST,), None),
+    "tail": Signature(vectorize_with_size_limit(lambda items: items[1:]), (_LIST,), list),
+    "reverse": Signature(vectorize_with_size_limit(lambda items: items[::-1]), ((list, str),), None),
+    "range": Signature(vectorize_with_size_limit(_range), (_INTEGER,) * 3, list, optional=1),
+    "list.dedup": Signature(vectorize_with_size_limit(_deduplicate_list), (_LIST,), list),
+    "list.sort": Signature(vectorize_with_size_limit(_sort_list), (_LIST, (bool,)), list, optional=1),
+    "tolower": _string_function(str.lower),
+    "toupper": _string_function(str.upper),
+    "trim": _string_function(str.strip),
+    "ltrim": _string_function(str.lstrip),
+    "rtrim": _string_function(str.rstrip),
+    "left": Signature(
+        vectorize_with_size_limit(lambda text, count: text[: _require_non_negative(count)]), (_TEXT, _INTEGER), str
     ),
-    "substring": Signature(each_growing(_substring), (_TEXT, _INTEGER, _INTEGER), str, optional=1),
-    "replace": Signature(each_growing(_replace), (_TEXT,) * 3, str),
-    "split": Signature(each_growing(_split), (_TEXT, _TEXT), list),
-    "string.join": Signature(each_growing(_join), (_LIST, _TEXT), str, optional=1),
+    "right": Signature(
+        vectorize_with_size_limit(lambda text, count: text[max(len(text) - _require_non_negative(count), 0) :]),
+        (_TEXT, _INTEGER),
+        str,
+    ),
+    "substring": Signature(vectorize_with_size_limit(_substring), (_TEXT, _INTEGER, _INTEGER), str, optional=1),
+    "replace": Signature(vectorize_with_size_limit(_replace_substring), (_TEXT,) * 3, str),
+    "split": Signature(vectorize_with_size_limit(_split_string), (_TEXT, _TEXT), list),
+    "string.join": Signature(vectorize_with_size_limit(_join_strings), (_LIST, _TEXT), str, optional=1),
     "string.matchregex": Signature(_match_regex, (_TEXT, _TEXT), list),
-    "abs": Signature(each(lambda number: checked(abs(number))), (NUMBER,), None),
-    "sign": Signature(each(lambda number: (number > 0) - (number < 0)), (NUMBER,), int),
-    "round": Signature(each(_round), (NUMBER, _INTEGER), float, optional=1),
-    "isnan": Signature(each(math.isnan), (NUMBER,), bool),
-    "pow": Signature(each(power), (NUMBER, NUMBER), float),
-    **{name: _real(getattr(np, name)) for name in ("ceil", "floor", "sqrt", "exp", "log", "log10")},
-    **{name: _real(getattr(np, name)) for name in ("sin", "cos", "tan", "degrees", "radians")},
-    "asin": _real(np.arcsin),
-    "acos": _real(np.arccos),
-    "atan": _real(np.arctan),
-    "atan2": _real(np.arctan2, 2),
-    "cot": _real(lambda angle: 1 / np.tan(angle)),
-    "haversin": _real(lambda angle: (1 - np.cos(angle)) / 2),
-    "date": Signature(each(dates.maker(Date)), ((str, dict, Date, DateTime),), Date),
-    "localtime": Signature(each(dates.maker(Time)), ((str, dict, Time, DateTime),), Time),
-    "localdatetime": Signature(each(dates.maker(DateTime)), ((str, dict, Date, DateTime),), DateTime),
-    "duration": Signature(each(dates.maker(Duration)), ((str, dict),), Duration),
-    "vecf32": Signature(each(_to_vector), ((list, Vector),), Vector),
-    "vec.cosinedistance": Signature(each(_cosine_distance), ((Vector,), (Vector,)), float),
-    "vec.euclideandistance": Signature(each(_euclidean_distance), ((Vector,), (Vector,)), float),
+    "abs": Signature(vectorize(lambda number: check_overflow(abs(number))), (NUMBER,), None),
+    "sign": Signature(vectorize(lambda number: (number > 0) - (number < 0)), (NUMBER,), int),
+    "round": Signature(vectorize(_round), (NUMBER, _INTEGER), float, optional=1),
+    "isnan": Signature(vectorize(math.isnan), (NUMBER,), bool),
+    "pow": Signature(vectorize(power), (NUMBER, NUMBER), float),
+    **{name: _float_function(getattr(np, name)) for name in ("ceil", "floor", "sqrt", "exp", "log", "log10")},
+    **{name: _float_function(getattr(np, name)) for name in ("sin", "cos", "tan", "degrees", "radians")},
+    "asin": _float_function(np.arcsin),
+    "acos": _float_function(np.arccos),
+    "atan": _float_function(np.arctan),
+    "atan2": _float_function(np.arctan2, 2),
+    "cot": _float_function(lambda angle: 1 / np.tan(angle)),
+    "haversin": _float_function(lambda angle: (1 - np.cos(angle)) / 2),
+    "date": Signature(vectorize(dates.temporal_constructor(Date)), ((str, dict, Date, DateTime),), Date),
+    "localtime": Signature(vectorize(dates.temporal_constructor(Time)), ((str, dict, Time, DateTime),), Time),
+    "localdatetime": Signature(
+        vectorize(dates.temporal_constructor(DateTime)), ((str, dict, Date, DateTime),), DateTime
+    ),
+    "duration": Signature(vectorize(dates.temporal_constructor(Duration)), ((str, dict),), Duration),
+    "vecf32": Signature(vectorize(_to_vector), ((list, Vector),), Vector),
+    "vec.cosinedistance": Signature(vectorize(_cosine_distance), ((Vector,), (Vector,)), float),
+    "vec.euclideandistance": Signature(vectorize(_euclidean_distance), ((Vector,), (Vector,)), float),
 }
 
 
@@ -287,7 +295,7 @@ def _timestamp(context: Context) -> int:
 
 
 def _now(kind: type[Instant]) -> tuple[Callable[[Context], Value], type]:
-    return lambda context: kind.of(shifted(EPOCH, 0, _timestamp(context) // 1000)), kind
+    return lambda context: kind.from_datetime(add_duration(EPOCH, 0, _timestamp(context) // 1000)), kind
 
 
 def _random_uuid(context: Context) -> str:

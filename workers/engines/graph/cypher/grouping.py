@@ -9,16 +9,16 @@ from typing import NamedTuple
 from workers.engines.graph import ordering
 from workers.engines.graph.cypher import values
 from workers.engines.graph.cypher.aggregates import Aggregate, Distinct, check_percentiles
-from workers.engines.graph.cypher.evaluators import tuples
+from workers.engines.graph.cypher.evaluators import evaluate_tuples
 from workers.engines.graph.cypher.runtime import (
     BATCH_ROWS,
     Batch,
     Batches,
     Context,
     Evaluator,
-    Holding,
     Operator,
     Row,
+    RowBudget,
     batched,
 )
 from workers.engines.graph.model import GraphError, Value
@@ -31,12 +31,12 @@ class AggregateCall(NamedTuple):
     arguments: Sequence[Evaluator]
 
 
-def project(names: Sequence[str], columns: Sequence[Evaluator], keep: bool) -> Operator:
-    """With `keep`, the rows keep their former variables too, for ORDER BY and WHERE."""
+def project_operator(names: Sequence[str], columns: Sequence[Evaluator], keep: bool) -> Operator:
+    """Builds the operator that computes columns. With `keep`, rows retain their variables for ORDER BY and WHERE."""
 
     def run(context: Context, batches: Batches) -> Batches:
         for batch in batches:
-            rows = [dict(zip(names, row, strict=True)) for row in tuples(columns, context, batch)]
+            rows = [dict(zip(names, row, strict=True)) for row in evaluate_tuples(columns, context, batch)]
             yield [old | new for old, new in zip(batch, rows, strict=True)] if keep else rows
 
     return Operator("Project", run)
@@ -48,10 +48,10 @@ def _row_keys(columns: Sequence[list[Value]], count: int) -> Iterable[Hashable]:
     return zip(*map(values.distinct_keys, columns), strict=True) if columns else [()] * count
 
 
-def distinct(names: Sequence[str]) -> Operator:
+def distinct_operator(names: Sequence[str]) -> Operator:
     def run(context: Context, batches: Batches) -> Batches:
         seen: set[Hashable] = set()
-        holding = Holding(context)
+        holding = RowBudget(context)
         for batch in batches:
             fresh = []
             keys = _row_keys([[row[name] for row in batch] for name in names], len(batch))
@@ -73,7 +73,7 @@ class _Groups:
         self._context = context
         self._names = names
         self._calls = calls
-        self._holding = Holding(context)
+        self._holding = RowBudget(context)
         self._numbers: dict[Hashable, int] = {}
         self._rows: Batch = [] if names else [{}]  # Without keys there is one group, even if there are no rows.
         self._accumulators = [
@@ -81,7 +81,7 @@ class _Groups:
         ]
         self._percentiles: list[dict[int, Value]] = [{} for _ in calls]
 
-    def _assign(self, keys: Sequence[list[Value]], count: int) -> list[int]:
+    def _assign_groups(self, keys: Sequence[list[Value]], count: int) -> list[int]:
         """Returns the number of each row's group."""
         if not keys:
             return [0] * count
@@ -95,7 +95,7 @@ class _Groups:
         return groups
 
     def add(self, batch: Batch, keys: Sequence[list[Value]], weights: Iterable[int]) -> None:
-        groups = self._assign(keys, len(batch))
+        groups = self._assign_groups(keys, len(batch))
         for call, accumulator, percentiles in zip(self._calls, self._accumulators, self._percentiles, strict=True):
             column, *shares = [argument(self._context, batch) for argument in call.arguments]
             if shares:
@@ -114,7 +114,7 @@ class _Groups:
             yield row
 
 
-def aggregate(
+def aggregate_operator(
     names: Sequence[str], keys: Sequence[Evaluator], calls: Sequence[AggregateCall], weight: str | None
 ) -> Operator:
     """Yields a row for each group. `weight` is a variable that says how many rows a row stands for."""
@@ -129,18 +129,20 @@ def aggregate(
     return Operator("Aggregate", run)
 
 
-def check_count(clause: str, count: Value) -> int:
+def check_skip_or_limit(clause: str, count: Value) -> int:
     if type(count) is not int or count < 0:
         raise GraphError(f"{clause} operates only on non-negative integers")
     return count
 
 
-def _count(context: Context, clause: str, count: Evaluator | None) -> int | None:
-    return check_count(clause, count(context, [{}])[0]) if count else None
+def _evaluate_skip_or_limit(context: Context, clause: str, count: Evaluator | None) -> int | None:
+    return check_skip_or_limit(clause, count(context, [{}])[0]) if count else None
 
 
-def _sorted(context: Context, entries: list[tuple[Value, ...]], descending: Sequence[bool]) -> list[tuple[Value, ...]]:
-    """An entry is a row's sort keys followed by the row. The sort is stable, so the last key goes first."""
+def _sort_entries(
+    context: Context, entries: list[tuple[Value, ...]], descending: Sequence[bool]
+) -> list[tuple[Value, ...]]:
+    """Sorts entries of the form (*sort keys, row), with one stable sort for each key, from the last to the first."""
     for position in reversed(range(len(descending))):
         context.host.check_deadline()
         keys = values.order_keys([entry[position] for entry in entries])
@@ -156,26 +158,27 @@ def sort_and_slice(
     limit: Evaluator | None,
     presorted: bool,
 ) -> Operator:
-    """`presorted` rows come in the order of their first key in an index, so a limit needs only the first of them."""
+    """Builds the operator for ORDER BY, SKIP and LIMIT. If an index delivers the rows `presorted` by their first
+    key, LIMIT stops reading early."""
 
     def has_enough(entries: list[tuple[Value, ...]], needed: int) -> bool:
         """Whether no later row can sort before the last one that is needed."""
         last_needed = entries[needed - 1][0]
-        is_decided = len(keys) == 1 and ordering.is_exact(last_needed)
-        return is_decided or ordering.sort_key(entries[-1][0]) != ordering.sort_key(last_needed)
+        is_decided = len(keys) == 1 and ordering.has_unique_index_key(last_needed)
+        return is_decided or ordering.range_index_key(entries[-1][0]) != ordering.range_index_key(last_needed)
 
     def sort(context: Context, batches: Batches, needed: int | None) -> Batches:
         entries: list[tuple[Value, ...]] = []
-        holding = Holding(context)
+        holding = RowBudget(context)
         for batch in batches:
             entries += zip(*[key(context, batch) for key in keys], batch, strict=True)
             if presorted and needed and len(entries) >= needed and has_enough(entries, needed):
                 break
             if needed is not None and len(entries) > min(2 * needed + BATCH_ROWS, context.host.rows_max):
-                entries, holding = _sorted(context, entries, descending)[:needed], Holding(context)
+                entries, holding = _sort_entries(context, entries, descending)[:needed], RowBudget(context)
                 batch = [entry[-1] for entry in entries]
             holding.add_rows(batch)
-        yield from batched(context, (entry[-1] for entry in _sorted(context, entries, descending)))
+        yield from batched(context, (entry[-1] for entry in _sort_entries(context, entries, descending)))
 
     def cut(batches: Batches, first: int, end: int | None) -> Batches:
         passed = 0
@@ -187,7 +190,10 @@ def sort_and_slice(
                 return
 
     def run(context: Context, batches: Batches) -> Batches:
-        first, count = _count(context, "SKIP", skip) or 0, _count(context, "LIMIT", limit)
+        first, count = (
+            _evaluate_skip_or_limit(context, "SKIP", skip) or 0,
+            _evaluate_skip_or_limit(context, "LIMIT", limit),
+        )
         end = None if count is None else first + count
         return cut(sort(context, batches, end) if keys else batches, first, end)
 

@@ -34,7 +34,7 @@ _ESCAPED = {"\\": "\\", "'": "'", '"': '"', "b": "\b", "f": "\f", "n": "\n", "r"
 _CLOSERS = {"(": ")", "[": "]", "{": "}"}
 
 
-class Kind(enum.Enum):
+class TokenKind(enum.Enum):
     WORD = enum.auto()
     QUOTED_NAME = enum.auto()
     NUMBER = enum.auto()
@@ -46,7 +46,7 @@ class Kind(enum.Enum):
 
 
 class Token(NamedTuple):
-    kind: Kind
+    kind: TokenKind
     text: str
     key: str  # What the parser compares: a word in upper case, or a symbol; otherwise empty.
     start: int
@@ -84,19 +84,19 @@ def _unescape(match: re.Match[str]) -> str:
     return _ESCAPED.get(escape, match[0])
 
 
-def name_value(text: str) -> str:
+def unquote_name(text: str) -> str:
     return text[1:-1].replace("``", "`") if text[0] == "`" else text
 
 
-def _tokens(text: str) -> Iterator[Token]:
+def _tokenize(text: str) -> Iterator[Token]:
     for count, match in enumerate(_TOKEN.finditer(text)):
         group = match.lastgroup or ""
-        kind, written = Kind[group], match[group]
-        key = written.upper() if kind is Kind.WORD or kind is Kind.SYMBOL else ""
+        kind, written = TokenKind[group], match[group]
+        key = written.upper() if kind is TokenKind.WORD or kind is TokenKind.SYMBOL else ""
         if count > TOKENS_MAX:
             raise GraphError(f"The query has more than {TOKENS_MAX} tokens; pass data as parameters")
         yield Token(kind, written, key, match.start(group))
-        if kind is Kind.END or kind is Kind.INVALID:
+        if kind is TokenKind.END or kind is TokenKind.INVALID:
             return
 
 
@@ -105,7 +105,7 @@ class Cursor:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self.tokens = list(_tokens(text))
+        self.tokens = list(_tokenize(text))
         self.position = 0
         self._closers: dict[int, int] = {}
         opened: list[int] = []
@@ -123,7 +123,7 @@ class Cursor:
         self.position += 1
         return token
 
-    def at(self, *keys: str, ahead: int = 0) -> bool:
+    def at_token(self, *keys: str, ahead: int = 0) -> bool:
         """Whether these words or symbols come next, in this order."""
         for offset, key in enumerate(keys, ahead):  # noqa: SIM110 (this is the parser's inner loop)
             if self.peek(offset).key != key:
@@ -131,10 +131,10 @@ class Cursor:
         return True
 
     def at_name(self, ahead: int = 0) -> bool:
-        return self.peek(ahead).kind in (Kind.WORD, Kind.QUOTED_NAME)
+        return self.peek(ahead).kind in (TokenKind.WORD, TokenKind.QUOTED_NAME)
 
     def accept(self, *keys: str) -> bool:
-        found = self.at(*keys)
+        found = self.at_token(*keys)
         if found:
             self.position += len(keys)
         return found
@@ -142,34 +142,35 @@ class Cursor:
     def expect(self, *keys: str) -> None:
         for key in keys:
             if not self.accept(key):
-                raise self.unexpected(f"'{key}'")
+                raise self.syntax_error(f"'{key}'")
 
-    def name(self) -> str:
+    def expect_name(self) -> str:
         if not self.at_name():
-            raise self.unexpected("a name")
-        return name_value(self.advance().text)
+            raise self.syntax_error("a name")
+        return unquote_name(self.advance().text)
 
-    def after(self, ahead: int) -> int:
-        """How far ahead the token is that follows this one, or that follows its closing bracket if it has one."""
+    def offset_after_token(self, ahead: int) -> int:
+        """Returns the offset of the token after the one at `ahead`. An opening bracket is skipped with all its
+        content."""
         position = self.position + ahead
         return self._closers.get(position, position) + 1 - self.position
 
-    def encloses(self, key: str) -> bool:
+    def bracket_contains(self, key: str) -> bool:
         """Whether the bracket at the cursor holds this symbol, other than within further brackets."""
-        ahead, end = 1, self.after(0)
+        ahead, end = 1, self.offset_after_token(0)
         while ahead < end and self.peek(ahead).key != key:
-            ahead = self.after(ahead)
+            ahead = self.offset_after_token(ahead)
         return ahead < end
 
     def text_since(self, position: int) -> str:
         last = self.peek(-1)
         return self.text[self.tokens[position].start : last.start + len(last.text)]
 
-    def unexpected(self, expected: str) -> GraphError:
+    def syntax_error(self, expected: str) -> GraphError:
         token = self.peek()
         line = self.text.count("\n", 0, token.start) + 1
         column = token.start - self.text.rfind("\n", 0, token.start)
-        found = "Unexpected end of the query" if token.kind is Kind.END else f"Invalid input '{token.text[:40]}'"
-        if token.kind is Kind.INVALID and token.text in "'\"`/":
+        found = "Unexpected end of the query" if token.kind is TokenKind.END else f"Invalid input '{token.text[:40]}'"
+        if token.kind is TokenKind.INVALID and token.text in "'\"`/":
             found, expected = "Unclosed quote or comment", "its end"
         return GraphError(f"{found} at line {line}, column {column}: expected {expected}")

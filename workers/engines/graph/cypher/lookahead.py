@@ -1,4 +1,4 @@
-"""What the clauses behind a MATCH need of its rows, where that is less than all of them."""
+"""Inspects the clauses after a MATCH for work that the MATCH can skip: sorting, duplicate rows and unused paths."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence, Set
 from msgspec.structs import replace
 
 from workers.engines.graph.cypher import syntax
-from workers.engines.graph.cypher.matching import Order
+from workers.engines.graph.cypher.matching import TopKOrder
 from workers.engines.graph.cypher.projection import aggregate_calls
 from workers.engines.graph.cypher.syntax import (
     Clause,
@@ -21,8 +21,8 @@ from workers.engines.graph.cypher.syntax import (
 )
 
 
-def wanted_order(clause: Clause) -> Order | None:
-    """The property by which a clause sorts the rows that it gets, if it keeps only the first."""
+def top_k_order(clause: Clause) -> TopKOrder | None:
+    """Returns the property by which the clause sorts, if it has the form ORDER BY … LIMIT."""
     if not isinstance(clause, Projection) or not (clause.order and clause.limit):
         return None
     if clause.distinct or any(aggregate_calls(clause)):
@@ -30,18 +30,18 @@ def wanted_order(clause: Clause) -> Order | None:
     (tree, descending), items = clause.order[0], dict(clause.items)
     if isinstance(tree, Variable):
         tree = items.get(tree.name, tree)
-    elif any(items.get(name, Variable(name)) != Variable(name) for name in syntax.variables(tree)):
+    elif any(items.get(name, Variable(name)) != Variable(name) for name in syntax.free_variables(tree)):
         return None
     if isinstance(tree, Property) and isinstance(tree.subject, Variable):
-        return Order(tree.subject.name, tree.key, descending)
+        return TopKOrder(tree.subject.name, tree.key, descending)
     return None
 
 
-def ignores_repeats(clauses: Sequence[Clause], at_end: bool) -> bool:
-    """Whether the outcome of these clauses is the same however often a row comes. `at_end` tells that of whatever
-    takes the rows of the last one."""
+def ignores_duplicate_rows(clauses: Sequence[Clause], at_end: bool) -> bool:
+    """Whether duplicate input rows leave the result of these clauses unchanged. `at_end` says whether the consumer
+    of the last clause ignores duplicates."""
     for clause in clauses:
-        if syntax.is_random(clause) or not isinstance(clause, Match | syntax.Unwind | Projection):
+        if syntax.calls_random_function(clause) or not isinstance(clause, Match | syntax.Unwind | Projection):
             return False
         if isinstance(clause, Projection):
             if calls := list(aggregate_calls(clause)):
@@ -59,11 +59,13 @@ def without_unread_paths(match: Match, later: Sequence[Clause], bound: Set[str])
     names = [*bound, *(part.name for part in parts if isinstance(part, Variable))]
     declared = [part.variable for part in parts if isinstance(part, Pattern | NodePattern | EdgePattern)]
 
-    def kept(name: str | None) -> str | None:
+    def variable_if_used(name: str | None) -> str | None:
         return name if name in names or declared.count(name) > 1 else None
 
-    def plain(pattern: Pattern) -> Pattern:
-        edges = tuple(replace(edge, variable=kept(edge.variable)) if edge.hops else edge for edge in pattern.edges)
-        return replace(pattern, variable=kept(pattern.variable), edges=edges)
+    def without_unused_variables(pattern: Pattern) -> Pattern:
+        edges = tuple(
+            replace(edge, variable=variable_if_used(edge.variable)) if edge.hops else edge for edge in pattern.edges
+        )
+        return replace(pattern, variable=variable_if_used(pattern.variable), edges=edges)
 
-    return replace(match, patterns=tuple(map(plain, match.patterns)))
+    return replace(match, patterns=tuple(map(without_unused_variables, match.patterns)))

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from workers.engines.graph.algorithms.steps import reverse
+from workers.engines.graph.algorithms.steps import reverse_directions
 from workers.engines.graph.cypher import index_scans, scans, syntax, traversal
-from workers.engines.graph.cypher.columns import TESTED, ColumnScan, ColumnTest
+from workers.engines.graph.cypher.columns import TESTED, ColumnPredicate, ColumnScan
 from workers.engines.graph.cypher.compiler import Compiler
-from workers.engines.graph.cypher.conditions import Comparison, comparisons
-from workers.engines.graph.cypher.index_scans import ById, Columns, Lookup, Probe, Range
+from workers.engines.graph.cypher.conditions import Comparison, extract_comparisons
+from workers.engines.graph.cypher.index_scans import ColumnScanProbe, EqualityProbe, IdProbe, Probe, RangeProbe
 from workers.engines.graph.cypher.runtime import Evaluator, Operator
-from workers.engines.graph.cypher.scope import UNKNOWN, Scope, Static
+from workers.engines.graph.cypher.scope import UNKNOWN, Scope, StaticType
 from workers.engines.graph.cypher.syntax import (
     EdgePattern,
     Expression,
@@ -32,24 +32,24 @@ from workers.engines.graph.cypher.syntax import (
 from workers.engines.graph.cypher.values import ANY
 from workers.engines.graph.model import Edge, EntityKind, GraphError, Index, Node, Path
 
-ELEMENTS_MAX = 250  # Nodes and edges in one MATCH. Each is an operator that the next one calls.
+ELEMENTS_MAX = 250  # The limit on nodes and edges in one MATCH. Each adds an operator to the call stack.
 
 # The ways to start a pattern, best first.
 _BOUND, _BY_ID, _BY_INDEX, _BY_JOIN, _BY_RANGE, _FILTERED_SCAN, _SCAN = range(7)
 
 
-class Order(NamedTuple):
-    """The property by which the next clause sorts, to keep only its first rows."""
+class TopKOrder(NamedTuple):
+    """The sort property of a following ORDER BY … LIMIT."""
 
     variable: str
     key: str
     descending: bool
 
 
-class _Way(NamedTuple):
-    """What becomes one probe: an equality, or any number of bounds on an ordered index."""
+class _AccessPath(NamedTuple):
+    """One way to find an element without a scan: by an equality, or by bounds on an ordered index."""
 
-    found_in: Index | None  # None finds by id.
+    found_in: Index | None  # The index to use, or None for a lookup by id.
     comparisons: Sequence[Comparison]
 
     @property
@@ -57,20 +57,20 @@ class _Way(NamedTuple):
         return bool(self.comparisons) and self.comparisons[0].is_equality
 
 
-class _Start(NamedTuple):
+class _PatternStart(NamedTuple):
     cost: tuple[int, ...]
-    position: int  # It names the node, or the edge and the node on its left.
+    position: int  # The position in the pattern of the starting node, or of the starting edge and its left node.
     at_edge: bool = False
-    ways: Sequence[_Way] = ()
+    ways: Sequence[_AccessPath] = ()
     join: Comparison | None = None
 
 
-def name_of(element: NodePattern | EdgePattern) -> str:
+def element_variable_name(element: NodePattern | EdgePattern) -> str:
     assert element.variable is not None
     return element.variable
 
 
-def with_names(compiler: Compiler, pattern: Pattern) -> Pattern:
+def name_anonymous_elements(compiler: Compiler, pattern: Pattern) -> Pattern:
     """Gives a hidden variable to each node and edge that has none."""
     nodes = [replace(node, variable=node.variable or compiler.hidden_variable()) for node in pattern.nodes]
     edges = [replace(edge, variable=edge.variable or compiler.hidden_variable()) for edge in pattern.edges]
@@ -81,10 +81,10 @@ def inline_conditions(element: NodePattern | EdgePattern) -> list[Expression]:
     if isinstance(element.properties, syntax.Parameter):
         raise GraphError("A parameter cannot stand for the properties of a pattern to match; write {key: $value}")
     entries = element.properties.entries if element.properties else ()
-    return [Operation("=", (Property(Variable(name_of(element)), key), value)) for key, value in entries]
+    return [Operation("=", (Property(Variable(element_variable_name(element)), key), value)) for key, value in entries]
 
 
-def keys_read(tree: syntax.Tree, name: str) -> list[str] | None:
+def properties_read(tree: syntax.Tree, name: str) -> list[str] | None:
     """The properties of a variable that a tree reads, or None if it depends on the variable in any other way."""
     parts = list(syntax.walk(tree))
     keys = [part.key for part in parts if isinstance(part, Property) and part.subject == Variable(name)]
@@ -93,17 +93,17 @@ def keys_read(tree: syntax.Tree, name: str) -> list[str] | None:
             return None
         if isinstance(part, syntax.Reduce) and name in (part.variable, part.accumulator):
             return None
-    if len(keys) < parts.count(Variable(name)) or syntax.is_random(tree):
+    if len(keys) < parts.count(Variable(name)) or syntax.calls_random_function(tree):
         return None
     return list(dict.fromkeys(keys))
 
 
-def column_test(compiler: Compiler, condition: Expression, name: str) -> ColumnTest | None:
-    keys = keys_read(condition, name) if syntax.variables(condition) == {name} else None
+def as_column_predicate(compiler: Compiler, condition: Expression, name: str) -> ColumnPredicate | None:
+    keys = properties_read(condition, name) if syntax.free_variables(condition) == {name} else None
     if keys is None or len(keys) != 1:
         return None
     scope = Scope({}, {Property(Variable(name), keys[0]): (TESTED, UNKNOWN)})
-    return ColumnTest(keys[0], compiler.condition(condition, scope))
+    return ColumnPredicate(keys[0], compiler.compile_condition(condition, scope))
 
 
 class MatchPlanner:
@@ -114,19 +114,21 @@ class MatchPlanner:
         compiler: Compiler,
         scope: Scope,
         indexes: Sequence[Index],
-        order: Order | None = None,
+        order: TopKOrder | None = None,
         distinct: bool = False,
     ) -> None:
         """`order` is only for a MATCH that gets a single row. With `distinct`, it may leave out repeated rows."""
         self._order, self._distinct = order, distinct
-        self.is_ordered = False  # The rows come in that order, by the sort keys of workers/engines/graph/ordering.py.
+        # The plan yields rows in `order`, by the sort keys of workers/engines/graph/ordering.py.
+        self.is_ordered = False
         self.first_probes: Sequence[Probe] = ()
         self._compiler = compiler
         self._scope = scope
         self._indexes = indexes
         self._plan: list[Operator] = []
-        self._tests: list[Evaluator] = []  # Those that the next filter will apply.
-        self._conditions: dict[Expression, set[str]] = {}  # Those not applied yet, and the variables they wait for.
+        self._tests: list[Evaluator] = []  # The conditions that the next filter will apply.
+        # The pending conditions, each with the variables that it needs.
+        self._conditions: dict[Expression, set[str]] = {}
         self._edges: list[EdgePattern] = []
         self._followed: list[EdgePattern] = []
         self._unneeded: set[str] = set()  # Edges that the query does not name, and that no path holds.
@@ -134,12 +136,12 @@ class MatchPlanner:
     def plan(self, written: Sequence[Pattern], where: Expression | None) -> list[Operator]:
         if sum(2 * len(pattern.edges) + 1 for pattern in written) > ELEMENTS_MAX:
             raise GraphError(f"A MATCH has more than {ELEMENTS_MAX} nodes and relationships")
-        patterns = [with_names(self._compiler, pattern) for pattern in written]
+        patterns = [name_anonymous_elements(self._compiler, pattern) for pattern in written]
         for before, pattern in zip(written, patterns, strict=True):
             self._edges += pattern.edges
             for plain, edge in zip(before.edges, pattern.edges, strict=True):
                 if not (plain.variable or plain.properties or pattern.variable or pattern.shortest):
-                    self._unneeded.add(name_of(edge))
+                    self._unneeded.add(element_variable_name(edge))
         new = self._check_variables(patterns)
         elements = [element for pattern in patterns for element in pattern.elements()]
         conditions = []
@@ -147,61 +149,65 @@ class MatchPlanner:
             found = inline_conditions(element)
             conditions += [] if isinstance(element, EdgePattern) and element.hops else found
         for condition in conditions + syntax.conjuncts(where):
-            self._conditions[condition] = new if syntax.is_random(condition) else syntax.variables(condition) & new
+            self._conditions[condition] = (
+                new if syntax.calls_random_function(condition) else syntax.free_variables(condition) & new
+            )
         remaining = [pattern for pattern in patterns if not pattern.shortest]
         for pattern in patterns:
             remaining += [Pattern(None, (node,), ()) for node in pattern.nodes if pattern.shortest]
         while remaining:
-            starts = [min(self._starts(pattern), key=lambda start: start.cost) for pattern in remaining]
+            starts = [min(self._candidate_starts(pattern), key=lambda start: start.cost) for pattern in remaining]
             best = min(range(len(starts)), key=lambda position: starts[position].cost)
-            self._pattern(remaining.pop(best), starts[best])
+            self._plan_pattern(remaining.pop(best), starts[best])
             self._order = None
         for pattern in patterns:
             if pattern.shortest:
-                self._shortest(pattern)
-        self._tests += [self._compiler.condition(condition, self._scope) for condition in self._conditions]
-        self._add()
+                self._plan_shortest_path(pattern)
+        self._tests += [self._compiler.compile_condition(condition, self._scope) for condition in self._conditions]
+        self._add_operators()
         self.is_ordered &= not any(operator.reorders for operator in self._plan)
         return self._plan
 
     def _check_variables(self, patterns: Sequence[Pattern]) -> set[str]:
-        """Checks each variable's type and guards those bound before. Returns the others."""
+        """Checks the types of the patterns' variables, adds null tests for the bound ones, and returns the new ones."""
         declared = self._scope.child()
-        kinds: dict[str, Static] = {}
+        kinds: dict[str, StaticType] = {}
         for pattern in patterns:
             if pattern.variable:
-                declared.declare(pattern.variable, Static(Path))
+                declared.declare(pattern.variable, StaticType(Path))
             for element in pattern.elements():
-                name, static = name_of(element), _static(element)
+                name, static = element_variable_name(element), _static_type(element)
                 declared.bind(name, static)
                 if name in kinds and isinstance(element, EdgePattern):
                     raise GraphError(f"Cannot use the same relationship variable '{name}' for multiple patterns")
                 kinds[name] = static
         for name, static in kinds.items():
             if name in self._scope and static.kind:
-                self._tests.append(scans.presence_test(name, static.kind))
+                self._tests.append(scans.existence_predicate(name, static.kind))
         return set(declared.variables) - set(self._scope.variables)
 
-    def _add(self, *operators: Operator) -> None:
+    def _add_operators(self, *operators: Operator) -> None:
         if self._tests:
             self._plan.append(scans.filter_rows(self._tests))
             self._tests = []
         self._plan += operators
 
-    def _bind(self, name: str, static: Static, labels: Sequence[str] = ()) -> None:
+    def _bind_variable(self, name: str, static: StaticType, labels: Sequence[str] = ()) -> None:
         self._scope.bind(name, static)
         if labels:
-            self._tests.append(scans.label_test(name, labels))
+            self._tests.append(scans.label_predicate(name, labels))
         for condition, awaited in list(self._conditions.items()):
             if awaited <= self._scope.variables.keys():
                 del self._conditions[condition]
-                self._tests.append(self._compiler.condition(condition, self._scope))
+                self._tests.append(self._compiler.compile_condition(condition, self._scope))
 
     # Where a pattern starts.
 
-    def _comparisons(self, name: str) -> list[Comparison]:
+    def _pending_comparisons(self, name: str) -> list[Comparison]:
         waiting = [condition for condition, awaited in self._conditions.items() if name in awaited]
-        return [one for condition in waiting for one in comparisons(condition, name, self._scope.variables.keys())]
+        return [
+            one for condition in waiting for one in extract_comparisons(condition, name, self._scope.variables.keys())
+        ]
 
     def _usable_indexes(self, element: NodePattern | EdgePattern) -> list[Index]:
         labels: Sequence[str | None]
@@ -211,117 +217,129 @@ class MatchPlanner:
             entity, labels = EntityKind.NODE, (*element.labels, None)
         return [index for index in self._indexes if index.entity is entity and index.label in labels]
 
-    def _ways(self, element: NodePattern | EdgePattern) -> list[_Way]:
+    def _access_paths(self, element: NodePattern | EdgePattern) -> list[_AccessPath]:
         """The ways to find an element without a scan, equalities first."""
-        found = self._comparisons(name_of(element))
-        if by_id := [_Way(None, [one]) for one in found if one.key is None and one.is_equality]:
+        found = self._pending_comparisons(element_variable_name(element))
+        if by_id := [_AccessPath(None, [one]) for one in found if one.key is None and one.is_equality]:
             return by_id[:1]
         indexes = self._usable_indexes(element)
-        ways = [_Way(index, [one]) for index in indexes for one in found if one.key == index.key and one.is_equality]
+        ways = [
+            _AccessPath(index, [one]) for index in indexes for one in found if one.key == index.key and one.is_equality
+        ]
         for index in indexes:
             if index.ordered and (bounds := [one for one in found if one.key == index.key and not one.is_equality]):
-                ways.append(_Way(index, bounds))
+                ways.append(_AccessPath(index, bounds))
         return ways
 
-    def _probe(self, element: NodePattern | EdgePattern, way: _Way, descending: bool = False) -> Probe:
+    def _make_index_probe(
+        self, element: NodePattern | EdgePattern, way: _AccessPath, descending: bool = False
+    ) -> Probe:
         if way.found_in and not way.is_equality:
             bounds = [self._compiler.evaluator(one.value, self._scope) for one in way.comparisons]
-            return Range(way.found_in, [one.operator for one in way.comparisons], bounds, descending)
+            return RangeProbe(way.found_in, [one.operator for one in way.comparisons], bounds, descending)
         many = way.comparisons[0].operator == "IN"
         wanted = self._compiler.evaluator(way.comparisons[0].value, self._scope, (list,) if many else ANY)
         if way.found_in:
-            return Lookup(way.found_in, wanted, many)
-        return ById(EntityKind.EDGE if isinstance(element, EdgePattern) else EntityKind.NODE, wanted, many)
+            return EqualityProbe(way.found_in, wanted, many)
+        return IdProbe(EntityKind.EDGE if isinstance(element, EdgePattern) else EntityKind.NODE, wanted, many)
 
-    def _index_starts(self, position: int, element: NodePattern | EdgePattern) -> Iterator[_Start]:
-        """Prefers `=` to IN, and a value that varies with the row to a constant."""
-        ways = self._ways(element)
+    def _index_start_candidates(self, position: int, element: NodePattern | EdgePattern) -> Iterator[_PatternStart]:
+        """Yields the starts that use an index or an id. `=` ranks before IN, and a per-row value before a constant."""
+        ways = self._access_paths(element)
         for way in ways:
             first = way.comparisons[0]
             kind = _BY_ID if way.found_in is None else _BY_INDEX if way.is_equality else _BY_RANGE
-            cost = kind, first.operator == "IN", not syntax.variables(first.value), -len(way.comparisons)
-            yield _Start(cost, position, isinstance(element, EdgePattern), ways)
+            cost = kind, first.operator == "IN", not syntax.free_variables(first.value), -len(way.comparisons)
+            yield _PatternStart(cost, position, isinstance(element, EdgePattern), ways)
 
-    def _scan_starts(self, position: int, node: NodePattern) -> Iterator[_Start]:
-        """Reading an index in order beats a scan, unless an equality makes it likely that few nodes pass."""
+    def _scan_start_candidates(self, position: int, node: NodePattern) -> Iterator[_PatternStart]:
+        """Yields the starts by scan, hash join or index order. Index order is offered only if the node has no
+        equality, which few nodes would be likely to pass."""
         kind = _FILTERED_SCAN if {node.variable} in self._conditions.values() else _SCAN
-        yield _Start((kind, not node.labels), position)
-        equalities = [one for one in self._comparisons(name_of(node)) if one.is_equality]
+        yield _PatternStart((kind, not node.labels), position)
+        equalities = [one for one in self._pending_comparisons(element_variable_name(node)) if one.is_equality]
         for one in equalities:
-            if one.operator == "=" and one.key is not None and syntax.variables(one.value):
-                yield _Start((_BY_JOIN,), position, join=one)
+            if one.operator == "=" and one.key is not None and syntax.free_variables(one.value):
+                yield _PatternStart((_BY_JOIN,), position, join=one)
         for index in self._usable_indexes(node) if self._order and not equalities else ():
             if index.ordered and self._order and self._order[:2] == (node.variable, index.key):
-                present = Operation("IS NOT NULL", (Property(Variable(name_of(node)), index.key),))
+                present = Operation("IS NOT NULL", (Property(Variable(element_variable_name(node)), index.key),))
                 bound = Comparison(present, index.key, present.operator, syntax.NULL)
-                yield _Start((kind, -1), position, ways=[_Way(index, [bound] if present in self._conditions else ())])
+                yield _PatternStart(
+                    (kind, -1), position, ways=[_AccessPath(index, [bound] if present in self._conditions else ())]
+                )
 
-    def _starts(self, pattern: Pattern) -> Iterator[_Start]:
+    def _candidate_starts(self, pattern: Pattern) -> Iterator[_PatternStart]:
         for position, node in enumerate(pattern.nodes):
             if node.variable in self._scope:
-                yield _Start((_BOUND, 1), position)
+                yield _PatternStart((_BOUND, 1), position)
                 continue
-            yield from self._index_starts(position, node)
-            yield from self._scan_starts(position, node)
+            yield from self._index_start_candidates(position, node)
+            yield from self._scan_start_candidates(position, node)
         for position, edge in enumerate(pattern.edges):
             if edge.hops is None and pattern.nodes[position].variable not in self._scope:
                 if edge.variable in self._scope:
-                    yield _Start((_BOUND, 2), position, at_edge=True)
+                    yield _PatternStart((_BOUND, 2), position, at_edge=True)
                 else:
-                    yield from self._index_starts(position, edge)
+                    yield from self._index_start_candidates(position, edge)
 
-    def _scan_probes(self, element: NodePattern | EdgePattern, way: _Way) -> list[Probe]:
+    def _column_scan_probes(self, element: NodePattern | EdgePattern, way: _AccessPath) -> list[Probe]:
         """A scan by columns, if the node has equalities that no index answers."""
-        name = name_of(element)
-        found = [column_test(self._compiler, one.condition, name) for one in self._comparisons(name) if one.is_equality]
+        name = element_variable_name(element)
+        found = [
+            as_column_predicate(self._compiler, one.condition, name)
+            for one in self._pending_comparisons(name)
+            if one.is_equality
+        ]
         tests = [test for test in found if test]
         is_node = isinstance(element, NodePattern)
-        return [Columns(ColumnScan(way.found_in.label, tests))] if tests and is_node and way.found_in else []
+        return [ColumnScanProbe(ColumnScan(way.found_in.label, tests))] if tests and is_node and way.found_in else []
 
-    def _seek(self, element: NodePattern | EdgePattern, ways: Sequence[_Way]) -> str | None:
-        """Returns a label that all that it finds will have."""
+    def _plan_index_seek(self, element: NodePattern | EdgePattern, ways: Sequence[_AccessPath]) -> str | None:
+        """Adds the operator that finds the element by index or id. Returns a label that all its results have, if
+        any."""
         first, order, descending = ways[0], self._order, False
-        rivals = [] if first.is_equality else self._scan_probes(element, first)
+        rivals = [] if first.is_equality else self._column_scan_probes(element, first)
         if len(ways) == 1 and first.is_equality:
             del self._conditions[first.comparisons[0].condition]
         elif len(ways) == 1 and first.found_in and order and order[:2] == (element.variable, first.found_in.key):
             self.is_ordered, descending = not rivals, order.descending
-        probes = [*(self._probe(element, way, descending) for way in ways), *rivals]
+        probes = [*(self._make_index_probe(element, way, descending) for way in ways), *rivals]
         if not self._plan:
             self.first_probes = probes
-        self._add(index_scans.seek(name_of(element), probes))
+        self._add_operators(index_scans.index_seek(element_variable_name(element), probes))
         labels = {way.found_in.label if way.found_in else None for way in ways}
         return labels.pop() if len(labels) == 1 else None
 
-    def _begin(self, pattern: Pattern, start: _Start) -> None:
+    def _plan_start_node(self, pattern: Pattern, start: _PatternStart) -> None:
         node = pattern.nodes[start.position]
-        name, known_label = name_of(node), None
+        name, known_label = element_variable_name(node), None
         if start.at_edge:
             edge = pattern.edges[start.position]
             if start.ways:
-                self._seek(edge, start.ways)
-            self._bind(name_of(edge), Static(Edge))
-            self._add(traversal.edge_ends(name_of(edge), name, edge.directions))
+                self._plan_index_seek(edge, start.ways)
+            self._bind_variable(element_variable_name(edge), StaticType(Edge))
+            self._add_operators(traversal.bind_edge_start_node(element_variable_name(edge), name, edge.directions))
         elif start.ways:
-            known_label = self._seek(node, start.ways)
+            known_label = self._plan_index_seek(node, start.ways)
         elif start.cost[0] != _BOUND:
             known_label = node.labels[0] if node.labels else None
             if start.join:
                 del self._conditions[start.join.condition]
-            scan = ColumnScan(known_label, self._column_tests(name) if len(node.labels) < 2 else ())
+            scan = ColumnScan(known_label, self._take_column_predicates(name) if len(node.labels) < 2 else ())
             if start.join and start.join.key is not None:
                 wanted = self._compiler.evaluator(start.join.value, self._scope)
-                self._add(scans.hash_join(name, scan, start.join.key, wanted))
+                self._add_operators(scans.hash_join(name, scan, start.join.key, wanted))
             else:
-                self._add(scans.node_scan(name, scan))
-        self._bind(name, Static(Node), [label for label in node.labels if label != known_label])
+                self._add_operators(scans.node_scan(name, scan))
+        self._bind_variable(name, StaticType(Node), [label for label in node.labels if label != known_label])
 
-    def _column_tests(self, name: str) -> list[ColumnTest]:
-        """Takes the conditions that columns can answer, up to the first on this node that they cannot."""
+    def _take_column_predicates(self, name: str) -> list[ColumnPredicate]:
+        """Removes and returns the node's pending conditions, up to the first that a column scan cannot evaluate."""
         tests = []
         for condition, awaited in list(self._conditions.items()):
             if awaited == {name}:
-                if (test := column_test(self._compiler, condition, name)) is None:
+                if (test := as_column_predicate(self._compiler, condition, name)) is None:
                     break
                 del self._conditions[condition]
                 tests.append(test)
@@ -329,72 +347,80 @@ class MatchPlanner:
 
     # Following the edges.
 
-    def _pattern(self, pattern: Pattern, start: _Start) -> None:
-        self._begin(pattern, start)
+    def _plan_pattern(self, pattern: Pattern, start: _PatternStart) -> None:
+        self._plan_start_node(pattern, start)
         nodes, edges = pattern.nodes, pattern.edges
         for position in range(start.position, len(edges)):
-            self._follow(nodes[position], edges[position], nodes[position + 1], backwards=False)
+            self._plan_hop(nodes[position], edges[position], nodes[position + 1], backwards=False)
         for position in reversed(range(start.position)):
-            self._follow(nodes[position + 1], edges[position], nodes[position], backwards=True)
+            self._plan_hop(nodes[position + 1], edges[position], nodes[position], backwards=True)
         self._bind_path(pattern)
 
     def _bind_path(self, pattern: Pattern) -> None:
         if pattern.variable:
-            edges = [name_of(edge) for edge in pattern.edges]
-            self._add(traversal.bind_path(pattern.variable, name_of(pattern.nodes[0]), edges))
-            self._bind(pattern.variable, Static(Path))
+            edges = [element_variable_name(edge) for edge in pattern.edges]
+            self._add_operators(traversal.bind_path(pattern.variable, element_variable_name(pattern.nodes[0]), edges))
+            self._bind_variable(pattern.variable, StaticType(Path))
 
     def _edge_properties(self, edge: EdgePattern) -> Evaluator | None:
         """The properties that each edge of a path of variable length must have."""
         return self._compiler.evaluator(edge.properties, self._scope) if edge.hops and edge.properties else None
 
-    def _follow(self, start: NodePattern, edge: EdgePattern, end: NodePattern, backwards: bool) -> None:
-        name = name_of(edge)
-        needed = name not in self._unneeded or any(_overlap(edge, other) for other in self._edges if other is not edge)
+    def _plan_hop(self, start: NodePattern, edge: EdgePattern, end: NodePattern, backwards: bool) -> None:
+        name = element_variable_name(edge)
+        needed = name not in self._unneeded or any(
+            _may_match_same_edge(edge, other) for other in self._edges if other is not edge
+        )
         hop = traversal.Hop(
-            start=name_of(start),
+            start=element_variable_name(start),
             edge=name if needed else None,
-            end=name_of(end),
-            directions=reverse(edge.directions) if backwards else edge.directions,
+            end=element_variable_name(end),
+            directions=reverse_directions(edge.directions) if backwards else edge.directions,
             types=edge.types,
             end_is_bound=end.variable in self._scope,
-            others=tuple(name_of(other) for other in self._followed if _overlap(edge, other)),
+            others=tuple(element_variable_name(other) for other in self._followed if _may_match_same_edge(edge, other)),
             backwards=backwards,
         )
         if name in self._scope:
-            self._add(traversal.follow(hop, edge.hops or (1, 1), self._edge_properties(edge)))
+            self._add_operators(traversal.follow_bound_edges(hop, edge.hops or (1, 1), self._edge_properties(edge)))
         elif edge.hops and self._distinct and not needed and edge.hops[0] <= 1 and edge.hops[1] > 2:
-            self._add(traversal.reach(hop, edge.hops))
+            self._add_operators(traversal.expand_reachable(hop, edge.hops))
         elif edge.hops:
-            self._add(traversal.expand_variable_length(hop, edge.hops, self._edge_properties(edge)))
+            self._add_operators(traversal.expand_variable_length(hop, edge.hops, self._edge_properties(edge)))
         elif hop.end_is_bound:
-            self._add(traversal.expand_into(hop))
+            self._add_operators(traversal.expand_into(hop))
         else:
-            self._add(traversal.expand(hop, [self._probe(end, way) for way in self._ways(end)]))
+            self._add_operators(
+                traversal.expand(hop, [self._make_index_probe(end, way) for way in self._access_paths(end)])
+            )
         self._followed.append(edge)
-        self._scope.bind(name, _static(edge))
-        self._bind(name_of(end), Static(Node), end.labels)
+        self._scope.bind(name, _static_type(edge))
+        self._bind_variable(element_variable_name(end), StaticType(Node), end.labels)
 
-    def _shortest(self, pattern: Pattern) -> None:
+    def _plan_shortest_path(self, pattern: Pattern) -> None:
         if len(pattern.edges) != 1 or pattern.edges[0].hops is None:
             raise GraphError("A shortest path needs a pattern with one relationship of variable length")
         (start, end), (edge,) = pattern.nodes, pattern.edges
         assert edge.hops is not None
         if edge.hops[0] > 1:
             raise GraphError("The least length of a shortest path must be 0 or 1")
-        name = name_of(edge)
-        hop = traversal.Hop(name_of(start), name, name_of(end), edge.directions, edge.types, True, (), False)
-        self._add(traversal.shortest(hop, edge.hops, self._edge_properties(edge), pattern.shortest == "all"))
-        self._scope.declare(name, _static(edge))
+        name = element_variable_name(edge)
+        hop = traversal.Hop(
+            element_variable_name(start), name, element_variable_name(end), edge.directions, edge.types, True, (), False
+        )
+        self._add_operators(
+            traversal.expand_shortest_paths(hop, edge.hops, self._edge_properties(edge), pattern.shortest == "all")
+        )
+        self._scope.declare(name, _static_type(edge))
         self._bind_path(pattern)
 
 
-def _static(element: NodePattern | EdgePattern) -> Static:
+def _static_type(element: NodePattern | EdgePattern) -> StaticType:
     if isinstance(element, NodePattern):
-        return Static(Node)
-    return Static(list, Edge) if element.hops else Static(Edge)
+        return StaticType(Node)
+    return StaticType(list, Edge) if element.hops else StaticType(Edge)
 
 
-def _overlap(one: EdgePattern, other: EdgePattern) -> bool:
-    """Whether one edge could match both."""
+def _may_match_same_edge(one: EdgePattern, other: EdgePattern) -> bool:
+    """Whether one edge could match both edge patterns."""
     return not one.types or not other.types or not set(one.types).isdisjoint(other.types)

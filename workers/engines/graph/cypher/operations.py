@@ -23,9 +23,9 @@ from workers.engines.graph.cypher.values import (
     TEMPORAL,
     Types,
     equal,
-    mismatch,
     negate,
-    require,
+    require_types,
+    type_mismatch,
 )
 from workers.engines.graph.model import GraphError, Value
 from workers.engines.graph.temporal import Duration
@@ -38,11 +38,11 @@ class Signature(NamedTuple):
 
     apply: Callable[..., Column]  # Takes the context and one column for each operand.
     operands: tuple[Types, ...]
-    result: type | None  # None if it varies.
+    result: type | None  # The result's type, or None if it varies.
     optional: int = 0  # How many of the last operands may be left out.
 
 
-def each(function: Callable[..., Value]) -> Callable[..., Column]:
+def vectorize(function: Callable[..., Value]) -> Callable[..., Column]:
     """Applies a function to each row of operands. A null operand makes the result null."""
 
     def apply(context: Context, *columns: Column) -> Column:
@@ -54,8 +54,8 @@ def each(function: Callable[..., Value]) -> Callable[..., Column]:
     return apply
 
 
-def each_growing(function: Callable[..., Value]) -> Callable[..., Column]:
-    """Like `each`, for a function whose strings or lists can be larger than its operands."""
+def vectorize_with_size_limit(function: Callable[..., Value]) -> Callable[..., Column]:
+    """Like `vectorize`, for a function whose strings or lists can be larger than its operands."""
 
     def apply(context: Context, *columns: Column) -> Column:
         results: Column = []
@@ -63,10 +63,10 @@ def each_growing(function: Callable[..., Value]) -> Callable[..., Column]:
         for row in zip(*columns, strict=True):
             results.append(result := None if None in row else function(*row))
             if type(result) is str:
-                values.check_characters(characters := characters + len(result))
+                values.check_character_count(characters := characters + len(result))
             elif type(result) is list:
-                values.check_items(items := items + len(result))
-        return values.bounded(results) if items else results
+                values.check_item_count(items := items + len(result))
+        return values.check_value_sizes(results) if items else results
 
     return apply
 
@@ -74,13 +74,13 @@ def each_growing(function: Callable[..., Value]) -> Callable[..., Column]:
 # Arithmetic.
 
 
-def checked(number: int | float) -> int | float:
+def check_overflow(number: int | float) -> int | float:
     if type(number) is int and not INTEGER_MIN <= number <= INTEGER_MAX:
         raise GraphError("Integer overflow")
     return number
 
 
-def ieee(function: Callable[..., Value]) -> Callable[..., float]:
+def with_ieee_semantics(function: Callable[..., Value]) -> Callable[..., float]:
     """Wraps a function of numpy, which gives NaN or infinity where Python's would raise."""
 
     def apply(*numbers: float) -> float:
@@ -90,42 +90,42 @@ def ieee(function: Callable[..., Value]) -> Callable[..., float]:
     return apply
 
 
-power = ieee(np.power)
+power = with_ieee_semantics(np.power)
 
 
 def _add(left: Value, right: Value) -> Value:
     if type(left) in NUMBER and type(right) in NUMBER:
-        return checked(left + right)
+        return check_overflow(left + right)
     if type(left) is list or type(right) is list:
         return (left if type(left) is list else [left]) + (right if type(right) is list else [right])
     if type(left) is dict and type(right) is dict:
         return left | right
     if type(left) is str or type(right) is str:
-        require((left, right), (str, int, float, bool, *TEMPORAL))
+        require_types((left, right), (str, int, float, bool, *TEMPORAL))
         return values.to_text(left) + values.to_text(right)
     if type(left) in TEMPORAL and type(right) in TEMPORAL:
         moved, duration = (left, right) if type(right) is Duration else (right, left)
-        require((duration,), (Duration,))
+        require_types((duration,), (Duration,))
         return moved.plus(duration.months, duration.seconds)
     if type(left) in TEMPORAL:
-        raise mismatch((Duration,), type(right))
-    raise mismatch((int, float, str, list), type(right) if type(left) in NUMBER else type(left))
+        raise type_mismatch((Duration,), type(right))
+    raise type_mismatch((int, float, str, list), type(right) if type(left) in NUMBER else type(left))
 
 
 def _subtract(left: Value, right: Value) -> Value:
     if type(left) in NUMBER and type(right) in NUMBER:
-        return checked(left - right)
-    require((right,), NUMBER if type(left) in NUMBER else (Duration,))
+        return check_overflow(left - right)
+    require_types((right,), NUMBER if type(left) in NUMBER else (Duration,))
     return left.plus(-right.months, -right.seconds)
 
 
 def _divide(left: Value, right: Value) -> Value:
     if type(left) is float or type(right) is float:
-        return left / right if right else ieee(np.divide)(left, right)
+        return left / right if right else with_ieee_semantics(np.divide)(left, right)
     if right == 0:
         raise GraphError("Division by zero")
     quotient = abs(left) // abs(right)
-    return checked(quotient if (left < 0) == (right < 0) else -quotient)
+    return check_overflow(quotient if (left < 0) == (right < 0) else -quotient)
 
 
 def _remainder(left: Value, right: Value) -> Value:
@@ -152,16 +152,16 @@ def _unequal(context: Context, left: Column, right: Column) -> Column:
     return list(map(negate, _equal(context, left, right)))
 
 
-def _ordering(test: Callable[[Value, Value], bool]) -> Signature:
+def _comparison_operator(test: Callable[[Value, Value], bool]) -> Signature:
     def apply(context: Context, left: Column, right: Column) -> Column:
         if _compares_as_python(left, right):
             return list(map(test, left, right))
-        return [pair and test(*pair) for pair in map(values.comparable, left, right)]
+        return [pair and test(*pair) for pair in map(values.comparable_pair, left, right)]
 
     return Signature(apply, (ANY, ANY), bool)
 
 
-def _is_in(context: Context, items: Column, lists: Column) -> Column:
+def _is_in_list(context: Context, items: Column, lists: Column) -> Column:
     results: Column = []
     current, members = None, None
     for item, candidates in zip(items, lists, strict=True):
@@ -182,7 +182,7 @@ def _is_in(context: Context, items: Column, lists: Column) -> Column:
 # Strings.
 
 
-def _text_test(test: Callable[[str, str], bool]) -> Signature:
+def _string_predicate(test: Callable[[str, str], bool]) -> Signature:
     def apply(context: Context, left: Column, right: Column) -> Column:
         pairs = zip(left, right, strict=True)
         return [test(text, part) if type(text) is str and type(part) is str else None for text, part in pairs]
@@ -194,7 +194,7 @@ REGEX_WORK_MAX = 1 << 30  # The length of a text times the size of the compiled 
 
 
 @functools.lru_cache(maxsize=64)
-def _compiled(pattern: str) -> Value:
+def _compile_regex(pattern: str) -> Value:
     options = re2.Options()
     options.log_errors = False
     options.max_mem = 1 << 20
@@ -208,14 +208,14 @@ def _compiled(pattern: str) -> Value:
 def regex_for(context: Context, pattern: str, text: str) -> Value:
     """Compiles a pattern with RE2, which never backtracks. A match cannot be interrupted, so its work is bounded."""
     context.host.check_deadline()
-    regex = _compiled(pattern)
+    regex = _compile_regex(pattern)
     if regex.programsize * len(text) > REGEX_WORK_MAX:
         raise GraphError("The regular expression is too large for a text of this length")
     return regex
 
 
-def _matches(context: Context, texts: Column, patterns: Column) -> Column:
-    test = _text_test(lambda text, pattern: regex_for(context, pattern, text).fullmatch(text) is not None)
+def _matches_regex(context: Context, texts: Column, patterns: Column) -> Column:
+    test = _string_predicate(lambda text, pattern: regex_for(context, pattern, text).fullmatch(text) is not None)
     return test.apply(context, texts, patterns)
 
 
@@ -224,16 +224,22 @@ def _matches(context: Context, texts: Column, patterns: Column) -> Column:
 
 def property_values(context: Context, subjects: Column, key: str) -> Column:
     """The value under one key of each map, node or edge, or a component of each date, time or duration."""
-    if require(subjects, DOTTED).issubset(ENTITY):
-        context.check_present(subjects)
-        return context.graph.values(subjects, key)
+    if require_types(subjects, DOTTED).issubset(ENTITY):
+        context.check_not_deleted(subjects)
+        return context.graph.property_values(subjects, key)
     entities = [subject for subject in subjects if type(subject) in ENTITY]
     stored = iter(property_values(context, entities, key) if entities else ())
 
-    def other(subject: Value) -> Value:
-        return None if subject is None else next(stored) if type(subject) in ENTITY else dates.component(subject, key)
+    def non_map_property(subject: Value) -> Value:
+        return (
+            None
+            if subject is None
+            else next(stored)
+            if type(subject) in ENTITY
+            else dates.temporal_component(subject, key)
+        )
 
-    return [subject.get(key) if type(subject) is dict else other(subject) for subject in subjects]
+    return [subject.get(key) if type(subject) is dict else non_map_property(subject) for subject in subjects]
 
 
 def property_maps(context: Context, subjects: Column) -> Column:
@@ -241,7 +247,7 @@ def property_maps(context: Context, subjects: Column) -> Column:
     entities = [subject for subject in subjects if type(subject) in ENTITY]
     if not entities:
         return subjects
-    context.check_present(entities)
+    context.check_not_deleted(entities)
     stored = iter(context.graph.properties(entities))
     return [next(stored) if type(subject) in ENTITY else subject for subject in subjects]
 
@@ -253,7 +259,7 @@ def _subscript(context: Context, subjects: Column, keys: Column) -> Column:
         if subject is None or key is None:
             continue
         if (type(subject) is list) != (type(key) is int):
-            raise mismatch((int if type(subject) is list else str,), type(key))
+            raise type_mismatch((int if type(subject) is list else str,), type(key))
         if type(key) is str:
             positions_by_key.setdefault(key, []).append(position)
         elif -len(subject) <= key < len(subject):
@@ -270,32 +276,34 @@ def _exclusive_or(*truths: bool) -> bool:
 
 
 def exclusive_or(count: int) -> Signature:
-    return Signature(each(_exclusive_or), ((bool,),) * count, bool)
+    return Signature(vectorize(_exclusive_or), ((bool,),) * count, bool)
 
 
 OPERATORS: dict[str, Signature] = {
-    "+": Signature(each_growing(_add), (ANY, ANY), None),
-    "-": Signature(each(_subtract), ((*NUMBER, *TEMPORAL), (*NUMBER, Duration)), None),
-    "*": Signature(each(lambda left, right: checked(left * right)), (NUMBER, NUMBER), None),
-    "/": Signature(each(_divide), (NUMBER, NUMBER), None),
-    "%": Signature(each(_remainder), (NUMBER, NUMBER), None),
-    "^": Signature(each(power), (NUMBER, NUMBER), float),
-    "unary -": Signature(each(lambda number: checked(-number)), (NUMBER,), None),
+    "+": Signature(vectorize_with_size_limit(_add), (ANY, ANY), None),
+    "-": Signature(vectorize(_subtract), ((*NUMBER, *TEMPORAL), (*NUMBER, Duration)), None),
+    "*": Signature(vectorize(lambda left, right: check_overflow(left * right)), (NUMBER, NUMBER), None),
+    "/": Signature(vectorize(_divide), (NUMBER, NUMBER), None),
+    "%": Signature(vectorize(_remainder), (NUMBER, NUMBER), None),
+    "^": Signature(vectorize(power), (NUMBER, NUMBER), float),
+    "unary -": Signature(vectorize(lambda number: check_overflow(-number)), (NUMBER,), None),
     "unary +": Signature(lambda context, numbers: numbers, (NUMBER,), None),
     "=": Signature(_equal, (ANY, ANY), bool),
     "<>": Signature(_unequal, (ANY, ANY), bool),
-    "<": _ordering(operator.lt),
-    "<=": _ordering(operator.le),
-    ">": _ordering(operator.gt),
-    ">=": _ordering(operator.ge),
-    "NOT": Signature(each(operator.not_), ((bool,),), bool),
+    "<": _comparison_operator(operator.lt),
+    "<=": _comparison_operator(operator.le),
+    ">": _comparison_operator(operator.gt),
+    ">=": _comparison_operator(operator.ge),
+    "NOT": Signature(vectorize(operator.not_), ((bool,),), bool),
     "IS NULL": Signature(lambda context, column: [value is None for value in column], (ANY,), bool),
     "IS NOT NULL": Signature(lambda context, column: [value is not None for value in column], (ANY,), bool),
-    "IN": Signature(_is_in, (ANY, (list,)), bool),
-    "STARTS WITH": _text_test(str.startswith),
-    "ENDS WITH": _text_test(str.endswith),
-    "CONTAINS": _text_test(operator.contains),
-    "=~": Signature(_matches, (ANY, ANY), bool),
+    "IN": Signature(_is_in_list, (ANY, (list,)), bool),
+    "STARTS WITH": _string_predicate(str.startswith),
+    "ENDS WITH": _string_predicate(str.endswith),
+    "CONTAINS": _string_predicate(operator.contains),
+    "=~": Signature(_matches_regex, (ANY, ANY), bool),
     "[]": Signature(_subscript, ((list, *KEYED), (int, str)), None),
-    "[..]": Signature(each_growing(lambda items, low, high: items[low:high]), ((list,), (int,), (int,)), list),
+    "[..]": Signature(
+        vectorize_with_size_limit(lambda items, low, high: items[low:high]), ((list,), (int,), (int,)), list
+    ),
 }

@@ -36,19 +36,19 @@ def split_parameters(text: str) -> tuple[str, dict[str, Value]]:
     while header := _HEADER.match(text, position):
         position = header.end()
         while assignment := _ASSIGNMENT.match(text, position):
-            parameters[lexer.name_value(assignment[1])], position = _value(text, assignment.end(), 0)
+            parameters[lexer.unquote_name(assignment[1])], position = _parse_value(text, assignment.end(), 0)
     return text[position:].lstrip() if position else text, parameters
 
 
-def _invalid(text: str, position: int) -> GraphError:
+def _invalid_parameter_error(text: str, position: int) -> GraphError:
     return GraphError(f"Invalid parameter at '{text[position : position + 30]}': expected a literal, a list or a map")
 
 
-def _value(text: str, position: int, depth: int) -> tuple[Value, int]:
+def _parse_value(text: str, position: int, depth: int) -> tuple[Value, int]:
     """Returns the value that begins at the position, and where it ends."""
     match = _VALUE.match(text, position)
     if match is None:
-        raise _invalid(text, position)
+        raise _invalid_parameter_error(text, position)
     kind, end = match.lastgroup, match.end()
     if kind == "string":
         return lexer.string_value(match[kind]), end
@@ -58,21 +58,21 @@ def _value(text: str, position: int, depth: int) -> tuple[Value, int]:
         return lexer.number_value(match[kind]), end
     if kind == "word":
         if match[kind].lower() not in _WORDS:
-            raise _invalid(text, position)
+            raise _invalid_parameter_error(text, position)
         return _WORDS[match[kind].lower()], end
     if depth >= NESTING_MAX:
         raise GraphError(f"A parameter is nested more than {NESTING_MAX} levels deep")
     if kind == "map":
-        return _map(text, end, depth + 1)
+        return _parse_map(text, end, depth + 1)
     if kind == "list":
-        return _numbers(text, end) or _list(text, end, "]", depth + 1)
-    arguments, end = _list(text, end, ")", depth + 1)
+        return _parse_number_list(text, end) or _parse_list(text, end, "]", depth + 1)
+    arguments, end = _parse_list(text, end, ")", depth + 1)
     if len(arguments) != 1 or type(arguments[0]) is not list:
-        raise _invalid(text, position)
+        raise _invalid_parameter_error(text, position)
     return make_vector(arguments[0]), end
 
 
-def _numbers(text: str, position: int) -> tuple[list[Value], int] | None:
+def _parse_number_list(text: str, position: int) -> tuple[list[Value], int] | None:
     """Reads a list of numbers as JSON, which is many times faster. Returns None for any other list."""
     match = _NUMBERS.match(text, position)
     if match is None:
@@ -85,32 +85,32 @@ def _numbers(text: str, position: int) -> tuple[list[Value], int] | None:
     return (numbers, match.end()) if in_range else None
 
 
-def _list(text: str, position: int, closer: str, depth: int) -> tuple[list[Value], int]:
+def _parse_list(text: str, position: int, closer: str, depth: int) -> tuple[list[Value], int]:
     items: list[Value] = []
     if text.startswith(closer, position):
         return items, position + 1
     while True:
-        item, position = _value(text, position, depth)
+        item, position = _parse_value(text, position, depth)
         items.append(item)
         separator = _SEPARATOR.match(text, position)
         if separator is None or separator[1] not in (",", closer):
-            raise _invalid(text, position)
+            raise _invalid_parameter_error(text, position)
         position = separator.end()
         if separator[1] == closer:
             return items, position
 
 
-def _map(text: str, position: int, depth: int) -> tuple[dict[str, Value], int]:
+def _parse_map(text: str, position: int, depth: int) -> tuple[dict[str, Value], int]:
     entries: dict[str, Value] = {}
     if text.startswith("}", position):
         return entries, position + 1
     while key := _KEY.match(text, position):
-        name = lexer.name_value(key[1]) if key[1] else lexer.string_value(key[2])
-        entries[name], position = _value(text, key.end(), depth)
+        name = lexer.unquote_name(key[1]) if key[1] else lexer.string_value(key[2])
+        entries[name], position = _parse_value(text, key.end(), depth)
         separator = _SEPARATOR.match(text, position)
         if separator is None or separator[1] not in ",}":
             break
         position = separator.end()
         if separator[1] == "}":
             return entries, position
-    raise _invalid(text, position)
+    raise _invalid_parameter_error(text, position)

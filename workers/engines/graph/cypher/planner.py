@@ -9,30 +9,30 @@ from msgspec.structs import replace
 
 from workers.engines.graph.cypher import grouping, scans, syntax, updates, values
 from workers.engines.graph.cypher.compiler import Compiler, check_arity
-from workers.engines.graph.cypher.evaluators import tuples
+from workers.engines.graph.cypher.evaluators import evaluate_tuples
 from workers.engines.graph.cypher.index_scans import Probe
-from workers.engines.graph.cypher.lookahead import ignores_repeats, wanted_order, without_unread_paths
+from workers.engines.graph.cypher.lookahead import ignores_duplicate_rows, top_k_order, without_unread_paths
 from workers.engines.graph.cypher.matching import MatchPlanner
 from workers.engines.graph.cypher.procedures import PROCEDURES
 from workers.engines.graph.cypher.projection import aggregate_calls, plan_projection
-from workers.engines.graph.cypher.runtime import Batch, Batches, Context, Operator, Row, batched, gather, run_plan
-from workers.engines.graph.cypher.scope import UNKNOWN, Scope, Static
-from workers.engines.graph.cypher.summaries import Summarizer, plan_edge_count, plan_summary
+from workers.engines.graph.cypher.runtime import Batch, Batches, Context, Operator, Row, batched, collect_rows, run_plan
+from workers.engines.graph.cypher.scope import UNKNOWN, Scope, StaticType
+from workers.engines.graph.cypher.summaries import DistributedColumnScan, plan_column_aggregation, plan_edge_count
 from workers.engines.graph.cypher.syntax import Clause
 from workers.engines.graph.model import GraphError, Index
 
-Columns = dict[str, Static]
+Columns = dict[str, StaticType]
 
 
 class Plan(NamedTuple):
     operators: list[Operator]
     columns: Columns
     parameters: set[str]
-    summarizer: Summarizer | None = None
-    first_probes: Sequence[Probe] = ()  # With these it starts, if its first clause is a MATCH that needs no scan.
+    summarizer: DistributedColumnScan | None = None
+    first_probes: Sequence[Probe] = ()  # The index probes of the first clause, if it is a MATCH that needs no scan.
 
 
-def writes(tree: syntax.Tree) -> bool:
+def modifies_graph(tree: syntax.Tree) -> bool:
     for part in syntax.walk(tree):
         procedure = PROCEDURES.get(part.name.lower()) if isinstance(part, syntax.ProcedureCall) else None
         if isinstance(part, syntax.UPDATING_CLAUSES) or (procedure and procedure.writes):
@@ -47,17 +47,17 @@ def plan_query(text: str, query: syntax.Union, indexes: Sequence[Index]) -> Plan
     probes = planner.first_probes(clauses[0]) if len(query.branches) == 1 else ()
     if len(query.branches) == 1 and not probes:
         shortcut = plan_edge_count(planner, clauses)
-        if summary := plan_summary(planner, text, clauses):
+        if summary := plan_column_aggregation(planner, text, clauses):
             summarizer, shortcut = summary[0], summary[1:]
     if shortcut is None:
-        operators, columns = planner.union(query, Scope(), importing=False)
+        operators, columns = planner.plan_union(query, Scope(), importing=False)
         return Plan(operators, columns, planner.parameters, None, probes)
-    operators, scope = planner.clauses(clauses[2:], shortcut[1], single_row=False)
-    return Plan(shortcut[0] + operators, _columns(clauses, scope), planner.parameters, summarizer)
+    operators, scope = planner.plan_clauses(clauses[2:], shortcut[1], single_row=False)
+    return Plan(shortcut[0] + operators, _result_columns(clauses, scope), planner.parameters, summarizer)
 
 
 def _without_needless_sort(clauses: tuple[Clause, ...]) -> tuple[Clause, ...]:
-    """A query that begins with a procedure needs no sort into the order that the procedure's rows have."""
+    """Removes an ORDER BY after an initial procedure call that already returns its rows in that order."""
     if len(clauses) < 2:
         return clauses
     call, projection, *rest = clauses
@@ -66,7 +66,7 @@ def _without_needless_sort(clauses: tuple[Clause, ...]) -> tuple[Clause, ...]:
     procedure = PROCEDURES.get(call.name.lower())
     if procedure is None or projection.distinct or any(aggregate_calls(projection)):
         return clauses
-    for output, name in _yields(call):
+    for output, name in _yielded_outputs(call):
         key = syntax.Variable(name)
         redefined = any(item == name and tree != key for item, tree in projection.items)
         if output == procedure.descending and projection.order == ((key, True),) and not redefined:
@@ -74,22 +74,22 @@ def _without_needless_sort(clauses: tuple[Clause, ...]) -> tuple[Clause, ...]:
     return clauses
 
 
-def _columns(clauses: Sequence[Clause], scope: Scope) -> Columns:
-    """Checks how a query ends, and returns what it returns."""
+def _result_columns(clauses: Sequence[Clause], scope: Scope) -> Columns:
+    """Checks that the query may end with its last clause, and returns the result's columns."""
     last = clauses[-1]
     if isinstance(last, syntax.Projection) and last.final:
         return scope.variables
     if isinstance(last, syntax.ProcedureCall):
         if len(clauses) == 1:
-            return {name: scope.variables[name] for _, name in _yields(last)}
-        if not _yields(last):
+            return {name: scope.variables[name] for _, name in _yielded_outputs(last)}
+        if not _yielded_outputs(last):
             return {}
-    elif isinstance(last, syntax.UPDATING_CLAUSES) or (isinstance(last, syntax.Subquery) and writes(last)):
+    elif isinstance(last, syntax.UPDATING_CLAUSES) or (isinstance(last, syntax.Subquery) and modifies_graph(last)):
         return {}
     raise GraphError("Query cannot conclude with a clause that only reads; it must end with RETURN or an update")
 
 
-def _yields(clause: syntax.ProcedureCall) -> Sequence[tuple[str, str]]:
+def _yielded_outputs(clause: syntax.ProcedureCall) -> Sequence[tuple[str, str]]:
     return clause.yields or [(output, output) for output in PROCEDURES[clause.name.lower()].outputs]
 
 
@@ -102,50 +102,51 @@ class _Planner(Compiler):
         return planner.first_probes
 
     def plan_match(self, clause: syntax.Match, scope: Scope) -> list[Operator]:
-        return self._match(clause, scope, MatchPlanner(self, scope, self.indexes))
+        return self._plan_match_with(clause, scope, MatchPlanner(self, scope, self.indexes))
 
-    def _match(self, clause: syntax.Match, scope: Scope, planner: MatchPlanner) -> list[Operator]:
+    def _plan_match_with(self, clause: syntax.Match, scope: Scope, planner: MatchPlanner) -> list[Operator]:
         before = set(scope.variables)
         plan = planner.plan(clause.patterns, clause.where)
         if clause.optional:
-            return [scans.optional(plan, scope.variables.keys() - before, self.hidden_variable())]
+            return [scans.optional_match(plan, scope.variables.keys() - before, self.hidden_variable())]
         return plan
 
     def plan_nested(self, query: syntax.Union, scope: Scope, counts: bool) -> list[Operator]:
-        if writes(query):
+        if modifies_graph(query):
             raise GraphError("A subquery in an expression cannot change the graph")
         if len(query.branches) == 1:
-            return self.clauses(query.branches[0], scope.child(), as_set=not counts)[0]
-        return self.union(query, scope, importing=False)[0]
+            return self.plan_clauses(query.branches[0], scope.child(), as_set=not counts)[0]
+        return self.plan_union(query, scope, importing=False)[0]
 
-    def union(self, query: syntax.Union, outer: Scope, importing: bool) -> tuple[list[Operator], Columns]:
-        """With `importing`, a branch sees the outer variables only through a WITH that it begins with."""
+    def plan_union(self, query: syntax.Union, outer: Scope, importing: bool) -> tuple[list[Operator], Columns]:
+        """Plans a query's branches. With `importing`, a branch sees outer variables only through a leading WITH."""
         plans, results = [], []
         for clauses in query.branches:
             sees_outer = not importing or (isinstance(clauses[0], syntax.Projection) and not clauses[0].final)
             as_set = query.distinct and len(query.branches) > 1
-            plan, scope = self.clauses(clauses, outer.child() if sees_outer else Scope(), as_set=as_set)
+            plan, scope = self.plan_clauses(clauses, outer.child() if sees_outer else Scope(), as_set=as_set)
             plans.append(plan)
-            results.append(_columns(clauses, scope))
+            results.append(_result_columns(clauses, scope))
         if len(plans) == 1:
             return plans[0], results[0]
         if any(result.keys() != results[0].keys() for result in results):
             raise GraphError("All sub queries in a UNION must have the same column names.")
 
-        def lazily(context: Context, batches: Batches) -> Batches:
-            rows = gather(context, batches)
+        def run_union_branches(context: Context, batches: Batches) -> Batches:
+            rows = collect_rows(context, batches)
             for plan in plans:
                 yield from run_plan(plan, context, [rows])
 
-        operators = [Operator("Union", lazily, branches=plans)]
+        operators = [Operator("Union", run_union_branches, branches=plans)]
         if query.distinct:
-            operators.append(grouping.distinct(list(results[0])))
+            operators.append(grouping.distinct_operator(list(results[0])))
         return operators, dict.fromkeys(results[0], UNKNOWN)
 
-    def clauses(
+    def plan_clauses(
         self, clauses: Sequence[Clause], scope: Scope, single_row: bool = True, as_set: bool = False
     ) -> tuple[list[Operator], Scope]:
-        """`single_row`: the first clause gets only one. `as_set`: the caller ignores repeated rows."""
+        """Plans a sequence of clauses. `single_row`: the input is one row. `as_set`: the caller ignores duplicate
+        rows."""
         plan: list[Operator] = []
         presorted = False
         for position, clause in enumerate(clauses):
@@ -153,21 +154,23 @@ class _Planner(Compiler):
                 operators, scope = plan_projection(self, clause, scope, presorted=presorted and position == 1)
                 plan += operators
             elif isinstance(clause, syntax.Match):
-                order = wanted_order(clauses[1]) if single_row and position == 0 and len(clauses) > 1 else None
+                order = top_k_order(clauses[1]) if single_row and position == 0 and len(clauses) > 1 else None
                 has_paths = any(edge.hops for pattern in clause.patterns for edge in pattern.edges)
-                distinct = has_paths and ignores_repeats(clauses[position:], as_set)
+                distinct = has_paths and ignores_duplicate_rows(clauses[position:], as_set)
                 planner = MatchPlanner(self, scope, self.indexes, order, distinct)
                 later, bound = clauses[position + 1 :], scope.variables.keys()
-                plan += self._match(without_unread_paths(clause, later, bound) if distinct else clause, scope, planner)
+                plan += self._plan_match_with(
+                    without_unread_paths(clause, later, bound) if distinct else clause, scope, planner
+                )
                 presorted = planner.is_ordered
             else:
-                plan += self._clause(clause, scope)
+                plan += self._plan_clause(clause, scope)
         return plan, scope
 
-    def _clause(self, clause: Clause, scope: Scope) -> list[Operator]:
+    def _plan_clause(self, clause: Clause, scope: Scope) -> list[Operator]:
         match clause:
             case syntax.Unwind():
-                return [self._unwind(clause, scope)]
+                return [self._plan_unwind(clause, scope)]
             case syntax.Create():
                 return [updates.plan_create(self, clause, scope)]
             case syntax.Merge():
@@ -177,26 +180,26 @@ class _Planner(Compiler):
             case syntax.Delete():
                 return [updates.plan_delete(self, clause, scope)]
             case syntax.Foreach(clauses=body):
-                return [updates.plan_foreach(self, clause, scope, lambda inner: self.clauses(body, inner)[0])]
+                return [updates.plan_foreach(self, clause, scope, lambda inner: self.plan_clauses(body, inner)[0])]
             case syntax.IndexCommand():
                 return [updates.plan_index_command(self, clause)]
             case syntax.Subquery():
-                return [self._call_subquery(clause, scope)]
+                return [self._plan_call_subquery(clause, scope)]
         assert isinstance(clause, syntax.ProcedureCall)
-        plan = [self._procedure(clause, scope)]
-        return [*plan, scans.filter_rows([self.condition(clause.where, scope)])] if clause.where else plan
+        plan = [self._plan_procedure(clause, scope)]
+        return [*plan, scans.filter_rows([self.compile_condition(clause.where, scope)])] if clause.where else plan
 
-    def _unwind(self, clause: syntax.Unwind, scope: Scope) -> Operator:
+    def _plan_unwind(self, clause: syntax.Unwind, scope: Scope) -> Operator:
         source = self.compile(clause.source, scope)
         operator = scans.unwind(clause.variable, source.evaluate)
         if isinstance(clause.source, syntax.Call) and clause.source.name == "range":
             bounds = [self.evaluator(argument, scope, (int,)) for argument in clause.source.arguments]
             operator = scans.unwind_range(clause.variable, bounds)
-        scope.declare(clause.variable, Static(source.static.item))
+        scope.declare(clause.variable, StaticType(source.static.item))
         return operator
 
-    def _call_subquery(self, clause: syntax.Subquery, scope: Scope) -> Operator:
-        plan, columns = self.union(clause.query, scope, importing=True)
+    def _plan_call_subquery(self, clause: syntax.Subquery, scope: Scope) -> Operator:
+        plan, columns = self.plan_union(clause.query, scope, importing=True)
         for name, static in columns.items():
             scope.declare(name, static)
 
@@ -211,11 +214,13 @@ class _Planner(Compiler):
         def run(context: Context, batches: Batches) -> Batches:
             return batched(context, rows(context, batches))
 
-        if writes(clause):
-            return updates.eager("Call Subquery", lambda context, batch: gather(context, run(context, [batch])), [plan])
+        if modifies_graph(clause):
+            return updates.eager_operator(
+                "Call Subquery", lambda context, batch: collect_rows(context, run(context, [batch])), [plan]
+            )
         return Operator("Call Subquery", run, branches=[plan])
 
-    def _procedure(self, clause: syntax.ProcedureCall, scope: Scope) -> Operator:
+    def _plan_procedure(self, clause: syntax.ProcedureCall, scope: Scope) -> Operator:
         procedure = PROCEDURES.get(clause.name.lower())
         if procedure is None:
             raise GraphError(f"Procedure `{clause.name}` is not registered")
@@ -224,19 +229,19 @@ class _Planner(Compiler):
         types = [procedure.arguments[min(position, declared - 1)] for position in range(given)]
         arguments = [self.evaluator(tree, scope, kinds) for tree, kinds in zip(clause.arguments, types, strict=True)]
         positions = {}
-        for output, name in _yields(clause):
+        for output, name in _yielded_outputs(clause):
             if output not in procedure.outputs:
                 raise GraphError(f"Procedure `{procedure.name}` does not yield output `{output}`")
-            scope.declare(name, Static(procedure.outputs[output]))
+            scope.declare(name, StaticType(procedure.outputs[output]))
             positions[name] = list(procedure.outputs).index(output)
 
         def rows(context: Context, batches: Batches) -> Iterator[Row]:
             for batch in batches:
-                for row, passed in zip(batch, tuples(arguments, context, batch), strict=True):
+                for row, passed in zip(batch, evaluate_tuples(arguments, context, batch), strict=True):
                     context.host.check_deadline()
                     for value, kinds in zip(passed, types, strict=True):
                         if type(value) not in kinds:
-                            raise values.mismatch(kinds, type(value))
+                            raise values.type_mismatch(kinds, type(value))
                     for result in procedure.run(context, *passed):
                         yield row | {name: result[position] for name, position in positions.items()}
                     if not procedure.outputs:
@@ -246,7 +251,7 @@ class _Planner(Compiler):
             return list(rows(context, [batch]))
 
         if procedure.writes:
-            return updates.eager("Procedure Call", change)
+            return updates.eager_operator("Procedure Call", change)
         return Operator(
             "Procedure Call", lambda context, batches: batched(context, rows(context, batches)), procedure.name
         )

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from workers.engines.graph.algorithms import whole_graph
 from workers.engines.graph.algorithms.messages import Subgraph
 from workers.engines.graph.algorithms.shortest_paths import breadth_first
-from workers.engines.graph.algorithms.steps import Steps
+from workers.engines.graph.algorithms.steps import EdgeReader
 from workers.engines.graph.algorithms.weighted_paths import PathRequest, cheapest_paths
 from workers.engines.graph.cypher import values
 from workers.engines.graph.cypher.runtime import BATCH_ROWS, Context
@@ -48,22 +48,22 @@ class Procedure(NamedTuple):
     descending: str = ""  # The output by which the rows are sorted, the greatest first.
 
 
-def _options(given: Mapping[str, Value] | None, allowed: Mapping[str, Types]) -> dict[str, Value]:
+def _check_options(given: Mapping[str, Value] | None, allowed: Mapping[str, Types]) -> dict[str, Value]:
     """Checks a map of options, and drops those that are null."""
     for key, value in (given or {}).items():
         if key not in allowed:
             raise GraphError(f"Unknown option '{key}'; expected one of {', '.join(allowed)}")
-        values.require([value], allowed[key])
-        if type(value) is list and NoneType in values.require(value, _TEXT):
-            raise values.mismatch(_TEXT, NoneType)
+        values.require_types([value], allowed[key])
+        if type(value) is list and NoneType in values.require_types(value, _TEXT):
+            raise values.type_mismatch(_TEXT, NoneType)
     return {key: value for key, value in (given or {}).items() if value is not None}
 
 
 # The schema.
 
 
-def _indexes(context: Context) -> Rows:
-    """One row for each label or type. An index that MERGE made for nodes of any label has the empty label."""
+def _list_indexes(context: Context) -> Rows:
+    """Implements db.indexes, with one row per label or type. An automatic index on all nodes has the empty label."""
     by_label: dict[tuple[EntityKind, str | None], list[Index]] = {}
     for index in context.graph.indexes():
         by_label.setdefault((index.entity, index.label), []).append(index)
@@ -79,12 +79,12 @@ def _indexes(context: Context) -> Rows:
         yield label or "", list(kinds), kinds, options, language, stopwords, entity.value, "OPERATIONAL", info
 
 
-def _constraints(context: Context) -> Rows:
+def _list_constraints(context: Context) -> Rows:
     for constraint in context.graph.constraints():
         yield constraint.kind, constraint.label, list(constraint.keys), constraint.entity.value, "OPERATIONAL"
 
 
-def _statistics(context: Context) -> Rows:
+def _graph_statistics(context: Context) -> Rows:
     graph = context.graph
     labels = {label: graph.count_nodes(label) for label in graph.label_names()}
     types = {name: graph.count_edges(name) for name in graph.type_names()}
@@ -99,7 +99,7 @@ def _statistics(context: Context) -> Rows:
     )
 
 
-def _procedures(context: Context) -> Rows:
+def _list_procedures(context: Context) -> Rows:
     return [(procedure.name, "WRITE" if procedure.writes else "READ") for procedure in PROCEDURES.values()]
 
 
@@ -107,7 +107,7 @@ def _procedures(context: Context) -> Rows:
 
 
 def _create_text_index(context: Context, label: Value, *fields: Value) -> Rows:
-    """The label and each field are a name, or a map with the name and options."""
+    """Creates a full-text index. The label and each field are given as a name, or as a map with name and options."""
     shared = dict(label) if type(label) is dict else {"label": label}
     name = shared.pop("label", None)
     for field in fields:
@@ -129,7 +129,7 @@ def _drop_text_index(context: Context, label: str) -> Rows:
     return ()
 
 
-def _searches(entity: EntityKind, suffix: str, outputs: Mapping[str, type]) -> list[Procedure]:
+def _search_procedures(entity: EntityKind, suffix: str, outputs: Mapping[str, type]) -> list[Procedure]:
     def by_text(context: Context, label: str, text: str) -> Rows:
         return context.graph.search_text(entity, label, text)
 
@@ -150,40 +150,42 @@ def _searches(entity: EntityKind, suffix: str, outputs: Mapping[str, type]) -> l
 # Algorithms.
 
 
-def _listed(name: str | None) -> tuple[str, ...]:
+def _optional_as_tuple(name: str | None) -> tuple[str, ...]:
     return () if name is None else (name,)
 
 
 def _page_rank(context: Context, label: str | None = None, type_name: str | None = None) -> Rows:
-    nodes, ranks = whole_graph.page_rank(context.graph, context.host, Subgraph(_listed(label), _listed(type_name)))
+    nodes, ranks = whole_graph.page_rank(
+        context.graph, context.host, Subgraph(_optional_as_tuple(label), _optional_as_tuple(type_name))
+    )
     order = (-ranks).argsort(kind="stable")
     for start in range(0, len(order), BATCH_ROWS):  # Most queries want only the first rows.
         some = order[start : start + BATCH_ROWS]
         yield from zip(map(Node, nodes[some].tolist()), ranks[some].tolist(), strict=True)
 
 
-def _components(context: Context, given: Mapping[str, Value] | None = None) -> Rows:
-    options = _options(given, {"nodeLabels": (list,), "relationshipTypes": (list,)})
+def _connected_components(context: Context, given: Mapping[str, Value] | None = None) -> Rows:
+    options = _check_options(given, {"nodeLabels": (list,), "relationshipTypes": (list,)})
     subgraph = Subgraph(tuple(options.get("nodeLabels", ())), tuple(options.get("relationshipTypes", ())))
-    nodes, components = whole_graph.components(context.graph, context.host, subgraph)
+    nodes, components = whole_graph.connected_components(context.graph, context.host, subgraph)
     return zip(map(Node, nodes.tolist()), components.tolist(), strict=True)
 
 
 def _breadth_first(context: Context, source: Node | None, depth: int, type_name: str | None) -> Rows:
     if source is None:
         return ()
-    steps = Steps(context.graph, (Direction.OUT,), _listed(type_name))
+    steps = EdgeReader(context.graph, (Direction.OUT,), _optional_as_tuple(type_name))
     edges = breadth_first(steps, context.host, source, depth if depth > 0 else UNBOUNDED)
     return [([Node(edge.target) for edge in edges], edges)] if edges else ()
 
 
-def _paths(to_target: bool) -> Callable[[Context, Mapping[str, Value]], Rows]:
+def _path_procedure(to_target: bool) -> Callable[[Context, Mapping[str, Value]], Rows]:
     ends: dict[str, Types] = dict.fromkeys(("sourceNode", "targetNode")[: 1 + to_target], (Node,))
     allowed = ends | {"relTypes": (list,), "relDirection": _TEXT, "weightProp": _TEXT, "costProp": _TEXT}
     allowed |= {"maxLen": (int,), "maxCost": NUMBER, "pathCount": (int,)}
 
     def run(context: Context, given: Mapping[str, Value]) -> Rows:
-        options = _options(given, allowed)
+        options = _check_options(given, allowed)
         if not ends.keys() <= options.keys():
             raise GraphError(f"{' and '.join(ends)} must be given")
         if (direction := options.get("relDirection", "outgoing").lower()) not in _DIRECTIONS:
@@ -214,7 +216,7 @@ _CONSTRAINT_OUTPUTS = {"type": str, "label": str, "properties": list, "entitytyp
 _STATISTICS_OUTPUTS = {"labels": dict, "relTypes": dict, "relCount": int, "nodeCount": int, "labelCount": int}
 _STATISTICS_OUTPUTS |= {"relTypeCount": int, "propertyKeyCount": int}
 
-# By their names in lower case.
+# The procedures, by lower-case name.
 PROCEDURES: dict[str, Procedure] = {
     procedure.name.lower(): procedure
     for procedure in (
@@ -223,16 +225,16 @@ PROCEDURES: dict[str, Procedure] = {
             "db.relationshipTypes", lambda context: zip(context.graph.type_names()), (), {"relationshipType": str}
         ),
         Procedure("db.propertyKeys", lambda context: zip(context.graph.key_names()), (), {"propertyKey": str}),
-        Procedure("db.indexes", _indexes, (), _INDEX_OUTPUTS),
-        Procedure("db.constraints", _constraints, (), _CONSTRAINT_OUTPUTS),
-        Procedure("db.meta.stats", _statistics, (), _STATISTICS_OUTPUTS),
-        Procedure("dbms.procedures", _procedures, (), {"name": str, "mode": str}),
+        Procedure("db.indexes", _list_indexes, (), _INDEX_OUTPUTS),
+        Procedure("db.constraints", _list_constraints, (), _CONSTRAINT_OUTPUTS),
+        Procedure("db.meta.stats", _graph_statistics, (), _STATISTICS_OUTPUTS),
+        Procedure("dbms.procedures", _list_procedures, (), {"name": str, "mode": str}),
         Procedure(
             "db.idx.fulltext.createNodeIndex", _create_text_index, ((str, dict),) * 2, {}, variadic=True, writes=True
         ),
         Procedure("db.idx.fulltext.drop", _drop_text_index, (_TEXT,), {}, writes=True),
-        *_searches(EntityKind.NODE, "Nodes", {"node": Node, "score": float}),
-        *_searches(EntityKind.EDGE, "Relationships", {"relationship": Edge, "score": float}),
+        *_search_procedures(EntityKind.NODE, "Nodes", {"node": Node, "score": float}),
+        *_search_procedures(EntityKind.EDGE, "Relationships", {"relationship": Edge, "score": float}),
         Procedure(
             "algo.pageRank",
             _page_rank,
@@ -241,11 +243,13 @@ PROCEDURES: dict[str, Procedure] = {
             optional=2,
             descending="score",
         ),
-        Procedure("algo.WCC", _components, ((dict, NoneType),), {"node": Node, "componentId": int}, optional=1),
+        Procedure(
+            "algo.WCC", _connected_components, ((dict, NoneType),), {"node": Node, "componentId": int}, optional=1
+        ),
         Procedure(
             "algo.BFS", _breadth_first, ((Node, NoneType), (int,), _OPTIONAL_TEXT), {"nodes": list, "edges": list}
         ),
-        Procedure("algo.SPpaths", _paths(to_target=True), ((dict,),), _PATH_OUTPUTS),
-        Procedure("algo.SSpaths", _paths(to_target=False), ((dict,),), _PATH_OUTPUTS),
+        Procedure("algo.SPpaths", _path_procedure(to_target=True), ((dict,),), _PATH_OUTPUTS),
+        Procedure("algo.SSpaths", _path_procedure(to_target=False), ((dict,),), _PATH_OUTPUTS),
     )
 }

@@ -11,37 +11,38 @@ Rows = TypeVar("Rows", bound=Sized)
 
 
 class Profile:
-    """Operators are known by their identity. One that waits for the rows of another is not charged for that."""
+    """The row count and run time of each operator. Time spent waiting for another operator's rows is excluded."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock, self._since = clock, clock()
         self._running = 0
         self._rows, self._seconds = Counter[int](), defaultdict[int, float](float)
 
-    def _switch(self, operator: int) -> int:
-        """Returns the operator that ran until now."""
+    def _switch_timer(self, operator: int) -> int:
+        """Starts timing this operator, and returns the operator that was timed before."""
         now, former = self._clock(), self._running
         self._seconds[former] += now - self._since
         self._running, self._since = operator, now
         return former
 
-    def _charged(self, operator: object, work: Callable[[], T]) -> T:
-        caller = self._switch(id(operator))
+    def _run_timed(self, operator: object, work: Callable[[], T]) -> T:
+        caller = self._switch_timer(id(operator))
         try:
             return work()
         finally:
-            self._switch(caller)
+            self._switch_timer(caller)
 
-    def watch(self, operator: object, start: Callable[[], Iterable[Rows]]) -> Iterator[Rows]:
-        """Starts the operator at once, since one that writes does its work then."""
-        batches = iter(self._charged(operator, start))
+    def measure_operator(self, operator: object, start: Callable[[], Iterable[Rows]]) -> Iterator[Rows]:
+        """Runs an operator, and measures its rows and time. It starts at once, because writing operators are not
+        lazy."""
+        batches = iter(self._run_timed(operator, start))
 
-        def counted() -> Iterator[Rows]:
-            while (batch := self._charged(operator, lambda: next(batches, None))) is not None:
+        def count_and_time_batches() -> Iterator[Rows]:
+            while (batch := self._run_timed(operator, lambda: next(batches, None))) is not None:
                 self._rows[id(operator)] += len(batch)
                 yield batch
 
-        return counted()
+        return count_and_time_batches()
 
     def describe(self, operator: object) -> str:
         rows, milliseconds = self._rows[id(operator)], 1000 * self._seconds[id(operator)]

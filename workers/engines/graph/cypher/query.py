@@ -8,20 +8,20 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from workers.engines.graph.access import Graph, Host
+from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.cypher.columns import Summary
-from workers.engines.graph.cypher.evaluators import tuples, variable
-from workers.engines.graph.cypher.index_scans import least_sizes, scan_size
+from workers.engines.graph.cypher.evaluators import evaluate_tuples, variable_evaluator
+from workers.engines.graph.cypher.index_scans import column_scan_cost, most_selective_probes
 from workers.engines.graph.cypher.parameters import split_parameters
 from workers.engines.graph.cypher.parser import parse
-from workers.engines.graph.cypher.planner import Plan, plan_query, writes
+from workers.engines.graph.cypher.planner import Plan, modifies_graph, plan_query
 from workers.engines.graph.cypher.profile import Profile
-from workers.engines.graph.cypher.runtime import Batch, Context, Operator, gather, run_plan
+from workers.engines.graph.cypher.runtime import Batch, Context, Operator, collect_rows, run_plan
 from workers.engines.graph.model import GraphError, Index, IndexKind, Result, Value
 
 CACHED_QUERIES = 512
-CACHED_TEXT_MAX = 4096  # A longer text usually holds its data, and does not come again.
-PLANS_PER_QUERY = 8  # One for each set of indexes.
+CACHED_TEXT_MAX = 4096  # Longer queries are not cached: they usually contain their data, and are not repeated.
+PLANS_PER_QUERY = 8  # A query caches one plan for each set of indexes.
 
 _RESULTS = Operator("Results", lambda context, batches: batches)
 _SCALARS = (bool, int, float, str)
@@ -39,9 +39,9 @@ class Query:
         except RecursionError:
             raise GraphError(_TOO_DEEP) from None
         self._plans: list[tuple[Sequence[Index], Plan]] = []
-        self.writes = writes(self._tree)
+        self.writes = modifies_graph(self._tree)
 
-    def _plan(self, graph: Graph) -> Plan:
+    def _cached_plan(self, graph: Graph) -> Plan:
         indexes = graph.indexes()
         if not indexes:
             return self._unindexed
@@ -52,12 +52,12 @@ class Query:
         self._plans = [(indexes, plan), *self._plans[: PLANS_PER_QUERY - 1]]
         return plan
 
-    def _chosen(self, context: Context) -> Plan:
-        """Columns summarize a large share of the nodes faster than an index finds them."""
-        plan = self._plan(context.graph)
+    def _choose_plan(self, context: Context) -> Plan:
+        """Returns the plan to run. A column scan replaces the index if that would match a large share of the nodes."""
+        plan = self._cached_plan(context.graph)
         if plan.first_probes and self._unindexed.summarizer:
-            ((size, _),) = least_sizes(plan.first_probes, context, [{}])
-            if size > scan_size(context):
+            ((size, _),) = most_selective_probes(plan.first_probes, context, [{}])
+            if size > column_scan_cost(context):
                 return self._unindexed
         return plan
 
@@ -65,47 +65,50 @@ class Query:
         if missing := self._unindexed.parameters.difference(context.parameters):
             raise GraphError(f"Missing parameters: {', '.join(sorted(missing))}")
         try:
-            plan = self._chosen(context)
+            plan = self._choose_plan(context)
             context.returns_entities = any(static.kind not in _SCALARS for static in plan.columns.values())
-            return plan, gather(context, run_plan(_operators(plan), context, [[{}]]))
+            return plan, collect_rows(context, run_plan(_operators_with_results(plan), context, [[{}]]))
         except RecursionError:
             raise GraphError(_TOO_DEEP) from None
 
-    def run(self, graph: Graph, parameters: Mapping[str, Value], host: Host) -> Result:
+    def run(self, graph: Graph, parameters: Mapping[str, Value], host: QueryEnvironment) -> Result:
         context = Context(graph, parameters, host)
         plan, rows = self._run(context)
         if not plan.columns:
             return Result([], [])
-        return Result(list(plan.columns), list(tuples([variable(name) for name in plan.columns], context, rows)))
+        return Result(
+            list(plan.columns),
+            list(evaluate_tuples([variable_evaluator(name) for name in plan.columns], context, rows)),
+        )
 
     def explain(self, graph: Graph) -> list[str]:
         """One line for each operator. The operators that feed it follow, indented by four more spaces."""
-        return list(_lines(_operators(self._plan(graph)), 0, None))
+        return list(_explain_lines(_operators_with_results(self._cached_plan(graph)), 0, None))
 
     def profile(
-        self, graph: Graph, parameters: Mapping[str, Value], host: Host, clock: Callable[[], float]
+        self, graph: Graph, parameters: Mapping[str, Value], host: QueryEnvironment, clock: Callable[[], float]
     ) -> list[str]:
         """Runs the query, and returns the lines of its plan with what each operator has done."""
         profile = Profile(clock)
         plan, _ = self._run(Context(graph, parameters, host, profile=profile))
-        return list(_lines(_operators(plan), 0, profile))
+        return list(_explain_lines(_operators_with_results(plan), 0, profile))
 
-    def summarize(self, context: Context, parts: Sequence[int]) -> Summary:
-        """Does the share of another process's scan by columns."""
+    def summarize_parts(self, context: Context, parts: Sequence[int]) -> Summary:
+        """Runs the query's column scan on these parts, on behalf of the coordinating process."""
         assert self._unindexed.summarizer is not None
         return self._unindexed.summarizer.summarize(context, parts)
 
 
-def _operators(plan: Plan) -> Sequence[Operator]:
+def _operators_with_results(plan: Plan) -> Sequence[Operator]:
     return [*plan.operators, _RESULTS] if plan.columns else plan.operators
 
 
-def _lines(plan: Sequence[Operator], depth: int, profile: Profile | None) -> Iterator[str]:
+def _explain_lines(plan: Sequence[Operator], depth: int, profile: Profile | None) -> Iterator[str]:
     for level, operator in enumerate(reversed(plan), depth):
         parts = operator.name, " ".join(operator.detail.split()), profile.describe(operator) if profile else ""
         yield "    " * level + " | ".join(filter(None, parts))
         for branch in operator.branches:
-            yield from _lines(branch, level + 1, profile)
+            yield from _explain_lines(branch, level + 1, profile)
 
 
 _cached_query = functools.lru_cache(maxsize=CACHED_QUERIES)(Query)

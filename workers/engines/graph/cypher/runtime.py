@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import TypeAlias, TypeVar
 
-from workers.engines.graph.access import Graph, Host
+from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.cypher.profile import Profile
 from workers.engines.graph.model import Entity, GraphError, Path, Value
 
@@ -33,21 +33,21 @@ class Context:
 
     graph: Graph
     parameters: Mapping[str, Value]
-    host: Host
+    host: QueryEnvironment
     deleted: set[Entity] = field(default_factory=set)
     returns_entities: bool = False  # The result may hold nodes or edges, so it must show deleted ones as they were.
-    unindexed_merges: int = 0  # The rows for which MERGE has lacked an index.
+    unindexed_merges: int = 0  # The number of rows that MERGE has processed without an index.
     profile: Profile | None = None
     started_ms: int | None = None  # What `timestamp()` returns; set by its first call.
 
-    def check_held(self, rows: int) -> None:
+    def check_row_limit(self, rows: int) -> None:
         if rows > self.host.rows_max:
             raise GraphError(
                 f"The query holds more than {self.host.rows_max} rows to sort, group, change or return; "
                 "narrow it or add a LIMIT"
             )
 
-    def check_present(self, entities: Iterable[Entity]) -> None:
+    def check_not_deleted(self, entities: Iterable[Entity]) -> None:
         if self.deleted and not self.deleted.isdisjoint(entities):
             raise GraphError("The query uses the properties or labels of a node or relationship that it has deleted")
 
@@ -62,14 +62,14 @@ class Operator:
     name: str
     run: Step
     detail: str = ""
-    branches: Sequence[Sequence[Operator]] = ()  # The plans that it runs, for EXPLAIN.
-    reorders: bool = False  # What it makes of a later row of a batch may come before what it makes of an earlier one.
+    branches: Sequence[Sequence[Operator]] = ()  # The operator's subplans, for EXPLAIN.
+    reorders: bool = False  # The operator's output may not follow the order of its input rows.
 
 
 def run_plan(plan: Sequence[Operator], context: Context, batches: Batches) -> Batches:
     for operator in plan:
         if context.profile:
-            batches = context.profile.watch(operator, partial(operator.run, context, batches))
+            batches = context.profile.measure_operator(operator, partial(operator.run, context, batches))
         else:
             batches = operator.run(context, batches)
     return batches
@@ -86,7 +86,7 @@ def batched(context: Context, items: Iterable[Item]) -> Iterator[list[Item]]:
         size = min(4 * size, BATCH_ROWS)
 
 
-class Holding:
+class RowBudget:
     """Counts what an operator keeps in memory against the query's limit."""
 
     def __init__(self, context: Context) -> None:
@@ -102,23 +102,23 @@ class Holding:
                 self._items += length
                 if length > BATCH_ROWS:
                     self._long.add(identity)
-        self._context.check_held(self._items // ITEMS_PER_ROW)
+        self._context.check_row_limit(self._items // ITEMS_PER_ROW)
 
     def add_rows(self, batch: Batch) -> None:
         self.add(len(batch), chain.from_iterable(map(dict.values, batch)))
 
 
-def gather(context: Context, batches: Batches) -> Batch:
-    """Takes in all rows."""
+def collect_rows(context: Context, batches: Batches) -> Batch:
+    """Collects all batches into one list, within the query's row limit."""
     rows: Batch = []
     holding = None
     for batch in batches:
         if rows or len(batch) > 1:  # Most queries have a single row, which is not worth counting.
-            holding = holding or Holding(context)
+            holding = holding or RowBudget(context)
             holding.add_rows(batch)
         rows += batch
     return rows
 
 
-def numbered(rows: Batch, origin: str) -> Batches:
+def with_row_numbers(rows: Batch, origin: str) -> Batches:
     return [[{**row, origin: position} for position, row in enumerate(rows)]] if rows else []

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from workers.engines.graph.cypher import syntax
-from workers.engines.graph.cypher.values import TYPE_NAMES, Types, mismatch
+from workers.engines.graph.cypher.values import TYPE_NAMES, Types, type_mismatch
 from workers.engines.graph.model import GraphError
 
 HIDDEN = "\0"  # The planner's own variables begin with this character, which no name in a query can hold.
 
 
-class Static(NamedTuple):
+class StaticType(NamedTuple):
     """The type of an expression's values other than null, and of their items if they are lists. None is unknown."""
 
     kind: type | None = None
@@ -21,33 +21,33 @@ class Static(NamedTuple):
 
     def require(self, expected: Types) -> None:
         if self.kind is not None and self.kind not in expected:
-            raise mismatch(expected, self.kind)
+            raise type_mismatch(expected, self.kind)
 
 
-UNKNOWN = Static()
+UNKNOWN = StaticType()
 
 
 @dataclass(slots=True)
 class Scope:
-    variables: dict[str, Static] = field(default_factory=dict)
+    variables: dict[str, StaticType] = field(default_factory=dict)
     # Expressions whose values the rows hold already, such as aggregates, with the variables that hold them.
-    computed: Mapping[syntax.Expression, tuple[str, Static]] = field(default_factory=dict)
+    computed: Mapping[syntax.Expression, tuple[str, StaticType]] = field(default_factory=dict)
 
     def __contains__(self, name: object) -> bool:
         return name in self.variables
 
-    def child(self, local: Mapping[str, Static] | None = None) -> Scope:
+    def child(self, local: Mapping[str, StaticType] | None = None) -> Scope:
         """A scope with further variables, which hide those of the same names."""
         local = local or {}
-        computed = {tree: held for tree, held in self.computed.items() if syntax.variables(tree).isdisjoint(local)}
+        computed = {tree: held for tree, held in self.computed.items() if syntax.free_variables(tree).isdisjoint(local)}
         return Scope({**self.variables, **local}, computed)
 
-    def declare(self, name: str, static: Static) -> None:
+    def declare(self, name: str, static: StaticType) -> None:
         if name in self.variables:
             raise GraphError(f"Variable `{name}` already declared")
         self.variables[name] = static
 
-    def bind(self, name: str, static: Static) -> None:
+    def bind(self, name: str, static: StaticType) -> None:
         """Declares a variable of a pattern, or checks that the one declared before can have this type."""
         known = self.variables.get(name, UNKNOWN).kind
         if known is not None and static.kind is not None and known is not static.kind:
@@ -57,10 +57,10 @@ class Scope:
             )
         self.variables[name] = static
 
-    def visible(self) -> list[str]:
+    def visible_variables(self) -> list[str]:
         return sorted(name for name in self.variables if not name.startswith(HIDDEN))
 
 
-def shown(name: str) -> str:
+def display_name(name: str) -> str:
     """A variable as EXPLAIN shows it."""
     return "" if name.startswith(HIDDEN) else name

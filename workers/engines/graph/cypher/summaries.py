@@ -14,40 +14,46 @@ import msgspec
 
 from workers.engines.graph import temporal
 from workers.engines.graph.algorithms.messages import Summarize, encode
-from workers.engines.graph.algorithms.supersteps import Supersteps
+from workers.engines.graph.algorithms.supersteps import SuperstepCoordinator
 from workers.engines.graph.cypher import scans, syntax
 from workers.engines.graph.cypher.aggregates import AGGREGATES
-from workers.engines.graph.cypher.columns import ColumnScan, Summary, all_parts
+from workers.engines.graph.cypher.columns import ColumnScan, Summary, all_partition_numbers
 from workers.engines.graph.cypher.compiler import Compiler
-from workers.engines.graph.cypher.matching import column_test, inline_conditions, keys_read, name_of, with_names
+from workers.engines.graph.cypher.matching import (
+    as_column_predicate,
+    element_variable_name,
+    inline_conditions,
+    name_anonymous_elements,
+    properties_read,
+)
 from workers.engines.graph.cypher.projection import Computed, aggregate_calls, plan_projection
 from workers.engines.graph.cypher.runtime import Batches, Context, Operator, Row, batched
 from workers.engines.graph.cypher.scope import UNKNOWN, Scope
 from workers.engines.graph.cypher.syntax import Call, Expression, Property, Variable
 from workers.engines.graph.model import Value, Vector
 
-DEALT_PARTS_MIN = 8  # A smaller graph is summarized sooner than a message could be answered.
+DEALT_PARTS_MIN = 8  # A graph with fewer parts is scanned locally, which is faster than a round trip.
 PARTS_PER_STEP = 64  # This bounds the rows that one superstep returns.
 
 
-def _extension(value: Value) -> msgspec.msgpack.Ext:
+def _to_msgpack_extension(value: Value) -> msgspec.msgpack.Ext:
     return msgspec.msgpack.Ext(0 if type(value) is Vector else value.CODE, bytes(value))
 
 
-def pack(value: Value) -> bytes:
+def pack_values(value: Value) -> bytes:
     """Encodes parameters or properties for another process."""
-    return msgspec.msgpack.encode(value, enc_hook=_extension)
+    return msgspec.msgpack.encode(value, enc_hook=_to_msgpack_extension)
 
 
-def unpack(packed: bytes) -> Value:
+def unpack_values(packed: bytes) -> Value:
     return msgspec.msgpack.decode(
         packed, ext_hook=lambda code, data: temporal.decode(code, data) if code else Vector(data)
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Summarizer:
-    """Another process finds the same object by planning the same text, as it does not depend on indexes."""
+class DistributedColumnScan:
+    """A distributed column scan. It does not depend on indexes, so other processes rebuild it from the query's text."""
 
     text: str
     scan: ColumnScan
@@ -57,24 +63,25 @@ class Summarizer:
         return self.scan.summarize(context, parts, self.keys)
 
     def summaries(self, context: Context) -> Iterator[Summary]:
-        parts = all_parts(context.graph)
+        parts = all_partition_numbers(context.graph)
         if len(parts) < DEALT_PARTS_MIN:
             yield self.summarize(context, parts)
             return
-        parameters = pack(context.parameters)
+        parameters = pack_values(context.parameters)
         for start in range(0, len(parts), PARTS_PER_STEP):
-            yield from Supersteps(context.host, parts[start : start + PARTS_PER_STEP]).step(
+            yield from SuperstepCoordinator(context.host, parts[start : start + PARTS_PER_STEP]).run_superstep(
                 lambda share: encode(Summarize(share, self.text, parameters)),
-                unpack,
+                unpack_values,
                 lambda share: self.summarize(context, share),
             )
 
 
-def _keys_of(trees: Sequence[Expression], name: str) -> list[str] | None:
-    """The properties that the trees read, if they use the node for nothing else than these and being counted."""
+def _required_properties(trees: Sequence[Expression], name: str) -> list[str] | None:
+    """Returns the node's properties that the expressions read, or None if they use the node otherwise, except in
+    count()."""
     keys: list[str] = []
     for tree in trees:
-        found = [] if tree == Call("count", (Variable(name),)) else keys_read(tree, name)
+        found = [] if tree == Call("count", (Variable(name),)) else properties_read(tree, name)
         if found is None:
             return None
         keys += found
@@ -106,13 +113,13 @@ def plan_edge_count(compiler: Compiler, clauses: Sequence[syntax.Clause]) -> tup
     return [Operator("Edge Count", run), *projection], after
 
 
-def plan_summary(
+def plan_column_aggregation(
     compiler: Compiler, text: str, clauses: Sequence[syntax.Clause]
-) -> tuple[Summarizer, list[Operator], Scope] | None:
-    """Plans the first two clauses of a query if they have this form."""
+) -> tuple[DistributedColumnScan, list[Operator], Scope] | None:
+    """Plans the first two clauses as a column scan, if they only filter and aggregate the nodes of one label."""
     match clauses:
         case [syntax.Match(patterns=(pattern,), optional=False) as match, syntax.Projection(star=False) as clause, *_]:
-            node = with_names(compiler, pattern).nodes[0]
+            node = name_anonymous_elements(compiler, pattern).nodes[0]
         case _:
             return None
     calls = [call for _, tree in clause.items for call in aggregate_calls(tree)]
@@ -120,15 +127,15 @@ def plan_summary(
         return None
     if any(AGGREGATES[call.name].keeps_values and not call.distinct for call in calls):
         return None
-    name, conditions = name_of(node), inline_conditions(node) + syntax.conjuncts(match.where)
+    name, conditions = element_variable_name(node), inline_conditions(node) + syntax.conjuncts(match.where)
     tests = []
-    while conditions and (test := column_test(compiler, conditions[0], name)):
+    while conditions and (test := as_column_predicate(compiler, conditions[0], name)):
         tests.append(test)
         del conditions[0]
-    keys = _keys_of([*conditions, *(tree for _, tree in clause.items)], name)
+    keys = _required_properties([*conditions, *(tree for _, tree in clause.items)], name)
     if keys is None:
         return None
-    summarizer = Summarizer(text, ColumnScan(node.labels[0] if node.labels else None, tests), keys)
+    summarizer = DistributedColumnScan(text, ColumnScan(node.labels[0] if node.labels else None, tests), keys)
     names, weight = [compiler.hidden_variable() for _ in keys], compiler.hidden_variable()
     computed: Computed = {Variable(name): (weight, UNKNOWN)}  # `count(n)` needs some value that is not null.
     computed |= {Property(Variable(name), key): (held, UNKNOWN) for key, held in zip(keys, names, strict=True)}
@@ -141,8 +148,8 @@ def plan_summary(
     def run(context: Context, batches: Batches) -> Batches:
         return batched(context, rows(context))
 
-    plan = [Operator("Column Scan", run, scans.described(name, summarizer.scan.label))]
+    plan = [Operator("Column Scan", run, scans.format_node_pattern(name, summarizer.scan.label))]
     if conditions:
-        plan.append(scans.filter_rows([compiler.condition(condition, scope) for condition in conditions]))
+        plan.append(scans.filter_rows([compiler.compile_condition(condition, scope) for condition in conditions]))
     projection, after = plan_projection(compiler, clause, scope, weight)
     return summarizer, plan + projection, after

@@ -14,11 +14,11 @@ class Tree(msgspec.Struct, frozen=True):
 
 
 class Expression(Tree, frozen=True):
-    """A tree that has a value."""
+    """A syntax node that evaluates to a value."""
 
 
 class Clause(Tree, frozen=True):
-    """A tree that turns rows into rows."""
+    """A syntax node that transforms rows, such as MATCH or RETURN."""
 
 
 class Literal(Expression, frozen=True):
@@ -61,7 +61,7 @@ class MapLiteral(Expression, frozen=True):
 
 class MapProjection(Expression, frozen=True):
     subject: Expression
-    everything: bool  # It has the selector `.*`.
+    everything: bool  # The projection contains `.*`.
     entries: MapLiteral
 
 
@@ -72,7 +72,7 @@ class Case(Expression, frozen=True):
 
 
 class Call(Expression, frozen=True):
-    name: str  # In lower case. `count(*)` is a count without arguments.
+    name: str  # The function's name in lower case. `count(*)` is a count without arguments.
     arguments: tuple[Expression, ...]
     distinct: bool = False
 
@@ -103,8 +103,8 @@ class EdgePattern(Tree, frozen=True):
     variable: str | None
     types: tuple[str, ...]
     properties: MapLiteral | Parameter | None
-    directions: tuple[Direction, ...]  # As seen from the node on its left; both if it has no arrow.
-    hops: tuple[int, int] | None  # The least and the most, if its length varies.
+    directions: tuple[Direction, ...]  # The direction from the left node, or both if the edge has no arrow.
+    hops: tuple[int, int] | None  # The minimum and maximum length of a variable-length edge.
 
 
 class Pattern(Tree, frozen=True):
@@ -155,7 +155,7 @@ class Unwind(Clause, frozen=True):
 
 
 class Projection(Clause, frozen=True):
-    """WITH, or RETURN if it is final."""
+    """A WITH clause, or a RETURN clause if `final` is set."""
 
     final: bool
     distinct: bool
@@ -257,19 +257,21 @@ def walk(tree: Tree) -> Iterator[Tree]:
         pending += children(current)
 
 
-def variables(tree: Tree | None) -> set[str]:
-    """The variables that a tree may take from its surroundings, which includes all that its patterns name."""
+def free_variables(tree: Tree | None) -> set[str]:
+    """Returns the free variables of a tree, including all variables that its patterns name."""
     match tree:
         case None:
             return set()
         case Variable():
             return {tree.name}
         case Comprehension():
-            return variables(tree.source) | ((variables(tree.where) | variables(tree.result)) - {tree.variable})
+            return free_variables(tree.source) | (
+                (free_variables(tree.where) | free_variables(tree.result)) - {tree.variable}
+            )
         case Reduce():
-            inner = variables(tree.step) - {tree.variable, tree.accumulator}
-            return variables(tree.initial) | variables(tree.source) | inner
-    found: set[str] = set().union(*map(variables, children(tree)))
+            inner = free_variables(tree.step) - {tree.variable, tree.accumulator}
+            return free_variables(tree.initial) | free_variables(tree.source) | inner
+    found: set[str] = set().union(*map(free_variables, children(tree)))
     if isinstance(tree, NodePattern | EdgePattern | Pattern) and tree.variable is not None:
         found.add(tree.variable)
     return found
@@ -282,5 +284,5 @@ def conjuncts(condition: Expression | None) -> list[Expression]:
     return [] if condition is None else [condition]
 
 
-def is_random(tree: Tree) -> bool:
+def calls_random_function(tree: Tree) -> bool:
     return any(isinstance(part, Call) and part.name in ("rand", "randomuuid") for part in walk(tree))

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from workers.engines.graph.cypher import evaluators, syntax, values
-from workers.engines.graph.cypher.assignments import Assignments, prefetch
+from workers.engines.graph.cypher.assignments import Assignments, prefetch_assigned_entities
 from workers.engines.graph.cypher.automatic_indexes import MergeFinder
 from workers.engines.graph.cypher.compiler import Compiler
-from workers.engines.graph.cypher.matching import name_of, with_names
+from workers.engines.graph.cypher.matching import element_variable_name, name_anonymous_elements
 from workers.engines.graph.cypher.runtime import (
     Batch,
     Batches,
@@ -22,21 +22,23 @@ from workers.engines.graph.cypher.runtime import (
     Operator,
     Row,
     batched,
-    gather,
+    collect_rows,
     run_plan,
 )
-from workers.engines.graph.cypher.scope import UNKNOWN, Scope, Static
+from workers.engines.graph.cypher.scope import UNKNOWN, Scope, StaticType
 from workers.engines.graph.cypher.syntax import EdgePattern, NodePattern, Pattern
-from workers.engines.graph.cypher.traversal import path_of
+from workers.engines.graph.cypher.traversal import path_from_row
 from workers.engines.graph.model import Direction, Edge, Entity, GraphError, Index, Node, Path, Value
 
 
-def eager(name: str, change: Callable[[Context, Batch], Batch], branches: Sequence[list[Operator]] = ()) -> Operator:
+def eager_operator(
+    name: str, change: Callable[[Context, Batch], Batch], branches: Sequence[list[Operator]] = ()
+) -> Operator:
     """An operator that gathers its rows, and then calls `change` for one batch after the other."""
 
     def run(context: Context, batches: Batches) -> Batches:
-        changed = (change(context, batch) for batch in batched(context, gather(context, batches)))
-        return batched(context, gather(context, changed))
+        changed = (change(context, batch) for batch in batched(context, collect_rows(context, batches)))
+        return batched(context, collect_rows(context, changed))
 
     return Operator(name, run, branches=branches)
 
@@ -44,23 +46,23 @@ def eager(name: str, change: Callable[[Context, Batch], Batch], branches: Sequen
 # CREATE.
 
 
-class _Maker(NamedTuple):
+class _ElementCreator(NamedTuple):
     """Makes one node, edge or path of a pattern."""
 
     name: str
     make: Callable[[Context, Row, dict[str, Value]], Value]
     properties: Evaluator
-    uses_new_variables: bool  # Its properties can be evaluated only once the earlier makers have run for the row.
+    uses_new_variables: bool  # The properties refer to elements that the same clause creates earlier in the row.
 
 
-class _Creation:
+class _PatternCreator:
     """What CREATE does for each row, and MERGE for each row that matches nothing."""
 
     def __init__(self, compiler: Compiler, patterns: Sequence[Pattern], scope: Scope, merging: bool) -> None:
         self._compiler = compiler
         self._scope = scope
         self._merging = merging
-        self._makers: list[_Maker] = []
+        self._makers: list[_ElementCreator] = []
         self._new: set[str] = set()
         self.bound_nodes: set[str] = set()
         for pattern in patterns:
@@ -69,28 +71,38 @@ class _Creation:
             for node in pattern.nodes:
                 self._add_node(node, alone=not pattern.edges)
             for position, edge in enumerate(pattern.edges):
-                self._add_edge(edge, name_of(pattern.nodes[position]), name_of(pattern.nodes[position + 1]))
+                self._add_edge(
+                    edge,
+                    element_variable_name(pattern.nodes[position]),
+                    element_variable_name(pattern.nodes[position + 1]),
+                )
             if pattern.variable:
-                self._add_path(pattern.variable, name_of(pattern.nodes[0]), [name_of(edge) for edge in pattern.edges])
+                self._add_path(
+                    pattern.variable,
+                    element_variable_name(pattern.nodes[0]),
+                    [element_variable_name(edge) for edge in pattern.edges],
+                )
 
-    def _add(
+    def _add_element(
         self, name: str, kind: type, tree: syntax.Expression | None, make: Callable[[Context, Row, Value], Value]
     ) -> None:
-        properties = self._compiler.evaluator(tree, self._scope, (dict,)) if tree else evaluators.constant({})
-        self._makers.append(_Maker(name, make, properties, not self._new.isdisjoint(syntax.variables(tree))))
-        self._scope.declare(name, Static(kind))
+        properties = self._compiler.evaluator(tree, self._scope, (dict,)) if tree else evaluators.constant_evaluator({})
+        self._makers.append(
+            _ElementCreator(name, make, properties, not self._new.isdisjoint(syntax.free_variables(tree)))
+        )
+        self._scope.declare(name, StaticType(kind))
         self._new.add(name)
 
     def _add_node(self, node: NodePattern, alone: bool) -> None:
-        name = name_of(node)
+        name = element_variable_name(node)
         if name not in self._scope:
-            self._add(
+            self._add_element(
                 name, Node, node.properties, lambda context, _, given: context.graph.create_node(node.labels, given)
             )
             return
         if alone or node.labels or node.properties:
             raise GraphError(f"The bound variable '{name}' can't be redeclared in a CREATE or MERGE clause")
-        self._scope.bind(name, Static(Node))
+        self._scope.bind(name, StaticType(Node))
         if name not in self._new:
             self.bound_nodes.add(name)
 
@@ -110,13 +122,13 @@ class _Creation:
                     raise GraphError(f"Failed to create relationship; an endpoint is {found} instead of a node")
             return context.graph.create_edge(row[source], edge.types[0], row[target], given)
 
-        self._add(name_of(edge), Edge, edge.properties, make)
+        self._add_element(element_variable_name(edge), Edge, edge.properties, make)
 
     def _add_path(self, name: str, first: str, edges: Sequence[str]) -> None:
-        self._add(name, Path, None, lambda context, row, _: path_of(row, first, edges))
+        self._add_element(name, Path, None, lambda context, row, _: path_from_row(row, first, edges))
 
     def create(self, context: Context, batch: Batch) -> Batch:
-        """Makes all of one row before the next, so that related nodes get neighbouring ids."""
+        """Creates the pattern for each row in turn, so that related nodes get neighbouring ids."""
         columns = [None if maker.uses_new_variables else maker.properties(context, batch) for maker in self._makers]
         rows = [dict(row) for row in batch]
         for position, row in enumerate(rows):
@@ -124,7 +136,7 @@ class _Creation:
             for maker, column in zip(self._makers, columns, strict=True):
                 given = maker.properties(context, [row])[0] if column is None else column[position]
                 if given is None:
-                    raise values.mismatch((dict,), type(None))
+                    raise values.type_mismatch((dict,), type(None))
                 values.check_properties(given.values())
                 if self._merging and not all(values.equal(value, value) for value in given.values()):
                     raise GraphError("Cannot merge using a null property value, or NaN")
@@ -133,13 +145,15 @@ class _Creation:
 
 
 def plan_create(compiler: Compiler, clause: syntax.Create, scope: Scope) -> Operator:
-    creation = _Creation(compiler, [with_names(compiler, pattern) for pattern in clause.patterns], scope, merging=False)
+    creation = _PatternCreator(
+        compiler, [name_anonymous_elements(compiler, pattern) for pattern in clause.patterns], scope, merging=False
+    )
 
     def change(context: Context, batch: Batch) -> Batch:
-        prefetch(context, batch, creation.bound_nodes)
+        prefetch_assigned_entities(context, batch, creation.bound_nodes)
         return creation.create(context, batch)
 
-    return eager("Create", change)
+    return eager_operator("Create", change)
 
 
 # SET, REMOVE and MERGE.
@@ -149,48 +163,48 @@ def plan_update(compiler: Compiler, clause: syntax.Update, scope: Scope) -> Oper
     assignments = Assignments(compiler, clause.assignments, scope)
 
     def run(context: Context, batches: Batches) -> Batches:
-        assignments.run(context, rows := gather(context, batches))
+        assignments.run(context, rows := collect_rows(context, batches))
         return batched(context, rows)
 
     return Operator("Update", run)
 
 
 def plan_merge(compiler: Compiler, clause: syntax.Merge, scope: Scope) -> Operator:
-    pattern = with_names(compiler, clause.pattern)
+    pattern = name_anonymous_elements(compiler, clause.pattern)
     finder = MergeFinder(compiler, pattern, scope)
-    creation = _Creation(compiler, [pattern], scope, merging=True)
+    creation = _PatternCreator(compiler, [pattern], scope, merging=True)
     on_create, on_match = Assignments(compiler, clause.on_create, scope), Assignments(compiler, clause.on_match, scope)
 
     def change(context: Context, batch: Batch) -> Batch:
-        find = finder.plan_for(context, batch)
-        prefetch(context, batch, creation.bound_nodes)
+        find = finder.plan_for_rows(context, batch)
+        prefetch_assigned_entities(context, batch, creation.bound_nodes)
         if len(batch) > 1:  # This fetches in a few round trips what the rows will look for one by one.
             for _ in run_plan(find, context, [batch]):
                 context.host.check_deadline()
         results: Batch = []
         for row in batch:
-            found = gather(context, run_plan(find, context, [[row]]))
+            found = collect_rows(context, run_plan(find, context, [[row]]))
             rows = found or creation.create(context, [row])
             (on_match if found else on_create).run(context, rows)
             results += rows
-            context.check_held(len(results))
+            context.check_row_limit(len(results))
         return results
 
-    return eager("Merge", change, [finder.plan])
+    return eager_operator("Merge", change, [finder.plan])
 
 
 # DELETE, FOREACH and indexes.
 
 
 def plan_delete(compiler: Compiler, clause: syntax.Delete, scope: Scope) -> Operator:
-    """A node takes its edges along, with or without DETACH."""
+    """Plans DELETE. Deleting a node also deletes its edges, with or without DETACH."""
     for target in clause.targets:
         if isinstance(target, syntax.Operation) and target.operator != "[]":
             raise GraphError("DELETE can only be called on nodes, paths and relationships")
     targets = [compiler.evaluator(target, scope, (Node, Edge, Path)) for target in clause.targets]
 
     def run(context: Context, batches: Batches) -> Batches:
-        rows = gather(context, batches)
+        rows = collect_rows(context, batches)
         doomed: dict[Entity, None] = {}
         for batch in batched(context, rows):
             for value in (value for target in targets for value in target(context, batch) if value is not None):
@@ -214,7 +228,7 @@ def plan_foreach(
                 run_plan(body, context, [[{**row, clause.variable: item}]])  # Updating operators run when called.
         return batch
 
-    return eager("Foreach", change, [body])
+    return eager_operator("Foreach", change, [body])
 
 
 def _find_index(context: Context, like: Index) -> Index | None:
@@ -241,4 +255,4 @@ def plan_index_command(compiler: Compiler, clause: syntax.IndexCommand) -> Opera
                 raise GraphError(f"Unable to drop index on :{clause.label}({key}): no such index.")
         return batch
 
-    return eager("Create Index" if clause.create else "Drop Index", change)
+    return eager_operator("Create Index" if clause.create else "Drop Index", change)

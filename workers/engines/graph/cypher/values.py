@@ -16,9 +16,9 @@ import numpy as np
 from workers.engines.graph import temporal
 from workers.engines.graph.model import Edge, GraphError, Node, Path, Value, Vector
 
-NESTING_MAX = 64  # Of lists and maps within each other.
-ITEMS_MAX = 1 << 24  # In the lists and maps that one expression builds for one batch of rows.
-CHARACTERS_MAX = 1 << 28  # Likewise, in strings.
+NESTING_MAX = 64  # The maximum depth of nested lists and maps.
+ITEMS_MAX = 1 << 24  # The limit on list and map items that one expression builds for one batch of rows.
+CHARACTERS_MAX = 1 << 28  # The limit on string characters that one expression builds for one batch of rows.
 
 Types = tuple[type, ...]
 NUMBER: Types = (int, float)
@@ -27,7 +27,7 @@ KEYED: Types = (dict, Node, Edge)
 TEMPORAL: Types = temporal.TYPES
 DOTTED: Types = (*KEYED, *TEMPORAL)  # What `.key` can be applied to.
 
-# In ascending order of ORDER BY. Integers and floats sort together, and NaN sorts after them.
+# The types' names, in the ascending order of ORDER BY. Integers and floats sort together, and NaN after them.
 TYPE_NAMES: dict[type, str] = {
     dict: "Map",
     Node: "Node",
@@ -55,18 +55,18 @@ _CONTAINERS = frozenset((list, dict))
 _STORABLE = frozenset((bool, int, float, str, Vector, *TEMPORAL))
 
 
-def mismatch(expected: Iterable[type], found: type) -> GraphError:
+def type_mismatch(expected: Iterable[type], found: type) -> GraphError:
     names = [TYPE_NAMES[kind] for kind in expected]
     listed = names[0] if len(names) == 1 else f"{', '.join(names[:-1])} or {names[-1]}"
     return GraphError(f"Type mismatch: expected {listed} but was {TYPE_NAMES[found]}")
 
 
-def require(values: Iterable[Value], expected: Types) -> set[type]:
+def require_types(values: Iterable[Value], expected: Types) -> set[type]:
     """Raises unless each value is null or has an expected type. Returns the types that occur."""
     found = set(map(type, values))
     for kind in found:
         if kind not in expected and kind is not NoneType:
-            raise mismatch(expected, kind)
+            raise type_mismatch(expected, kind)
     return found
 
 
@@ -101,14 +101,14 @@ def negate(truth: bool | None) -> bool | None:
     return None if truth is None else not truth
 
 
-def comparable(left: Value, right: Value) -> tuple[Value, Value] | None:
+def comparable_pair(left: Value, right: Value) -> tuple[Value, Value] | None:
     """Returns two values that Python's `<` orders as Cypher's orders these, or None if the order is unknown."""
     if _RANKS[type(left)] != _RANKS[type(right)]:
         return None
     if type(left) is list:
         for one, other in zip(left, right, strict=False):
             if not equal(one, other):
-                return comparable(one, other)
+                return comparable_pair(one, other)
         return len(left), len(right)
     return (left, right) if type(left) in _ORDERED else None
 
@@ -134,7 +134,7 @@ def order_keys(values: list[Value]) -> list[Value]:
 
 
 def distinct_keys(values: list[Value]) -> Sequence[Hashable]:
-    """Hashable keys that are equal if DISTINCT takes the values for the same."""
+    """Returns hashable keys that are equal where DISTINCT considers the values equal."""
     kinds = set(map(type, values))
     if kinds <= _OWN_KEYS:
         return values
@@ -146,7 +146,7 @@ def distinct_keys(values: list[Value]) -> Sequence[Hashable]:
     ]
 
 
-def bounded(values: list[Value]) -> list[Value]:
+def check_value_sizes(values: list[Value]) -> list[Value]:
     """Returns the values, unless their lists and maps are too large or too deep.
 
     Every expression that builds lists or maps passes them through here. Without that, a few steps that each double a
@@ -158,7 +158,7 @@ def bounded(values: list[Value]) -> list[Value]:
         if not level:
             return values
         items += sum(map(len, level))
-        check_items(items)
+        check_item_count(items)
         contents = [container.values() if type(container) is dict else container for container in level]
         if _CONTAINERS.isdisjoint(map(type, chain.from_iterable(contents))):
             return values
@@ -166,31 +166,31 @@ def bounded(values: list[Value]) -> list[Value]:
     raise GraphError(f"A value is nested more than {NESTING_MAX} levels deep")
 
 
-def check_items(count: int) -> None:
+def check_item_count(count: int) -> None:
     if count > ITEMS_MAX:
         raise GraphError(f"An expression builds lists of more than {ITEMS_MAX} items")
 
 
-def check_characters(count: int) -> None:
+def check_character_count(count: int) -> None:
     if count > CHARACTERS_MAX:
         raise GraphError(f"An expression builds strings of more than {CHARACTERS_MAX} characters")
 
 
-def is_storable(value: Value) -> bool:
+def is_storable_as_property(value: Value) -> bool:
     if type(value) is list:
-        return _STORABLE.issuperset(map(type, value)) or all(map(is_storable, value))
+        return _STORABLE.issuperset(map(type, value)) or all(map(is_storable_as_property, value))
     return type(value) in _STORABLE
 
 
 def check_properties(values: Iterable[Value]) -> None:
     for value in values:
-        if type(value) not in _STORABLE and value is not None and not is_storable(value):
+        if type(value) not in _STORABLE and value is not None and not is_storable_as_property(value):
             raise GraphError("Property values can only be of primitive types or arrays of primitive types")
 
 
 def make_vector(numbers: list[Value]) -> Vector:
-    if NoneType in require(numbers, NUMBER):
-        raise mismatch(NUMBER, NoneType)
+    if NoneType in require_types(numbers, NUMBER):
+        raise type_mismatch(NUMBER, NoneType)
     with np.errstate(over="ignore"):
         array = np.array(numbers, "<f4")
     if not np.isfinite(array).all():

@@ -11,25 +11,25 @@ from typing import Any, TypeVar
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage.cache import ABSENT
 from workers.engines.graph.storage.layout import Cell
-from workers.engines.graph.storage.values import weight
-from workers.engines.graph.storage.view import View
+from workers.engines.graph.storage.values import estimate_memory
+from workers.engines.graph.storage.view import GraphSnapshot
 
 T = TypeVar("T")
 
 
-def _read_only() -> None:
+def _refuse_write() -> None:
     raise GraphError("ERR a read-only query cannot change the graph")
 
 
-class Changes:
-    def __init__(self, view: View, bytes_max: int = 0, spill: Callable[[], None] = _read_only) -> None:
+class UncommittedChanges:
+    def __init__(self, view: GraphSnapshot, bytes_max: int = 0, spill: Callable[[], None] = _refuse_write) -> None:
         """`spill` is called when the changes take more than `bytes_max` of memory. It stores them and calls
         `reset`, or raises."""
         self._bytes_max, self._spill = bytes_max, spill
         self.reset(view)
 
-    def reset(self, view: View) -> None:
-        """Starts again without changes, on a view that has them."""
+    def reset(self, view: GraphSnapshot) -> None:
+        """Discards the buffered changes, and continues on `view`."""
         self.view = view
         self.values: dict[Cell, Any] = {}  # The changed cells, and those known not to exist.
         self.formers: dict[Cell, Any] = {}  # The view's values of the changed cells.
@@ -49,15 +49,15 @@ class Changes:
         rest = iter(self.view.get_many(others, keep) if others else ())
         return [own[cell] if cell in own else next(rest) for cell in cells]
 
-    def derived(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
-        return build()[0] if part in self.node_parts else self.view.derived(part, name, build)
+    def cached_for_part(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
+        return build()[0] if part in self.node_parts else self.view.cached_for_part(part, name, build)
 
     def assume_absent(self, cell: Cell) -> None:
-        """The cell belongs to a new id, so nobody needs to fetch it."""
+        """Records that the cell of a new id does not exist yet, which saves fetching it."""
         self.values[cell] = None
 
     def put(self, cell: Cell, value: Any) -> None:
-        """None deletes the cell."""
+        """Sets the cell's value. None deletes the cell."""
         self.replace(cell, self.get(cell), value)
 
     def replace(self, cell: Cell, former: Any, value: Any) -> None:
@@ -67,14 +67,14 @@ class Changes:
             self._undo[cell] = former
             if cell not in self.formers:
                 self.formers[cell] = former
-                self.bytes += weight(former) + weight(value)
+                self.bytes += estimate_memory(former) + estimate_memory(value)
                 if self.bytes > self._bytes_max:
                     self._spill()
 
     def begin_query(self) -> None:
         self._undo = {}
 
-    def take_back(self) -> None:
+    def roll_back_query(self) -> None:
         """Restores the state of the last `begin_query`."""
         self.values.update(self._undo)
         self._undo = {}

@@ -11,67 +11,67 @@ from contextlib import closing, suppress
 
 from workers.engines.graph.model import EMPTY_KEY, GraphError
 from workers.engines.graph.storage import layout
-from workers.engines.graph.storage.cache import Caches
-from workers.engines.graph.storage.commits import Environment, UnknownError
+from workers.engines.graph.storage.cache import CacheManager
+from workers.engines.graph.storage.commits import Environment, UnknownOutcomeError
 from workers.engines.graph.storage.graph import StoredGraph
-from workers.engines.graph.storage.store import Outcome, Store, read_anchor
-from workers.engines.graph.storage.view import DeletedError, View
+from workers.engines.graph.storage.store import CommitOutcome, Store, read_anchor
+from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
 
 TAKEN = "ERR destination key already exists"
 
 
-class Copying:
-    """One copy."""
+class GraphCopy:
+    """One execution of GRAPH.COPY."""
 
     def __init__(
-        self, store: Store, caches: Caches, environment: Environment, check_deadline: Callable[[], None]
+        self, store: Store, caches: CacheManager, environment: Environment, check_deadline: Callable[[], None]
     ) -> None:
         self._store, self._caches, self._environment = store, caches, environment
         self._check_deadline = check_deadline
 
     def run(self, name: bytes, destination: bytes, timeout_ms: int) -> None:
-        """Raises GraphError."""
+        """Copies the graph `name` to `destination`. Raises GraphError."""
         anchor = read_anchor(self._store, name)
         if anchor is None:
             raise GraphError(EMPTY_KEY)
-        self._watch_absent(destination)
-        draft = layout.draft_name(destination, self._environment.token())
+        self._watch_free_destination(destination)
+        draft = layout.draft_name(destination, self._environment.random_token())
         try:
-            self._write(draft, None)
-            self._store.ask([(b"PEXPIRE", draft, 2 * timeout_ms)])
-            with closing(View.open(self._store, self._caches, name, anchor, exact=True)) as source:
-                self._write(draft, source)
-            self._rename(draft, destination)
+            self._write_draft(draft, None)
+            self._store.execute([(b"PEXPIRE", draft, 2 * timeout_ms)])
+            with closing(GraphSnapshot.open(self._store, self._caches, name, anchor, exact=True)) as source:
+                self._write_draft(draft, source)
+            self._rename_draft(draft, destination)
         except GraphError:
             with suppress(GraphError):
-                self._store.ask([(b"DEL", draft)])
+                self._store.execute([(b"DEL", draft)])
             raise
 
-    def _watch_absent(self, destination: bytes) -> None:
-        if self._store.ask([(b"UNWATCH",), (b"WATCH", destination), (b"EXISTS", destination)])[-1]:
+    def _watch_free_destination(self, destination: bytes) -> None:
+        if self._store.execute([(b"UNWATCH",), (b"WATCH", destination), (b"EXISTS", destination)])[-1]:
             raise GraphError(TAKEN)
 
-    def _write(self, draft: bytes, source: View | None) -> None:
-        job = _Fill(source, self._check_deadline)
+    def _write_draft(self, draft: bytes, source: GraphSnapshot | None) -> None:
+        job = _CopyJob(source, self._check_deadline)
         (outcome,) = Writer(self._store, self._caches, self._environment).run(draft, [job])
         if isinstance(outcome, GraphError):
             raise outcome
 
-    def _rename(self, draft: bytes, destination: bytes) -> None:
-        outcome = Outcome.CONFLICT
-        while outcome is Outcome.CONFLICT:
+    def _rename_draft(self, draft: bytes, destination: bytes) -> None:
+        outcome = CommitOutcome.CONFLICT
+        while outcome is CommitOutcome.CONFLICT:
             self._check_deadline()
-            self._watch_absent(destination)
+            self._watch_free_destination(destination)
             outcome = self._store.transact([(b"RENAME", draft, destination), (b"PERSIST", destination)])
-        if outcome is Outcome.UNKNOWN:
-            raise UnknownError
+        if outcome is CommitOutcome.UNKNOWN:
+            raise UnknownOutcomeError
 
 
-class _Fill:
-    """The job that fills the draft. Without a source it only creates it."""
+class _CopyJob:
+    """The job that copies the source into the temporary graph. Without a source, it only creates that graph."""
 
-    def __init__(self, source: View | None, check_deadline: Callable[[], None]) -> None:
+    def __init__(self, source: GraphSnapshot | None, check_deadline: Callable[[], None]) -> None:
         self._source, self._check_deadline = source, check_deadline
         self.creates = source is None
 
@@ -82,7 +82,7 @@ class _Fill:
         if self._source is not None:
             try:
                 graph.copy_from(self._source)
-            except DeletedError as error:  # The writer would take it for its own graph's, and start again.
+            except DeletedError as error:  # The writer would assume that the destination was deleted, and retry.
                 raise GraphError(str(error)) from None
-            graph.finish()
+            graph.finish_query()
         return b""

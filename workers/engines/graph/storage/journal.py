@@ -12,11 +12,11 @@ from typing import NamedTuple
 import msgspec
 
 from workers.engines.graph.model import GraphError
-from workers.engines.graph.storage.layout import Cell, Command, Keys, encode
+from workers.engines.graph.storage.layout import Cell, Command, GraphKeys, encode
 from workers.engines.graph.storage.store import Store, StoreError
 
 ENTRIES_AT_ONCE_MAX = 512
-REPLY_BYTES = 1 << 20  # While replies are smaller, more entries are asked for at once.
+REPLY_BYTES = 1 << 20  # The number of entries per request grows while replies are smaller than this.
 
 Formers = dict[Cell, bytes | None]
 _decode_parts = msgspec.msgpack.Decoder(dict[int, bytes]).decode
@@ -31,26 +31,28 @@ class TrimmedError(GraphError):
 class Entry(NamedTuple):
     version: int
     token: bytes  # Random, so that a writer can tell whether this commit was its own.
-    parts: dict[int, bytes]  # For each part the encoded Formers, since a reader needs those of few parts.
+    parts: dict[int, bytes]  # The old cell values, encoded separately for each part, since a reader needs few parts.
 
 
-def append(keys: Keys, version: int, token: bytes, formers: Mapping[int, Formers]) -> tuple[Command, int]:
+def build_append_command(
+    keys: GraphKeys, version: int, token: bytes, formers: Mapping[int, Formers]
+) -> tuple[Command, int]:
     """The command that adds an entry, and the entry's size."""
     body = encode({part: encode(cells) for part, cells in formers.items()})
     return (b"XADD", keys.journal, version, token, body), len(body)
 
 
-def trim(keys: Keys, version: int) -> Command:
+def build_trim_command(keys: GraphKeys, version: int) -> Command:
     """The command that deletes the entries up to and including this version."""
     return b"XTRIM", keys.journal, b"MINID", version + 1
 
 
-def read(store: Store, keys: Keys, first: int, last: int) -> Iterator[Entry]:
+def read_entries(store: Store, keys: GraphKeys, first: int, last: int) -> Iterator[Entry]:
     """The entries of these versions, oldest first. Raises TrimmedError if one is gone."""
     count = 8
     while first <= last:
         try:
-            (found,) = store.ask([(b"XRANGE", keys.journal, first, last, b"COUNT", count)])
+            (found,) = store.execute([(b"XRANGE", keys.journal, first, last, b"COUNT", count)])
         except StoreError as error:
             if count == 1 or not str(error).startswith("ERR"):
                 raise

@@ -30,7 +30,7 @@ NODE, EDGE, LONG_VALUE, LABEL = b"n", b"e", b"p", b"l"
 OUT, IN, POSTINGS = b"o", b"i", b"x"
 DOCUMENT = b"d"
 PAGE, SOURCES, TYPE_MAP = b"t", b"r", b"y"
-DERIVED = b"c"  # Exists only in caches.
+DERIVED = b"c"  # The kind of cell for computed values, which exists only in caches.
 
 cell_of = struct.Struct(">cQ").pack
 edge_cell = struct.Struct(">cQQ").pack
@@ -42,75 +42,77 @@ _POSTINGS = struct.Struct(">cQIB")
 SCHEMA_CELL, COUNTERS_CELL = cell_of(SCHEMA, 0), cell_of(COUNTERS, 0)
 
 
-def part_of(cell: Cell) -> int:
+def partition_of_cell(cell: Cell) -> int:
     owner: int = _OWNER.unpack_from(cell)[0]
     return owner >> PART_BITS
 
 
-def kind_of(cell: Cell) -> bytes:
-    """A long value counts as a cell of its node or edge."""
+def cell_kind(cell: Cell) -> bytes:
+    """Returns the cell's kind. A long property value counts as a cell of its node or edge."""
     if cell[:1] == LONG_VALUE:
         return NODE if _DETAIL.unpack(cell)[2] < 0 else EDGE
     return cell[:1]
 
 
-def by_part(cells: list[Cell]) -> dict[int, list[Cell]]:
+def group_by_part(cells: list[Cell]) -> dict[int, list[Cell]]:
     least, greatest = min(cells), max(cells)
-    if least[0] == greatest[0] and part_of(least) == part_of(greatest):  # As in a scan.
-        return {part_of(least): cells}
+    if least[0] == greatest[0] and partition_of_cell(least) == partition_of_cell(
+        greatest
+    ):  # All cells are in one part, as in a scan.
+        return {partition_of_cell(least): cells}
     found: dict[int, list[Cell]] = {}
     for cell in cells:
-        found.setdefault(part_of(cell), []).append(cell)
+        found.setdefault(partition_of_cell(cell), []).append(cell)
     return found
 
 
-def label_cell(part: int, label: int) -> Cell:
+def label_bitmap_key(part: int, label: int) -> Cell:
     return _LABEL.pack(LABEL, part << PART_BITS, label)
 
 
-def long_value_cell(owner: int, edge: int, key: int) -> Cell:
-    """edge is -1 for a property of the node itself."""
+def long_property_key(owner: int, edge: int, key: int) -> Cell:
+    """Returns the name of the cell for a long property value. `edge` is -1 for a node's property."""
     return _DETAIL.pack(LONG_VALUE, owner, edge, key)
 
 
-def document_cell(owner: int, edge: int, index: int) -> Cell:
+def search_document_cell_key(owner: int, edge: int, index: int) -> Cell:
     return _DETAIL.pack(DOCUMENT, owner, edge, index)
 
 
-def postings_cell(part: int, index: int, level: int, value: bytes) -> Cell:
+def postings_list_key(part: int, index: int, level: int, value: bytes) -> Cell:
     return _POSTINGS.pack(POSTINGS, part << PART_BITS, index, level) + value
 
 
-def page_cell(part: int, index: int, page: int) -> Cell:
+def tree_page_key(part: int, index: int, page: int) -> Cell:
     return _DETAIL.pack(PAGE, part << PART_BITS, page, index)
 
 
-def sources_cell(part: int, block: int) -> Cell:
+def edge_sources_key(part: int, block: int) -> Cell:
     return edge_cell(SOURCES, part << PART_BITS, block)
 
 
-def type_map_cell(head: Cell) -> Cell:
+def edge_type_map_key(head: Cell) -> Cell:
     return TYPE_MAP + head[1:] + head[:1]
 
 
-def chunk_cell(head: Cell, chunk: int) -> Cell:
+def list_chunk_key(head: Cell, chunk: int) -> Cell:
     return head + chunk.to_bytes(4)
 
 
-def derived_cell(part: int) -> Cell:
+def derived_values_key(part: int) -> Cell:
     return cell_of(DERIVED, part << PART_BITS)
 
 
 class Anchor(msgspec.Struct, frozen=True, array_like=True):
     """The value under a graph's name. Every commit replaces it."""
 
-    uid: bytes  # Random. A later graph with the same name has another one.
+    uid: bytes  # A random id, which distinguishes the graph from a later one with the same name.
     version: int = 0  # The number of commits.
     visible: int = 0  # The version that queries read. It lags while a large write is stored in several commits.
-    nodes: int = 0  # This and the next two are of the visible version.
+    nodes: int = 0  # `nodes`, `edges` and `node_parts` describe the visible version.
     edges: int = 0
     node_parts: int = 0  # Parts that must exist, since nodes were created in them.
-    parts: int = 0  # No commit has written to this part or a later one.
+    parts: int = 0  # One more than the highest part that any commit has written.
     documents: bool = False  # Some commit has written documents.
     journal_bytes: int = 0  # The size of all journal entries so far, including those that were trimmed.
     mark: tuple[int, int, int] = (0, 0, 0)  # Version, time and journal_bytes at which the next trim will cut.
@@ -120,7 +122,7 @@ class Anchor(msgspec.Struct, frozen=True, array_like=True):
 class Registration(msgspec.Struct, frozen=True, array_like=True):
     """What is needed to find a graph's rows after its anchor has gone. It is stored by uid in the home's registry."""
 
-    name: bytes  # Unless the graph was renamed: see Keys.renamed.
+    name: bytes  # The name at registration. GraphKeys.renamed holds the current name after a RENAME.
     parts: int
     documents: bool
 
@@ -130,12 +132,12 @@ decode_anchor = msgspec.msgpack.Decoder(Anchor).decode
 decode_registration = msgspec.msgpack.Decoder(Registration).decode
 
 
-def home_of(name: bytes) -> int:
+def home_vshard(name: bytes) -> int:
     return vshard_of_slot(slot_of_key(name))
 
 
 @cache
-def _tags() -> dict[int, bytes]:
+def _vshard_hash_tags() -> dict[int, bytes]:
     """A hash tag for each vShard: the first hexadecimal number that leads there."""
     tags: dict[int, bytes] = {}
     numbers = itertools.count()
@@ -146,67 +148,67 @@ def _tags() -> dict[int, bytes]:
 
 
 def registry_key(vshard: int) -> bytes:
-    return b"%sgraphs-at-home:{%s}" % (HIDDEN, _tags()[vshard])
+    return b"%sgraphs-at-home:{%s}" % (HIDDEN, _vshard_hash_tags()[vshard])
 
 
 def draft_name(destination: bytes, token: bytes) -> bytes:
-    """A hidden name with the same home, for a copy that is not complete."""
-    return b"%sgraph-draft:{%s}%s" % (HIDDEN, _tags()[home_of(destination)], token)
+    """Returns a hidden name for an unfinished copy, in the same vShard as its destination."""
+    return b"%sgraph-draft:{%s}%s" % (HIDDEN, _vshard_hash_tags()[home_vshard(destination)], token)
 
 
-def is_draft(name: bytes) -> bool:
+def is_draft_name(name: bytes) -> bool:
     return name.startswith(HIDDEN)
 
 
-def renamed_to(record: bytes) -> bytes:
-    """The name in the row `Keys.renamed`, which follows the number of renames."""
+def parse_rename_record(record: bytes) -> bytes:
+    """Extracts the graph's new name from the row `GraphKeys.renamed`, which begins with an 8-byte count of renames."""
     return record[8:]
 
 
-# 0, 512, 256, 768 …: any number of consecutive parts lies evenly over equal ranges of vShards.
+# The vShard offsets 0, 512, 256, 768 …, which spread any number of consecutive parts evenly over the vShards.
 _OFFSETS = [int(f"{part:010b}"[::-1], 2) for part in range(SPREAD)]
 
 
-class Keys:
+class GraphKeys:
     """The keys of one graph."""
 
     def __init__(self, name: bytes, uid: bytes) -> None:
-        self.name, self.uid, self.home = name, uid, home_of(name)
-        self.journal = self.part(0) + b":journal"
+        self.name, self.uid, self.home = name, uid, home_vshard(name)
+        self.journal = self.part_key(0) + b":journal"
         self.registry = registry_key(self.home)
 
     @property
     def renamed(self) -> bytes:
         """The row in which RENAME leaves the graph's newest name: csrc/commands/cmd_graph.c."""
-        return b"%sgraph-name:{%s}%s" % (HIDDEN, _tags()[self.home], self.uid)
+        return b"%sgraph-name:{%s}%s" % (HIDDEN, _vshard_hash_tags()[self.home], self.uid)
 
     def vshard(self, part: int) -> int:
         return self.home ^ _OFFSETS[part % SPREAD]
 
-    def part(self, part: int) -> bytes:
-        return b"%s%s:{%s}%d" % (HIDDEN, self.uid, _tags()[self.vshard(part)], part)
+    def part_key(self, part: int) -> bytes:
+        return b"%s%s:{%s}%d" % (HIDDEN, self.uid, _vshard_hash_tags()[self.vshard(part)], part)
 
     def document_prefix(self, index: int) -> bytes:
         return b"%s%s:d%d:" % (HIDDEN, self.uid, index)
 
-    def document(self, cell: Cell) -> bytes:
-        """The hash that a search index follows for a document cell."""
+    def document_key(self, cell: Cell) -> bytes:
+        """Returns the key of the hash that exposes a document cell to the search index."""
         _, owner, edge, index = _DETAIL.unpack(cell)
-        tag = _tags()[self.vshard(owner >> PART_BITS)]
+        tag = _vshard_hash_tags()[self.vshard(owner >> PART_BITS)]
         return b"%s{%s}:%d:%d" % (self.document_prefix(index), tag, owner, edge)
 
     @property
     def search_prefix(self) -> bytes:
-        """The names of the graph's search indexes begin with this."""
+        """The common prefix of the names of the graph's search indexes."""
         return b"graph:%s:" % self.uid
 
 
-def document_index(cell: Cell) -> int:
+def index_of_document_key(cell: Cell) -> int:
     index: int = _DETAIL.unpack(cell)[3]
     return index
 
 
-def document_owner(key: bytes) -> tuple[int, int]:
+def entity_of_document_key(key: bytes) -> tuple[int, int]:
     """The node and the edge (or -1) of a document's key."""
     _, owner, edge = key.rsplit(b":", 2)
     return int(owner), int(edge)

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from workers.engines.graph.model import PART_NODES, Value
 from workers.engines.graph.storage import layout, lists
-from workers.engines.graph.storage.changes import Changes
+from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import Cell
 from workers.engines.graph.storage.values import encode_value
 
@@ -23,45 +23,46 @@ HASHED = b"\xc1"  # No MessagePack value begins with this.
 PENDING_MAX = 16_384
 
 
-def level_of(id_: int) -> int:
+def postings_level_for_id(id_: int) -> int:
     return 0 if id_ < PART_NODES else 1 if id_ < LEVEL_1_IDS else 2
 
 
-def _canonical(value: Value) -> Value:
-    """The same object for values that are equal in Cypher. Raises ValueError for one that equals nothing."""
+def _canonical_value(value: Value) -> Value:
+    """Normalizes a value, so that values equal in Cypher are encoded alike. Raises ValueError for NaN."""
     if type(value) is list:
-        return [_canonical(item) for item in value]
+        return [_canonical_value(item) for item in value]
     if type(value) is float and value != value:
         raise ValueError("NaN")
     return int(value) if type(value) is float and value.is_integer() and -(2**63) <= value < 2**63 else value
 
 
-def term_of(value: Value) -> bytes | None:
+def index_term(value: Value) -> bytes | None:
     """The bytes under which a value is indexed. None if no value equals it."""
     if value is None:
         return None
     try:
-        raw = encode_value(_canonical(value))
+        raw = encode_value(_canonical_value(value))
     except ValueError:
         return None
     return raw if len(raw) <= TERM_BYTES_MAX else HASHED + hashlib.blake2b(raw, digest_size=16).digest()
 
 
-def cell_of(index: int, level: int, term: bytes) -> Cell:
-    return layout.postings_cell(zlib.crc32(term) % LEVEL_PARTS[level], index, level, term)
+def postings_key_for_term(index: int, level: int, term: bytes) -> Cell:
+    return layout.postings_list_key(zlib.crc32(term) % LEVEL_PARTS[level], index, level, term)
 
 
-class Pending:
+class PendingPostings:
     """Changes to lists of postings. They are collected so that the lists are fetched together, and rewritten once."""
 
-    def __init__(self, changes: Changes) -> None:
+    def __init__(self, changes: UncommittedChanges) -> None:
         self._changes = changes
-        self._lists: dict[Cell, dict[int, int | None]] = {}  # By id the entry's first word, or None to remove it.
+        # For each list and entity id, the first word of the entry to add, or None to remove the entry.
+        self._lists: dict[Cell, dict[int, int | None]] = {}
 
-    def note(self, cell: Cell, id_: int, word: int | None) -> None:
+    def buffer_change(self, cell: Cell, id_: int, word: int | None) -> None:
         entries = self._lists.setdefault(cell, {})
         if id_ in entries:
-            del entries[id_]  # It was added and is now removed, or the reverse.
+            del entries[id_]  # An addition and a removal cancel out.
         else:
             entries[id_] = word
         if len(self._lists) > PENDING_MAX:
@@ -76,6 +77,6 @@ class Pending:
         for cell in due:
             entries = self._lists.pop(cell)
             if gone := {id_ for id_, word in entries.items() if word is None}:
-                lists.remove(self._changes, cell, gone, ordered=False)
+                lists.remove_entries(self._changes, cell, gone, ordered=False)
             if added := [lists.ENTRY.pack(word, id_) for id_, word in entries.items() if word is not None]:
-                lists.append(self._changes, cell, b"".join(added))
+                lists.append_entries(self._changes, cell, b"".join(added))

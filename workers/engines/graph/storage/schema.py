@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from workers.engines.graph.model import Constraint, EntityKind, GraphError, Index, IndexKind
 from workers.engines.graph.storage.layout import ALL_NODES
 
-NAMES_MAX = 1 << 16  # Of each kind. An entry of a list has 16 bits for its edge's type.
+NAMES_MAX = 1 << 16  # The limit on labels, on types and on keys. An edge list's entry has 16 bits for the type.
 NAME_BYTES_MAX = 512
-NAMES_BYTES_MAX = 1 << 20  # Of each kind.
+NAMES_BYTES_MAX = 1 << 20  # The limit on the total size of all labels, of all types, or of all keys.
 
 NameKind = Literal["labels", "types", "keys"]
 
@@ -34,7 +34,7 @@ class SearchIndex(NamedTuple):
     members: tuple[Index, ...]
 
 
-Scope = tuple[bool, int]  # Whether it is about edges, and the number of a label or type.
+Scope = tuple[bool, int]  # What an index or constraint covers: (is for edges, number of the label or type).
 
 
 class Schema(msgspec.Struct, frozen=True, dict=True):
@@ -60,24 +60,24 @@ class Schema(msgspec.Struct, frozen=True, dict=True):
     def key_numbers(self) -> dict[str, int]:
         return {name: number for number, name in enumerate(self.keys)}
 
-    def scope(self, entity: EntityKind, label: str | None) -> Scope:
-        """The label must be known."""
+    def scope_of_label(self, entity: EntityKind, label: str | None) -> Scope:
+        """Returns the Scope of a label or edge type, which must be in the schema."""
         if label is None:
             return False, ALL_NODES
         return (True, self.type_numbers[label]) if entity is EntityKind.EDGE else (False, self.label_numbers[label])
 
     @cached_property
-    def ranges(self) -> dict[Scope, list[RangeIndex]]:
+    def range_indexes_by_scope(self) -> dict[Scope, list[RangeIndex]]:
         found: dict[Scope, list[RangeIndex]] = {}
         for index, number in zip(self.indexes, self.numbers, strict=True):
             if index.kind is IndexKind.RANGE:
                 entry = RangeIndex(number, self.key_numbers[index.key], index.ordered)
-                found.setdefault(self.scope(index.entity, index.label), []).append(entry)
+                found.setdefault(self.scope_of_label(index.entity, index.label), []).append(entry)
         return found
 
     @cached_property
     def search_indexes(self) -> dict[int, SearchIndex]:
-        """By number."""
+        """The full-text and vector indexes, by index number."""
         members: dict[int, list[Index]] = {}
         for index, number in zip(self.indexes, self.numbers, strict=True):
             if index.kind is not IndexKind.RANGE:
@@ -85,26 +85,26 @@ class Schema(msgspec.Struct, frozen=True, dict=True):
         return {number: SearchIndex(number, tuple(some)) for number, some in members.items()}
 
     @cached_property
-    def searches(self) -> dict[Scope, list[SearchIndex]]:
+    def search_indexes_by_scope(self) -> dict[Scope, list[SearchIndex]]:
         found: dict[Scope, list[SearchIndex]] = {}
         for search in self.search_indexes.values():
-            found.setdefault(self.scope(search.members[0].entity, search.members[0].label), []).append(search)
+            found.setdefault(self.scope_of_label(search.members[0].entity, search.members[0].label), []).append(search)
         return found
 
     @cached_property
-    def constrained(self) -> frozenset[Scope]:
-        return frozenset(self.scope(constraint.entity, constraint.label) for constraint in self.constraints)
+    def constrained_scopes(self) -> frozenset[Scope]:
+        return frozenset(self.scope_of_label(constraint.entity, constraint.label) for constraint in self.constraints)
 
     @cached_property
-    def _positions(self) -> dict[tuple[IndexKind, EntityKind, str | None, str], int]:
+    def _index_positions(self) -> dict[tuple[IndexKind, EntityKind, str | None, str], int]:
         return {(index.kind, index.entity, index.label, index.key): at for at, index in enumerate(self.indexes)}
 
-    def position(self, index: Index) -> int | None:
-        """Where `indexes` has the index of the same kind on the same property."""
-        return self._positions.get((index.kind, index.entity, index.label, index.key))
+    def index_position(self, index: Index) -> int | None:
+        """Returns the position in `indexes` of the index with the same kind, label and property, or None."""
+        return self._index_positions.get((index.kind, index.entity, index.label, index.key))
 
-    def number(self, index: Index) -> int:
-        at = self.position(index)
+    def index_number(self, index: Index) -> int:
+        at = self.index_position(index)
         if at is None:
             raise GraphError(f"ERR Unable to find an index on :{index.label}({index.key}): no such index")
         return self.numbers[at]

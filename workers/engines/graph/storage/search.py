@@ -14,11 +14,11 @@ from typing import Any
 
 from workers.engines.graph.model import GraphError, Index, IndexKind, Value, Vector
 from workers.engines.graph.storage import layout
-from workers.engines.graph.storage.layout import Command, Keys
+from workers.engines.graph.storage.layout import Command, GraphKeys
 from workers.engines.graph.storage.schema import Schema, SearchIndex
 from workers.engines.graph.storage.store import Store, StoreError
 
-DOCUMENT_BYTES_MAX = 5 << 20  # A commit holds the new document and the former one.
+DOCUMENT_BYTES_MAX = 5 << 20  # A commit must have room for both the new document and the old one.
 FIRST_HITS = 1000
 DISTANCE = b"__distance"
 METRICS = {"euclidean": b"L2", "cosine": b"COSINE"}
@@ -51,25 +51,33 @@ def check_options(index: Index, others: Sequence[Index]) -> None:
     for name in ("language", "stopwords"):
         if name in options and any(other.options.get(name, options[name]) != options[name] for other in others):
             raise GraphError(f"ERR the full-text indexes of one label must agree on '{name}'")
-    if index.kind is IndexKind.VECTOR and (options.get("dimension", 0) < 1 or _metric(index) not in METRICS):
+    if index.kind is IndexKind.VECTOR and (options.get("dimension", 0) < 1 or _distance_metric(index) not in METRICS):
         raise GraphError("ERR a vector index needs a positive dimension, and 'euclidean' or 'cosine' as its similarity")
 
 
-def _metric(index: Index) -> str:
+def _distance_metric(index: Index) -> str:
     return str(index.options.get("similarityFunction", "euclidean")).lower()
 
 
-def _field(index: Index) -> list[bytes | int]:
+def _field_definition(index: Index) -> list[bytes | int]:
     options, name = index.options, index.key.encode()
     if index.kind is IndexKind.VECTOR:
         tuning = [word for key, flag in VECTOR_TUNING.items() if key in options for word in (flag, options[key])]
-        form = [b"TYPE", b"FLOAT32", b"DIM", options["dimension"], b"DISTANCE_METRIC", METRICS[_metric(index)], *tuning]
+        form = [
+            b"TYPE",
+            b"FLOAT32",
+            b"DIM",
+            options["dimension"],
+            b"DISTANCE_METRIC",
+            METRICS[_distance_metric(index)],
+            *tuning,
+        ]
         return [name, b"AS", b"vector", b"VECTOR", b"HNSW", len(form), *form]
     field: list[bytes | int] = [name, b"TEXT", b"WEIGHT", b"%r" % options.get("weight", 1)]
     return [*field, b"NOSTEM"] if options.get("nostem") else field
 
 
-def _declaration(keys: Keys, search: SearchIndex) -> Command:
+def _create_index_command(keys: GraphKeys, search: SearchIndex) -> Command:
     """The FT.CREATE command. The name depends on the fields, so that an altered index is a new one."""
     shared = {name: value for index in search.members for name, value in index.options.items()}
     words: list[bytes | int] = [b"PREFIX", 1, keys.document_prefix(search.number)]
@@ -77,38 +85,40 @@ def _declaration(keys: Keys, search: SearchIndex) -> Command:
         words += b"LANGUAGE", shared["language"].encode()
     if "stopwords" in shared:
         words += b"STOPWORDS", len(shared["stopwords"]), *(word.encode() for word in shared["stopwords"])
-    words += b"SCHEMA", *(word for index in search.members for word in _field(index))
+    words += b"SCHEMA", *(word for index in search.members for word in _field_definition(index))
     digest = hashlib.blake2b(layout.encode(words), digest_size=4).hexdigest().encode()
     return b"FT.CREATE", b"%s%d:%s" % (keys.search_prefix, search.number, digest), *words
 
 
-def _existing(store: Store, keys: Keys) -> list[bytes]:
-    return [name for name in store.ask([(b"FT._LIST",)])[0] if name.startswith(keys.search_prefix)]
+def _existing_indexes(store: Store, keys: GraphKeys) -> list[bytes]:
+    return [name for name in store.execute([(b"FT._LIST",)])[0] if name.startswith(keys.search_prefix)]
 
 
-def create_missing(store: Store, keys: Keys, schema: Schema) -> None:
-    existing = _existing(store, keys)
+def create_missing_indexes(store: Store, keys: GraphKeys, schema: Schema) -> None:
+    existing = _existing_indexes(store, keys)
     for search in schema.search_indexes.values():
-        declaration = _declaration(keys, search)
+        declaration = _create_index_command(keys, search)
         try:
             if declaration[1] not in existing:
-                store.ask([declaration])
+                store.execute([declaration])
         except StoreError:
-            if declaration[1] not in _existing(store, keys):  # Otherwise another process has created it meanwhile.
+            if declaration[1] not in _existing_indexes(
+                store, keys
+            ):  # Otherwise another process has created it meanwhile.
                 raise
 
 
-def drop_unused(store: Store, keys: Keys, schema: Schema) -> None:
-    wanted = {_declaration(keys, search)[1] for search in schema.search_indexes.values()}
-    for name in set(_existing(store, keys)) - wanted:
+def drop_unused_indexes(store: Store, keys: GraphKeys, schema: Schema) -> None:
+    wanted = {_create_index_command(keys, search)[1] for search in schema.search_indexes.values()}
+    for name in set(_existing_indexes(store, keys)) - wanted:
         try:
-            store.ask([(b"FT.DROPINDEX", name)])
+            store.execute([(b"FT.DROPINDEX", name)])
         except StoreError:
-            if name in _existing(store, keys):
+            if name in _existing_indexes(store, keys):
                 raise
 
 
-def document(search: SearchIndex | None, properties: Mapping[str, Value]) -> bytes | None:
+def encode_document(search: SearchIndex | None, properties: Mapping[str, Value]) -> bytes | None:
     """The value of a document cell: its hash's fields and values. Properties of another type are not indexed."""
     fields: list[bytes] = []
     for index in search.members if search else ():
@@ -122,18 +132,18 @@ def document(search: SearchIndex | None, properties: Mapping[str, Value]) -> byt
     return layout.encode(fields) if fields else None
 
 
-def _search(store: Store, keys: Keys, schema: Schema, search: SearchIndex, *words: bytes | int) -> list[Any]:
-    command = b"FT.SEARCH", _declaration(keys, search)[1], *words, b"DIALECT", 2
-    with suppress(StoreError):  # Any other error than a missing index comes again below.
-        return list(store.ask([command])[0])
-    create_missing(store, keys, schema)
-    return list(store.ask([command])[0])
+def _search(store: Store, keys: GraphKeys, schema: Schema, search: SearchIndex, *words: bytes | int) -> list[Any]:
+    command = b"FT.SEARCH", _create_index_command(keys, search)[1], *words, b"DIALECT", 2
+    with suppress(StoreError):  # The index may be missing. Any other error recurs in the retry below.
+        return list(store.execute([command])[0])
+    create_missing_indexes(store, keys, schema)
+    return list(store.execute([command])[0])
 
 
 Hit = tuple[tuple[int, int], float]  # The node and the edge (or -1), and the score.
 
 
-def find_text(store: Store, keys: Keys, schema: Schema, search: SearchIndex, text: str) -> list[Hit]:
+def find_text(store: Store, keys: GraphKeys, schema: Schema, search: SearchIndex, text: str) -> list[Hit]:
     limit = FIRST_HITS
     while True:
         total, *hits = _search(
@@ -141,12 +151,15 @@ def find_text(store: Store, keys: Keys, schema: Schema, search: SearchIndex, tex
         )
         if total <= limit:
             return [
-                (layout.document_owner(key), float(score)) for key, score in zip(hits[::2], hits[1::2], strict=True)
+                (layout.entity_of_document_key(key), float(score))
+                for key, score in zip(hits[::2], hits[1::2], strict=True)
             ]
         limit = total + total // 16
 
 
-def find_nearest(store: Store, keys: Keys, schema: Schema, search: SearchIndex, count: int, vector: bytes) -> list[Hit]:
+def find_nearest(
+    store: Store, keys: GraphKeys, schema: Schema, search: SearchIndex, count: int, vector: bytes
+) -> list[Hit]:
     (index,) = search.members
     if len(vector) != 4 * index.options["dimension"]:
         dimensions = f"expected {index.options['dimension']} but got {len(vector) // 4}"
@@ -154,6 +167,6 @@ def find_nearest(store: Store, keys: Keys, schema: Schema, search: SearchIndex, 
     query = b"*=>[KNN %d @vector $v AS %s]" % (count, DISTANCE)
     shown = b"SORTBY", DISTANCE, b"RETURN", 1, DISTANCE, b"LIMIT", 0, count
     _, *hits = _search(store, keys, schema, search, query, b"PARAMS", 2, b"v", bytes(vector), *shown)
-    distance = math.sqrt if _metric(index) == "euclidean" else float  # Search gives the square.
+    distance = math.sqrt if _distance_metric(index) == "euclidean" else float  # Search returns squared distances.
     pairs = zip(hits[::2], hits[1::2], strict=True)
-    return [(layout.document_owner(key), distance(float(fields[1]))) for key, fields in pairs if fields]
+    return [(layout.entity_of_document_key(key), distance(float(fields[1]))) for key, fields in pairs if fields]

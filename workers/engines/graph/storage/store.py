@@ -1,4 +1,4 @@
-"""What the storage needs from the node: it sends Redis commands, and gets their replies."""
+"""The interface through which graph storage sends Redis commands to the node."""
 
 from __future__ import annotations
 
@@ -14,29 +14,30 @@ class StoreError(GraphError):
     """The node has answered a command with this error."""
 
 
-class Outcome(enum.Enum):
+class CommitOutcome(enum.Enum):
     COMMITTED = "committed"
     CONFLICT = "conflict"  # Nothing was done, and another attempt may succeed.
-    UNKNOWN = "unknown"  # It may have committed, or may still do so.
+    UNKNOWN = "unknown"  # The transaction may have committed, or may still commit.
 
 
 class Store(Protocol):
     """One connection, for one thread."""
 
-    def ask(self, commands: Sequence[Command]) -> list[Any]:
-        """The replies, in RESP2. The commands may be sent again while the node refuses them for a moment. Raises
-        StoreError if a reply is an error."""
+    def execute(self, commands: Sequence[Command]) -> list[Any]:
+        """Runs the commands and returns their RESP2 replies, retrying after transient errors. Raises StoreError if a
+        reply is an error."""
 
-    def transact(self, commands: Sequence[Command]) -> Outcome:
-        """Runs the commands between MULTI and EXEC, guarded by the last WATCH. Raises StoreError if the node refuses
-        them for a reason that does not pass by itself."""
+    def transact(self, commands: Sequence[Command]) -> CommitOutcome:
+        """Runs the commands between MULTI and EXEC, guarded by the last WATCH. Raises StoreError for a permanent
+        error."""
 
     def pause(self) -> None:
-        """Waits a moment, before the caller looks again at what another process is changing."""
+        """Sleeps briefly before the caller retries or polls again."""
 
 
 def read_anchor(store: Store, name: bytes, watch: bool = False) -> Anchor | None:
-    """Raises StoreError if the key has another type."""
+    """Reads the graph's root record, or None if the graph does not exist. Raises StoreError if the key has another
+    type."""
     guard: list[Command] = [(b"UNWATCH",), (b"WATCH", name)] if watch else []
-    raw = store.ask([*guard, (b"nd.graph.get", name)])[-1]
+    raw = store.execute([*guard, (b"nd.graph.get", name)])[-1]
     return None if raw is None else decode_anchor(raw)

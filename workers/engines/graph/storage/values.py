@@ -18,7 +18,7 @@ from workers.engines.graph.storage.layout import Cell
 from workers.engines.graph.storage.schema import Schema
 
 SHORT_BYTES_MAX = 256  # A longer value has a cell of its own, so that scans skip texts and embeddings.
-VALUE_BYTES_MAX = 4 << 20  # A commit holds the new value and the former one.
+VALUE_BYTES_MAX = 4 << 20  # A commit must have room for both the new value and the old one.
 _VECTOR, _LONG = 1, 2  # MessagePack extension types, besides those of temporal values
 _ENTRY_BYTES = 150  # What a cache spends on a cell besides its value.
 
@@ -39,23 +39,23 @@ class Counters(msgspec.Struct, array_like=True):
     next_edge: int = 0
     nodes: int = 0
     edges: int = 0
-    # Versions before apply level 9 do not keep the rest, and drop it when they write this cell.
+    # Versions before apply level 9 do not maintain the following fields, and drop them when they write this cell.
     sourced: int | None = None  # The sources of the edges from this id on are recorded: sources.py
-    by_type: dict[int, int] | None = None  # The numbers of edges, if they are known.
+    by_type: dict[int, int] | None = None  # The number of edges of each type, if known.
 
 
-class Derived(NamedTuple):
-    """What queries have computed from one part."""
+class DerivedValues(NamedTuple):
+    """Cached values, such as columns, that queries have computed from one part."""
 
     values: dict[Hashable, Any]
     size: int
 
 
-def _wrapped(value: Value) -> Value:
-    """The value with extension types in place of ours."""
+def _to_extension_types(value: Value) -> Value:
+    """Converts vectors, temporal values and the LONG placeholder to MessagePack extension types."""
     kind = type(value)
     if kind is list:
-        return [_wrapped(item) for item in value] if not _PLAIN.issuperset(map(type, value)) else value
+        return [_to_extension_types(item) for item in value] if not _PLAIN.issuperset(map(type, value)) else value
     if kind is Vector:
         return msgspec.msgpack.Ext(_VECTOR, bytes(value))
     if kind in temporal.TYPES:
@@ -63,12 +63,12 @@ def _wrapped(value: Value) -> Value:
     return _LONG_EXT if value is LONG else value
 
 
-def _unwrapped(code: int, data: memoryview) -> Value:
+def _from_extension_type(code: int, data: memoryview) -> Value:
     return Vector(data) if code == _VECTOR else LONG if code == _LONG else temporal.decode(code, data)
 
 
-def has_temporal(value: Value) -> bool:
-    return any(map(has_temporal, value)) if type(value) is list else type(value) in temporal.TYPES
+def has_temporal_value(value: Value) -> bool:
+    return any(map(has_temporal_value, value)) if type(value) is list else type(value) in temporal.TYPES
 
 
 _PLAIN = frozenset({bool, int, float, str})
@@ -77,13 +77,13 @@ _pack = msgspec.msgpack.Encoder().encode
 
 def encode_value(value: Value) -> bytes:
     try:
-        return _pack(_wrapped(value))
+        return _pack(_to_extension_types(value))
     except UnicodeEncodeError:
         raise GraphError("ERR a property value must be valid Unicode") from None
 
 
-def is_long(value: Value) -> bool:
-    """Raises GraphError for a value that cannot be stored."""
+def needs_separate_storage(value: Value) -> bool:
+    """Whether a property value needs a cell of its own. Raises GraphError if it is too large to store."""
     kind = type(value)
     if kind is int or kind is float or kind is bool:
         return False
@@ -96,12 +96,12 @@ def is_long(value: Value) -> bool:
 def _encode_record(record: Record) -> bytes:
     first, properties = record
     if not _PLAIN.issuperset(map(type, properties.values())):
-        properties = {key: _wrapped(value) for key, value in properties.items()}
+        properties = {key: _to_extension_types(value) for key, value in properties.items()}
     return _pack((first, properties))
 
 
 def _decoder(of: Any) -> Callable[[bytes], Any]:
-    return msgspec.msgpack.Decoder(of, ext_hook=_unwrapped).decode
+    return msgspec.msgpack.Decoder(of, ext_hook=_from_extension_type).decode
 
 
 _CODECS: dict[bytes, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] = {
@@ -115,12 +115,12 @@ _ENCODERS = {kind[0]: codec[0] for kind, codec in _CODECS.items()}
 _DECODERS = {kind[0]: codec[1] for kind, codec in _CODECS.items()}
 
 
-def encode(cell: Cell, value: Any) -> bytes | None:
+def encode_cell(cell: Cell, value: Any) -> bytes | None:
     encoder = _ENCODERS.get(cell[0])
     return encoder(value) if encoder and value is not None else value
 
 
-def decode_many(cells: Sequence[Cell], raws: Sequence[bytes | None]) -> list[Any]:
+def decode_cells(cells: Sequence[Cell], raws: Sequence[bytes | None]) -> list[Any]:
     decoders = _DECODERS
     return [
         decoders[cell[0]](raw) if cell[0] in decoders and raw is not None else raw
@@ -128,7 +128,7 @@ def decode_many(cells: Sequence[Cell], raws: Sequence[bytes | None]) -> list[Any
     ]
 
 
-def weight(value: Any) -> int:
+def estimate_memory(value: Any) -> int:
     """An estimate of the memory that a cache spends on a cell with this value."""
     kind = type(value)
     if kind is tuple:
@@ -137,4 +137,4 @@ def weight(value: Any) -> int:
         return _ENTRY_BYTES + len(value)
     if kind is list:
         return _ENTRY_BYTES + 32 * len(value) + len(encode_value(value))
-    return _ENTRY_BYTES + (value.size if kind is Derived else 0)
+    return _ENTRY_BYTES + (value.size if kind is DerivedValues else 0)

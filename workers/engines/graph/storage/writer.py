@@ -11,38 +11,38 @@ from typing import Protocol
 
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout, search, values
-from workers.engines.graph.storage.cache import Caches
-from workers.engines.graph.storage.changes import Changes
-from workers.engines.graph.storage.commits import Change, Commits, ConflictError, Environment, UnknownError
+from workers.engines.graph.storage.cache import CacheManager
+from workers.engines.graph.storage.changes import UncommittedChanges
+from workers.engines.graph.storage.commits import Change, CommitAttempt, ConflictError, Environment, UnknownOutcomeError
 from workers.engines.graph.storage.graph import StoredGraph
 from workers.engines.graph.storage.schema import Schema
 from workers.engines.graph.storage.store import Store, StoreError
-from workers.engines.graph.storage.view import DeletedError, View
+from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 
 BATCH_MS = 100  # No further query joins a batch that has run so long.
-CHANGES_SHARE = 4  # Uncommitted changes may take this fraction of what the caches may.
+CHANGES_SHARE = 4  # Uncommitted changes may use the caches' memory limit divided by this.
 
 
 class Job(Protocol):
     """One query that writes."""
 
-    creates: bool  # Whether it creates the graph if there is none.
+    creates: bool  # Whether the job creates the graph if it does not exist.
 
     def check_deadline(self) -> None:
-        """Raises GraphError once its time is over."""
+        """Raises GraphError if the job has timed out."""
 
     def run(self, graph: StoredGraph) -> bytes:
-        """Makes the changes, calls `graph.finish`, and returns the reply. It may be called again."""
+        """Makes the changes, calls `graph.finish_query`, and returns the reply. It may be called again."""
 
 
 class _OverflowError(BaseException):
-    """The query's changes must be staged, which it cannot do while it shares the overlay."""
+    """A query's changes exceed the memory limit, and cannot be staged while other queries share its batch."""
 
 
 class Writer:
     """Writes graphs through one connection."""
 
-    def __init__(self, store: Store, caches: Caches, environment: Environment) -> None:
+    def __init__(self, store: Store, caches: CacheManager, environment: Environment) -> None:
         self._store, self._caches, self._environment = store, caches, environment
         self.commits = self.conflicts = 0
 
@@ -51,12 +51,12 @@ class Writer:
         while True:
             try:
                 jobs[0].check_deadline()
-                commits = Commits(self._store, name, self._environment, jobs[0].creates)
+                commits = CommitAttempt(self._store, name, self._environment, jobs[0].creates)
                 batch = _Batch(self._store, self._caches, self._environment, commits)
             except ConflictError:
                 self.conflicts += 1
                 continue
-            except UnknownError:  # No job has run yet.
+            except UnknownOutcomeError:  # No job has run yet.
                 continue
             except GraphError as error:
                 return [error]
@@ -72,11 +72,11 @@ class Writer:
 class _Batch:
     """One attempt to run and commit some jobs."""
 
-    def __init__(self, store: Store, caches: Caches, environment: Environment, commits: Commits) -> None:
+    def __init__(self, store: Store, caches: CacheManager, environment: Environment, commits: CommitAttempt) -> None:
         self._store, self._caches, self._environment, self._commits = store, caches, environment, commits
         self._base = commits.anchor.version
-        view = View.open(store, caches, commits.keys.name, commits.anchor, exact=True)
-        self._changes = Changes(view, caches.bytes_max // CHANGES_SHARE, self._stage)
+        view = GraphSnapshot.open(store, caches, commits.keys.name, commits.anchor, exact=True)
+        self._changes = UncommittedChanges(view, caches.bytes_max // CHANGES_SHARE, self._stage_changes)
         self._outcomes: list[bytes | GraphError] = []
         self._changed_search = False
 
@@ -84,24 +84,24 @@ class _Batch:
         self._changes.view.close()
 
     @property
-    def _staged(self) -> bool:
+    def _has_staged_commits(self) -> bool:
         return self._commits.anchor.version > self._commits.anchor.visible
 
     def run(self, jobs: Sequence[Job]) -> list[bytes | GraphError]:
         began_ms = self._environment.now_ms()
         for job in jobs:
             try:
-                self._outcomes.append(self._run(job))
+                self._outcomes.append(self._run_job(job))
             except _OverflowError:
-                self._changes.take_back()
+                self._changes.roll_back_query()
                 break
-            if self._staged or abs(self._environment.now_ms() - began_ms) > BATCH_MS:
+            if self._has_staged_commits or abs(self._environment.now_ms() - began_ms) > BATCH_MS:
                 break
         try:
             self._commit()
         except DeletedError:
             raise
-        except UnknownError as error:
+        except UnknownOutcomeError as error:
             return [error] * len(self._outcomes)
         except GraphError as error:
             self._outcomes = [error] * len(self._outcomes)
@@ -109,14 +109,14 @@ class _Batch:
         return self._outcomes
 
     def _clean_up(self) -> None:
-        """Takes back what a failed query has staged, and frees the journal if the node is full."""
-        # The next writer or the survey will try again, and readers do not see staged commits.
+        """Rolls back what a failed query has staged, and frees the journal if the node is full."""
+        # After a failure, the next writer or the periodic maintenance retries. Readers do not see staged commits.
         with suppress(GraphError, ConflictError):
-            self._commits.take_back()
+            self._commits.roll_back_staged()
             if any(isinstance(outcome, StoreError) and str(outcome).startswith("OOM") for outcome in self._outcomes):
-                self._commits.trim()
+                self._commits.trim_journal()
 
-    def _run(self, job: Job) -> bytes | GraphError:
+    def _run_job(self, job: Job) -> bytes | GraphError:
         self._changes.begin_query()
         graph = None
         try:
@@ -126,43 +126,43 @@ class _Batch:
             return job.run(graph)
         except DeletedError:
             raise
-        except UnknownError:  # Only a staged commit, which is not visible whatever became of it.
+        except UnknownOutcomeError:  # The commit was only staged, so it is invisible whatever its outcome.
             raise ConflictError from None
         except GraphError as error:
-            self._changes.take_back()
+            self._changes.roll_back_query()
             return error
         finally:
             self._changed_search |= graph is not None and graph.changed_search
 
-    def _encoded(self) -> list[Change]:
-        now, encode = self._changes.values, values.encode
+    def _encode_changes(self) -> list[Change]:
+        now, encode = self._changes.values, values.encode_cell
         changes = [
             (cell, None if old is None else encode(cell, old), encode(cell, now[cell]))
             for cell, old in self._changes.formers.items()
         ]
         return [change for change in changes if change[1] != change[2]]
 
-    def _stage(self) -> None:
-        """Stores the changes so far without making them visible, and goes on from there."""
+    def _stage_changes(self) -> None:
+        """Stores the buffered changes without making them visible, and continues on a private view that has them."""
         if self._outcomes:
             raise _OverflowError
-        self._commits.stage(self._encoded())
+        self._commits.stage_changes(self._encode_changes())
         anchor, former = self._commits.anchor, self._changes.view
-        cache = self._caches.enter_private(former.keys, anchor.version)
-        self._changes.reset(View(self._store, self._caches, cache, anchor.version, anchor.node_parts))
+        cache = self._caches.add_private_reader(former.keys, anchor.version)
+        self._changes.reset(GraphSnapshot(self._store, self._caches, cache, anchor.version, anchor.node_parts))
         former.close()
 
     def _commit(self) -> None:
         changes, commits = self._changes, self._commits
-        if self._staged and isinstance(self._outcomes[0], GraphError):
+        if self._has_staged_commits and isinstance(self._outcomes[0], GraphError):
             return
         schema = changes.get(layout.SCHEMA_CELL) if self._changed_search else None
-        staged, encoded = self._staged, self._encoded()
+        staged, encoded = self._has_staged_commits, self._encode_changes()
         if staged or encoded:
-            commits.publish(encoded, changes.get(layout.COUNTERS_CELL) or values.Counters())
+            commits.publish_changes(encoded, changes.get(layout.COUNTERS_CELL) or values.Counters())
         if encoded and not staged:
             cells = {cell: value for cell, value in changes.values.items() if cell[:1] != layout.DOCUMENT}
-            self._caches.publish(changes.view.cache, self._base, commits.anchor, cells)
+            self._caches.apply_commit(changes.view.cache, self._base, commits.anchor, cells)
         if self._changed_search:
-            with suppress(GraphError):  # An unused index does no harm, and goes with the graph at the latest.
-                search.drop_unused(self._store, commits.keys, schema or Schema())
+            with suppress(GraphError):  # An unused index is harmless, and is dropped when the graph is deleted.
+                search.drop_unused_indexes(self._store, commits.keys, schema or Schema())

@@ -1,6 +1,6 @@
 """The changes of nodes and edges in workers.engines.graph.access.Graph, on cells. The protocol documents its methods.
 
-Invariant: every change of a record goes through `_change`, which keeps long values and all indexes in step.
+Invariant: every change of a record goes through `_update_record`, which keeps long values and all indexes in step.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from workers.engines.graph.model import (
     Value,
 )
 from workers.engines.graph.storage import layout, lists, postings, search, sources
-from workers.engines.graph.storage.changes import Changes
+from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import ALL_NODES, IN, NODE, OUT, Cell, cell_of
 from workers.engines.graph.storage.lists import TYPE_BITS
-from workers.engines.graph.storage.reading import Reading, owner_of, record_cell
+from workers.engines.graph.storage.reading import GraphReader, entity_record_key, owning_node_and_edge_id
 from workers.engines.graph.storage.schema import NameKind, RangeIndex, Scope, SearchIndex
-from workers.engines.graph.storage.values import LONG, Record, has_temporal, is_long
+from workers.engines.graph.storage.values import LONG, Record, has_temporal_value, needs_separate_storage
 
-PROPERTIES_MAX = 8192  # Of one entity, so that its record fits into a commit.
+PROPERTIES_MAX = 8192  # The limit for one entity, so that its record fits into a commit.
 BATCH = 4096
 EMPTY_BITMAP = bytes(PART_NODES // 8)
 
@@ -42,23 +42,23 @@ EMPTY_BITMAP = bytes(PART_NODES // 8)
 _Followed = dict[Cell | tuple[int, bytes], bytes | None]
 
 
-def posting_of(entity: Entity) -> tuple[int, int]:
+def postings_entry_for_entity(entity: Entity) -> tuple[int, int]:
     """The first word and the id of the entity's entries in lists of postings."""
     return (entity.source << TYPE_BITS | entity.type, entity.id) if isinstance(entity, Edge) else (0, int(entity))
 
 
-class Writing(Reading):
-    def __init__(self, changes: Changes, check_deadline: Callable[[], None], level: int) -> None:
+class GraphWriter(GraphReader):
+    def __init__(self, changes: UncommittedChanges, check_deadline: Callable[[], None], level: int) -> None:
         super().__init__(changes, check_deadline)
         self._level = level
-        if self._counters.by_type is not None:  # The cache's own must not change.
+        if self._counters.by_type is not None:  # Copy the dict, which is shared with the cache.
             self._counters.by_type = dict(self._counters.by_type)
         self.statistics = Statistics()
-        self._deleted_edges: set[int] = set()  # An edge without properties has no record that would tell.
+        self._deleted_edges: set[int] = set()  # Needed because an edge without properties has no record to delete.
         self._constrained: dict[Entity, None] = {}  # Changed entities to which constraints apply.
-        self._grown_lists: set[Cell] = set()  # Lists of edges whose type maps are behind.
+        self._grown_lists: set[Cell] = set()  # Edge lists whose type maps need an update.
 
-    def _number(self, kind: NameKind, name: str) -> int:
+    def _intern_name(self, kind: NameKind, name: str) -> int:
         """The number of a name, which is added to the schema if it is new."""
         schema = self.schema
         numbers = (
@@ -71,19 +71,19 @@ class Writing(Reading):
 
     # ---- records ----
 
-    def _change(self, entity: Entity, first: Any, changes: Mapping[str, Value], replace: bool) -> None:
-        """Gives a node these labels, or an edge this target, and changes its properties. first=None deletes it."""
-        cell = record_cell(entity)
+    def _update_record(self, entity: Entity, first: Any, changes: Mapping[str, Value], replace: bool) -> None:
+        """Updates an entity's record and indexes. `first` is a node's labels or an edge's target; None deletes it."""
+        cell = entity_record_key(entity)
         before: Record | None = self._changes.get(cell)
         stored = before[1] if before else {}
         kept = dict(stored)
         wanted: dict[int, Value] = dict.fromkeys(stored) if replace else {}
         for name, value in changes.items():
             if value is not None or name in self.schema.key_numbers:
-                wanted[self._number("keys", name)] = value
-        followed = self._followed(entity, before)
+                wanted[self._intern_name("keys", name)] = value
+        followed = self._index_entries(entity, before)
         for key, value in wanted.items():
-            self._set(entity, kept, key, value)
+            self._set_property(entity, kept, key, value)
         if len(kept) > PROPERTIES_MAX:
             raise GraphError(f"ERR a node or relationship may have {PROPERTIES_MAX} properties")
         if first is not None:
@@ -94,20 +94,20 @@ class Writing(Reading):
         if not isinstance(entity, Edge):
             self._changes.node_parts.add(entity >> PART_BITS)
         if self.schema.indexes:
-            self._follow(entity, followed, self._followed(entity, after))
+            self._update_indexes(entity, followed, self._index_entries(entity, after))
         if self.schema.constraints and first is not None:
-            scopes = self._scopes(entity, (first, kept))
-            if not self.schema.constrained.isdisjoint(scopes):
+            scopes = self._index_scopes(entity, (first, kept))
+            if not self.schema.constrained_scopes.isdisjoint(scopes):
                 self._constrained[entity] = None
 
-    def _set(self, entity: Entity, properties: dict[int, Value], key: int, value: Value) -> None:
-        if self._level < levels.GRAPH_DATES and has_temporal(value):
+    def _set_property(self, entity: Entity, properties: dict[int, Value], key: int, value: Value) -> None:
+        if self._level < levels.GRAPH_DATES and has_temporal_value(value):
             raise GraphError(f"ERR dates, times and durations can be stored only {AFTER_UPGRADE}")
-        long = value is not None and is_long(value)
+        long = value is not None and needs_separate_storage(value)
         if properties.get(key) is LONG:
-            self._changes.put(layout.long_value_cell(*owner_of(entity), key), value if long else None)
+            self._changes.put(layout.long_property_key(*owning_node_and_edge_id(entity), key), value if long else None)
         elif long:
-            self._changes.replace(layout.long_value_cell(*owner_of(entity), key), None, value)
+            self._changes.replace(layout.long_property_key(*owning_node_and_edge_id(entity), key), None, value)
         if value is None:
             properties.pop(key, None)
         else:
@@ -115,59 +115,68 @@ class Writing(Reading):
             self.statistics.properties_set += 1
 
     @staticmethod
-    def _scopes(entity: Entity, record: Record) -> list[Scope]:
+    def _index_scopes(entity: Entity, record: Record) -> list[Scope]:
         if isinstance(entity, Edge):
             return [(True, entity.type)]
         return [(False, label) for label in (*record[0], ALL_NODES)]
 
-    def _value(self, entity: Entity, record: Record, key: int) -> Value:
+    def _property_value(self, entity: Entity, record: Record, key: int) -> Value:
         value = record[1].get(key)
-        return self._changes.get(layout.long_value_cell(*owner_of(entity), key)) if value is LONG else value
+        return (
+            self._changes.get(layout.long_property_key(*owning_node_and_edge_id(entity), key))
+            if value is LONG
+            else value
+        )
 
-    def _postings_cell(self, entity: Entity, record: Record, index: RangeIndex) -> Cell | None:
-        term = postings.term_of(self._value(entity, record, index.key))
-        return term and postings.cell_of(index.number, postings.level_of(posting_of(entity)[1]), term)
+    def _postings_list_key(self, entity: Entity, record: Record, index: RangeIndex) -> Cell | None:
+        term = postings.index_term(self._property_value(entity, record, index.key))
+        return term and postings.postings_key_for_term(
+            index.number, postings.postings_level_for_id(postings_entry_for_entity(entity)[1]), term
+        )
 
-    def _document(self, entity: Entity, record: Record, index: SearchIndex | None) -> bytes | None:
+    def _build_search_document(self, entity: Entity, record: Record, index: SearchIndex | None) -> bytes | None:
         keys = [member.key for member in index.members] if index else []
-        return search.document(index, {key: self._value(entity, record, self.schema.key_numbers[key]) for key in keys})
+        return search.encode_document(
+            index, {key: self._property_value(entity, record, self.schema.key_numbers[key]) for key in keys}
+        )
 
-    def _sort_key(self, entity: Entity, record: Record | None, index: RangeIndex) -> bytes | None:
-        """Nodes without the property are in the tree too, since ORDER BY returns them. Such edges are not."""
-        value = self._value(entity, record, index.key) if record else None
-        return None if value is None and type(entity) is Edge else ordering.sort_key(value)
+    def _range_index_key(self, entity: Entity, record: Record | None, index: RangeIndex) -> bytes | None:
+        """Returns the entity's key in an ordered index, or None for an edge without the property. Nodes without it
+        are indexed, since ORDER BY returns them."""
+        value = self._property_value(entity, record, index.key) if record else None
+        return None if value is None and type(entity) is Edge else ordering.range_index_key(value)
 
-    def _followed(self, entity: Entity, record: Record | None) -> _Followed:
+    def _index_entries(self, entity: Entity, record: Record | None) -> _Followed:
         found: _Followed = {}
         if record is None or not self.schema.indexes:
             return found
-        for scope in self._scopes(entity, record):
-            for index in self.schema.ranges.get(scope, ()):
-                if cell := self._postings_cell(entity, record, index):
+        for scope in self._index_scopes(entity, record):
+            for index in self.schema.range_indexes_by_scope.get(scope, ()):
+                if cell := self._postings_list_key(entity, record, index):
                     found[cell] = None
-                if index.ordered and (key := self._sort_key(entity, record, index)):
+                if index.ordered and (key := self._range_index_key(entity, record, index)):
                     found[index.number, key] = None
-            for declared in self.schema.searches.get(scope, ()):
-                if document := self._document(entity, record, declared):
-                    found[layout.document_cell(*owner_of(entity), declared.number)] = document
+            for declared in self.schema.search_indexes_by_scope.get(scope, ()):
+                if document := self._build_search_document(entity, record, declared):
+                    found[layout.search_document_cell_key(*owning_node_and_edge_id(entity), declared.number)] = document
         return found
 
-    def _follow(self, entity: Entity, before: _Followed, after: _Followed) -> None:
+    def _update_indexes(self, entity: Entity, before: _Followed, after: _Followed) -> None:
         if before == after:
             return
-        word, id_ = posting_of(entity)
+        word, id_ = postings_entry_for_entity(entity)
         for held in before | after:
             if isinstance(held, tuple):
                 if (held in before) != (held in after):
-                    self._trees.note(held[0], (held[1], id_, word), held in after)
+                    self._trees.buffer_edit(held[0], (held[1], id_, word), held in after)
             elif before.get(held) != after.get(held):
                 self._changes.replace(held, before.get(held), after.get(held))
             elif (held in before) != (held in after):
-                self._postings.note(held, id_, word if held in after else None)
+                self._postings.buffer_change(held, id_, word if held in after else None)
 
-    def _mark(self, node: int, label: int, present: bool, count: int = 1) -> None:
+    def _set_label_bits(self, node: int, label: int, present: bool, count: int = 1) -> None:
         """Sets or clears the label's bits of `count` nodes from this one on, which lie in one part."""
-        cell = layout.label_cell(node >> PART_BITS, label)
+        cell = layout.label_bitmap_key(node >> PART_BITS, label)
         former = self._changes.get(cell)
         bits = bytearray(former or EMPTY_BITMAP)
         for at in range(node % PART_NODES, node % PART_NODES + count):
@@ -179,9 +188,9 @@ class Writing(Reading):
     def prepare_writes(self, entities: Iterable[Entity]) -> None:
         distinct = list(dict.fromkeys(entities))
         lists_of_nodes = [cell_of(side, one) for one in distinct if type(one) is not Edge for side in (OUT, IN)]
-        self._changes.get_many([*map(record_cell, distinct), *lists_of_nodes])
-        if self.schema.searches:
-            self.contents(distinct)
+        self._changes.get_many([*map(entity_record_key, distinct), *lists_of_nodes])
+        if self.schema.search_indexes_by_scope:
+            self.full_records(distinct)
 
     def create_node(self, labels: Sequence[str], properties: Mapping[str, Value]) -> Node:
         return self.create_nodes(labels, [properties])
@@ -191,63 +200,63 @@ class Writing(Reading):
         first, known_labels = self._counters.next_node, len(self.schema.labels)
         end = self._counters.next_node = first + len(rows)
         self._counters.nodes += len(rows)
-        numbers = tuple([self._number("labels", label) for label in dict.fromkeys(labels)])
+        numbers = tuple([self._intern_name("labels", label) for label in dict.fromkeys(labels)])
         for node, properties in zip(map(Node, range(first, end)), rows, strict=True):
             if node % PART_NODES == 0:  # The part gets a stamp, even if this node is deleted before the commit.
                 self._changes.replace(cell_of(layout.MARK, node), None, b"")
             for kind in (NODE, OUT, IN):
                 self._changes.assume_absent(cell_of(kind, node))
-            self._change(node, numbers, properties, replace=False)
+            self._update_record(node, numbers, properties, replace=False)
         for start in (first, *range((first // PART_NODES + 1) * PART_NODES, end, PART_NODES)):
             for label in (ALL_NODES, *numbers):
-                self._mark(start, label, True, min(end - start, PART_NODES - start % PART_NODES))
+                self._set_label_bits(start, label, True, min(end - start, PART_NODES - start % PART_NODES))
         self.statistics.nodes_created += len(rows)
         self.statistics.labels_added += len(self.schema.labels) - known_labels
         return Node(first)
 
-    def _count_edges(self, type_number: int, change: int) -> None:
+    def _adjust_edge_count(self, type_number: int, change: int) -> None:
         counters = self._counters
-        if not counters.edges:  # Whatever an older version has dropped is known again.
+        if not counters.edges:  # Without edges, the counters that an older version has dropped can start again.
             counters.sourced, counters.by_type = 0, {}
         if counters.by_type is not None:
             counters.by_type[type_number] = counters.by_type.get(type_number, 0) + change
         counters.edges += change
 
-    def _allocate_edges(self, type_number: int, owners: Sequence[int]) -> int:
+    def _allocate_edge_ids(self, type_number: int, owners: Sequence[int]) -> int:
         """Gives consecutive ids to edges from these nodes, and returns the first."""
         counters, first = self._counters, self._counters.next_edge
-        self._count_edges(type_number, len(owners))
+        self._adjust_edge_count(type_number, len(owners))
         if counters.sourced is None:
             counters.sourced = first
         counters.next_edge += len(owners)
-        self._sources.note(enumerate(owners, first))
+        self._sources.set_sources(enumerate(owners, first))
         self.statistics.relationships_created += len(owners)
         return first
 
     def _new_edge(self, type_number: int, source: int, target: int, properties: Mapping[str, Value]) -> Edge:
         """Allocates an edge and stores its properties, but leaves the lists of its ends to the caller."""
-        edge = Edge(self._allocate_edges(type_number, (source,)), type_number, source, target)
-        self._changes.assume_absent(record_cell(edge))
+        edge = Edge(self._allocate_edge_ids(type_number, (source,)), type_number, source, target)
+        self._changes.assume_absent(entity_record_key(edge))
         if properties or self.schema.constraints:
-            self._change(edge, target, properties, replace=False)
+            self._update_record(edge, target, properties, replace=False)
         return edge
 
     def create_edge(self, source: Node, type_name: str, target: Node, properties: Mapping[str, Value]) -> Edge:
         if self._changes.get(cell_of(NODE, source)) is None or self._changes.get(cell_of(NODE, target)) is None:
             raise GraphError("ERR Failed to create relationship; endpoint was not found")
-        edge = self._new_edge(self._number("types", type_name), int(source), int(target), properties)
+        edge = self._new_edge(self._intern_name("types", type_name), int(source), int(target), properties)
         for cell, other in ((cell_of(OUT, source), target), (cell_of(IN, target), source)):
-            if lists.append(self._changes, cell, lists.ENTRY.pack(other << TYPE_BITS | edge.type, edge.id)):
+            if lists.append_entries(self._changes, cell, lists.ENTRY.pack(other << TYPE_BITS | edge.type, edge.id)):
                 self._grown_lists.add(cell)
         return edge
 
     def load_edges(self, type_name: str, ends: Ids, properties: Sequence[Mapping[str, Value]] | None) -> None:
         """Creates an edge for each row (source, target), and writes each node's lists only once."""
-        self._check_ends(np.unique(ends))
-        number, first_id = self._number("types", type_name), self._counters.next_edge
+        self._check_endpoints_exist(np.unique(ends))
+        number, first_id = self._intern_name("types", type_name), self._counters.next_edge
         if properties is None and not self.schema.constraints:
             for first in range(0, len(ends), BATCH):
-                self._allocate_edges(number, ends[first : first + BATCH, 0].tolist())
+                self._allocate_edge_ids(number, ends[first : first + BATCH, 0].tolist())
         else:
             for at, (source, target) in enumerate(ends.tolist()):
                 if at % BATCH == 0:
@@ -263,33 +272,35 @@ class Writing(Reading):
                 cells = [cell_of(side, node) for node in nodes[first : first + BATCH].tolist()]
                 heads = self._changes.get_many(cells, keep=False)
                 for at, (cell, head) in enumerate(zip(cells, heads, strict=True), first):
-                    if lists.extend(self._changes, cell, head, entries[bounds[at] : bounds[at + 1]]):
+                    if lists.append_with_known_head(self._changes, cell, head, entries[bounds[at] : bounds[at + 1]]):
                         self._grown_lists.add(cell)
 
-    def _check_ends(self, nodes: Ids) -> None:
+    def _check_endpoints_exist(self, nodes: Ids) -> None:
         possible = nodes[(nodes >= 0) & (nodes < self.node_id_limit())]
-        existing = self.members(np.unique(possible >> PART_BITS).tolist(), None)
+        existing = self.node_ids_by_part(np.unique(possible >> PART_BITS).tolist(), None)
         missing = np.setdiff1d(nodes, np.concatenate([nodes[:0], *existing]), assume_unique=True)
         if len(missing):
             raise GraphError(f"ERR a relationship names node {missing[0]}, which does not exist")
 
     def set_properties(self, entity: Entity, changes: Mapping[str, Value], replace: bool) -> None:
         first = entity.target if isinstance(entity, Edge) else self._changes.get(cell_of(NODE, entity))[0]
-        self._change(entity, first, changes, replace)
+        self._update_record(entity, first, changes, replace)
 
     def set_label(self, node: Node, label: str, present: bool) -> None:
         record = self._changes.get(cell_of(NODE, node))
         if record is None or (self.schema.label_numbers.get(label) in record[0]) == present:
             return
-        number = self._number("labels", label)
-        self._mark(node, number, present)
-        self._change(node, (*record[0], number) if present else tuple(n for n in record[0] if n != number), {}, False)
+        number = self._intern_name("labels", label)
+        self._set_label_bits(node, number, present)
+        self._update_record(
+            node, (*record[0], number) if present else tuple(n for n in record[0] if n != number), {}, False
+        )
         self.statistics.labels_added += present
         self.statistics.labels_removed += not present
 
     def delete(self, entities: Collection[Entity], remember: bool = False) -> list[Edge]:
         named = [one for one in dict.fromkeys(entities) if not isinstance(one, Edge)]
-        nodes = [node for node, exists in zip(named, self.exist(named), strict=True) if exists]
+        nodes = [node for node, exists in zip(named, self.nodes_exist(named), strict=True) if exists]
         edges = {one.id: one for one in entities if isinstance(one, Edge)}
         for first in range(0, len(nodes), BATCH):
             for direction in Direction:
@@ -298,36 +309,38 @@ class Writing(Reading):
                 edges.update((edge.id, edge) for some in found for edge in some)
         doomed = [edge for edge in edges.values() if edge.id not in self._deleted_edges]
         if remember:
-            self._deleted_records.update(zip([*nodes, *doomed], self.contents([*nodes, *doomed]), strict=True))
+            self._deleted_records.update(zip([*nodes, *doomed], self.full_records([*nodes, *doomed]), strict=True))
         self._delete_edges(doomed, set(nodes))
         for first in range(0, len(nodes), BATCH):
             self._delete_nodes(nodes[first : first + BATCH])
         return doomed
 
     def _delete_edges(self, edges: list[Edge], doomed_nodes: set[Node]) -> None:
-        """Leaves the lists of the doomed nodes alone, since they go whole."""
+        """Deletes the edges. Skips the edge lists of `doomed_nodes`, which are deleted with those nodes."""
         removals: dict[Cell, list[int]] = {}
         for first in range(0, len(edges), BATCH):
             self._check_deadline()
             some = edges[first : first + BATCH]
-            records = self._changes.get_many(list(map(record_cell, some)), keep=False)
-            self.contents([edge for edge, record in zip(some, records, strict=True) if record])
-            self._sources.note((edge.id, sources.NONE) for edge in some)
+            records = self._changes.get_many(list(map(entity_record_key, some)), keep=False)
+            self.full_records([edge for edge, record in zip(some, records, strict=True) if record])
+            self._sources.set_sources((edge.id, sources.NONE) for edge in some)
             for edge, record in zip(some, records, strict=True):
-                self._count_edges(edge.type, -1)
+                self._adjust_edge_count(edge.type, -1)
                 if record:
-                    self._change(edge, None, {}, replace=True)
+                    self._update_record(edge, None, {}, replace=True)
                 if edge.source not in doomed_nodes:
                     removals.setdefault(cell_of(OUT, edge.source), []).append(edge.id)
                 if edge.target not in doomed_nodes:
                     removals.setdefault(cell_of(IN, edge.target), []).append(edge.id)
-        cells = sorted(removals)  # Part by part, so that a commit locks few vShards.
+        cells = sorted(removals)  # Sorted by part, so that a commit locks few vShards.
         for first in range(0, len(cells), BATCH):
             self._check_deadline()
             self._changes.get_many(cells[first : first + BATCH])
             for cell in cells[first : first + BATCH]:
-                lists.remove(self._changes, cell, set(removals[cell]), ordered=True)
-                if lists.is_mappable(self._changes.get(cell)):  # It may have been rewritten without its type map.
+                lists.remove_entries(self._changes, cell, set(removals[cell]), ordered=True)
+                if lists.needs_type_map(
+                    self._changes.get(cell)
+                ):  # The list may have been rewritten without its type map.
                     self._grown_lists.add(cell)
         self._deleted_edges.update(edge.id for edge in edges)
         self.statistics.relationships_deleted += len(edges)
@@ -335,11 +348,11 @@ class Writing(Reading):
     def _delete_nodes(self, nodes: list[Node]) -> None:
         self._check_deadline()
         self.prepare_writes(nodes)
-        for node, (labels, _) in zip(nodes, self.contents(nodes), strict=True):
-            self._change(node, None, {}, replace=True)
+        for node, (labels, _) in zip(nodes, self.full_records(nodes), strict=True):
+            self._update_record(node, None, {}, replace=True)
             for label in (ALL_NODES, *labels):
-                self._mark(node, label, False)
-            lists.clear(self._changes, cell_of(OUT, node))
-            lists.clear(self._changes, cell_of(IN, node))
+                self._set_label_bits(node, label, False)
+            lists.clear_list(self._changes, cell_of(OUT, node))
+            lists.clear_list(self._changes, cell_of(IN, node))
         self._counters.nodes -= len(nodes)
         self.statistics.nodes_deleted += len(nodes)

@@ -1,0 +1,58 @@
+"""Replaces a worker's damaged store by a copy of what is readable. Does I/O: the worker's directory.
+
+Invariant: the old store is moved away only when the copy is complete and synced. After a crash at any moment,
+`store_path` finds one of the two.
+"""
+
+import errno
+import os
+import shutil
+
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host.datadir import sync_dir
+from nodedb_node.native.salvage import SalvageResult, salvage
+
+NEW, OLD = ".new", ".old"
+
+
+def store_path(worker_dir: str) -> str:
+    """Returns the directory of the worker's store, after ending a replacement that was interrupted."""
+    path = os.path.join(worker_dir, "store")
+    if os.path.isdir(path + NEW) and not os.path.isdir(path):
+        os.rename(path + NEW, path)
+        sync_dir(worker_dir)
+    for leftover in (path + NEW, path + OLD):
+        shutil.rmtree(leftover, ignore_errors=True)
+    return path
+
+
+def rebuild_store(worker_dir: str, accepts_loss: bool, only_whole: bool = False) -> list[SalvageResult]:
+    """Returns what became of the damaged vShards. If it raises, the old store is still in place. only_whole:
+    it raises if any vShard is damaged."""
+    path = store_path(worker_dir)
+    try:
+        os.mkdir(path + NEW)
+        damaged = salvage(path, path + NEW, accepts_loss)
+        if damaged and only_whole:
+            raise StartError(ExitCode.DATA, f"{len(damaged)} vShards of the store {path} are damaged")
+        sync_dir(worker_dir)
+        os.rename(path, path + OLD)
+    except OSError as error:
+        if error.errno != errno.EUCLEAN:
+            raise
+        line = f"the headers of the store {path} are damaged, so nothing in it can be saved: restore a backup"
+        raise StartError(ExitCode.DATA, line) from error
+    finally:
+        store_path(worker_dir)
+    return damaged
+
+
+def set_aside_damaged_store(worker_dir: str) -> str:
+    """Moves a worker's log and store out of the way, in the place of any earlier ones. Returns their new path."""
+    layout_dir, name = os.path.split(worker_dir)
+    path = os.path.join(layout_dir, f"damaged-{name}")
+    shutil.rmtree(path, ignore_errors=True)
+    os.rename(worker_dir, path)
+    os.mkdir(worker_dir, 0o700)
+    sync_dir(layout_dir)
+    return path
