@@ -18,7 +18,7 @@ class Costs:
     def pytest_runtest_makereport(self):
         """Runs in the process of the test; the report carries the count to the main one."""
         report = yield
-        report.node_starts = starts.take()
+        report.node_starts = starts.take_node_start_count()
         return report
 
     def pytest_runtest_logreport(self, report) -> None:

@@ -18,14 +18,14 @@ def run_seed() -> int:
 def chosen(parameter: str) -> int:
     """The seed that a test's parameter names: a number, or "run" for the run's.
 
-    Never the number drawn: pytest's parallel workers must find tests of the same names.
+    Tests are parametrised by that word, so their names do not depend on the seed.
     """
     return run_seed() if parameter == "run" else int(parameter)
 
 
 def rounds(most: int) -> Iterator[random.Random]:
-    """The source of chance for mutations, `most` times, or for FUZZ_SECONDS; warnings are errors: a peer must not fill
-    our standard error."""
+    """Yields the random generator `most` times, or for FUZZ_SECONDS. Warnings become errors meanwhile, because a peer
+    must not be able to flood standard error."""
     random_ = random.Random(run_seed())
     seconds = float(os.environ.get("FUZZ_SECONDS", "0"))
     deadline, done = time.monotonic() + seconds, 0

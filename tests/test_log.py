@@ -3,7 +3,7 @@
 import json
 import logging
 
-from nodedb_node.log import Json, Logfmt
+from nodedb_node.log import JsonFormatter, LogfmtFormatter
 
 FIELDS = {"port": 6379, "pinned": False, "cores": [0, 1], "reason": 'a "b"\n\x1b[2J', "error": OSError("gone")}
 
@@ -15,13 +15,13 @@ def record() -> logging.LogRecord:
 
 
 def test_logfmt_keeps_a_line_a_line() -> None:
-    line = Logfmt("worker-0").format(record())
+    line = LogfmtFormatter("worker-0").format(record())
     assert 'level=info process=worker-0 msg="worker serves" port=6379' in line
     assert "\n" not in line and "\x1b" not in line
 
 
 def test_json_keeps_numbers_and_lists() -> None:
-    line = Json("worker-0").format(record())
+    line = JsonFormatter("worker-0").format(record())
     assert "\n" not in line and "\x1b" not in line
     found = json.loads(line)
     assert found.pop("ts").endswith("Z")

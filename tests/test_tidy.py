@@ -324,10 +324,10 @@ UNREAD_SETTINGS: set[str] = set()
 
 
 def test_every_setting_is_read_somewhere() -> None:
-    from nodedb_node.config_sources import keys
+    from nodedb_node.config_sources import all_settings
 
     texts = [path.read_text() for name, path in modules().items() if name != "nodedb_node.config"]
-    unread = [f"[{key.section}] {key.name}" for key in keys() if not any(reads(text, key) for text in texts)]
+    unread = [f"[{key.section}] {key.name}" for key in all_settings() if not any(reads(text, key) for text in texts)]
     assert not set(unread) - UNREAD_SETTINGS
 
 

@@ -15,10 +15,11 @@ STANDARD_PROCESS_FILES = {
     f"test_{name}.py"
     for name in """
     admin blocking cluster_life engines eviction functions lost_rights monitor multikey operators postgresql pubsub
-    recorder refusals remotewrite script_calls scripts search series sql_owned sql_writes streams tracking transactions
+    recorder refusals remotewrite script_calls scripts search series sql_blocks sql_owned sql_plans sql_writes streams
+    tracking transactions
     """.split()  # noqa: SIM905
 }
-# Standard in spite of their marks.
+# These tests are in the standard tier despite their marks.
 ALSO_STANDARD = (
     "tests/process/test_cluster_life.py",
     "tests/sim/test_sim.py::test_a_run_of_every_spec",

@@ -24,12 +24,12 @@ BUNDLED = {
 }
 COMPILED_IN = ("libxxhash-dev",)
 TOOLS = "/opt/tools/bin"
-LMDB = "/opt/lmdb"  # a newer one than Debian 12 has
+LMDB = "/opt/lmdb"  # where a newer LMDB than Debian 12's is built
 
 
 def build() -> Path:
-    """Fills dist/ and returns the wheel. The wheel is made from the sdist, which proves that one too."""
-    root = roots.bare(12, "release-build")
+    """Fills dist/ and returns the wheel's path. The wheel is built from the sdist, which tests that too."""
+    root = roots.create_bare_system(12, "release-build")
     root.install("gcc", "libc6-dev", "python3-dev", "python3-venv", *(package for _, package in REQUIRED), *OPTIONAL)
     root.install("xz-utils")
     root.copy_checkout("/src")
@@ -52,7 +52,7 @@ def build() -> Path:
     return next(file for file in made if file.suffix == ".whl")
 
 
-def add_notices(root: roots.Root, unpacked: Path) -> None:
+def add_notices(root: roots.DebianRoot, unpacked: Path) -> None:
     """Puts the copyright notice and licence of each bundled library into the wheel's metadata."""
     libraries = {path.name.replace(".", "-").partition("-")[0] for path in unpacked.glob("*.libs/*")}
     if libraries != set(BUNDLED):
@@ -63,9 +63,9 @@ def add_notices(root: roots.Root, unpacked: Path) -> None:
         shutil.copyfile(root / f"/usr/share/doc/{package}/copyright", notices / f"{package}.txt")
 
 
-def prove(wheel: Path) -> None:
+def verify_wheel(wheel: Path) -> None:
     """Installs the wheel where there is no compiler, and uses every engine."""
-    root = roots.bare(13, "release-trial")
+    root = roots.create_bare_system(13, "release-trial")
     root.install("python3-venv")
     shutil.copy(wheel, root / "/tmp")
     root.shell(
@@ -81,6 +81,6 @@ def prove(wheel: Path) -> None:
 
 if __name__ == "__main__":
     try:
-        prove(build())
+        verify_wheel(build())
     except roots.Failed as error:
         sys.exit(f"tools/release: {error}")

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from workers.acl import commandset, rules
-from workers.acl.compile import compiled
+from workers.acl.compile import compile_user
 from workers.acl.limiter import MINUTE_US, Bucket, FailureLimiter
-from workers.acl.passwords import WAITING_MAX, Argon2Hasher, Busy, Passwords, sha256
+from workers.acl.passwords import WAITING_MAX, Argon2Hasher, HashQueueFull, PasswordVerifier, sha256
 from workers.acl.user import User, decode, default_user, encode
 
 
@@ -32,7 +32,7 @@ WORDS = [
 
 
 def made(*words: bytes) -> User:
-    return rules.apply(User(b"u"), list(words), Plain())
+    return rules.apply_rules(User(b"u"), list(words), Plain())
 
 
 @settings(deadline=None)
@@ -42,7 +42,7 @@ def test_the_line_of_a_user_makes_it_again(words: list[bytes]) -> None:
         user = made(*words)
     except rules.BadRule:
         return
-    again = rules.merged(user.line().split(b" ")[2:])
+    again = rules.join_selector_words(user.acl_list_line().split(b" ")[2:])
     assert made(b"resetpass", *again) == user
     assert decode(encode(user)) == user
 
@@ -53,9 +53,13 @@ def test_what_is_left_out_of_the_rules_means_nothing(words: list[bytes]) -> None
     bits = 0
     for word in words:
         rule = word.decode()
-        if not commandset.is_first_argument(rule):
-            bits = bits | commandset.covered(rule) if rule[0] == "+" else bits & ~commandset.covered(rule)
-    assert commandset.allowed(made(*words).selectors[0].commands) == bits
+        if not commandset.is_first_argument_rule(rule):
+            bits = (
+                bits | commandset.commands_covered_by_rule(rule)
+                if rule[0] == "+"
+                else bits & ~commandset.commands_covered_by_rule(rule)
+            )
+    assert commandset.allowed_commands(made(*words).selectors[0].commands) == bits
 
 
 def test_commands_that_the_node_lacks_may_be_allowed_and_denied() -> None:
@@ -63,16 +67,16 @@ def test_commands_that_the_node_lacks_may_be_allowed_and_denied() -> None:
     lacking = next(name for name, command in commandset.COMMANDS.items() if command.bit >= commandset.IDS_MAX)
     denied = made(b"+@all", b"-" + lacking.encode())
     assert denied.selectors[0].commands == ("+@all", f"-{lacking}")
-    assert compiled(denied) == compiled(made(b"+@all")), "who may do everything that there is is not looked at"
+    assert compile_user(denied) == compile_user(made(b"+@all")), "who may do everything that there is is not looked at"
     allowed = made(b"+get", b"+" + lacking.encode())
     assert allowed.selectors[0].commands == ("-@all", "+get", f"+{lacking}")
-    assert compiled(allowed) == compiled(made(b"+get"))
+    assert compile_user(allowed) == compile_user(made(b"+get"))
 
 
 def test_rules_are_all_or_none() -> None:
     before = default_user()
     with pytest.raises(rules.BadRule):
-        rules.apply(before, [b"off", b"resetkeys", b"+nosuch"], Plain())
+        rules.apply_rules(before, [b"off", b"resetkeys", b"+nosuch"], Plain())
     assert before == default_user()
 
 
@@ -95,22 +99,22 @@ def test_new_passwords_are_argon2id_and_compare() -> None:
     stored = hasher.hash(b"secret")
     assert rules.ARGON2.fullmatch(stored) and stored != hasher.hash(b"secret")
     assert hasher.matches(b"secret", stored) and not hasher.matches(b"guess", stored)
-    user = rules.apply(User(b"u"), [b">secret", b">secret", b">other"], hasher)
+    user = rules.apply_rules(User(b"u"), [b">secret", b">secret", b">other"], hasher)
     assert len(user.passwords) == 2
-    assert len(rules.apply(user, [b"<secret"], hasher).passwords) == 1
+    assert len(rules.apply_rules(user, [b"<secret"], hasher).passwords) == 1
 
 
 def test_passwords_are_checked_against_the_present_user() -> None:
     async def scene() -> None:
-        passwords = Passwords(asyncio.get_running_loop())
-        user = rules.apply(User(b"u"), [b"on", b">secret"], passwords.hasher())
+        passwords = PasswordVerifier(asyncio.get_running_loop())
+        user = rules.apply_rules(User(b"u"), [b"on", b">secret"], passwords.hasher())
         assert await passwords.check(user, b"secret", hides=True)
         assert await passwords.check(user, b"secret", hides=True)
         assert not await passwords.check(user, b"guess", hides=True)
         assert not await passwords.check(None, b"secret", hides=True)
-        off = rules.apply(user, [b"off"], passwords.hasher())
+        off = rules.apply_rules(user, [b"off"], passwords.hasher())
         assert not await passwords.check(off, b"secret", hides=True)
-        changed = rules.apply(user, [b"resetpass", b"#" + sha256(b"new").encode()], passwords.hasher())
+        changed = rules.apply_rules(user, [b"resetpass", b"#" + sha256(b"new").encode()], passwords.hasher())
         assert not await passwords.check(changed, b"secret", hides=False)
         assert await passwords.check(changed, b"new", hides=False)
 
@@ -127,9 +131,9 @@ def test_every_answer_costs_one_comparison(monkeypatch: pytest.MonkeyPatch) -> N
         return matches(self, password, stored)
 
     async def scene() -> None:
-        passwords = Passwords(asyncio.get_running_loop())
-        user = rules.apply(User(b"u"), [b"on", b">secret"], passwords.hasher())
-        off = rules.apply(user, [b"off"], passwords.hasher())
+        passwords = PasswordVerifier(asyncio.get_running_loop())
+        user = rules.apply_rules(User(b"u"), [b"on", b">secret"], passwords.hasher())
+        off = rules.apply_rules(user, [b"off"], passwords.hasher())
         nopass = User(b"n")
         monkeypatch.setattr(Argon2Hasher, "matches", counted)
         for known, guess in ((user, b"wrong"), (user, b"secreT"), (off, b"secret"), (None, b"secret"), (nopass, b"x")):
@@ -142,11 +146,11 @@ def test_every_answer_costs_one_comparison(monkeypatch: pytest.MonkeyPatch) -> N
 # Proves: U6
 def test_waiting_passwords_are_bounded() -> None:
     async def scene() -> None:
-        passwords = Passwords(asyncio.get_running_loop())
-        user = rules.apply(User(b"u"), [b"on", b">secret"], passwords.hasher())
+        passwords = PasswordVerifier(asyncio.get_running_loop())
+        user = rules.apply_rules(User(b"u"), [b"on", b">secret"], passwords.hasher())
         checks = [passwords.check(user, b"guess%d" % number, hides=True) for number in range(WAITING_MAX + 3)]
         done = await asyncio.gather(*checks, return_exceptions=True)
-        assert [isinstance(one, Busy) for one in done].count(True) == 3
+        assert [isinstance(one, HashQueueFull) for one in done].count(True) == 3
 
     asyncio.run(scene())
 
@@ -155,7 +159,7 @@ def test_an_address_gets_its_tries_back_over_the_minute() -> None:
     limiter = FailureLimiter(4)
     for _ in range(4):
         assert limiter.wait_ms("192.0.2.1", 0) == 0
-        limiter.failed("192.0.2.1", 0)
+        limiter.record_failure("192.0.2.1", 0)
     assert 15_000 <= limiter.wait_ms("192.0.2.1", 0) <= 15_001
     assert limiter.wait_ms("192.0.2.2", 0) == 0
     assert limiter.wait_ms("192.0.2.1", MINUTE_US // 4 + 1) == 0
@@ -164,18 +168,18 @@ def test_an_address_gets_its_tries_back_over_the_minute() -> None:
 def test_addresses_are_bounded_and_ipv6_counts_by_network() -> None:
     limiter = FailureLimiter(1, addresses_max=10)
     for number in range(100):
-        limiter.failed(f"192.0.2.{number}", 0)
+        limiter.record_failure(f"192.0.2.{number}", 0)
     assert len(limiter) == 10
-    limiter.failed("2001:db8::1", 0)
+    limiter.record_failure("2001:db8::1", 0)
     assert limiter.wait_ms("2001:db8::ffff", 0) > 0
     assert limiter.wait_ms("2001:db8:0:1::1", 0) == 0
-    limiter.failed("::ffff:198.51.100.1", 0)
+    limiter.record_failure("::ffff:198.51.100.1", 0)
     assert limiter.wait_ms("198.51.100.1", 0) > 0
 
 
 def test_a_bucket_never_holds_more_than_its_size() -> None:
     bucket = Bucket(2, 1_000_000, 0)
-    assert [bucket.take(10_000_000) for _ in range(3)] == [True, True, False]
+    assert [bucket.take_token(10_000_000) for _ in range(3)] == [True, True, False]
 
 
 @pytest.mark.parametrize(
@@ -187,9 +191,9 @@ def test_a_bucket_never_holds_more_than_its_size() -> None:
     ],
 )
 def test_words_of_selectors_are_joined_as_redis_joins_them(words: list[bytes], joined: list[bytes]) -> None:
-    assert rules.merged(words) == joined
+    assert rules.join_selector_words(words) == joined
 
 
 def test_an_open_selector_is_named_by_its_last_beginning() -> None:
-    with pytest.raises(rules.Unmatched, match=r"^\($"):
-        rules.merged([b"(%W~w2 +set +copy) ", b"("])
+    with pytest.raises(rules.UnmatchedParenthesis, match=r"^\($"):
+        rules.join_selector_words([b"(%W~w2 +set +copy) ", b"("])

@@ -7,43 +7,50 @@ import httpx
 import msgspec
 import pytest
 
-from nodedb_node.acl.messages import Visit
-from nodedb_node.admin.app import Endpoints, application
-from nodedb_node.admin.door import Client
+from nodedb_node.acl.messages import HttpLoginRequest
+from nodedb_node.admin.app import HttpEndpoints, build_asgi_app
+from nodedb_node.admin.door import WorkerClient
 from nodedb_node.admin.facts import NodeFacts
-from nodedb_node.admin.guard import Guard
+from nodedb_node.admin.guard import RequestGuard
 from nodedb_node.admin.loops import LoopRegistry
-from nodedb_node.admin.status import Document, document
+from nodedb_node.admin.status import StatusDocument, build_status_document
 from nodedb_node.membership.rules import Refused
-from nodedb_node.rpc.orders import AnyOrder, Done, Drain, RevokeToken
+from nodedb_node.rpc.orders import AnyOrder, DrainNode, RevokeToken, SuccessReply
 from tests.admin.example import node
 
 Ask = Callable[..., httpx.Response]
 
 
-def nobody(visit: Visit) -> AbstractAsyncContextManager[Client]:
+def nobody(visit: HttpLoginRequest) -> AbstractAsyncContextManager[WorkerClient]:
     raise ConnectionRefusedError("no worker")
 
 
 def asking(facts: NodeFacts) -> Ask:
-    async def order(what: AnyOrder) -> Done:
-        if isinstance(what, Drain):
+    async def order(what: AnyOrder) -> SuccessReply:
+        if isinstance(what, DrainNode):
             raise Refused("there is no node 9")
-        return Done()
+        return SuccessReply()
 
-    async def placement() -> Done:
-        return Done()
+    async def placement() -> SuccessReply:
+        return SuccessReply()
 
     loops = LoopRegistry().all
-    endpoints = Endpoints(
-        lambda: facts, lambda: facts, lambda: document(facts, None), loops, order, nobody, placement, nobody
+    endpoints = HttpEndpoints(
+        lambda: facts,
+        lambda: facts,
+        lambda: build_status_document(facts, None),
+        loops,
+        order,
+        nobody,
+        placement,
+        nobody,
     )
 
     def ask(path: str, **options: object) -> httpx.Response:
         import asyncio
 
         async def once() -> httpx.Response:
-            guarded = Guard(application(endpoints), lambda shown: shown == b"secret", lambda _: None)
+            guarded = RequestGuard(build_asgi_app(endpoints), lambda shown: shown == b"secret", lambda _: None)
             transport = httpx.ASGITransport(app=guarded)  # its client is 127.0.0.1
             async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
                 method, headers, content = (options.get(name) for name in ("method", "headers", "content"))
@@ -99,7 +106,7 @@ def test_metrics_in_the_format_asked_for() -> None:
 def test_status_is_the_document() -> None:
     answer = asking(node())("/status")
     assert answer.headers["content-type"] == "application/json"
-    assert msgspec.json.decode(answer.content, type=Document).clients_port == 6379
+    assert msgspec.json.decode(answer.content, type=StatusDocument).clients_port == 6379
 
 
 def test_index_names_the_endpoints() -> None:
@@ -114,7 +121,7 @@ def test_anything_else_is_refused(method: str, path: str, code: int) -> None:
 
 def test_an_order_needs_the_token_and_is_answered_with_the_reason_when_it_is_refused() -> None:
     ask, shown = asking(node()), {"authorization": "Bearer secret"}
-    drain, revoke = msgspec.json.encode(Drain(9)), msgspec.json.encode(RevokeToken("a"))
+    drain, revoke = msgspec.json.encode(DrainNode(9)), msgspec.json.encode(RevokeToken("a"))
     assert ask("/cluster", method="POST", content=revoke).status_code == 401, "a web page on this machine could do it"
     assert ask("/cluster", method="POST", content=revoke, headers=shown).status_code == 200
     refused = ask("/cluster", method="POST", content=drain, headers=shown)

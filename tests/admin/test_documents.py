@@ -30,7 +30,10 @@ def test_dashboard() -> None:
 @pytest.mark.parametrize("panel", dashboard.PANELS, ids=lambda panel: panel.title)
 def test_a_panel_is_sound(panel: dashboard.Panel) -> None:
     """Its metrics are served, with the labels that it sums by and names."""
-    served = {f"{m.exposed}_bucket" if m.kind is registry.Kind.HISTOGRAM else m.exposed: m for m in registry.ALL}
+    served = {
+        f"{m.exposed_name}_bucket" if m.kind is registry.MetricType.HISTOGRAM else m.exposed_name: m
+        for m in registry.ALL
+    }
     used = [served[name] for name in re.findall(r"nodedb_\w+", panel.expr)]
     known = {"instance", "le"} | {label for metric in used for label in metric.labels}
     summed = re.findall(r"\w+", " ".join(re.findall(r"by \((.*?)\)", panel.expr)))
@@ -50,14 +53,16 @@ def test_every_metric_is_in_a_part_of_the_document() -> None:
 
 @pytest.mark.parametrize("alert", alerts.ALERTS, ids=lambda alert: alert.name)
 def test_an_alert_is_sound(alert: alerts.Alert) -> None:
-    exposed = {metric.exposed for metric in registry.ALL}
-    histograms = {metric.exposed + "_bucket" for metric in registry.ALL if metric.kind is registry.Kind.HISTOGRAM}
+    exposed = {metric.exposed_name for metric in registry.ALL}
+    histograms = {
+        metric.exposed_name + "_bucket" for metric in registry.ALL if metric.kind is registry.MetricType.HISTOGRAM
+    }
     used = set(re.findall(r"nodedb_\w+", alert.expr))
     assert used <= exposed | histograms
     assert used or alert.name == "NodedbNotAnswering"
     assert alert.expr.count("(") == alert.expr.count(")")
     labels = set(re.findall(r"\$labels\.(\w+)", alert.summary))
-    known = {label for metric in registry.ALL if metric.exposed in alert.expr for label in metric.labels}
+    known = {label for metric in registry.ALL if metric.exposed_name in alert.expr for label in metric.labels}
     assert labels <= known
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nodedb_node.admin.door import Client
+from nodedb_node.admin.door import WorkerClient
 
 
 @pytest.mark.parametrize(
@@ -20,6 +20,6 @@ def test_of_several_errors_one_that_passes_is_told(reply: bytes, error: bytes) -
     async def ask() -> list[bytes]:
         reader = asyncio.StreamReader()
         reader.feed_data(reply)
-        return await Client(reader, SimpleNamespace(write=lambda _: None)).ask(b"", 1)
+        return await WorkerClient(reader, SimpleNamespace(write=lambda _: None)).run_commands(b"", 1)
 
     assert asyncio.run(ask()) == [error]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from starlette.types import Receive, Scope, Send
 
-from nodedb_node.admin.guard import TRUSTED, Guard, loopback
+from nodedb_node.admin.guard import TRUSTED, RequestGuard, is_loopback
 from nodedb_node.admin.token import AdminToken
 from nodedb_node.errors import StartError
 
@@ -37,7 +37,7 @@ def asked(path: str, client: str | None, *authorization: bytes, hosts: tuple[byt
     headers += [(b"host", host) for host in hosts]
     scope = {"type": "http", "method": "GET", "path": path, "headers": headers}
     scope["client"] = (client, 1) if client else None
-    guard = Guard(app, lambda shown: shown == TOKEN, refused.append, ["db7.example.net", "Db7", ""])
+    guard = RequestGuard(app, lambda shown: shown == TOKEN, refused.append, ["db7.example.net", "Db7", ""])
     asyncio.run(guard(scope, receive, send))  # type: ignore[arg-type]
     assert bool(refused) == (statuses == [401])
     return statuses[0], seen[0] if seen else None
@@ -45,7 +45,7 @@ def asked(path: str, client: str | None, *authorization: bytes, hosts: tuple[byt
 
 @pytest.mark.parametrize("client", ["127.0.0.1", "127.8.8.8", "::1", "::ffff:127.0.0.1"])
 def test_loopback_may_ask_everything(client: str) -> None:
-    assert loopback(client)
+    assert is_loopback(client)
     assert asked("/status", client) == (200, True)
 
 

@@ -5,18 +5,18 @@
 import msgspec
 import pytest
 
-from nodedb_node.admin.facts import Disk, Member, NodeFacts, State
-from nodedb_node.admin.readiness import excluded, readiness
-from nodedb_node.membership.swim.messages import State as Liveness
+from nodedb_node.admin.facts import DiskUsage, MemberLiveness, NodeFacts, ProcessState
+from nodedb_node.admin.readiness import run_readiness_checks, without_excluded_checks
+from nodedb_node.membership.swim.messages import MemberState as Liveness
 from tests.admin.example import CLUSTER, HALTED, LEADS, MIB, STUCK, block, node, with_worker
 
-UP = Member(Liveness.ALIVE, 9.0)
+UP = MemberLiveness(Liveness.ALIVE, 9.0)
 ALIVE = {one.node_id: UP for one in CLUSTER.nodes[1:]}
 FAILURES = [
     ("drain", node(draining=True), "clients should go elsewhere"),
-    ("worker-1", with_worker(1, state=State.STARTING), "recovering its log"),
-    ("worker-0", with_worker(0, state=State.DRAINING), "draining"),
-    ("worker-0", with_worker(0, state=State.DOWN), "supervisor starts it again"),
+    ("worker-1", with_worker(1, state=ProcessState.STARTING), "recovering its log"),
+    ("worker-0", with_worker(0, state=ProcessState.DRAINING), "draining"),
+    ("worker-0", with_worker(0, state=ProcessState.DOWN), "supervisor starts it again"),
     ("loop", with_worker(1, heartbeat_age_ms=5_001), "worker-1: loop has not turned for 5001 ms"),
     ("loop", with_worker(1, heartbeat_age_ms=None), "worker-1: has not turned its loop yet"),
     ("wal", with_worker(0, counters=block({"nospace": 1})), "worker-0: refuses writes for lack of disk space"),
@@ -27,13 +27,13 @@ FAILURES = [
         "worker-1: group 5 is halted: an entry of a newer version",
     ),
     ("store", with_worker(0, counters=block({"store_dirty_bytes": 257 * MIB})), "257 MiB of changed rows"),
-    ("disk", node(disk=Disk(1 << 40, 127 * MIB)), "127 MiB free below /data, the floor is 128 MiB"),
+    ("disk", node(disk=DiskUsage(1 << 40, 127 * MIB)), "127 MiB free below /data, the floor is 128 MiB"),
     ("disk", node(disk=None), "the file system of /data does not answer"),
 ]
 
 
 def test_a_healthy_node_passes_every_check() -> None:
-    checks = readiness(node())
+    checks = run_readiness_checks(node())
     names = ["drain", "worker-0", "worker-1", "loop", "wal", "groups", "store", "disk"]
     assert [check.name for check in checks] == names
     assert all(check.ok and not check.detail for check in checks)
@@ -42,7 +42,7 @@ def test_a_healthy_node_passes_every_check() -> None:
 # Proves: P7
 @pytest.mark.parametrize(("name", "facts", "detail"), FAILURES)
 def test_one_thing_wrong_fails_one_check(name: str, facts: NodeFacts, detail: str) -> None:
-    failed = [check for check in readiness(facts) if not check.ok]
+    failed = [check for check in run_readiness_checks(facts) if not check.ok]
     assert [check.name for check in failed] == [name]
     assert detail in failed[0].detail
 
@@ -52,21 +52,25 @@ def test_one_thing_wrong_fails_one_check(name: str, facts: NodeFacts, detail: st
     [
         with_worker(0, heartbeat_age_ms=5_000),
         with_worker(0, counters=block({"store_dirty_bytes": 256 * MIB})),
-        node(disk=Disk(1 << 40, 128 * MIB)),
+        node(disk=DiskUsage(1 << 40, 128 * MIB)),
     ],
 )
 def test_at_the_limit_is_ready(facts: NodeFacts) -> None:
-    assert all(check.ok for check in readiness(facts))
+    assert all(check.ok for check in run_readiness_checks(facts))
 
 
 def test_a_node_of_a_cluster_is_ready_when_every_group_has_a_leader() -> None:
     led = msgspec.structs.replace(block(), groups=dict.fromkeys(range(4), LEADS))
     facts = with_worker(0, with_worker(1, node(cluster=CLUSTER, members=ALIVE), counters=led), counters=led)
-    assert all(check.ok for check in readiness(facts)) and "leaders" in [check.name for check in readiness(facts)]
-    (failed,) = [check for check in readiness(msgspec.structs.replace(facts, catching_up=(2, 5))) if not check.ok]
+    assert all(check.ok for check in run_readiness_checks(facts)) and "leaders" in [
+        check.name for check in run_readiness_checks(facts)
+    ]
+    (failed,) = [
+        check for check in run_readiness_checks(msgspec.structs.replace(facts, catching_up=(2, 5))) if not check.ok
+    ]
     assert failed.name == "replicas" and "groups 2, 5 have not caught up" in failed.detail
     lost = msgspec.structs.replace(led, groups=dict(led.groups) | {2: STUCK})
-    (failed,) = [check for check in readiness(with_worker(1, facts, counters=lost)) if not check.ok]
+    (failed,) = [check for check in run_readiness_checks(with_worker(1, facts, counters=lost)) if not check.ok]
     assert failed.name == "leaders" and "worker-1: 1 of 4 groups have no leader: a majority" in failed.detail
 
 
@@ -75,23 +79,25 @@ def test_a_node_of_a_cluster_is_ready_when_every_group_has_a_leader() -> None:
     [
         ({"o" * 40: UP}, {0: LEADS, 1: STUCK}, ["leaders"]),
         ({"o" * 40: UP}, {0: STUCK}, ["leaders", "peers"]),
-        ({"o" * 40: Member(Liveness.DEAD, 9.0)}, {0: LEADS, 1: STUCK}, ["leaders", "peers"]),
-        ({"o" * 40: Member(Liveness.ALIVE, 9.0, indirect=True)}, {0: LEADS, 1: STUCK}, ["leaders", "peers"]),
+        ({"o" * 40: MemberLiveness(Liveness.DEAD, 9.0)}, {0: LEADS, 1: STUCK}, ["leaders", "peers"]),
+        ({"o" * 40: MemberLiveness(Liveness.ALIVE, 9.0, indirect=True)}, {0: LEADS, 1: STUCK}, ["leaders", "peers"]),
         ({}, dict.fromkeys(range(4), LEADS), []),
     ],
 )
 def test_peers_fails_only_if_another_node_may_serve_more(members: dict, groups: dict, failed: list[str]) -> None:
     counters, facts = msgspec.structs.replace(block(), groups=groups), node(cluster=CLUSTER, members=members)
     facts = with_worker(0, with_worker(1, facts, counters=counters), counters=counters)
-    assert [check.name for check in readiness(facts) if not check.ok] == failed
+    assert [check.name for check in run_readiness_checks(facts) if not check.ok] == failed
 
 
 def test_a_worker_that_does_not_run_is_not_blamed_twice() -> None:
     """Its last counters may say anything; the one thing to fix is that it is down."""
-    facts = with_worker(0, state=State.DOWN, heartbeat_age_ms=99_999, counters=block({"nospace": 1, "wal_backend": 0}))
-    assert [check.name for check in readiness(facts) if not check.ok] == ["worker-0"]
+    facts = with_worker(
+        0, state=ProcessState.DOWN, heartbeat_age_ms=99_999, counters=block({"nospace": 1, "wal_backend": 0})
+    )
+    assert [check.name for check in run_readiness_checks(facts) if not check.ok] == ["worker-0"]
 
 
 def test_excluding_leaves_the_rest() -> None:
-    checks = readiness(node(draining=True, disk=None))
-    assert [check.name for check in excluded(checks, frozenset({"drain"})) if not check.ok] == ["disk"]
+    checks = run_readiness_checks(node(draining=True, disk=None))
+    assert [check.name for check in without_excluded_checks(checks, frozenset({"drain"})) if not check.ok] == ["disk"]

@@ -10,12 +10,12 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.routing import Route
 
-from nodedb_node.acl.messages import Visit
-from nodedb_node.admin.door import Refused
+from nodedb_node.acl.messages import HttpLoginRequest
+from nodedb_node.admin.door import LoginRefused
 from nodedb_node.admin.remotewrite import NO_SERIES, PATH, RemoteWrite
 from tests.clients import remotewrite as made
 
-BODY = made.first(({"__name__": "a"}, [(1, 1)]), ({"__name__": "b"}, [(1, 1)]))
+BODY = made.request_v1(({"__name__": "a"}, [(1, 1)]), ({"__name__": "b"}, [(1, 1)]))
 
 
 class Worker:
@@ -23,17 +23,17 @@ class Worker:
 
     def __init__(self, *known: bytes, error: bytes = b"", refuses: str = "") -> None:
         self.known, self.error, self.refuses = set(known), error, refuses
-        self.visits: list[Visit] = []
+        self.visits: list[HttpLoginRequest] = []
         self.numbers = 2  # of samples that were stored: both of BODY
 
     @asynccontextmanager
-    async def enter(self, visit: Visit) -> AsyncIterator["Worker"]:
+    async def enter(self, visit: HttpLoginRequest) -> AsyncIterator["Worker"]:
         self.visits.append(visit)
         if self.refuses:
-            raise Refused(self.refuses)
+            raise LoginRefused(self.refuses)
         yield self
 
-    async def ask(self, commands: bytes, count: int) -> list[bytes]:
+    async def run_commands(self, commands: bytes, count: int) -> list[bytes]:
         found = []
         for command in commands.split(b"\r\n*"):
             words = [word for word in command.split(b"\r\n") if word[:1] not in (b"$", b"*")]
@@ -96,7 +96,7 @@ def test_who_comes() -> None:
 
 def test_bodies_that_are_none_are_not_sent_again() -> None:
     assert send(Worker(), b"nothing").status_code == 400
-    assert send(Worker(), made.number(1 << 30)).status_code == 413
+    assert send(Worker(), made.encode_varint(1 << 30)).status_code == 413
     assert send(Worker(), b"x" * (17 << 20)).status_code == 413
     for name, value in (("content_type", "text/plain"), ("content_encoding", "zstd")):
         assert send(Worker(), **{name: value}).status_code == 415
@@ -106,8 +106,8 @@ def test_bodies_that_are_none_are_not_sent_again() -> None:
 
 def test_samples_of_a_series_that_is_deleted_meanwhile_are_sent_again() -> None:
     class Forgetful(Worker):
-        async def ask(self, commands: bytes, count: int) -> list[bytes]:
-            found = await super().ask(commands, count)
+        async def run_commands(self, commands: bytes, count: int) -> list[bytes]:
+            found = await super().run_commands(commands, count)
             self.known.clear()
             return found
 

@@ -5,18 +5,19 @@
 import msgspec
 import pytest
 
-from nodedb_node.admin.facts import Disk, Health, Member, NodeFacts, State
-from nodedb_node.admin.status import Document, document
-from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.multiraft.messages import Reason
+from nodedb_node.admin.facts import DiskUsage, MemberLiveness, NodeFacts, ProcessState, SubsystemHealth
+from nodedb_node.admin.status import StatusDocument, build_status_document, local_node_report
+from nodedb_node.cli.status import status_lines
+from nodedb_node.membership.swim.messages import MemberState as Liveness
+from nodedb_node.multiraft.messages import StallReason
 from nodedb_node.native.metrics import GroupRow, Histogram, IndexRow, IndexState
 from nodedb_node.raft.messages import Role
 from tests.admin.example import CLUSTER, MIB, block, histogram, node, with_worker
 
 
 def test_document_survives_json() -> None:
-    made = document(node(), None)
-    assert msgspec.json.decode(msgspec.json.encode(made), type=Document) == made
+    made = build_status_document(node(), None)
+    assert msgspec.json.decode(msgspec.json.encode(made), type=StatusDocument) == made
     assert (made.ready, made.reasons, made.limited_by.name) == (True, (), "none")
     assert made.uptime_seconds == 60.0
     assert made.vshards == 1024
@@ -24,23 +25,34 @@ def test_document_survives_json() -> None:
 
 
 def test_a_dead_node_and_a_failed_subsystem_are_warnings() -> None:
-    members = {"o" * 40: Member(Liveness.ALIVE, 9.0), "p" * 40: Member(Liveness.ALIVE, 9.0)}
-    assert document(node(cluster=CLUSTER, members=members), None).warnings == ()
-    members["p" * 40] = Member(Liveness.DEAD, 9.0)
-    made = document(node(cluster=CLUSTER, members=members, subsystems=(Health("mirror", "failed", "why"),)), None)
+    members = {"o" * 40: MemberLiveness(Liveness.ALIVE, 9.0), "p" * 40: MemberLiveness(Liveness.ALIVE, 9.0)}
+    assert build_status_document(node(cluster=CLUSTER, members=members), None).warnings == ()
+    members["p" * 40] = MemberLiveness(Liveness.DEAD, 9.0)
+    made = build_status_document(
+        node(cluster=CLUSTER, members=members, subsystems=(SubsystemHealth("mirror", "failed", "why"),)), None
+    )
     assert made.warnings == ("node 3 is down", "subsystem mirror is failed: why")
+
+
+@pytest.mark.parametrize("counter", ["store_damaged_vshards", "store_file_damaged"])
+def test_a_damaged_disk_is_a_warning_on_every_node(counter: str) -> None:
+    damaged = with_worker(1, counters=block({counter: 1}))
+    peer = node(cluster=CLUSTER, reports={"p" * 40: local_node_report(damaged, None)})
+    for facts, name in (damaged, "this node"), (peer, "node 3"):
+        made = build_status_document(facts, None)
+        assert made.warnings[0].startswith(f"{name} is DAMAGED on disk") and made.warnings[0] in status_lines(made)
 
 
 def test_rates_come_from_the_interval_between_two_facts() -> None:
     earlier = with_worker(0, node(now_us=90_000_000), counters=block({"commands": 1_000}))
     now = with_worker(0, counters=block({"commands": 6_000}))
-    made = document(now, earlier)
+    made = build_status_document(now, earlier)
     assert made.interval_seconds == 10.0
     assert [worker.commands_per_second for worker in made.workers] == [500.0, 0.0]
 
 
 def test_what_groups_and_workers_did_lately() -> None:
-    before, after = (GroupRow(Role.LEADER, 4, 1, n, n, n, Reason.MOVES, commands=10 * n) for n in (100, 300))
+    before, after = (GroupRow(Role.LEADER, 4, 1, n, n, n, StallReason.MOVES, commands=10 * n) for n in (100, 300))
     slow = block({"commands_write": 70, "wal_bytes": 5_000}, command_us=histogram(10, 900))
     earlier = with_worker(
         0,
@@ -48,7 +60,7 @@ def test_what_groups_and_workers_did_lately() -> None:
         counters=msgspec.structs.replace(block(command_us=histogram(10)), groups={5: before}),
     )
     now = with_worker(0, counters=msgspec.structs.replace(slow, groups={5: after, 6: after}))
-    made = document(now, earlier)
+    made = build_status_document(now, earlier)
     assert [(group.commands_per_second, group.entries_per_second) for group in made.replicas[:2]] == [
         (200.0, 20.0),
         (None, None),
@@ -60,18 +72,18 @@ def test_what_groups_and_workers_did_lately() -> None:
 
 def test_an_index_is_as_well_as_it_is_where_it_is_worst() -> None:
     down = msgspec.structs.replace(block(), indexes=(IndexRow("goods", IndexState.DOWN, why="no memory"),))
-    both, one = (document(facts, None).indexes[0] for facts in (node(), with_worker(1, counters=down)))
+    both, one = (build_status_document(facts, None).indexes[0] for facts in (node(), with_worker(1, counters=down)))
     assert (both.state, both.documents, both.refused, both.bytes, both.scanned_percent) == ("filling", 60, 4, 8192, 75)
     assert (one.state, one.reason, one.documents, one.scanned_percent) == ("down", "no memory", 30, 37.5)
 
 
 def test_a_table_is_shown_with_the_rows_of_all_workers() -> None:
-    table = document(node(), None).tables[0]
+    table = build_status_document(node(), None).tables[0]
     assert (table.name, table.state, table.rows, table.refused, table.bytes) == ("users", "ready", 14, 2, 1024)
 
 
 def test_without_earlier_facts_there_are_no_rates() -> None:
-    made = document(node(), None)
+    made = build_status_document(node(), None)
     assert made.interval_seconds is None
     assert made.workers[0].commands_per_second is None
 
@@ -79,11 +91,11 @@ def test_without_earlier_facts_there_are_no_rates() -> None:
 def test_a_restarted_worker_counts_from_zero() -> None:
     earlier = with_worker(0, node(now_us=90_000_000), counters=block({"commands": 1_000}))
     now = with_worker(0, counters=block({"commands": 50}))
-    assert document(now, earlier).workers[0].commands_per_second == 5.0
+    assert build_status_document(now, earlier).workers[0].commands_per_second == 5.0
 
 
 def test_reasons_name_the_failed_checks() -> None:
-    made = document(with_worker(1, state=State.DOWN, usage=None), None)
+    made = build_status_document(with_worker(1, state=ProcessState.DOWN, usage=None), None)
     assert not made.ready
     assert made.reasons == ("worker-1: not running: the supervisor starts it again; see its last log lines",)
     assert made.limited_by.name == "process_down"
@@ -96,14 +108,14 @@ LIMITS = [
     ("ring_full", with_worker(1, counters=block({"ring_tx_full": 7})), "7 messages between workers"),
     ("disk_latency", with_worker(1, counters=block(wal_sync_us=histogram(100, 90_000))), "worker-1: log syncs"),
     ("cpu", with_worker(0, counters=block(loop_stall_us=histogram(70_000))), "worker-0: the loop is up to"),
-    ("disk_space_near", node(disk=Disk(1 << 40, 200 * MIB)), "200 MiB free, writes stop at 128 MiB"),
+    ("disk_space_near", node(disk=DiskUsage(1 << 40, 200 * MIB)), "200 MiB free, writes stop at 128 MiB"),
 ]
 
 
 # Proves: S13
 @pytest.mark.parametrize(("name", "facts", "detail"), LIMITS)
 def test_the_limiting_factor(name: str, facts: NodeFacts, detail: str) -> None:
-    found = document(facts, EARLIER).limited_by
+    found = build_status_document(facts, EARLIER).limited_by
     assert found.name == name
     assert detail in found.detail
 
@@ -112,7 +124,7 @@ def test_trouble_that_is_over_limits_nothing() -> None:
     """Counts and slow syncs of before the interval are history."""
     same = block({"overload_refusals": 3}, wal_sync_us=histogram(90_000))
     now, earlier = with_worker(0, counters=same), with_worker(0, EARLIER, counters=same)
-    assert document(now, earlier).limited_by.name == "none"
+    assert build_status_document(now, earlier).limited_by.name == "none"
 
 
 @pytest.mark.parametrize(

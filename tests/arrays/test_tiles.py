@@ -13,9 +13,9 @@ from nodedb_node.arrays import ArrayError, layout, placement
 from nodedb_node.arrays.client import Address
 from tools.support.wire import slot
 from workers.engines.arrays import selection, service, values
-from workers.engines.arrays.coding import Coder
+from workers.engines.arrays.coding import TileCodec
 from workers.engines.arrays.hierarchy import new_array
-from workers.engines.arrays.moments import REDUCERS, Moments
+from workers.engines.arrays.moments import REDUCERS, RunningStatistics
 
 BYTES = {"name": "bytes", "configuration": {"endian": "little"}}
 ZSTD = {"name": "zstd", "configuration": {"level": 0, "checksum": False}}
@@ -25,7 +25,7 @@ PICKLE = {"name": "numcodecs.pickle", "configuration": {}}
 
 
 def coder(**fields):
-    return Coder(new_array("t", "uint8", [1000], [1000], b"0") | fields)
+    return TileCodec(new_array("t", "uint8", [1000], [1000], b"0") | fields)
 
 
 def shard(**settings):
@@ -66,17 +66,22 @@ def test_a_bad_selection_is_refused(text, error):
 )
 def test_a_value_that_does_not_fit_is_named(kind, word):
     with pytest.raises(ArrayError, match=f"'{word}' is not a value of type {kind}"):
-        values.parse([b"1", b"0", word.encode(), b"1"], np.dtype(kind))
+        values.parse_cell_values([b"1", b"0", word.encode(), b"1"], np.dtype(kind))
 
 
 def test_values_are_written_as_briefly_as_their_type_allows():
     words = [b"0.1", b"nan", b"-inf", b"-0.0", b"1e+30"]
-    assert values.texts(values.parse(words, np.dtype("float32"))) == [word.decode() for word in words]
+    assert values.format_cells(values.parse_cell_values(words, np.dtype("float32"))) == [
+        word.decode() for word in words
+    ]
 
 
 # Proves: M2
 def test_a_slice_spreads_evenly_over_ranges_of_vshards():
-    blobs = [layout.Blob(placement.tag_of("t", (0, y, x), (1, 64, 64)), "0" * 20, 1) for y, x in np.ndindex(16, 16)]
+    blobs = [
+        layout.Blob(placement.hash_tag_for_tile("t", (0, y, x), (1, 64, 64)), "0" * 20, 1)
+        for y, x in np.ndindex(16, 16)
+    ]
     vshards = [slot(blob.part_key("weather", 0)) // 16 for blob in blobs]
     assert vshards == [placement.vshard_of_tag(blob.tag) for blob in blobs]
     assert np.bincount(np.array(vshards) * 12 // 1024).max() <= 1.2 * 256 / 12
@@ -87,11 +92,14 @@ def test_workers_know_the_set_of_datasets():
 
 
 def test_merged_variances_do_not_cancel():
-    cells, moments = 1e9 + np.random.default_rng(1).normal(size=(3, 3000)), Moments.empty(3, np.dtype("float64"))
+    cells, moments = (
+        1e9 + np.random.default_rng(1).normal(size=(3, 3000)),
+        RunningStatistics.empty(3, np.dtype("float64")),
+    )
     for some in np.split(cells, 30, axis=1):
-        part = Moments.empty(3, cells.dtype)
+        part = RunningStatistics.empty(3, cells.dtype)
         part.add(0, some, 0, REDUCERS)
-        moments.merge_packed(part.packed())
+        moments.merge_packed(part.pack())
     assert np.allclose(list(map(float, moments.result("var"))), cells.var(1), rtol=1e-7)
 
 

@@ -14,11 +14,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from nodedb_node.cli.cert import command, wall_s
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.metadata.catalog import Catalog, Identity
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.metadata.catalog import Catalog, NodeIdentity
 from nodedb_node.metadata.limits import PIN_OVERLAP_S
-from nodedb_node.metadata.security import Acknowledge
-from nodedb_node.transport.credentials.authority import DAY_S, SigningKey, make_authority
+from nodedb_node.metadata.security import AcknowledgeGeneration
+from nodedb_node.transport.credentials.authority import DAY_S, SigningKey, create_self_signed_ca
 from tests.transport.credentials.kit import CLUSTER, NODE, OTHER_NODE, leaf, uri
 
 
@@ -28,7 +28,7 @@ def data(tmp_path: Path) -> Path:
     directory = tmp_path / "data"
     directory.mkdir()
     with Catalog.open(directory / "catalog") as catalog:
-        catalog.claim(Identity(cluster_id=CLUSTER, node_id=NODE, groups=8), 1)
+        catalog.claim(NodeIdentity(cluster_id=CLUSTER, node_id=NODE, groups=8), 1)
     return directory
 
 
@@ -85,7 +85,7 @@ def test_init_makes_once_what_show_shows(data: Path) -> None:
 
 def test_a_place_without_a_node_is_refused(tmp_path: Path) -> None:
     error = refused(tmp_path / "nowhere", "show")
-    assert (error.code, "start the node once" in str(error)) == (Exit.NO_INPUT, True)
+    assert (error.code, "start the node once" in str(error)) == (ExitCode.NO_INPUT, True)
     (tmp_path / "new").mkdir()
     Catalog.open(tmp_path / "new" / "catalog").close()
     assert "never in use" in str(refused(tmp_path / "new", "show"))
@@ -130,7 +130,7 @@ def test_verify_says_why_not(made: Path, tmp_path: Path) -> None:
 
     assert reason(leaf()).startswith("refused, other-authority: ")
     assert reason(leaf(uris=[])).startswith("refused, no-name: ")
-    assert reason(make_authority(CLUSTER, SigningKey.make(), wall_s()).der).startswith("refused, wrong-usage: ")
+    assert reason(create_self_signed_ca(CLUSTER, SigningKey.make(), wall_s()).der).startswith("refused, wrong-usage: ")
     done = run(made, "verify", own(made), "--node", OTHER_NODE)
     assert (done.return_value, done.output[:20]) == (1, "refused, other-node:")
     (tmp_path / "text").write_text("hello")
@@ -182,7 +182,7 @@ def test_rotation(made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert "still issues" in str(refused(made, "rotate-ca", "finish"))
     with Catalog.open(made / "catalog") as catalog:  # as the running node does once its processes use it
         store = catalog.security()
-        store.change(store.generation(), [Acknowledge(NODE, store.generation())])
+        store.change(store.generation(), [AcknowledgeGeneration(NODE, store.generation())])
     good(made, "renew")
     csr = request(tmp_path / "csr.pem")
     pem = good(made, "issue", "--csr", csr, "--node", OTHER_NODE)
@@ -202,7 +202,7 @@ def test_a_lost_sealing_key_is_told_and_a_rotation_mends_it(made: Path, monkeypa
     good(made, "rotate-ca", "begin")
     with Catalog.open(made / "catalog") as catalog:
         store = catalog.security()
-        store.change(store.generation(), [Acknowledge(NODE, store.generation())])
+        store.change(store.generation(), [AcknowledgeGeneration(NODE, store.generation())])
     good(made, "renew")
     later_s = wall_s() + PIN_OVERLAP_S + 1
     monkeypatch.setattr("nodedb_node.cli.cert.wall_s", lambda: later_s)
@@ -241,7 +241,7 @@ def test_through_the_program(made: Path) -> None:
     assert call("verify", str(own(made))).returncode == 0
     assert call("verify", str(own(made)), "--node", OTHER_NODE).returncode == 1
     done = call("revoke", "12")
-    assert (done.returncode, done.stdout) == (Exit.UNAVAILABLE.value, "")
+    assert (done.returncode, done.stdout) == (ExitCode.UNAVAILABLE.value, "")
     assert done.stderr == "nodedb-node: no certificate with serial 12 is known; nodedb-node cert pins shows all\n"
 
 

@@ -9,16 +9,16 @@ import pytest
 from click.testing import CliRunner, Result
 
 from nodedb_node.cli import doctor, examine
-from nodedb_node.cli.examine import Finding, Syncs, Verdict
+from nodedb_node.cli.examine import CheckResult, Severity, SyncTimings
 from nodedb_node.config import RdmaSection, StoreSection, WalSection
 from nodedb_node.host import mounts
-from nodedb_node.host.pinplan import Cpu, Machine, Plan
-from nodedb_node.storage.sectors import Sectors
+from nodedb_node.host.pinplan import Cpu, CpuTopology, PinningPlan
+from nodedb_node.storage.sectors import SectorSizes
 
 MIB = 1 << 20
-TWO = Machine((Cpu(0, (0, 0), 0), Cpu(1, (0, 1), 0)), 1, None)
-PINNED = Plan(1, [[0], [1]], [-1, -1], True, [[], [0]])
-LOOSE = Plan(2, [[], [], []], [-1, -1, -1], False, [[], [], []])
+TWO = CpuTopology((Cpu(0, (0, 0), 0), Cpu(1, (0, 1), 0)), 1, None)
+PINNED = PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
+LOOSE = PinningPlan(2, [[], [], []], [-1, -1, -1], False, [[], [], []])
 MOUNTS = """\
 22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/vda rw
 30 22 0:25 / /tmp rw - tmpfs tmpfs rw
@@ -28,73 +28,105 @@ MOUNTS = """\
 FREE_8G = "MemTotal: 1 kB\nMemAvailable:    8388608 kB\n"
 
 READINGS = [
-    (examine.python((3, 11, 7), True), Verdict.OK, "3.11.7"),
-    (examine.python((3, 10, 1), True), Verdict.FAIL, "3.10.1"),
-    (examine.python((3, 12, 0), False), Verdict.FAIL, "without assertions"),
-    (examine.rdma("rxe0 port 1", -1, False), Verdict.OK, "rxe0 port 1"),
-    (examine.rdma("rxe0 port 1", 8 * MIB, True), Verdict.OK, "rxe0 port 1"),
-    (examine.rdma("rxe0 port 1", 8 * MIB, False), Verdict.WARN, "only 8192 KiB of memory can be locked"),
-    (examine.no_rdma(RdmaSection(), "no RDMA device", "x"), Verdict.OK, "no RDMA device: snapshots go by QUIC"),
-    (examine.no_rdma(RdmaSection("off", "mlx5_0"), "mode is off", ""), Verdict.OK, "mode is off"),
-    (examine.no_rdma(RdmaSection(device="mlx5_0"), "no RDMA device", ""), Verdict.WARN, "no RDMA device"),
-    (examine.no_rdma(RdmaSection("on"), "libibverbs is missing", "x"), Verdict.FAIL, "libibverbs is missing"),
-    (examine.lanes("ngtcp2"), Verdict.OK, "ngtcp2"),
-    (examine.lanes("aioquic"), Verdict.WARN, "several times slower"),
-    (examine.kernel("6.1.0-13-amd64"), Verdict.OK, "6.1.0"),
-    (examine.kernel("5.4.0"), Verdict.WARN, "too old for io_uring"),
-    (examine.kernel("4.19.0"), Verdict.FAIL, "4.19.0"),
-    (examine.cores(TWO, PINNED), Verdict.OK, "allowed 0,1 (no quota); 1 worker(s) on cores 1"),
-    (examine.cores(TWO._replace(quota=1.5), LOOSE), Verdict.WARN, "quota 1.5"),
-    (examine.clock("kvm-clock\n"), Verdict.OK, "kvm-clock"),
-    (examine.clock("hpet\n"), Verdict.WARN, "hpet"),
-    (examine.clock(None), Verdict.WARN, "unknown"),
-    (examine.huge_pages("always [madvise] never\n"), Verdict.OK, "madvise"),
-    (examine.huge_pages("[always] madvise never\n"), Verdict.WARN, "always"),
-    (examine.huge_pages(None), Verdict.OK, "unknown"),
-    (examine.open_files(65_536, 10_000), Verdict.OK, "65536 open files"),
-    (examine.open_files(4_096, 10_000), Verdict.WARN, "4096 open files, 11000 needed"),
-    (examine.open_files(-1, 10_000), Verdict.OK, "unlimited"),
-    (examine.locked_memory(64 << 10, False), Verdict.WARN, "64 KiB"),
-    (examine.locked_memory(64 << 10, True), Verdict.OK, "privileged"),
-    (examine.locked_memory(-1, False), Verdict.OK, "unlimited"),
-    (examine.memory(FREE_8G, 8 << 30, None, 1, StoreSection()), Verdict.OK, "8192 MiB available; each worker has 4044"),
-    (examine.memory(FREE_8G, 8 << 30, 1 << 30, 1, StoreSection()), Verdict.OK, "488 for rows, 244 for clients"),
+    (examine.check_python((3, 11, 7), True), Severity.OK, "3.11.7"),
+    (examine.check_python((3, 10, 1), True), Severity.FAIL, "3.10.1"),
+    (examine.check_python((3, 12, 0), False), Severity.FAIL, "without assertions"),
+    (examine.check_rdma_memlock_limit("rxe0 port 1", -1, False), Severity.OK, "rxe0 port 1"),
+    (examine.check_rdma_memlock_limit("rxe0 port 1", 8 * MIB, True), Severity.OK, "rxe0 port 1"),
     (
-        examine.memory("MemAvailable:    102400 kB\n", 1 << 40, None, 1, StoreSection()),
-        Verdict.WARN,
+        examine.check_rdma_memlock_limit("rxe0 port 1", 8 * MIB, False),
+        Severity.WARN,
+        "only 8192 KiB of memory can be locked",
+    ),
+    (
+        examine.check_missing_rdma(RdmaSection(), "no RDMA device", "x"),
+        Severity.OK,
+        "no RDMA device: snapshots go by QUIC",
+    ),
+    (examine.check_missing_rdma(RdmaSection("off", "mlx5_0"), "mode is off", ""), Severity.OK, "mode is off"),
+    (examine.check_missing_rdma(RdmaSection(device="mlx5_0"), "no RDMA device", ""), Severity.WARN, "no RDMA device"),
+    (
+        examine.check_missing_rdma(RdmaSection("on"), "libibverbs is missing", "x"),
+        Severity.FAIL,
+        "libibverbs is missing",
+    ),
+    (examine.check_quic_library("ngtcp2"), Severity.OK, "ngtcp2"),
+    (examine.check_quic_library("aioquic"), Severity.WARN, "several times slower"),
+    (examine.check_kernel("6.1.0-13-amd64"), Severity.OK, "6.1.0"),
+    (examine.check_kernel("5.4.0"), Severity.WARN, "too old for io_uring"),
+    (examine.check_kernel("4.19.0"), Severity.FAIL, "4.19.0"),
+    (examine.check_cores(TWO, PINNED), Severity.OK, "allowed 0,1 (no quota); 1 worker(s) on cores 1"),
+    (examine.check_cores(TWO._replace(quota=1.5), LOOSE), Severity.WARN, "quota 1.5"),
+    (examine.check_clock_source("kvm-clock\n"), Severity.OK, "kvm-clock"),
+    (examine.check_clock_source("hpet\n"), Severity.WARN, "hpet"),
+    (examine.check_clock_source(None), Severity.WARN, "unknown"),
+    (examine.check_huge_pages("always [madvise] never\n"), Severity.OK, "madvise"),
+    (examine.check_huge_pages("[always] madvise never\n"), Severity.WARN, "always"),
+    (examine.check_huge_pages(None), Severity.OK, "unknown"),
+    (examine.check_open_files(65_536, 10_000), Severity.OK, "65536 open files"),
+    (examine.check_open_files(4_096, 10_000), Severity.WARN, "4096 open files, 11000 needed"),
+    (examine.check_open_files(-1, 10_000), Severity.OK, "unlimited"),
+    (examine.check_locked_memory(64 << 10, False), Severity.WARN, "64 KiB"),
+    (examine.check_locked_memory(64 << 10, True), Severity.OK, "privileged"),
+    (examine.check_locked_memory(-1, False), Severity.OK, "unlimited"),
+    (
+        examine.check_memory(FREE_8G, 8 << 30, None, 1, StoreSection()),
+        Severity.OK,
+        "8192 MiB available; each worker has 4044",
+    ),
+    (examine.check_memory(FREE_8G, 8 << 30, 1 << 30, 1, StoreSection()), Severity.OK, "488 for rows, 244 for clients"),
+    (
+        examine.check_memory("MemAvailable:    102400 kB\n", 1 << 40, None, 1, StoreSection()),
+        Severity.WARN,
         "100 MiB available",
     ),
-    (examine.memory(FREE_8G, 64 << 20, None, 1, StoreSection()), Verdict.WARN, "64 MiB available, 188 needed"),
-    (examine.memory(FREE_8G, 256 << 20, None, 4, StoreSection()), Verdict.WARN, "for 4 worker(s)"),
-    (examine.memory(FREE_8G, 1 << 30, None, 1, StoreSection(memory_bytes_max=1 << 30)), Verdict.WARN, "too much"),
-    (examine.memory("", None, None, 1, StoreSection()), Verdict.WARN, "unknown"),
-    (examine.directory("/d", True, "ext4"), Verdict.OK, "/d on ext4"),
-    (examine.directory("/d", False, "xfs"), Verdict.OK, "will be created"),
-    (examine.directory("/d", True, "tmpfs"), Verdict.WARN, "tmpfs"),
-    (examine.directory("/d", True, "overlay"), Verdict.WARN, "overlay"),
-    (examine.directory("/d", True, "fuse.sshfs"), Verdict.WARN, "fuse.sshfs"),
-    (examine.directory("/d", True, "fuse.bindfs"), Verdict.WARN, "fuse.bindfs"),
-    (examine.directory("/d", False, "nfs4"), Verdict.FAIL, "nfs4"),
-    (examine.space(100_000 * MIB, WalSection()), Verdict.OK, "100000 MiB free"),
-    (examine.space(300 * MIB, WalSection()), Verdict.WARN, "300 MiB free"),
-    (examine.space(100 * MIB, WalSection()), Verdict.FAIL, "100 MiB free, writes stop below 128 MiB"),
-    (examine.sectors(Sectors(4096, 512)), Verdict.OK, "4096 bytes physical, 512 logical"),
-    (examine.sectors(Sectors(0, 0)), Verdict.OK, "padded to 4096 bytes"),
-    (examine.io_uring(Syncs((1,), ""), "auto"), Verdict.OK, "allowed"),
-    (examine.io_uring(Syncs((), "Operation not permitted"), "auto"), Verdict.WARN, "not permitted"),
-    (examine.io_uring(Syncs((), "Operation not permitted"), "uring"), Verdict.FAIL, "not permitted"),
-    (examine.sync_times({"uring": Syncs((100, 120), ""), "thread": Syncs((130, 900), "")}), Verdict.OK, "900 p99"),
-    (examine.sync_times({"uring": Syncs((), "no"), "thread": Syncs((20_000,) * 9, "")}), Verdict.WARN, "20000 us"),
-    (examine.sync_times({"uring": Syncs((), "no"), "thread": Syncs((), "EIO")}), Verdict.FAIL, "thread: EIO"),
+    (examine.check_memory(FREE_8G, 64 << 20, None, 1, StoreSection()), Severity.WARN, "64 MiB available, 188 needed"),
+    (examine.check_memory(FREE_8G, 256 << 20, None, 4, StoreSection()), Severity.WARN, "for 4 worker(s)"),
+    (
+        examine.check_memory(FREE_8G, 1 << 30, None, 1, StoreSection(memory_bytes_max=1 << 30)),
+        Severity.WARN,
+        "too much",
+    ),
+    (examine.check_memory("", None, None, 1, StoreSection()), Severity.WARN, "unknown"),
+    (examine.check_directory("/d", True, "ext4"), Severity.OK, "/d on ext4"),
+    (examine.check_directory("/d", False, "xfs"), Severity.OK, "will be created"),
+    (examine.check_directory("/d", True, "tmpfs"), Severity.WARN, "tmpfs"),
+    (examine.check_directory("/d", True, "overlay"), Severity.WARN, "overlay"),
+    (examine.check_directory("/d", True, "fuse.sshfs"), Severity.WARN, "fuse.sshfs"),
+    (examine.check_directory("/d", True, "fuse.bindfs"), Severity.WARN, "fuse.bindfs"),
+    (examine.check_directory("/d", False, "nfs4"), Severity.FAIL, "nfs4"),
+    (examine.check_disk_space(100_000 * MIB, WalSection()), Severity.OK, "100000 MiB free"),
+    (examine.check_disk_space(300 * MIB, WalSection()), Severity.WARN, "300 MiB free"),
+    (examine.check_disk_space(100 * MIB, WalSection()), Severity.FAIL, "100 MiB free, writes stop below 128 MiB"),
+    (examine.check_disk_sector_sizes(SectorSizes(4096, 512)), Severity.OK, "4096 bytes physical, 512 logical"),
+    (examine.check_disk_sector_sizes(SectorSizes(0, 0)), Severity.OK, "padded to 4096 bytes"),
+    (examine.check_io_uring(SyncTimings((1,), ""), "auto"), Severity.OK, "allowed"),
+    (examine.check_io_uring(SyncTimings((), "Operation not permitted"), "auto"), Severity.WARN, "not permitted"),
+    (examine.check_io_uring(SyncTimings((), "Operation not permitted"), "uring"), Severity.FAIL, "not permitted"),
+    (
+        examine.check_sync_times({"uring": SyncTimings((100, 120), ""), "thread": SyncTimings((130, 900), "")}),
+        Severity.OK,
+        "900 p99",
+    ),
+    (
+        examine.check_sync_times({"uring": SyncTimings((), "no"), "thread": SyncTimings((20_000,) * 9, "")}),
+        Severity.WARN,
+        "20000 us",
+    ),
+    (
+        examine.check_sync_times({"uring": SyncTimings((), "no"), "thread": SyncTimings((), "EIO")}),
+        Severity.FAIL,
+        "thread: EIO",
+    ),
 ]
 
 
 # Proves: T6
 @pytest.mark.parametrize(("finding", "verdict", "text"), READINGS)
-def test_judgement(finding: Finding, verdict: Verdict, text: str) -> None:
+def test_judgement(finding: CheckResult, verdict: Severity, text: str) -> None:
     assert finding.verdict is verdict
     assert text in finding.text
-    assert bool(finding.advice) == (verdict is not Verdict.OK)
+    assert bool(finding.advice) == (verdict is not Severity.OK)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +134,7 @@ def test_judgement(finding: Finding, verdict: Verdict, text: str) -> None:
     [("/data", "ext4"), ("/tmp/x", "tmpfs"), ("/tmp", "tmpfs"), ("/tmpfoo", "nfs4"), ("/tmpx", "ext4")],
 )
 def test_file_system_of_a_path(path: str, kind: str) -> None:
-    assert mounts.file_system(MOUNTS, path) == kind
+    assert mounts.file_system_type(MOUNTS, path) == kind
 
 
 def run(directory: Path, *arguments: str) -> Result:

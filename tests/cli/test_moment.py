@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nodedb_node.cli import moment
-from nodedb_node.cli.moment import Moment
+from nodedb_node.cli.moment import BackupPointFinder
 from nodedb_node.errors import StartError
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, Node
@@ -24,11 +24,13 @@ class Running:
         self.held, self.now, self.ordered = held, 0.0, list[Any]()
         self.leaderless = ""
 
-    def order(self, order: Any, _: object) -> Any:
+    def send_request(self, order: Any, _: object) -> Any:
         self.ordered.append(order)
-        return orders.Places([5] * 1024) if isinstance(order, orders.FindPlaces) else orders.Done()
+        return (
+            orders.BackupIndexes([5] * 1024) if isinstance(order, orders.FindBackupIndexes) else orders.SuccessReply()
+        )
 
-    def document(self) -> Any:
+    def fetch_status(self) -> Any:
         assert self.now < 10_000, "it waits for ever"
         replicas = [SimpleNamespace(group=group, applied=5) for group in range(self.held)]
         checks = [SimpleNamespace(name="leaders", detail=self.leaderless)]
@@ -46,25 +48,25 @@ def cluster(nodes: int) -> Cluster:
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Running]:
     found = Running(GROUPS - 1)
-    monkeypatch.setattr(moment, "holder", lambda _: True)
+    monkeypatch.setattr(moment, "lock_holder", lambda _: True)
     monkeypatch.setattr(moment, "time", SimpleNamespace(monotonic=lambda: found.now, sleep=found.sleep))
     yield found
 
 
-def moment_of(node: Running, path: Path) -> Moment:
-    made = Moment(str(path), None, lambda _: None)
+def moment_of(node: Running, path: Path) -> BackupPointFinder:
+    made = BackupPointFinder(str(path), None, lambda _: None)
     made._asked = node
     return made
 
 
 def test_a_node_that_is_still_sent_its_groups_is_not_backed_up(node: Running, tmp_path: Path) -> None:
     """Its store would lack rows that its log no longer has: the backup could not be restored."""
-    backup = moment_of(node, tmp_path).gathered(cluster(3))
+    backup = moment_of(node, tmp_path).with_all_replicas(cluster(3))
     with pytest.raises(StartError, match="behind the others with group 7: back up another"), backup:
         pytest.fail("the stores would be read now")
     node.held = GROUPS
-    with moment_of(node, tmp_path).gathered(cluster(3)):
-        assert isinstance(node.ordered[-1], orders.FindPlaces)
+    with moment_of(node, tmp_path).with_all_replicas(cluster(3)):
+        assert isinstance(node.ordered[-1], orders.FindBackupIndexes)
 
 
 def test_a_group_that_nobody_sends_is_not_waited_for_for_ever(
@@ -80,9 +82,9 @@ def test_a_group_that_nobody_sends_is_not_waited_for_for_ever(
 
     monkeypatch.setattr(moment.time, "sleep", sleep)
     monkeypatch.setattr(moment, "KEPT_SECONDS", 1e9, raising=False)  # it is asked again by another clock
-    with pytest.raises(StartError, match="no copy of group 7"), moment_of(node, tmp_path).gathered(cluster(4)):
+    with pytest.raises(StartError, match="no copy of group 7"), moment_of(node, tmp_path).with_all_replicas(cluster(4)):
         pytest.fail("a group is missing")
-    asked = [order for order in node.ordered if isinstance(order, orders.Gather)]
+    asked = [order for order in node.ordered if isinstance(order, orders.GatherReplicas)]
     assert asked[-1].ends and len({order.backup for order in asked}) == 1
 
 
@@ -90,8 +92,11 @@ def test_without_a_majority_a_backup_soon_goes_on_with_a_warning_or_says_why_not
     node: Running, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.leaderless = "1 of 8 groups have no leader"
-    with moment_of(node, tmp_path).gathered(cluster(3)):
+    with moment_of(node, tmp_path).with_all_replicas(cluster(3)):
         assert "only in part: 1 of 8 groups have no leader" in capsys.readouterr().err
-    with pytest.raises(StartError, match=r"no leader\).* Recover from"), moment_of(node, tmp_path).gathered(cluster(5)):
+    with (
+        pytest.raises(StartError, match=r"no leader\).* Recover from"),
+        moment_of(node, tmp_path).with_all_replicas(cluster(5)),
+    ):
         pytest.fail("some groups are missing")
     assert node.now < 2 * moment.LEADERLESS_SECONDS + 5 and not node.ordered

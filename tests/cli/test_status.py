@@ -14,16 +14,16 @@ import pytest
 from click.testing import CliRunner
 
 from nodedb_node import __version__
-from nodedb_node.admin.facts import Member, PeerFacts, State
-from nodedb_node.admin.status import document
+from nodedb_node.admin.facts import MemberLiveness, PeerFacts, ProcessState
+from nodedb_node.admin.status import build_status_document
 from nodedb_node.cli import status
-from nodedb_node.cli.format import bytes_text, duration
-from nodedb_node.cli.http import parse
+from nodedb_node.cli.format import format_bytes, format_duration
+from nodedb_node.cli.http import parse_address
 from nodedb_node.config import Config, HttpSection, NodeSection
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import open_data_dir
-from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.rpc.reports import Report
+from nodedb_node.membership.swim.messages import MemberState as Liveness
+from nodedb_node.rpc.reports import NodeReport
 from tests.admin.example import CLUSTER, block, histogram, node, process, with_worker
 
 
@@ -56,10 +56,10 @@ def shown(made: object) -> str:
 
 
 def test_the_nodes_of_a_cluster_with_who_leads_and_who_is_behind() -> None:
-    second = Report(version="1.2.4", ready=False, reason="disk: full", commands_per_second=7.0, led=0)
-    members = {"o" * 40: Member(Liveness.ALIVE, 7, indirect=True), "p" * 40: Member(Liveness.DEAD, 9)}
+    second = NodeReport(version="1.2.4", ready=False, reason="disk: full", commands_per_second=7.0, led=0)
+    members = {"o" * 40: MemberLiveness(Liveness.ALIVE, 7, indirect=True), "p" * 40: MemberLiveness(Liveness.DEAD, 9)}
     facts = node(cluster=CLUSTER, reports={"o" * 40: second}, members=members)
-    text = shown(document(facts, None)).splitlines()
+    text = shown(build_status_document(facts, None)).splitlines()
     at = next(number for number, line in enumerate(text) if line.startswith("node  "))
     own = ["1", "(this)", "NOT", "READY", "10.0.0.1:6379", "2", "of", "2", "2", "-", "-", "512.0", "GiB", "1.2.3"]
     assert text.pop(at + 4).startswith("node 2 is alive, but this node cannot reach it")
@@ -93,7 +93,7 @@ def test_a_healthy_node_in_a_table() -> None:
     facts = with_worker(
         0, counters=block({"store_rows": 12_345, "store_memory_bytes": 3 << 20}, wal_sync_us=histogram(100, 100, 5_000))
     )
-    text = shown(document(facts, None)).splitlines()
+    text = shown(build_status_document(facts, None)).splitlines()
     assert text[0].startswith("nodedb-node 1.2.3  ready, up 1 min 0 s, start 3")
     assert "limited by: none" in text
     columns = next(line for line in text if line.startswith("worker "))
@@ -103,8 +103,8 @@ def test_a_healthy_node_in_a_table() -> None:
 
 
 def test_what_is_wrong_is_said_before_the_tables() -> None:
-    facts = node(workers=(process(1), process(2, state=State.DOWN, usage=None, pid=0, generation=3)))
-    text = shown(document(facts, None))
+    facts = node(workers=(process(1), process(2, state=ProcessState.DOWN, usage=None, pid=0, generation=3)))
+    text = shown(build_status_document(facts, None))
     assert "NOT READY" in text.splitlines()[0]
     assert "not ready: worker-1: not running" in text
     assert text.index("not ready:") < text.index("process ")
@@ -124,11 +124,11 @@ def test_what_is_wrong_is_said_before_the_tables() -> None:
     ],
 )
 def test_how_peers_know_each_other(facts: PeerFacts, line: str) -> None:
-    assert line in shown(document(node(peers=facts), None))
+    assert line in shown(build_status_document(node(peers=facts), None))
 
 
 def test_json_is_the_document_as_received() -> None:
-    body = msgspec.json.encode(document(node(), None))
+    body = msgspec.json.encode(build_status_document(node(), None))
     with answering(200, body) as address:
         result = CliRunner().invoke(status.command, ["--json", "--http", address], standalone_mode=False)
     assert result.output.encode() == body + b"\n"
@@ -146,7 +146,7 @@ def test_nothing_there() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         error = refusal("--http", f"127.0.0.1:{taken.getsockname()[1]}")
-    assert error.code is Exit.UNAVAILABLE
+    assert error.code is ExitCode.UNAVAILABLE
     assert "no node answers on 127.0.0.1:" in str(error) and "Connection refused" in str(error)
 
 
@@ -157,7 +157,7 @@ def test_nothing_there() -> None:
 def test_something_else_there(code: int, body: bytes, text: str) -> None:
     with answering(code, body) as address:
         error = refusal("--http", address)
-    assert error.code is Exit.UNAVAILABLE
+    assert error.code is ExitCode.UNAVAILABLE
     assert text in str(error)
 
 
@@ -174,7 +174,7 @@ def test_something_that_does_not_speak_http() -> None:
         thread.start()
         error = refusal("--http", f"127.0.0.1:{other.getsockname()[1]}")
         thread.join()
-    assert error.code is Exit.UNAVAILABLE
+    assert error.code is ExitCode.UNAVAILABLE
 
 
 @pytest.mark.parametrize(
@@ -182,41 +182,41 @@ def test_something_that_does_not_speak_http() -> None:
     [("6480", ("127.0.0.1", 6480)), (":1", ("127.0.0.1", 1)), ("h:2", ("h", 2)), ("[::1]:3", ("::1", 3))],
 )
 def test_address(text: str, address: tuple[str, int]) -> None:
-    assert parse(text) == address
+    assert parse_address(text) == address
 
 
 @pytest.mark.parametrize("text", ["h", "h:", "h:x", "h:65536"])
 def test_bad_address(text: str) -> None:
     with pytest.raises(StartError, match="expected HOST:PORT"):
-        parse(text)
+        parse_address(text)
 
 
 def test_address_from_the_configuration() -> None:
-    assert status.configured(Config()) == ("127.0.0.1", 6480)
-    assert status.configured(Config(node=NodeSection(bind="0.0.0.0"))) == ("127.0.0.1", 6480)
-    assert status.configured(Config(http=HttpSection(bind="::", port=9))) == ("::1", 9)
+    assert status.configured_address(Config()) == ("127.0.0.1", 6480)
+    assert status.configured_address(Config(node=NodeSection(bind="0.0.0.0"))) == ("127.0.0.1", 6480)
+    assert status.configured_address(Config(http=HttpSection(bind="::", port=9))) == ("::1", 9)
     with pytest.raises(StartError, match="--http"):
-        status.configured(Config(http=HttpSection(port=0)))
+        status.configured_address(Config(http=HttpSection(port=0)))
 
 
 @pytest.mark.parametrize(
     ("seconds", "text"), [(5.9, "5 s"), (65, "1 min 5 s"), (7_260, "2 h 1 min"), (90_000, "1 d 1 h")]
 )
 def test_duration(seconds: float, text: str) -> None:
-    assert duration(seconds) == text
+    assert format_duration(seconds) == text
 
 
 @pytest.mark.parametrize(("count", "text"), [(None, "-"), (0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB")])
 def test_sizes(count: int | None, text: str) -> None:
-    assert bytes_text(count) == text
+    assert format_bytes(count) == text
 
 
 def test_a_node_is_found_by_its_directory(tmp_path: Path) -> None:
-    body = msgspec.json.encode(document(node(), None))
+    body = msgspec.json.encode(build_status_document(node(), None))
     held = open_data_dir(str(tmp_path / "data"), 1)
     with answering(200, body) as address:
         host, _, port = address.partition(":")
-        held.serves_at(host, int(port))
+        held.record_http_address(host, int(port))
         argv = ["--data-dir", str(tmp_path / "data"), "--json"]
         done = CliRunner().invoke(status.command, argv, standalone_mode=False)
         held.close()

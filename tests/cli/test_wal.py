@@ -42,9 +42,9 @@ def damage(path: Path) -> None:
     """Flip a bit of the second append in the second segment."""
     file = path / "wal-0000000000000002"
     data = bytearray(file.read_bytes())
-    header = wal.segment_read(data)
+    header = wal.decode_segment_header(data)
     assert not isinstance(header, int)
-    first = wal.append_check(data, wal.HEADER_BYTES, header.segment_id)
+    first = wal.valid_append_at(data, wal.HEADER_BYTES, header.segment_id)
     assert first is not None
     data[first.off + first.bytes + 50] ^= 1
     file.write_bytes(data)

@@ -40,7 +40,7 @@ void harness_close(harness *h)
     nd_reply_free(&h->held);
     nd_reply_free(&h->due);
     nd_reply_free(&h->cold.wants);
-    cold_free(&h->cold.cache);
+    cold_cache_free(&h->cold.cache);
     free(h);
 }
 
@@ -61,7 +61,7 @@ harness *harness_open(const char *path)
     h->table = nd_cmdtab_new();
     int rc = nd_store_open(&cfg, &h->store);
     for (uint32_t v = 0; rc == 0 && v < ND_VSHARDS; v++)
-        rc = nd_store_own(h->store, v, 0);
+        rc = nd_store_acquire_vshard(h->store, v, 0);
     if (rc != 0) {
         harness_close(h);
         return NULL;
@@ -75,10 +75,10 @@ int harness_add(harness *h, const char *name, int id, int arity, uint32_t flags,
     int rc = nd_cmdtab_add(h->table, name, id, arity, flags, keys[0], keys[1], keys[2], function);
     if (rc != 0)
         return rc;
-    nd_cmdtab_key_word(h->table, id, keys[3]);
+    nd_cmdtab_set_store_keyword(h->table, id, keys[3]);
     if (keys[4])
-        nd_cmdtab_keys_streams(h->table, id);
-    nd_cmdtab_keys_counted(h->table, id, keys[5], keys[6]);
+        nd_cmdtab_set_keys_after_streams(h->table, id);
+    nd_cmdtab_set_numkeys_position(h->table, id, keys[5], keys[6]);
     return 0;
 }
 
@@ -94,7 +94,7 @@ uint64_t harness_hash(harness *h, const uint8_t *key, uint32_t len)
 static int vshard_of(harness *h, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     int vshard = ND_VSHARD_NONE;
-    for (uint32_t n = 0, at; (at = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+    for (uint32_t n = 0, at; (at = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         int v = (int)nd_vshard_of_key(&argv[at]);
         if (vshard != ND_VSHARD_NONE && vshard != v) {
             nd_reply_error(&h->reply, "CROSSSLOT Keys in request don't hash to the same slot");
@@ -102,14 +102,14 @@ static int vshard_of(harness *h, const nd_cmdrow *row, const nd_arg *argv, uint3
         }
         vshard = v;
     }
-    return vshard == ND_VSHARD_NONE && nd_cmdrow_seeks_keys(row) ? 0 : vshard;
+    return vshard == ND_VSHARD_NONE && nd_cmdrow_has_movable_keys(row) ? 0 : vshard;
 }
 
 static void run_one(const nd_cmdrow *row, nd_cmd *c)
 {
     row->fn(c);
     if (c->lacks && c->reads)
-        series_lacking(c, 0);
+        series_reply_if_archived(c, 0);
 }
 
 /* ---- rows that are only on disk ---- */
@@ -120,23 +120,23 @@ int harness_go_cold(harness *h)
     const nd_engine_cfg cfg = {.workers = 1, .groups = 1, .connections_max = 1, .output_bytes_max = 1u << 30};
     int rc = nd_store_fetch_start(h->store, 8, 1); /* with a delay, no read counts as fast */
     if (rc == 0)
-        rc = nd_store_sync_late(h->store, true);
+        rc = nd_store_defer_syncs(h->store, true);
     return rc < 0 ? rc : nd_engine_new(&cfg, h->store, h->table, &h->metrics, &h->engine);
 }
 
 /* Leaves all rows on disk only, and lets the store forget what it has fetched. Returns 0 or -errno. */
 int harness_evict(harness *h)
 {
-    int rc = nd_store_changed(h->store) ? nd_store_checkpoint_begin(h->store, &(nd_store_group){0}, 1) : 0;
+    int rc = nd_store_is_dirty(h->store) ? nd_store_checkpoint_begin(h->store, &(nd_store_group){0}, 1) : 0;
     if (rc < 0)
         return rc;
     while ((rc = nd_store_checkpoint_end(h->store)) == 0)
         poll(&(struct pollfd){nd_store_checkpoint_fd(h->store), POLLIN, 0}, 1, -1);
     h->store->opened_s -= 7;
-    nd_store_limit(h->store, 0);
+    nd_store_set_memory_limit(h->store, 0);
     for (int round = 0; round < 4; round++) /* a row that was used stays for one round of the clock */
         nd_store_housekeep(h->store, UINT32_MAX);
-    nd_store_limit(h->store, 256u << 20);
+    nd_store_set_memory_limit(h->store, 256u << 20);
     return rc < 0 ? rc : 0;
 }
 
@@ -158,14 +158,14 @@ static bool fetch_rows(harness *h, const nd_cmdrow *row, uint32_t vshard, const 
     origin from = {0};
     probe p;
     h->engine->stamp = (uint64_t)now_ms << 16;
-    for (h->rounds = 0; parking_begin(h->engine, &from, &to, &p); h->rounds++) {
+    for (h->rounds = 0; parking_begin_disk_probe(h->engine, &from, &to, &p); h->rounds++) {
         probe_command(&p, row, vshard, argv, argc);
-        if (!parking_end(&p, &to))
+        if (!parking_end_disk_probe(&p, &to))
             break;
         from.fetch.spent_ns = 0; /* the result must not depend on the machine's speed */
         while (h->metrics.commands_parked_now) {
             poll(&(struct pollfd){nd_store_fetch_fd(h->store), POLLIN, 0}, 1, -1);
-            parking_look(h->engine);
+            parking_resume_fetched(h->engine);
         }
     }
     return nd_store_hash(h->store, vshard) == before && !h->engine->fatal;
@@ -198,22 +198,22 @@ static int run_twice(harness *h, const nd_cmdrow *row, const nd_arg *argv, uint3
                 .argv = argv,
                 .argc = argc,
                 .reply = held,
-                .reply_max = SIZE_MAX,
+                .max_reply_size = SIZE_MAX,
                 .reads = (row->flags & ND_CMD_READ) != 0,
                 .cold = &h->cold},
            again = c;
-    nd_store_touched(h->store);
-    nd_store_hold(h->store, true);
+    nd_store_take_modified_flag(h->store);
+    nd_store_hold_writes(h->store, true);
     run_one(row, &c);
-    nd_store_hold(h->store, false);
-    bool touched = nd_store_touched(h->store);
+    nd_store_hold_writes(h->store, false);
+    bool touched = nd_store_take_modified_flag(h->store);
     bool same = nd_store_hash(h->store, (uint32_t)vshard % ND_VSHARDS) == before;
     if (!same || c.fatal != (touched ? ND_STORE_HELD : 0))
         return -EPROTO;
     again.reply = &h->reply;
     run_one(row, &again);
     same = h->reply.len == held->len && (held->len == 0 || memcmp(h->reply.buf, held->buf, held->len) == 0);
-    return touched == nd_store_touched(h->store) && (touched || same) ? again.fatal : -EPROTO;
+    return touched == nd_store_take_modified_flag(h->store) && (touched || same) ? again.fatal : -EPROTO;
 }
 
 /* Length of the reply at *out (valid until the next call), or -errno: a store failure, -ENOSYS for a Python command. */
@@ -231,7 +231,7 @@ int64_t harness_run(harness *h, uint32_t argc, const uint8_t *const *ptrs, const
     char text[ND_CMD_ERROR_BYTES] = "";
     int rc = 0;
     if (row == NULL)
-        nd_cmdtab_unknown(h->table, argv, argc, text);
+        nd_cmdtab_unknown_command_error(h->table, argv, argc, text);
     else if (!nd_cmdrow_arity_fits(row, argc))
         nd_cmdrow_wrong_arity(row, text);
     else
@@ -250,7 +250,7 @@ int64_t harness_due(harness *h, const uint8_t *key, uint32_t len, int64_t after_
     const nd_arg name = {key, len};
     nd_cmd c = {.store = h->store, .vshard = nd_vshard_of_key(&name), .now_ms = 1, .reply = &h->due};
     h->due.len = 0;
-    series_due(&c, &name, after_ms, SIZE_MAX, &h->due);
+    series_parts_to_archive(&c, &name, after_ms, SIZE_MAX, &h->due);
     *out = h->due.buf;
     return c.fatal < 0 ? c.fatal : (int64_t)h->due.len;
 }
@@ -264,6 +264,6 @@ int64_t harness_wants(harness *h, const uint8_t **out)
     return (int64_t)n;
 }
 
-void harness_fetched(harness *h, const uint8_t *part, uint32_t len) { cold_put(&h->cold.cache, part, len); }
+void harness_fetched(harness *h, const uint8_t *part, uint32_t len) { cold_cache_put(&h->cold.cache, part, len); }
 
-void harness_forget(harness *h) { cold_free(&h->cold.cache); }
+void harness_forget(harness *h) { cold_cache_free(&h->cold.cache); }

@@ -24,7 +24,7 @@ def build_library() -> Path:
 
 
 class Harness:
-    """One store and one command table; close() or use as a context."""
+    """A store with a command table. Call close(), or use it as a context manager."""
 
     def __init__(self, directory: Path) -> None:
         self._lib = ctypes.CDLL(str(build_library()))
@@ -40,7 +40,13 @@ class Harness:
 
     def _fill_table(self) -> None:
         for row in ROWS:
-            keys = (ctypes.c_int * 7)(*row.keys, row.word_at, bool(row.streams), row.count_at, row.count_step)
+            keys = (ctypes.c_int * 7)(
+                *row.legacy_key_range,
+                row.store_keyword_index,
+                bool(row.keys_follow_streams_keyword),
+                row.numkeys_index,
+                row.numkeys_step,
+            )
             name, flags, function = row.name.encode(), ctypes.c_uint32(int(row.flags)), row.function.encode()
             assert self._lib.harness_add(self._handle, name, row.id, row.arity, flags, function, keys) == 0, row.name
 
@@ -65,11 +71,11 @@ class Harness:
         return ctypes.string_at(out, length)
 
     def level(self, level: int) -> None:
-        """Writes are applied as entries of this apply level from now on; at first it is the newest."""
+        """Sets the apply level of later writes. The default is the newest."""
         self._lib.harness_level(self._handle, ctypes.c_uint32(level))
 
     def due(self, key: bytes, after_ms: int) -> bytes:
-        """The parts of a series that are due to leave (csrc/commands/series/cold.h)."""
+        """Returns the parts of a series that are old enough for object storage (csrc/commands/series/cold.h)."""
         out = ctypes.c_char_p()
         sizes = ctypes.c_uint32(len(key)), ctypes.c_int64(after_ms)
         length = self._lib.harness_due(self._handle, key, *sizes, ctypes.byref(out))
@@ -77,17 +83,17 @@ class Harness:
         return ctypes.string_at(out, length)
 
     def wants(self) -> bytes:
-        """The parts that commands have lacked since the last call."""
+        """Returns the archived parts of series that commands have needed since the last call."""
         out = ctypes.c_char_p()
         length = self._lib.harness_wants(self._handle, ctypes.byref(out))
         return ctypes.string_at(out, length)
 
     def fetched(self, part: bytes) -> None:
-        """The part is in memory from now on."""
+        """Puts an archived part of a series into the cache."""
         self._lib.harness_fetched(self._handle, part, ctypes.c_uint32(len(part)))
 
     def forget(self) -> None:
-        """No part is in memory any more."""
+        """Empties the cache of archived parts."""
         self._lib.harness_forget(self._handle)
 
     def go_cold(self) -> None:
@@ -107,7 +113,6 @@ class Harness:
         return int(self._lib.harness_blocking_reads(self._handle))
 
     def slot_of(self, key: bytes) -> int:
-        """The key's slot."""
         return int(self._lib.harness_slot(key, ctypes.c_uint32(len(key))))
 
     def hash_of(self, key: bytes) -> int:

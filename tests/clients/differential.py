@@ -41,7 +41,7 @@ def bit_offset(rng: random.Random) -> bytes:
 
 
 def field_offset(rng: random.Random) -> bytes:
-    """Not at the very end of the largest value, and no "#" count whose product overflows: accepted differences."""
+    """Returns a BITFIELD offset that avoids two documented differences: the end of the largest value, and overflow."""
     place = b"%d" % rng.randint(0, 200)
     if rng.random() < 0.1:
         place = rng.choice((b"", b"-1", b"x", b"#", b"1.0", b"134217728"))
@@ -56,7 +56,7 @@ at_seconds, at_milliseconds = pick_from(AT_SECONDS), pick_from(AT_MILLISECONDS)
 
 
 def seconds(rng: random.Random) -> bytes:
-    """From now; never the same twice, as GT and LT compare what the two servers' clocks made of it."""
+    """Returns a time to live that never repeats, because GT and LT would otherwise compare the servers' clocks."""
     return rng.choice(ODD_TIMES) if rng.random() < 0.3 else b"%d" % rng.randint(10**4, 10**9)
 
 
@@ -190,7 +190,7 @@ RELATIVE = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}  #
 
 
 def command(rng: random.Random, names: list[bytes] = NAMES) -> Command:
-    """A random one of these commands, now and then with a wrong number of arguments or a misplaced word."""
+    """Returns one of these commands at random, sometimes with a wrong number of arguments or a misplaced word."""
     name = rng.choices(NAMES, WEIGHTS)[0] if names is NAMES else rng.choice(names)
     argv = [one_of(name)(rng)]
     for make in COMMANDS[name][1:]:
@@ -206,8 +206,8 @@ def command(rng: random.Random, names: list[bytes] = NAMES) -> Command:
 
 
 def settled(commands: list[Command]) -> list[Command]:
-    """These, with what Redis 7.0 needs first. Its SORT looks at the errno of older commands, so a number is read
-    before it, and it does not create a consumer that gets nothing."""
+    """Adds the commands that work around two quirks of Redis 7.0: its SORT sees the errno of earlier commands, so a
+    number is parsed first, and it does not create a consumer that gets nothing."""
     reads = (b"ZADD", b"{t}never", b"XX", b"1", b"nobody")
     found: list[Command] = []
     for sent in commands:
@@ -217,7 +217,7 @@ def settled(commands: list[Command]) -> list[Command]:
 
 
 def without_minus(reply: bytes) -> bytes:
-    """With scores of minus zero as zero, which is how they are stored."""
+    """Replaces scores of minus zero with zero, as the node stores them."""
     return reply.replace(b"$2\r\n-0\r\n", b"$1\r\n0\r\n").replace(b",-0\r\n", b",0\r\n")
 
 
@@ -235,18 +235,18 @@ def scanned(name: bytes, reply: bytes) -> list[tuple[bytes, ...]]:
 
 
 def equal(sent: Command, ours: bytes, theirs: bytes) -> bool:
-    """Byte for byte, but for what depends on the moment: a second of tolerance."""
+    """Compares two replies byte for byte, apart from undefined order and small differences in times."""
     if ours == theirs:
         return True
     name = sent[0].upper()
     if ours.startswith(b"-CROSSSLOT") and theirs.startswith(b"-"):
-        return True  # a word too many made a key of the last one: either refuses
+        return True  # an extra word became a key, and both servers refuse
     if name in (b"XPENDING", b"XINFO"):
         return streams.untimed(streams.without_progress(ours)) == streams.untimed(streams.without_progress(theirs))
     if name.lstrip(b"B")[:1] == b"Z":
         ours, theirs = without_minus(ours), without_minus(theirs)
     if name in types.SCANS and ours == b"-ERR invalid cursor\r\n":
-        return sent[2] != b"0"  # redis-server takes any number and nothing for one
+        return sent[2] != b"0"  # redis-server accepts any number as a cursor
     if name in types.SCANS and ours[:11] == theirs[:11] == b"*2\r\n$1\r\n0\r\n":
         return scanned(name, ours) == scanned(name, theirs)
     width = types.UNORDERED.get(name, len(sent) - 2 if name in types.DRAWN else 0)

@@ -38,7 +38,7 @@ def ids(rng: random.Random) -> list[bytes]:
 
 
 def new_id(rng: random.Random) -> bytes:
-    """Mostly above the last one: it grows with time."""
+    """Returns a stream id that is usually above the previous one."""
     new_id.last += rng.random() < 0.7  # type: ignore[attr-defined]
     at = new_id.last % 60 + (0 if rng.random() < 0.9 else 20)  # type: ignore[attr-defined]
     return b"%d-*" % at if rng.random() < 0.4 else stream_id(rng) if rng.random() < 0.2 else b"%d" % at
@@ -48,7 +48,7 @@ new_id.last = 0  # type: ignore[attr-defined]
 
 
 def trimming(rng: random.Random) -> list[bytes]:
-    """About: only what both servers remove whole. Redis keeps a node for a deleted entry that is not old."""
+    """Returns trim options, with `~` only where both servers remove the same entries."""
     by_length = rng.random() < 0.6
     sign = rng.choice(([], [b"="], [b"~"] if by_length else []))
     limit = [one_of(b"LIMIT")(rng), count(rng)] if rng.random() < (0.4 if sign == [b"~"] else 0.05) else []
@@ -151,8 +151,8 @@ _PROGRESS = re.compile(rb"(\r\n(?:entries-read|lag)\r\n)[^\r]+")
 
 
 def untimed(reply: bytes) -> bytes:
-    """Without the milliseconds since or at which entries were given and consumers seen (of two numbers in a row the
-    first is one), and without the size of Redis's tree. Consumers lose the field that Redis 7.0 lacks."""
+    """Removes delivery times, idle times and the size of Redis's tree from a reply, and the consumers' field that Redis
+    7.0 lacks."""
     return _TIMES.sub(rb"\1", _SINCE_7_2.sub(b"", reply))
 
 

@@ -51,7 +51,7 @@ def member(rng: random.Random) -> bytes:
 
 
 def members(rng: random.Random) -> list[bytes]:
-    """A few, now and then hundreds."""
+    """Returns a few random members, or sometimes hundreds."""
     return some(member)(rng) if rng.random() < 0.95 else rng.sample(MANY, rng.randint(50, 400))
 
 
@@ -68,7 +68,7 @@ def fields(rng: random.Random) -> list[bytes]:
 
 
 def zadd(rng: random.Random) -> list[bytes]:
-    """Ranges by member need equal scores: some keys have no others."""
+    """Returns ZADD's arguments. Some keys get only equal scores, which lexicographic ranges need."""
     lexical = rng.random() < 0.3
     key = lex_key(rng) if lexical else zset_key(rng)
     options = [] if lexical else words(b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")(rng)
@@ -120,13 +120,13 @@ def maybe(make: Arg) -> Made:
 
 
 side, end = one_of(b"LEFT", b"RIGHT"), one_of(b"MIN", b"MAX")
-everything = pick_from([b"1000", b"1000", b"0", b"x"])  # what is drawn at random is drawn whole
+everything = pick_from([b"1000", b"1000", b"0", b"x"])  # counts that make a random selection return all or nothing
 
 cursor = pick_from([b"0"] * 30 + [b"x", b"1x", b" 0"])
 
 
 def scan_options(rng: random.Random) -> list[bytes]:
-    """All that there is in one call: cursors are each server's own."""
+    """Returns options that scan everything in one call, because the servers' cursors differ."""
     pattern = [one_of(b"MATCH")(rng), rng.choice((b"*", b"m1*", b"?", b"*[1-3]", b"", b"a"))]
     parts = [[one_of(b"COUNT")(rng), everything(rng)], pattern if rng.random() < 0.5 else []]
     rng.shuffle(parts)
@@ -216,7 +216,7 @@ MANY_KEYS = frozenset(
         *b"ZRANGESTORE ZMPOP LMOVE RPOPLPUSH LMPOP".split(),
     )
 )
-# Replies whose elements have no order, by how many belong together.
+# The commands whose replies have no order, with the number of elements that form one item.
 UNORDERED = dict.fromkeys(b"SMEMBERS SPOP SRANDMEMBER SINTER SUNION SDIFF HKEYS HVALS".split(), 1) | {b"HGETALL": 2}
 SCANS = {b"HSCAN": 2, b"SSCAN": 1, b"ZSCAN": 2}  # in the second element, behind the cursor
 DRAWN = frozenset((b"HRANDFIELD", b"ZRANDMEMBER"))  # in pairs when values are asked for

@@ -21,7 +21,7 @@ VALUES = (b"", b"a", b"hello world", b"\x00", b"\xff\xff\xff\xff", b"\x00\xff\x0
 
 
 def one_of(*choices: bytes) -> Arg:
-    """One of the words, in some spelling of their case."""
+    """Returns a generator that picks one of the words, with random capitalisation."""
 
     def pick(rng: random.Random) -> bytes:
         word = rng.choice(choices)

@@ -1,10 +1,9 @@
-"""Looks for commands that a node and redis-server answer differently, for as long as asked, and shrinks what it finds.
+"""Searches for commands to which a node and redis-server reply differently, and shrinks each case.
 
     python -m tests.clients.hunt --seconds 300 --seed 7 --nodes 3
 
-Random commands of all families (differential.py), pipelines and transactions, in RESP2 and RESP3. Of a cluster all
-nodes are asked in turn, by plain connections. Each difference is told once per command, with the fewest commands that
-lead to it from an empty database. Exit code 1: there was one.
+It sends random commands of all families (differential.py), pipelines and transactions, in RESP2 and RESP3, to each node
+in turn. It reports one difference per command, with the fewest commands that cause it, and then exits with 1.
 """
 
 import argparse
@@ -24,33 +23,33 @@ from tools.support.raw import RawConnection, elements
 
 OPTIONS = ("--proto-max-bulk-len", "16777216")
 PIPELINE = 40
-STEPS = 300  # from one empty database to the next
+STEPS = 300  # the steps that run before the databases are flushed again
 LARGE = (b"1342177", b"1677721")  # offsets that make values of 16 MiB
 
-Step = list[Command]  # one command behind what settles it, or MULTI … EXEC
+Step = list[Command]  # one command with those that make it deterministic, or MULTI … EXEC
 
 
-def between_databases(rng: random.Random) -> Command:
+def random_database_command(rng: random.Random) -> Command:
     number = b"%d" % rng.choice((0, 0, 0, 1, 2, 15, 16))
     return rng.choice(((b"SELECT", number), (b"SELECT", number), (b"MOVE", key(rng), number), (b"FLUSHDB",)))
 
 
-def step(rng: random.Random) -> Step:
+def random_step(rng: random.Random) -> Step:
     if rng.random() < 0.02:
-        return [between_databases(rng)]
+        return [random_database_command(rng)]
     some = [command(rng) for _ in range(rng.randint(1, 5) if rng.random() < 0.1 else 1)]
     some = [one for one in some if not any(large in argument for argument in one for large in LARGE)]
     return [(b"MULTI",), *settled(some), (b"EXEC",)] if len(some) != 1 else settled(some)
 
 
-def drawn(seed: int) -> list[Step]:
-    """Steps whose keys are in a vShard of their own, which follows from the seed."""
+def random_steps(seed: int) -> list[Step]:
+    """Returns the seed's random steps. Their keys share a hash tag that depends on the seed."""
     rng, tag = random.Random(seed), b"{%d}" % seed
-    return [[tuple(word.replace(b"{t}", tag) for word in sent) for sent in step(rng)] for _ in range(STEPS)]
+    return [[tuple(word.replace(b"{t}", tag) for word in sent) for sent in random_step(rng)] for _ in range(STEPS)]
 
 
 def pipelines(steps: list[Step]) -> Iterator[Step]:
-    """Whole steps, about as many commands as are sent at once."""
+    """Groups whole steps into pipelines of about PIPELINE commands."""
     gathered: Step = []
     for one in steps:
         gathered += one
@@ -60,31 +59,32 @@ def pipelines(steps: list[Step]) -> Iterator[Step]:
     yield gathered
 
 
-def differs(sent: Command, ours: bytes, theirs: bytes, queued: Step) -> bool:
-    """EXEC's replies are compared one by one, as those of the commands that it ran."""
+def replies_differ(sent: Command, ours: bytes, theirs: bytes, queued: Step) -> bool:
+    """Returns whether two replies differ. The elements of EXEC's reply are compared by their own commands' rules."""
     if sent == (b"EXEC",) and ours[:1] == theirs[:1] == b"*" and len(queued) == len(elements(theirs)):
         pairs = zip(queued, elements(ours), elements(theirs), strict=False)
         return any(not equal(*pair) for pair in pairs)
     return not equal(sent, ours, theirs)
 
 
-class Pair:
+class ServerPair:
     """The two servers, and how many commands they have answered."""
 
     def __init__(self, ours: Sequence[int], theirs: int) -> None:
-        """ours: ports that are asked in turn; what one connection does, another one of the other server does too."""
+        """The ports `ours` are used in turn. Each connection has a counterpart to the Redis at `theirs`."""
         self.ports = (ours, [theirs] * len(ours))
         self.answered = 0
 
     def first_difference(self, steps: list[Step], resp: bytes) -> tuple[int, str] | None:
-        """From an empty database: the step whose replies differ, and how."""
+        """Runs the steps on empty databases. Returns the index and a description of the first difference, if any."""
         sent = [one for part in steps for one in part]
         with contextlib.ExitStack() as stack:
             ours, theirs = ([stack.enter_context(RawConnection(port)) for port in row] for row in self.ports)
             replies: list[list[bytes]] = [[], []]
             for one in (*ours, *theirs):
                 one.pipeline([(b"FLUSHALL",), (b"HELLO", resp)])
-            for i, some in enumerate(pipelines(steps)):  # in turns: times are relative to each server's clock
+            # The servers alternate, as times are relative to each one's clock.
+            for i, some in enumerate(pipelines(steps)):
                 replies[0] += ours[i % len(ours)].answers(some)
                 replies[1] += theirs[i % len(ours)].pipeline(some)
         self.answered += len(sent)
@@ -93,12 +93,12 @@ class Pair:
             for one in part:
                 mine, other = replies[0][at], replies[1][at]
                 at += 1
-                if differs(one, mine, other, part[1:-1]):
+                if replies_differ(one, mine, other, part[1:-1]):
                     return number, f"{one}\n  ours   {mine[:300]!r}\n  theirs {other[:300]!r}"
         return None
 
     def shrink(self, steps: list[Step], resp: bytes) -> tuple[list[Step], str]:
-        """The fewest steps that still lead to a difference: ever smaller runs of them are left out."""
+        """Removes ever shorter runs of steps while a difference remains. Returns the steps left and the difference."""
         found = self.first_difference(steps, resp)
         assert found is not None
         steps, why = steps[: found[0] + 1], found[1]
@@ -116,12 +116,12 @@ class Pair:
         return steps, why
 
 
-def hunt(pair: Pair, seed: int, until: float) -> int:
-    """Until the time is up; how many commands had a difference."""
+def find_differences(pair: ServerPair, seed: int, until: float) -> int:
+    """Compares random steps until the time `until`, and returns the number of commands that differed."""
     known: set[bytes] = set()
     while time.monotonic() < until:
         resp = b"23"[seed % 2 : seed % 2 + 1]
-        steps = drawn(seed)
+        steps = random_steps(seed)
         if found := pair.first_difference(steps, resp):
             name = steps[found[0]][-1][0].upper()
             if name not in known:
@@ -133,7 +133,7 @@ def hunt(pair: Pair, seed: int, until: float) -> int:
 
 
 def main() -> int:
-    """Start both servers, look, and say how much was compared."""
+    """Starts both servers, compares them, and prints a summary."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--seed", type=int, default=1)
@@ -147,8 +147,8 @@ def main() -> int:
         else:
             cluster = stack.enter_context(three_nodes(directory, workers=2))
             ports = [cluster.port(node) for node in cluster.numbers]
-        pair = Pair(ports, theirs)
-        different = hunt(pair, options.seed, time.monotonic() + options.seconds)
+        pair = ServerPair(ports, theirs)
+        different = find_differences(pair, options.seed, time.monotonic() + options.seconds)
     print(f"{pair.answered} commands, {different} with a difference")
     return int(different > 0)
 

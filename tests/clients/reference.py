@@ -51,7 +51,7 @@ def _version_of(path: str) -> str:
 
 @contextlib.contextmanager
 def redis_server(*options: str, sentinel_file: str = "", version: str = VERSION) -> Iterator[int]:
-    """Port of a running server with no persistence; ended on exit. With a file it is a Sentinel."""
+    """Runs a redis-server without persistence, and yields its port. With `sentinel_file`, it runs as a Sentinel."""
     path, port = program(version), free_ports(1)
     argv = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", *options]
     argv[1:1] = [sentinel_file, "--sentinel"] if sentinel_file else []
@@ -69,5 +69,5 @@ def _await_listening(port: int, process: subprocess.Popen[bytes]) -> None:
     while time.monotonic() < deadline and process.poll() is None:
         with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
             return
-        time.sleep(0.01)  # between looks at the condition, which has a deadline
+        time.sleep(0.01)
     raise RuntimeError(f"redis-server does not listen on port {port}")

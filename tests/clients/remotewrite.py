@@ -9,7 +9,7 @@ FIRST = {"content-type": "application/x-protobuf", "content-encoding": "snappy"}
 SECOND = FIRST | {"content-type": "application/x-protobuf;proto=io.prometheus.write.v2.Request"}
 
 
-def number(value: int) -> bytes:
+def encode_varint(value: int) -> bytes:
     value &= (1 << 64) - 1
     found = b""
     while value > 0x7F:
@@ -18,36 +18,41 @@ def number(value: int) -> bytes:
     return found + bytes([value])
 
 
-def field(place: int, data: bytes) -> bytes:
-    return number(place << 3 | 2) + number(len(data)) + data
+def encode_field(place: int, data: bytes) -> bytes:
+    return encode_varint(place << 3 | 2) + encode_varint(len(data)) + data
 
 
-def sample(ts: int, value: float) -> bytes:
-    return b"\x09" + struct.pack("<d", value) + b"\x10" + number(ts)
+def encode_sample(ts: int, value: float) -> bytes:
+    return b"\x09" + struct.pack("<d", value) + b"\x10" + encode_varint(ts)
 
 
-def packed(data: bytes) -> bytes:
-    """As Snappy would have it if it found nothing twice."""
+def snappy_literals(data: bytes) -> bytes:
+    """Encodes the data as a Snappy block that has only literals."""
     pieces = [data[at : at + 60] for at in range(0, len(data), 60)]
-    return number(len(data)) + b"".join(bytes([len(piece) - 1 << 2]) + piece for piece in pieces)
+    return encode_varint(len(data)) + b"".join(bytes([len(piece) - 1 << 2]) + piece for piece in pieces)
 
 
-def first(*series: Series) -> bytes:
-    """A body of version 1."""
+def request_v1(*series: Series) -> bytes:
+    """Encodes a request of remote write version 1."""
     body = b""
     for labels, samples in series:
-        pairs = (field(1, field(1, name.encode()) + field(2, value.encode())) for name, value in labels.items())
-        body += field(1, b"".join(pairs) + b"".join(field(2, sample(*one)) for one in samples))
-    return packed(body)
+        pairs = (
+            encode_field(1, encode_field(1, name.encode()) + encode_field(2, value.encode()))
+            for name, value in labels.items()
+        )
+        body += encode_field(1, b"".join(pairs) + b"".join(encode_field(2, encode_sample(*one)) for one in samples))
+    return snappy_literals(body)
 
 
-def second(*series: Series) -> bytes:
-    """A body of version 2: labels are places in a table of symbols."""
+def request_v2(*series: Series) -> bytes:
+    """Encodes a request of remote write version 2, whose labels are indexes into a table of symbols."""
     symbols, body = [""], b""
     for labels, samples in series:
         places = b""
         for word in (word for pair in labels.items() for word in pair):
             symbols += [] if word in symbols else [word]
-            places += number(symbols.index(word))
-        body += field(5, field(1, places) + b"".join(field(2, sample(*one)) for one in samples))
-    return packed(b"".join(field(4, word.encode()) for word in symbols) + body)
+            places += encode_varint(symbols.index(word))
+        body += encode_field(
+            5, encode_field(1, places) + b"".join(encode_field(2, encode_sample(*one)) for one in samples)
+        )
+    return snappy_literals(b"".join(encode_field(4, word.encode()) for word in symbols) + body)

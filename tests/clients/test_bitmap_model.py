@@ -1,6 +1,5 @@
 """Bitmap and range commands against a small model, integers made of bits: for machines without a redis-server."""
 
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

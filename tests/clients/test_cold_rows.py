@@ -11,8 +11,8 @@ import pytest
 
 from tests.clients.command_harness import Harness
 from tools.torturing import classic
-from tools.torturing.bulk import Bulk
-from tools.torturing.extended import Extended
+from tools.torturing.bulk import LargeValueCommands
+from tools.torturing.extended import ExtendedTypeCommands
 
 COMMANDS = int(os.environ.get("COLD_COMMANDS", "400"))
 SEED = int(os.environ.get("COLD_SEED", "1"))
@@ -42,9 +42,9 @@ def reply_of(harness, command, number):
 
 
 def drawn_commands(rng):
-    bulk = Bulk(rng)
-    extended = Extended(rng, bulk)
-    classic.restart()
+    bulk = LargeValueCommands(rng)
+    extended = ExtendedTypeCommands(rng, bulk)
+    classic.reset_generators()
     while True:
         kind = rng.randrange(8)
         yield rng.choice((bulk.command, bulk.command, extended.command, lambda _: classic.command(rng)))(kind)

@@ -28,7 +28,7 @@ class Storage:
             reply = self.harness.run(*argv, **options)
             if not reply.startswith(LACKS.encode()):
                 return reply
-            for want in {want.hash: want for want in records.wants(self.harness.wants())}.values():
+            for want in {want.hash: want for want in records.decode_parts_to_fetch(self.harness.wants())}.values():
                 part = self.objects[want.object][want.offset : want.offset + want.size]
                 self.fetched += 1
                 if want.back:
@@ -39,12 +39,12 @@ class Storage:
 
     def cool(self, key: bytes, after_ms: int) -> int:
         """All parts that are due leave: how many."""
-        parts = list(records.due(self.harness.due(key, after_ms)))
-        data, offsets = records.pack(parts)
-        name = records.name_of("0001", "day", data)
+        parts = list(records.decode_parts_to_archive(self.harness.due(key, after_ms)))
+        data, offsets = records.pack_object(parts)
+        name = records.object_name("0001", "day", data)
         self.objects[name] = data
         for part, offset in zip(parts, offsets, strict=True):
-            assert self.harness.run(*records.cool(part, name, offset)) == b":1\r\n"
+            assert self.harness.run(*records.archive_command(part, name, offset)) == b":1\r\n"
         return len(parts)
 
 
@@ -138,10 +138,10 @@ def test_rules_and_late_samples_reach_what_is_cold(storage: Storage) -> None:
 
 def test_blocks_that_have_changed_stay(storage: Storage) -> None:
     fill(storage, "changed", 5000)
-    (part, *_) = records.due(storage.harness.due(b"changed", 0))
+    (part, *_) = records.decode_parts_to_archive(storage.harness.due(b"changed", 0))
     ask(storage, "TS.ADD", "changed", 1_500, 1)
     before = storage.harness.hash_of(b"changed")
-    assert storage.run(*records.cool(part, "0001/x", 8)) == b":0\r\n"
+    assert storage.run(*records.archive_command(part, "0001/x", 8)) == b":0\r\n"
     assert storage.harness.hash_of(b"changed") == before
 
 
@@ -167,5 +167,5 @@ def test_a_write_gets_many_parts_back_in_bounded_steps(storage: Storage) -> None
     ask(storage, "TS.CREATE", "{c}all")
     ask(storage, "TS.CREATERULE", "{c}raw", "{c}all", "AGGREGATION", "count", 1000)
     assert storage.harness.run(b"TS.DEL", b"{c}raw", b"0", b"%d" % samples).startswith(LACKS.encode())
-    assert 1 < len({want.hash for want in records.wants(storage.harness.wants())}) <= 64
+    assert 1 < len({want.hash for want in records.decode_parts_to_fetch(storage.harness.wants())}) <= 64
     assert ask(storage, "TS.DEL", "{c}raw", 0, samples) == samples

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from nodedb_node.native.rdb import checksum
+from nodedb_node.native.rdb import dump_payload_crc64
 from tests.clients.command_harness import Harness
 from tests.seeds import chosen
 
@@ -258,7 +258,7 @@ def test_a_damaged_dump_is_refused_or_is_a_series(harness: Harness, seed: str) -
         for _ in range(rng.randrange(1, 4)):
             damaged[rng.randrange(1, len(damaged) - 2)] = rng.randrange(256)
         harness.run(b"DEL", b"{d}2")
-        signed = bytes(damaged) + checksum(bytes(damaged)).to_bytes(8, "little")
+        signed = bytes(damaged) + dump_payload_crc64(bytes(damaged)).to_bytes(8, "little")
         if harness.run(b"RESTORE", b"{d}2", b"0", signed) == b"+OK\r\n":
             times = [row[0] for row in rows(harness, "TS.RANGE", "{d}2", "-", "+")]
             assert times == sorted(set(times))

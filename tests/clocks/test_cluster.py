@@ -35,12 +35,12 @@ class Cluster:
             asked = [self.boot_us(n) if asks else 0 for n in range(len(self.clocks))]
             self.true_ms += delay_ms
             self.read()
-            told = [clock.told_ms(self.boot_us(n)) for n, clock in enumerate(self.clocks)]
+            told = [clock.own_time_ms(self.boot_us(n)) for n, clock in enumerate(self.clocks)]
             self.true_ms += delay_ms
             for n, clock in enumerate(self.clocks):
                 for peer, wall_ms in enumerate(told):
                     if peer != n:
-                        clock.hear(peer, wall_ms, self.boot_us(n), asked[n])
+                        clock.record_reading(peer, wall_ms, self.boot_us(n), asked[n])
 
     def wrong(self) -> list[int]:
         return [n for n, clock in enumerate(self.clocks) if clock.is_wrong]
@@ -85,9 +85,9 @@ def test_of_two_clocks_that_differ_nobody_knows_which_is_right() -> None:
 
 def test_who_is_alone_or_among_older_versions_has_its_own_clock() -> None:
     clock = ClusterClock()
-    assert clock.told_ms(5_000_000) == 0
-    clock.hear(1, 0, 5_000_000)
-    assert clock.read(HOUR, 5_000_000) == HOUR and clock.told_ms(6_000_000) == HOUR + 1000
+    assert clock.own_time_ms(5_000_000) == 0
+    clock.record_reading(1, 0, 5_000_000)
+    assert clock.read(HOUR, 5_000_000) == HOUR and clock.own_time_ms(6_000_000) == HOUR + 1000
     assert clock.read(9 * HOUR, 6_000_000) == 9 * HOUR and clock.read(HOUR, 7_000_000) == HOUR
 
 
@@ -129,7 +129,7 @@ def test_a_node_that_is_gone_does_not_count_for_long() -> None:
     cluster = Cluster(0, 0, 0)
     cluster.talk()
     cluster.true_ms += REMEMBERED_US // 1000 + 1
-    cluster.clocks[0].hear(1, cluster.true_ms + HOUR, cluster.boot_us(0))
+    cluster.clocks[0].record_reading(1, cluster.true_ms + HOUR, cluster.boot_us(0))
     assert cluster.clocks[0].ahead_ms == -HOUR and not cluster.clocks[0].is_wrong, "one against one"
 
 

@@ -4,8 +4,8 @@
 import asyncio
 from typing import Any
 
-from workers.engines.cold.cleanup import tidy
-from workers.engines.cold.wire import Delete, Fetch, Names, Put
+from workers.engines.cold.cleanup import delete_unreferenced
+from workers.engines.cold.wire import Delete, Fetch, ListObjects, Put
 
 DAY = 86_400
 
@@ -18,7 +18,7 @@ class Objects:
 
     async def call(self, question: Any, _: Any) -> Any:
         match question:
-            case Names(folder):
+            case ListObjects(folder):
                 return [name for name in self.held if name.startswith(f"{folder}/")]
             case Fetch(name):
                 return [self.held[name]]
@@ -34,7 +34,7 @@ def look(storage: Objects, day: int, *needed: str, led: bool = True) -> list[str
     async def named() -> set[str] | None:
         return set(needed) if led else None
 
-    return asyncio.run(tidy(storage, "c/1", named, day * DAY, 10 * DAY))
+    return asyncio.run(delete_unreferenced(storage, "c/1", named, day * DAY, 10 * DAY))
 
 
 def test_an_object_goes_when_nobody_has_needed_it_for_long() -> None:

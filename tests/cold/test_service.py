@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nodedb_node.native.cold import Scanned, Wanted
+from nodedb_node.native.cold import NeededParts, ScanResult
 from workers.engines.cold import records, service, storage
 from workers.engines.cold.wire import Fetch, Put
 from workers.sidecar.link import Refused
@@ -21,12 +21,12 @@ class Rows:
     def __init__(self, scans: int) -> None:
         self.scans = scans
 
-    def due(self, vshard: int, cursor: int, after_ms: int) -> Scanned:
+    def scan_due_parts(self, vshard: int, cursor: int, after_ms: int) -> ScanResult:
         if vshard:
-            return Scanned(0, b"")
+            return ScanResult(0, b"")
         key, part = b"%d" % cursor, bytes(SIZE)
         head = len(key).to_bytes(4, "little") + key + records.DUE.pack(0, 0, SIZE)
-        return Scanned((cursor + 1) % self.scans, b"\0\0" + head + part)
+        return ScanResult((cursor + 1) % self.scans, b"\0\0" + head + part)
 
 
 class Objects:
@@ -43,9 +43,11 @@ class Objects:
         self.sizes.append(len(question.data))
 
 
-def cold_of(monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any, deadline_ms: int = 60_000) -> service.Cold:
-    monkeypatch.setattr(service, "ColdEngine", lambda *_: engine)
-    monkeypatch.setattr(service, "Storage", lambda *_: objects)
+def cold_of(
+    monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any, deadline_ms: int = 60_000
+) -> service.ColdStorage:
+    monkeypatch.setattr(service, "ColdStorageEngine", lambda *_: engine)
+    monkeypatch.setattr(service, "ObjectStoreClient", lambda *_: objects)
     monkeypatch.setattr(service, "FIRST_S", 0.0)
     monkeypatch.setattr(service, "RETRY_S", 0.01)
     series = SimpleNamespace(cold_url="file:///x", cold_after_s=30 * 86_400, cold_keep_s=0, cold_memory_bytes_max=0)
@@ -55,14 +57,14 @@ def cold_of(monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any, deadline
     async def call(*_: Any) -> bytes:
         return b":1\r\n"
 
-    return service.Cold(SimpleNamespace(boot=boot, engine=None), call, lambda: None)
+    return service.ColdStorage(SimpleNamespace(boot=boot, engine=None), call, lambda: None)
 
 
 def moved(monkeypatch: pytest.MonkeyPatch, scans: int, objects: Objects) -> list[int]:
     """The sizes of the objects that a round writes."""
 
     async def run() -> None:
-        cold_of(monkeypatch, Rows(scans), objects).begin()
+        cold_of(monkeypatch, Rows(scans), objects).start_archiving()
         async with asyncio.timeout(60):
             while sum(objects.sizes) < scans * SIZE:
                 await asyncio.sleep(0.01)
@@ -88,7 +90,7 @@ def test_a_storage_process_that_could_not_start_is_tried_again(monkeypatch: pyte
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
     async def ask_twice() -> None:
-        objects = storage.Storage(SimpleNamespace(boot=None), "file:///x")
+        objects = storage.ObjectStoreClient(SimpleNamespace(boot=None), "file:///x")
         for _ in range(2):
             with pytest.raises(Refused, match="TRYAGAIN the storage process cannot start"):
                 await objects.call(Put("a", b""), None)
@@ -105,17 +107,17 @@ class Waiting:
         self.objects = objects
         self.told = asyncio.get_running_loop().create_future()
 
-    def wants(self) -> Wanted:
+    def needed_parts(self) -> NeededParts:
         data = b""
         for number, name in enumerate(self.objects):
             want = records.WANT.pack(0, 0, 0, number, 0, 1, len(name)) + name.encode() + b"key"
             data += len(want).to_bytes(4, "little") + want
-        return Wanted(1, data)
+        return NeededParts(1, data)
 
-    def fetched(self, part: bytes, mark: int) -> bool:
+    def cache_part(self, part: bytes, mark: int) -> bool:
         return True
 
-    def go(self, number: int, error: str) -> None:
+    def resume_commands(self, number: int, error: str) -> None:
         self.told.set_result(error)
 
 
@@ -132,7 +134,7 @@ def test_an_object_that_is_gone_is_told_to_those_who_need_it(monkeypatch: pytest
     async def told(*objects: str) -> str:
         engine = Waiting(*objects)
         cold = cold_of(monkeypatch, engine, Damaged())
-        cold.look()
+        cold.fetch_requested_parts()
         return str(await engine.told)
 
     assert asyncio.run(told("a", "b")) == ""
@@ -152,10 +154,10 @@ def test_a_slow_read_outlasts_its_command_and_serves_the_next_one(monkeypatch: p
         cold = cold_of(monkeypatch, engine, SimpleNamespace(call=call), deadline_ms=10)
         for _ in range(2):
             engine.told = asyncio.get_running_loop().create_future()
-            cold.look()
+            cold.fetch_requested_parts()
             assert await engine.told == service.SLOW
         cached = asyncio.get_running_loop().create_future()
-        engine.fetched = lambda part, _: cached.set_result(part) or True
+        engine.cache_part = lambda part, _: cached.set_result(part) or True
         arrived.set()
         assert (await cached, len(reads)) == (b"x", 1)
 

@@ -6,7 +6,7 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.membership import levels
 from tools.docs import commands
 from workers.commands import table
-from workers.commands.events import EVENTS, Class, Tell
+from workers.commands.events import EVENTS, EventClass, Trigger
 from workers.commands.row import Flag
 from workers.frontend import command_syntax
 from workers.frontend.handlers import (
@@ -46,10 +46,12 @@ def test_flags_are_those_of_c() -> None:
 
 def test_events_are_those_of_c_and_of_writes() -> None:
     """Every write that a client may send on a key tells of it, but for XACK and XNACK, as in Redis."""
-    assert {one.name: int(one) for one in Class} == {one.name: getattr(lib, f"ND_NOTIFY_{one.name}") for one in Class}
-    assert {one.name: int(one) for one in Tell} == {one.name: getattr(lib, f"ND_TELL_{one.name}") for one in Tell}
+    assert {one.name: int(one) for one in EventClass} == {
+        one.name: getattr(lib, f"ND_NOTIFY_{one.name}") for one in EventClass
+    }
+    assert {one.name: int(one) for one in Trigger} == {one.name: getattr(lib, f"ND_TELL_{one.name}") for one in Trigger}
     writes = {row.name for row in table.ROWS if Flag.WRITE in row.flags and Flag.INTERNAL not in row.flags}
-    assert set(EVENTS) - {"nd.hexpire", "nd.evict"} == writes - {"once", "xack", "xnack"}
+    assert set(EVENTS) - {"nd.hexpire", "nd.evict", "nd.popped", "nd.sql.restore"} == writes - {"once", "xack", "xnack"}
 
 
 def test_every_row_is_accepted_by_c() -> None:
@@ -77,7 +79,7 @@ def test_writes_name_their_keys() -> None:
         if Flag.WRITE in row.flags and Flag.TXN not in row.flags:
             keyless = row.flags & (Flag.GROUP_ALL | Flag.ONCE) or row.name in (
                 *("nd.free", "nd.repair", "nd.resume", "nd.state.set", "nd.dropdb", "nd.time", "nd.split"),
-                *("nd.mirror.rows", "nd.purge"),
+                *("nd.mirror.rows", "nd.purge", "nd.stage"),
             )
             assert row.specs or keyless, row.name
 

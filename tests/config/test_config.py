@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from nodedb_node.cli.config import document
+from nodedb_node.cli.config import render_settings_reference
 from nodedb_node.cli.start import KEYS
 from nodedb_node.config import BATCH_BYTES_MAX, ENTRY_BYTES_MAX, VALUE_BYTES_MAX, WORKERS_MAX, Config
-from nodedb_node.config_sources import ConfigError, keys, resolve, strangers, to_toml
+from nodedb_node.config_sources import ConfigError, all_settings, resolve, to_toml, unknown_env_variables
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -95,7 +95,7 @@ def test_what_kubernetes_tells_of_services_is_no_setting() -> None:
         env |= {f"{service}_PORT_{port}_TCP_ADDR": "10.0.0.1"}
     assert resolve("", "", env, {}) == Config()
     assert resolve("", "", env | {"NODEDB_HTTP_PORT": "1"}, {}).http.port == 1
-    assert strangers(env) == []
+    assert unknown_env_variables(env) == []
     wrong = {"NODEDB_PORT": "6379", "NODEDB_CLIENTS_PORT_6379": "1"}
     assert [line.partition(":")[0] for line in problems("", env | wrong)] == sorted(wrong)
 
@@ -103,7 +103,7 @@ def test_what_kubernetes_tells_of_services_is_no_setting() -> None:
 def test_variables_of_an_image_that_are_no_settings_are_passed_over() -> None:
     env = {"NODEDB_VERSION": "1.2", "NODEDB_HOME": "/opt/nodedb", "NODEDB_CPU_WORKERS": "1"}
     assert resolve("", "", env, {}).cpu.workers == 1
-    assert strangers(env) == ["NODEDB_HOME", "NODEDB_VERSION"]
+    assert unknown_env_variables(env) == ["NODEDB_HOME", "NODEDB_VERSION"]
 
 
 @pytest.mark.parametrize(
@@ -184,13 +184,13 @@ def test_limits_are_those_of_c() -> None:
 
 
 def test_every_key_has_a_unit_and_a_reason() -> None:
-    for key in keys():
-        assert key.unit and key.reason, key
+    for key in all_settings():
+        assert key.unit and key.reason and "None" not in key.expected, key
 
 
 def test_the_documentation_is_the_table() -> None:
     written = (ROOT / "docs/configuration.md").read_text()
-    assert written == document(), "run: python -m tools.docs"
+    assert written == render_settings_reference(), "run: python -m tools.docs"
 
 
 def test_the_settings_in_the_example_for_kubernetes_are_good() -> None:
@@ -202,7 +202,7 @@ def test_the_settings_in_the_example_for_kubernetes_are_good() -> None:
 
 
 def test_the_documentation_names_every_option_of_start() -> None:
-    text = document()
+    text = render_settings_reference()
     for option, (section, name) in KEYS.items():
         assert re.search(rf"`--{option.replace('_', '-')}`\s\(\[{section}\]\s{name}\)", text), option
 

@@ -27,7 +27,7 @@ from nodedb_node.metadata.security import (
     EMPTY,
     LEAVES_KEPT_S,
     PINS_MAX,
-    Acknowledge,
+    AcknowledgeGeneration,
     AddAuthority,
     AuthorityRow,
     Change,
@@ -36,20 +36,20 @@ from nodedb_node.metadata.security import (
     DropPin,
     KeyRevoked,
     LeafRow,
-    RecordLeaf,
+    PruneExpired,
+    RecordNodeCertificate,
+    ReencryptCaKey,
     RegisterSealingKey,
     RemoveNode,
-    ReplaceList,
+    ReplaceCrl,
     RetireAuthority,
-    Revoke,
-    Rewrap,
+    RevokeCertificate,
     SecurityState,
     SecurityStore,
-    Tidy,
-    apply_all,
+    apply_changes,
 )
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.renewal import Renewal
+from nodedb_node.transport.credentials.renewal import CertificateRenewer
 
 NOW_S = 1_800_000_000
 A, B = b"a" * 32, b"b" * 32
@@ -69,7 +69,7 @@ class PlainStore:
         return self.state.generation
 
     def change(self, expected: int, changes: Sequence[Change]) -> SecurityState:
-        self.state = apply_all(self.state, expected, changes)
+        self.state = apply_changes(self.state, expected, changes)
         return self.state
 
 
@@ -132,13 +132,13 @@ def refused(store: SecurityStore, change: Change, words: str, kind: type[ChangeR
 
 
 def founded(store: SecurityStore) -> SecurityState:
-    return do(store, RegisterSealingKey(N1, b"k" * 32), AddAuthority(authority()), RecordLeaf(leaf("1")))
+    return do(store, RegisterSealingKey(N1, b"k" * 32), AddAuthority(authority()), RecordNodeCertificate(leaf("1")))
 
 
 def test_a_new_store_is_empty(store: SecurityStore) -> None:
     assert store.read() == EMPTY
     assert store.generation() == 0
-    assert store.read().issuing() is None
+    assert store.read().issuing_authority() is None
 
 
 def test_changes_are_there_after_opening_again(opener: Opener, tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ def test_two_openings_see_each_others_changes(opener: Opener, tmp_path: Path) ->
     with opener(tmp_path) as store:
         founded(store)
         if isinstance(store, PlainStore):
-            do(store, RecordLeaf(leaf("2")))
+            do(store, RecordNodeCertificate(leaf("2")))
         else:
             _in_another_process(tmp_path)
         assert store.generation() == 4
@@ -165,7 +165,7 @@ def test_two_openings_see_each_others_changes(opener: Opener, tmp_path: Path) ->
 def _in_another_process(path: Path) -> None:
     program = (
         "import sys; from pathlib import Path; from tests.conformance.test_security_store import *\n"
-        "with catalog(Path(sys.argv[1])) as store: do(store, RecordLeaf(leaf('2')))"
+        "with catalog(Path(sys.argv[1])) as store: do(store, RecordNodeCertificate(leaf('2')))"
     )
     root = Path(__file__).resolve().parents[2]
     subprocess.run([sys.executable, "-c", program, str(path)], check=True, cwd=root)
@@ -174,16 +174,19 @@ def _in_another_process(path: Path) -> None:
 def test_a_change_against_an_older_state_is_a_conflict(store: SecurityStore) -> None:
     founded(store)
     with pytest.raises(Conflict, match="generation 3, not 2"):
-        store.change(2, [RecordLeaf(leaf("2"))])
+        store.change(2, [RecordNodeCertificate(leaf("2"))])
     assert set(store.read().leaves) == {"1"}
 
 
 def test_several_changes_are_all_done_or_none(store: SecurityStore) -> None:
     before = founded(store)
     with pytest.raises(ChangeRefused, match="issued already"):
-        do(store, RecordLeaf(leaf("2")), RecordLeaf(leaf("1")))
+        do(store, RecordNodeCertificate(leaf("2")), RecordNodeCertificate(leaf("1")))
     assert store.read() == before
-    assert do(store, RecordLeaf(leaf("2")), RecordLeaf(leaf("3"))).generation == before.generation + 2
+    assert (
+        do(store, RecordNodeCertificate(leaf("2")), RecordNodeCertificate(leaf("3"))).generation
+        == before.generation + 2
+    )
 
 
 def test_authorities(store: SecurityStore) -> None:
@@ -198,17 +201,17 @@ def test_authorities(store: SecurityStore) -> None:
 
 def test_a_new_authority_issues_once_every_node_trusts_it(store: SecurityStore) -> None:
     founded(store)
-    do(store, RecordLeaf(leaf("2", N2)))
+    do(store, RecordNodeCertificate(leaf("2", N2)))
     added = do(store, AddAuthority(authority(B))).generation
-    assert store.read().issuing() == store.read().authorities[A]
-    assert store.read().unaware(store.read().authorities[B]) == [N1, N2]
+    assert store.read().issuing_authority() == store.read().authorities[A]
+    assert store.read().nodes_unaware_of_authority(store.read().authorities[B]) == [N1, N2]
     refused(store, RetireAuthority(A, NOW_S), "still issues")
-    do(store, Acknowledge(N1, added))
-    assert store.read().issuing() == store.read().authorities[A]
-    do(store, Acknowledge(N2, added))
-    assert store.read().issuing() == store.read().authorities[B]
+    do(store, AcknowledgeGeneration(N1, added))
+    assert store.read().issuing_authority() == store.read().authorities[A]
+    do(store, AcknowledgeGeneration(N2, added))
+    assert store.read().issuing_authority() == store.read().authorities[B]
     refused(store, RetireAuthority(A, NOW_S), "2 certificates of this authority are in use")
-    do(store, RecordLeaf(leaf("3", N1, B)), DropPin(N1, leaf("1").spki_sha256), RemoveNode(N2, NOW_S))
+    do(store, RecordNodeCertificate(leaf("3", N1, B)), DropPin(N1, leaf("1").spki_sha256), RemoveNode(N2, NOW_S))
     state = do(store, RetireAuthority(A, NOW_S))
     assert set(state.authorities) == {B}
     assert set(state.leaves) == {"3"}
@@ -218,39 +221,41 @@ def test_a_node_that_joins_during_a_rotation_does_not_turn_it_back(store: Securi
     """It is handed the trust of now with its first certificate."""
     founded(store)
     added = do(store, AddAuthority(authority(B))).generation
-    do(store, RecordLeaf(leaf("2", N2)))
-    assert store.read().unaware(store.read().authorities[B]) == [N1]
-    do(store, Acknowledge(N1, added))
-    state = do(store, RecordLeaf(leaf("3", "3" * 40, B)))
-    assert state.issuing() == state.authorities[B] and not state.unaware(state.authorities[B])
+    do(store, RecordNodeCertificate(leaf("2", N2)))
+    assert store.read().nodes_unaware_of_authority(store.read().authorities[B]) == [N1]
+    do(store, AcknowledgeGeneration(N1, added))
+    state = do(store, RecordNodeCertificate(leaf("3", "3" * 40, B)))
+    assert state.issuing_authority() == state.authorities[B] and not state.nodes_unaware_of_authority(
+        state.authorities[B]
+    )
 
 
 def test_a_removed_node_does_not_hold_up_a_rotation(store: SecurityStore) -> None:
     founded(store)
-    do(store, RecordLeaf(leaf("2", N2)))
+    do(store, RecordNodeCertificate(leaf("2", N2)))
     added = do(store, AddAuthority(authority(B))).generation
-    do(store, Acknowledge(N1, added), RemoveNode(N2, NOW_S))
-    assert store.read().issuing() == store.read().authorities[B]
+    do(store, AcknowledgeGeneration(N1, added), RemoveNode(N2, NOW_S))
+    assert store.read().issuing_authority() == store.read().authorities[B]
 
 
 def test_an_acknowledgement_is_of_a_generation_that_was(store: SecurityStore) -> None:
     generation = founded(store).generation
-    refused(store, Acknowledge(N1, generation + 1), "can have reached")
-    refused(store, Acknowledge(N2, 1), "no node")
-    do(store, Acknowledge(N1, generation))
-    refused(store, Acknowledge(N1, generation - 1), "can have reached")
+    refused(store, AcknowledgeGeneration(N1, generation + 1), "can have reached")
+    refused(store, AcknowledgeGeneration(N2, 1), "no node")
+    do(store, AcknowledgeGeneration(N1, generation))
+    refused(store, AcknowledgeGeneration(N1, generation - 1), "can have reached")
 
 
 def test_leaves_and_pins(store: SecurityStore) -> None:
     founded(store)
-    refused(store, RecordLeaf(leaf("1")), "issued already")
-    refused(store, RecordLeaf(leaf("2", issuer=B)), "no authority")
-    refused(store, RecordLeaf(leaf("2", N2, pin=leaf("1").spki_sha256)), "another node's")
-    again = do(store, RecordLeaf(leaf("2", pin=leaf("1").spki_sha256)))
+    refused(store, RecordNodeCertificate(leaf("1")), "issued already")
+    refused(store, RecordNodeCertificate(leaf("2", issuer=B)), "no authority")
+    refused(store, RecordNodeCertificate(leaf("2", N2, pin=leaf("1").spki_sha256)), "another node's")
+    again = do(store, RecordNodeCertificate(leaf("2", pin=leaf("1").spki_sha256)))
     assert len(again.nodes[N1].pins) == 1
     for number in range(3, PINS_MAX + 2):
-        do(store, RecordLeaf(leaf(str(number))))
-    refused(store, RecordLeaf(leaf("9")), "drop one first")
+        do(store, RecordNodeCertificate(leaf(str(number))))
+    refused(store, RecordNodeCertificate(leaf("9")), "drop one first")
     refused(store, DropPin(N1, b"x" * 32), "no such pin")
     state = do(store, DropPin(N1, leaf("3").spki_sha256))
     assert leaf("3").spki_sha256 not in state.nodes[N1].pins
@@ -261,73 +266,73 @@ def test_leaves_and_pins(store: SecurityStore) -> None:
 
 def test_revoking(store: SecurityStore) -> None:
     founded(store)
-    refused(store, Revoke("5", b"list 2", 2, NOW_S), "no certificate")
-    refused(store, Revoke("1", b"list 1", 1, NOW_S), "not newer")
-    state = do(store, Revoke("1", b"list 2", 2, NOW_S))
+    refused(store, RevokeCertificate("5", b"list 2", 2, NOW_S), "no certificate")
+    refused(store, RevokeCertificate("1", b"list 1", 1, NOW_S), "not newer")
+    state = do(store, RevokeCertificate("1", b"list 2", 2, NOW_S))
     assert (state.authorities[A].crl, state.authorities[A].crl_number) == (b"list 2", 2)
     assert state.leaves["1"].revoked_s == NOW_S
     assert state.nodes[N1].pins == ()
-    refused(store, Revoke("1", b"list 3", 3, NOW_S), "revoked already")
-    refused(store, RecordLeaf(leaf("2", pin=leaf("1").spki_sha256)), "another key", KeyRevoked)
+    refused(store, RevokeCertificate("1", b"list 3", 3, NOW_S), "revoked already")
+    refused(store, RecordNodeCertificate(leaf("2", pin=leaf("1").spki_sha256)), "another key", KeyRevoked)
 
 
 def test_a_pin_stays_while_another_certificate_of_its_key_is_good(store: SecurityStore) -> None:
     founded(store)
-    do(store, RecordLeaf(leaf("2", pin=leaf("1").spki_sha256)))
-    state = do(store, Revoke("1", b"list 2", 2, NOW_S))
+    do(store, RecordNodeCertificate(leaf("2", pin=leaf("1").spki_sha256)))
+    state = do(store, RevokeCertificate("1", b"list 2", 2, NOW_S))
     assert state.in_use(state.leaves["2"], NOW_S)
 
 
 def test_lists_only_get_newer(store: SecurityStore) -> None:
     founded(store)
-    refused(store, ReplaceList(A, b"list 1", 1), "not newer")
-    refused(store, ReplaceList(B, b"list 2", 2), "no authority")
-    assert do(store, ReplaceList(A, b"list 7", 7)).authorities[A].crl == b"list 7"
+    refused(store, ReplaceCrl(A, b"list 1", 1), "not newer")
+    refused(store, ReplaceCrl(B, b"list 2", 2), "no authority")
+    assert do(store, ReplaceCrl(A, b"list 7", 7)).authorities[A].crl == b"list 7"
 
 
 def test_a_removed_node_never_returns(store: SecurityStore) -> None:
     founded(store)
     refused(store, RemoveNode(N1, NOW_S), "alone holds")
     refused(store, RemoveNode(N2, NOW_S), "no node")
-    do(store, RegisterSealingKey(N2, b"2" * 32), Rewrap(A, {N1: b"x", N2: b"y"}))
+    do(store, RegisterSealingKey(N2, b"2" * 32), ReencryptCaKey(A, {N1: b"x", N2: b"y"}))
     state = do(store, RemoveNode(N1, NOW_S))
     assert state.nodes[N1].removed_s == NOW_S
     assert state.nodes[N1].pins == ()
     assert state.authorities[A].wrapped == {N2: b"y"}
-    refused(store, RecordLeaf(leaf("2")), "was removed")
+    refused(store, RecordNodeCertificate(leaf("2")), "was removed")
     refused(store, RegisterSealingKey(N1, b"1" * 32), "was removed")
-    refused(store, Rewrap(A, {N1: b"x"}), "no sealing key")
+    refused(store, ReencryptCaKey(A, {N1: b"x"}), "no sealing key")
 
 
 def test_keys_are_wrapped_for_nodes_that_can_open_them(store: SecurityStore) -> None:
     founded(store)
-    refused(store, Rewrap(A, {}), "lost")
-    refused(store, Rewrap(A, {N2: b"x"}), "no node")
+    refused(store, ReencryptCaKey(A, {}), "lost")
+    refused(store, ReencryptCaKey(A, {N2: b"x"}), "no node")
     refused(store, RegisterSealingKey(N1, b"short"), "32 bytes")
-    do(store, RecordLeaf(leaf("2", N2)))
-    refused(store, Rewrap(A, {N2: b"x"}), "no sealing key")
+    do(store, RecordNodeCertificate(leaf("2", N2)))
+    refused(store, ReencryptCaKey(A, {N2: b"x"}), "no sealing key")
 
 
 def test_tidying(store: SecurityStore) -> None:
     founded(store)
-    do(store, RecordLeaf(leaf("2", issued_s=NOW_S + 100)))
+    do(store, RecordNodeCertificate(leaf("2", issued_s=NOW_S + 100)))
     both = {leaf("1").spki_sha256, leaf("2").spki_sha256}
-    assert set(do(store, Tidy(NOW_S + 100 + PIN_OVERLAP_S)).nodes[N1].pins) == both
-    state = do(store, Tidy(NOW_S + 101 + PIN_OVERLAP_S))
+    assert set(do(store, PruneExpired(NOW_S + 100 + PIN_OVERLAP_S)).nodes[N1].pins) == both
+    state = do(store, PruneExpired(NOW_S + 101 + PIN_OVERLAP_S))
     assert state.nodes[N1].pins == (leaf("2").spki_sha256,)
     assert set(state.leaves) == {"1", "2"}
-    assert not do(store, Tidy(NOW_S + 1001 + LEAVES_KEPT_S)).leaves
+    assert not do(store, PruneExpired(NOW_S + 1001 + LEAVES_KEPT_S)).leaves
 
 
 def test_a_write_that_fails_is_told_and_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with catalog(tmp_path) as store:
         before = founded(store)
-        monkeypatch.setattr("nodedb_node.metadata.securitycatalog.rows", _too_many)
+        monkeypatch.setattr("nodedb_node.metadata.securitycatalog.encode_state", _too_many)
         with pytest.raises(StartError, match=r"cannot be written: .*MAP_FULL.*is the disk full"):
-            do(store, RecordLeaf(leaf("2")))
+            do(store, RecordNodeCertificate(leaf("2")))
         monkeypatch.undo()
         assert store.read() == before
-        assert do(store, RecordLeaf(leaf("2"))).leaves["2"].recorded == before.generation + 1
+        assert do(store, RecordNodeCertificate(leaf("2"))).leaves["2"].recorded == before.generation + 1
 
 
 def test_a_commit_that_fails_leaves_no_generation_that_never_was(tmp_path: Path) -> None:
@@ -339,11 +344,11 @@ def test_a_commit_that_fails_leaves_no_generation_that_never_was(tmp_path: Path)
         resource.setrlimit(resource.RLIMIT_FSIZE, ((tmp_path / "catalog" / "data.mdb").stat().st_size, hard))
         try:
             with pytest.raises(StartError, match="cannot be written"):
-                do(store, RecordLeaf(msgspec.structs.replace(leaf("2"), certificate=bytes(1 << 19))))
+                do(store, RecordNodeCertificate(msgspec.structs.replace(leaf("2"), certificate=bytes(1 << 19))))
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
         assert store.generation() == store.read().generation == before.generation
-        assert do(store, RecordLeaf(leaf("2"))).generation == store.generation() == before.generation + 1
+        assert do(store, RecordNodeCertificate(leaf("2"))).generation == store.generation() == before.generation + 1
 
 
 def _too_many(state: SecurityState) -> dict[bytes, bytes]:
@@ -358,10 +363,11 @@ from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.transport.credentials.authority import SigningKey
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.renewal import Renewal
+from nodedb_node.transport.credentials.renewal import CertificateRenewer
 path, first = sys.argv[1], int(sys.argv[2])
 with Catalog.open(Path(path) / "catalog") as catalog:
-    renewal = Renewal(catalog.security(), CredentialFiles(path), ClusterId("c" * 32), NodeId("1" * 40), 86400)
+    files = CredentialFiles(path)
+    renewal = CertificateRenewer(catalog.security(), files, ClusterId("c" * 32), NodeId("1" * 40), 86400)
     for number in range(first, first + 25):
         renewal.authority.issue(SigningKey.make().request("x"), NodeId(f"{number:040x}"), 1_800_000_000)
 """
@@ -370,7 +376,7 @@ with Catalog.open(Path(path) / "catalog") as catalog:
 def test_processes_that_write_at_once_lose_nothing(tmp_path: Path) -> None:
     files = CredentialFiles(str(tmp_path))
     with catalog(tmp_path) as store:
-        Renewal(store, files, ClusterId("c" * 32), NodeId(N1), 86400).open(NOW_S)
+        CertificateRenewer(store, files, ClusterId("c" * 32), NodeId(N1), 86400).open(NOW_S)
         argv = [sys.executable, "-c", WRITER, str(tmp_path)]
         writers = [subprocess.Popen([*argv, str(first)]) for first in (100, 200, 300)]
         assert [writer.wait(60) for writer in writers] == [0, 0, 0]
@@ -398,16 +404,17 @@ CHANGES = st.one_of(
     st.builds(AddAuthority, st.builds(authority, st.sampled_from([A, B]))),
     st.builds(RetireAuthority, st.sampled_from([A, B]), st.just(NOW_S)),
     st.builds(
-        RecordLeaf, st.builds(leaf, st.sampled_from("123456"), st.sampled_from([N1, N2]), st.sampled_from([A, B]))
+        RecordNodeCertificate,
+        st.builds(leaf, st.sampled_from("123456"), st.sampled_from([N1, N2]), st.sampled_from([A, B])),
     ),
-    st.builds(Revoke, st.sampled_from("123456"), st.just(b"list"), st.integers(1, 9), st.just(NOW_S)),
-    st.builds(ReplaceList, st.sampled_from([A, B]), st.just(b"list"), st.integers(1, 9)),
+    st.builds(RevokeCertificate, st.sampled_from("123456"), st.just(b"list"), st.integers(1, 9), st.just(NOW_S)),
+    st.builds(ReplaceCrl, st.sampled_from([A, B]), st.just(b"list"), st.integers(1, 9)),
     st.builds(DropPin, st.sampled_from([N1, N2]), st.sampled_from("123456").map(lambda s: leaf(s).spki_sha256)),
     st.builds(RemoveNode, st.sampled_from([N1, N2]), st.just(NOW_S)),
-    st.builds(Acknowledge, st.sampled_from([N1, N2]), st.integers(0, 40)),
+    st.builds(AcknowledgeGeneration, st.sampled_from([N1, N2]), st.integers(0, 40)),
     st.builds(RegisterSealingKey, st.sampled_from([N1, N2]), st.just(b"k" * 32)),
-    st.builds(Rewrap, st.sampled_from([A, B]), st.dictionaries(st.sampled_from([N1, N2]), st.just(b"w"))),
-    st.builds(Tidy, st.integers(NOW_S, NOW_S + 3000)),
+    st.builds(ReencryptCaKey, st.sampled_from([A, B]), st.dictionaries(st.sampled_from([N1, N2]), st.just(b"w"))),
+    st.builds(PruneExpired, st.integers(NOW_S, NOW_S + 3000)),
 )
 
 
@@ -446,4 +453,4 @@ def _invariants(state: SecurityState) -> None:
     for found in state.authorities.values():
         assert found.wrapped
         assert not any(state.nodes[node].removed_s for node in found.wrapped)
-    assert state.issuing() is not None or not state.authorities
+    assert state.issuing_authority() is not None or not state.authorities

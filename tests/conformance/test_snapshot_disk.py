@@ -21,7 +21,9 @@ from tests.sim.transfers import TwinDisk
 from tests.storage.rows import contents, fill, keys_of_group, open_store, vshards_of
 
 GROUP, INDEX, TERM = 3, 41, 2
-STATE = wal_records.carried_bytes(wal_records.Carried(config_index=7, configuration=b"voters", installed=True))
+STATE = wal_records.encode_checkpoint_state(
+    wal_records.CheckpointState(config_index=7, configuration=b"voters", installed=True)
+)
 
 
 class Side:
@@ -77,9 +79,9 @@ def sides(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Side
 
 
 def cut(disk: SnapshotDisk) -> Manifest:
-    for _ in disk.cut(GROUP, INDEX, 1000):
+    for _ in disk.build_snapshot(GROUP, INDEX, 1000):
         pass
-    made = disk.made(GROUP)
+    made = disk.take_built_manifest(GROUP)
     assert (made.group, made.index, made.entry_term, made.config) == (GROUP, INDEX, TERM, b"")
     return msgspec.structs.replace(made, config=b"told by Raft")
 
@@ -124,12 +126,12 @@ def test_a_restart_finds_what_arrived_and_forgets_what_was_cut(sides: tuple[Side
     target.disk.begin(manifest)
     move(source, target, manifest, (0, 1, 3))
     target.restart()
-    assert target.disk.found() == [(manifest, 2)]
+    assert target.disk.find_partial_snapshots() == [(manifest, 2)]
     move(source, target, manifest, range(2, manifest.chunks))
     install(target.disk, manifest)
     assert target.holds()[3] == source.holds()[3]
     source.restart()
-    assert source.disk.found() == []
+    assert source.disk.find_partial_snapshots() == []
     with pytest.raises(OSError, match="no such"):
         source.disk.read(manifest, 0)
 
@@ -166,13 +168,13 @@ def test_a_new_place_takes_the_old_one_s_and_a_discarded_one_takes_nothing(sides
     with pytest.raises(OSError, match="no such"):
         move(source, target, manifest, [1])
     target.restart()
-    assert target.disk.found() == []
+    assert target.disk.find_partial_snapshots() == []
 
 
 @pytest.mark.parametrize("filled", [True, False])
 def test_a_cut_waits_for_a_checkpoint_that_reaches_far_enough(sides: tuple[Side, Side], filled: bool) -> None:
     disk = sides[0 if filled else 1].disk
-    steps = disk.cut(GROUP, INDEX + 1 if filled else 1, 1000)
+    steps = disk.build_snapshot(GROUP, INDEX + 1 if filled else 1, 1000)
     for _ in range(5):
         next(steps)
     assert disk.wants_checkpoint()
@@ -180,4 +182,4 @@ def test_a_cut_waits_for_a_checkpoint_that_reaches_far_enough(sides: tuple[Side,
     for _ in steps:
         pass
     assert not disk.wants_checkpoint()
-    assert disk.made(GROUP).index == INDEX + 1
+    assert disk.take_built_manifest(GROUP).index == INDEX + 1

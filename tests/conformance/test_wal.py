@@ -15,10 +15,10 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.errors import StartError
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.start import Held, LogConfig, open_log
+from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig, open_log
 from nodedb_node.native import wal
 from nodedb_node.native.wal import Record
-from nodedb_node.storage.directory import LogDirectory, Segments
+from nodedb_node.storage.directory import LogDirectory, SegmentFiles
 from tests.conformance.wal_disk import SimSegments
 
 GROUPS = [0, 1, 5]
@@ -27,10 +27,10 @@ APPEND_BYTES = lib.ND_WAL_APPEND_HEADER_BYTES + lib.ND_WAL_RECORD_HEADER_BYTES  
 Entries = dict[int, list[tuple[int, bytes]]]
 
 
-def held(groups: list[int], applied: dict[int, int] | None = None) -> dict[int, Held]:
+def held(groups: list[int], applied: dict[int, int] | None = None) -> dict[int, CheckpointedGroup]:
     """What a checkpoint would hold of the groups; its terms are of no matter where the log has its own."""
     rows = applied or {}
-    return {group: Held(rows.get(group, 0), 1 if rows.get(group) else 0) for group in groups}
+    return {group: CheckpointedGroup(rows.get(group, 0), 1 if rows.get(group) else 0) for group in groups}
 
 
 def collect(got: Entries) -> Callable[[Any, int], None]:
@@ -38,7 +38,7 @@ def collect(got: Entries) -> Callable[[Any, int], None]:
 
     def apply(records: Any, n: int) -> None:
         for i in range(n):
-            row = wal.record_of(records[i])
+            row = wal.record_from_c_struct(records[i])
             if row.kind == wal.DATA:
                 got.setdefault(row.group, []).append((row.index, row.data))
 
@@ -52,7 +52,7 @@ class Place:
         self.kind, self.path = kind, path
         self.sim = SimSegments()
 
-    def segments(self) -> Segments:
+    def segments(self) -> SegmentFiles:
         return self.sim if self.kind == "sim" else LogDirectory(str(self.path))
 
     def config(self, **changes: Any) -> LogConfig:
@@ -69,7 +69,7 @@ class Place:
 
 def propose(log: RaftLog, turn: list[tuple[int, bytes]], reserve: bool = False) -> list[tuple[int, int, int]] | None:
     """One turn, until it is committed: (group, first, last) of all; None = refused."""
-    array, keep = wal.records_array([Record(wal.ENTRY, group, data=data, kind=wal.DATA) for group, data in turn])
+    array, keep = wal.to_c_record_array([Record(wal.ENTRY, group, data=data, kind=wal.DATA) for group, data in turn])
     if not log.propose(array, len(turn), reserve):
         return None
     commits = wait(log)
@@ -141,7 +141,7 @@ def test_entries_are_read_back_for_members_from_all_segments(place: Place) -> No
     log.compact({0: 30, 1: 101, 5: 1})
     propose(log, [(0, b"last")])
     propose(log, [(5, b"the compaction is durable")])
-    body, at, found = log._older.for_member(0, 31, 102), 0, []
+    body, at, found = log._older.read_for_sending(0, 31, 102), 0, []
     while at < len(body):
         size, kind = wire.PART.unpack_from(body, at)
         at += wire.PART.size + size
@@ -322,10 +322,10 @@ def test_a_fresh_log_after_a_checkpoint_may_die_at_once(place: Place) -> None:
 def test_an_empty_log_goes_on_with_the_term_and_configuration_that_a_checkpoint_carried(place: Place) -> None:
     """As after a change of the number of workers: rows and their header move, the log does not."""
     log, _ = place.open()
-    carried = log.carried(0, log.last(0)[0])
+    carried = log.raft_state_for_checkpoint(0, log.last(0)[0])
     log.close(mark=True)
     place.sim, place.path = SimSegments(), place.path / "other"
-    rows = {0: Held(50, 1, carried)}
+    rows = {0: CheckpointedGroup(50, 1, carried)}
     log = open_log(place.segments(), place.config(), rows, collect({}), lambda: 1)
     assert log.last(0) == (51, 2), "a term that was voted in is never used again"
     log.close(mark=True)
@@ -333,7 +333,7 @@ def test_an_empty_log_goes_on_with_the_term_and_configuration_that_a_checkpoint_
 
 def through_raft(log: RaftLog) -> None:
     """From now on every turn goes through Raft, as it does where a group has more members."""
-    log._alone.settle()
+    log._alone.sync_raft_state()
     log._alone.groups.clear()
     log._alone.refresh = lambda *_: None  # type: ignore[method-assign]
 
@@ -345,7 +345,7 @@ def test_turns_through_raft_are_what_turns_of_lonely_groups_are(place: Place) ->
     assert propose(log, [(0, b"a"), (1, b"b"), (0, b"c"), (5, b"")]) == [(0, 3, 4), (1, 2, 2), (5, 3, 3)]
     big = [(0, bytes(20_000)) for _ in range(12)]  # several appends
     appends = log.stats().appends
-    array, keep = wal.records_array([Record(wal.ENTRY, group, data=data, kind=wal.DATA) for group, data in big])
+    array, keep = wal.to_c_record_array([Record(wal.ENTRY, group, data=data, kind=wal.DATA) for group, data in big])
     assert log.propose(array, len(big), False)
     commits = []
     while log.busy:
@@ -394,10 +394,10 @@ def test_sequence_chain_is_unbroken_over_segments_and_starts(place: Place) -> No
     sequences = []
     for number in source.numbers():
         view = source.read(number)
-        header = wal.segment_read(view)
+        header = wal.decode_segment_header(view)
         assert not isinstance(header, int)
         off = wal.HEADER_BYTES
-        while append := wal.append_check(view, off, header.segment_id):
+        while append := wal.valid_append_at(view, off, header.segment_id):
             sequences.append((append.sequence, append.flags))
             off += append.bytes
     source.close()
@@ -409,8 +409,12 @@ def test_sequence_chain_is_unbroken_over_segments_and_starts(place: Place) -> No
 def test_assign_leaves_no_hole(place: Place) -> None:
     last = ffi.new("uint64_t[]", [4, 0, 9])
     term = ffi.new("uint64_t[]", [1, 2, 3])
-    array, keep = wal.records_array([Record(0, 2), Record(0, 0), Record(0, 2)])
-    lib.nd_wal_assign(array, 3, 3, term, last)
-    assert [(r.group, r.term, r.index) for r in map(wal.record_of, array)] == [(2, 3, 10), (0, 1, 5), (2, 3, 11)]
+    array, keep = wal.to_c_record_array([Record(0, 2), Record(0, 0), Record(0, 2)])
+    lib.nd_wal_assign_indexes(array, 3, 3, term, last)
+    assert [(r.group, r.term, r.index) for r in map(wal.record_from_c_struct, array)] == [
+        (2, 3, 10),
+        (0, 1, 5),
+        (2, 3, 11),
+    ]
     assert list(last) == [5, 0, 11]
     del keep

@@ -1,5 +1,5 @@
-"""What every Transport must do, as functions over a stage: two or three processes of different nodes that can be
-started, stopped and cut, and time that can be waited for. check_transport(make) runs them all."""
+"""The checks that every Transport must pass. Each takes a Stage, which starts and stops processes of different nodes
+and lets time pass. `check_transport` runs them all."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -19,11 +19,11 @@ from nodedb_node.transport.interface import (
     Accepted,
     Address,
     Answer,
-    Arrival,
     Full,
     Message,
     PeerDown,
     PeerUp,
+    ReceivedMessage,
     Transport,
 )
 
@@ -33,7 +33,7 @@ TYPE = 40
 
 
 class Player(Protocol):
-    """A process on the stage. `handlers` is a tests.sim.transport.Recorder."""
+    """One process with a transport. `handlers` is a tests.sim.transport.Recorder."""
 
     node_id: NodeId
     address: Address
@@ -44,25 +44,25 @@ class Player(Protocol):
 class Stage(Protocol):
     def start(self, node_id: NodeId, generation: int = 1) -> Player: ...
     def crash(self, player: Player) -> None:
-        """It ends without a word."""
+        """Stops the process without notifying its peers."""
 
     def drain(self, player: Player) -> None:
-        """It ends in order; returns when it is gone."""
+        """Shuts the process down cleanly, and waits until it has stopped."""
 
     def run(self, until: Callable[[], bool], within_s: float = 10.0) -> None: ...
     def close(self) -> None: ...
 
 
-def pair(stage: Stage, both: bool = False) -> tuple[Player, Player]:
+def connected_pair(stage: Stage, both: bool = False) -> tuple[Player, Player]:
     alice, bob = stage.start(ALICE), stage.start(BOB)
     alice.transport.add_peer(BOB, CONTROL, bob.address)
     if both:
         bob.transport.add_peer(ALICE, CONTROL, alice.address)
-    stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+    stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
     return alice, bob
 
 
-def up(player: Player, peer: NodeId) -> bool:
+def is_connected(player: Player, peer: NodeId) -> bool:
     mine = [event for event in player.handlers.events if event.peer == peer]
     return bool(mine) and isinstance(mine[-1], PeerUp)
 
@@ -87,16 +87,16 @@ def call(
     return player.transport.call(peer, CONTROL, kind, Message(TYPE, body), deadline_ms, ends.append, again)
 
 
-def bodies(player: Player) -> list[bytes]:
+def received_bodies(player: Player) -> list[bytes]:
     return [arrival.body for arrival in player.handlers.arrivals]
 
 
 def check_messages_arrive_in_order(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     for i in range(500):
         assert send(alice, BOB, b"%d" % i) == Accepted()
-    stage.run(lambda: len(bodies(bob)) == 500)
-    assert bodies(bob) == [b"%d" % i for i in range(500)]
+    stage.run(lambda: len(received_bodies(bob)) == 500)
+    assert received_bodies(bob) == [b"%d" % i for i in range(500)]
     first = bob.handlers.arrivals[0]
     assert (first.peer, first.lane, first.generation, first.kind, first.type, first.id) == (
         ALICE,
@@ -107,21 +107,21 @@ def check_messages_arrive_in_order(stage: Stage) -> None:
         0,
     )
     assert send(bob, ALICE, b"back") == Accepted()
-    stage.run(lambda: bodies(alice) == [b"back"])
+    stage.run(lambda: received_bodies(alice) == [b"back"])
 
 
 def check_large_messages_arrive_whole(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     large = bytes(range(256)) * (FRAME_BYTES_MAX[Kind.LOG] // 256) + b"and more"
     assert send(alice, BOB, large) == Accepted()
     assert send(alice, BOB, b"after") == Accepted()
     assert send(alice, BOB, b"beside", Kind.CONTROL) == Accepted()
-    stage.run(lambda: len(bodies(bob)) == 3, 20)
-    assert [body for body in bodies(bob) if body != b"beside"] == [large, b"after"]
+    stage.run(lambda: len(received_bodies(bob)) == 3, 20)
+    assert [body for body in received_bodies(bob) if body != b"beside"] == [large, b"after"]
 
 
 def check_full_is_told_and_loses_nothing(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     body, accepted, refused = bytes(1 << 20), 0, None
     for _ in range(64):
         got = send(alice, BOB, body)
@@ -130,9 +130,9 @@ def check_full_is_told_and_loses_nothing(stage: Stage) -> None:
             break
         accepted += 1
     assert refused is not None and refused.retry_after_ms > 0
-    stage.run(lambda: len(bodies(bob)) == accepted, 30)
+    stage.run(lambda: len(received_bodies(bob)) == accepted, 30)
     assert send(alice, BOB, b"again") == Accepted()
-    stage.run(lambda: bodies(bob)[-1] == b"again")
+    stage.run(lambda: received_bodies(bob)[-1] == b"again")
 
 
 def check_no_session_is_full(stage: Stage) -> None:
@@ -144,7 +144,7 @@ def check_no_session_is_full(stage: Stage) -> None:
 
 
 def check_calls_are_answered(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     echo(bob)
     ends: list[Any] = []
     for i in range(300):
@@ -155,7 +155,7 @@ def check_calls_are_answered(stage: Stage) -> None:
 
 
 def check_statuses_travel(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     told: list[Status] = [NotLeader(CAROL, 7), Overloaded(20, "log"), Internal("disk")]
     for status in told:
         bob.handlers.on_request = lambda arrival, status=status: bob.transport.reply(arrival, status)
@@ -163,13 +163,13 @@ def check_statuses_travel(stage: Stage) -> None:
         call(alice, BOB, b"x", ends)
         stage.run(lambda ends=ends: len(ends) == 1)
         assert ends == [status]
-    assert up(alice, BOB)
+    assert is_connected(alice, BOB)
 
 
 def check_a_failing_handler_is_an_answer(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
 
-    def fail(_: Arrival) -> None:
+    def fail(_: ReceivedMessage) -> None:
         raise ValueError("broken")
 
     bob.handlers.on_request = fail
@@ -184,10 +184,10 @@ def check_a_failing_handler_is_an_answer(stage: Stage) -> None:
 
 
 def check_a_deadline_ends_the_call_and_tells_the_peer(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     ends: list[Any] = []
     call(alice, BOB, b"slow", ends, deadline_ms=200)
-    stage.run(lambda: len(bodies(bob)) == 1)
+    stage.run(lambda: len(received_bodies(bob)) == 1)
     arrival = bob.handlers.arrivals[0]
     assert arrival.deadline_us > 0
     stage.run(lambda: len(ends) == 1)
@@ -201,11 +201,11 @@ def check_a_deadline_ends_the_call_and_tells_the_peer(stage: Stage) -> None:
 
 
 def check_cancel_means_no_word(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     ends: list[Any] = []
     taken = call(alice, BOB, b"x", ends)
     assert isinstance(taken, Accepted)
-    stage.run(lambda: len(bodies(bob)) == 1)
+    stage.run(lambda: len(received_bodies(bob)) == 1)
     alice.transport.cancel(taken.number)
     bob.transport.reply(bob.handlers.arrivals[0], Answer(b"late"))
     echo(bob)
@@ -216,12 +216,12 @@ def check_cancel_means_no_word(stage: Stage) -> None:
 
 
 def check_a_lost_session_is_told(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     unknown: list[Any] = []
     call(alice, BOB, b"once", unknown, deadline_ms=30_000)
-    stage.run(lambda: len(bodies(bob)) == 1)
+    stage.run(lambda: len(received_bodies(bob)) == 1)
     stage.crash(bob)
-    stage.run(lambda: not up(alice, BOB), 5)
+    stage.run(lambda: not is_connected(alice, BOB), 5)
     stage.run(lambda: len(unknown) == 1)
     assert isinstance(unknown[0], OutcomeUnknown)
     assert isinstance(send(alice, BOB, b"x"), Full)
@@ -230,10 +230,10 @@ def check_a_lost_session_is_told(stage: Stage) -> None:
 
 
 def check_a_restarted_peer_is_another_generation(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     ends: list[Any] = []
     call(alice, BOB, b"again", ends, deadline_ms=30_000, again=True)
-    stage.run(lambda: len(bodies(bob)) == 1)
+    stage.run(lambda: len(received_bodies(bob)) == 1)
     stage.crash(bob)
     bob = stage.start(BOB, generation=2)
     echo(bob)
@@ -244,7 +244,7 @@ def check_a_restarted_peer_is_another_generation(stage: Stage) -> None:
 
 
 def check_both_may_dial_at_once(stage: Stage) -> None:
-    alice, bob = pair(stage, both=True)
+    alice, bob = connected_pair(stage, both=True)
     echo(bob)
     echo(alice)
     ends: list[Any] = []
@@ -253,7 +253,7 @@ def check_both_may_dial_at_once(stage: Stage) -> None:
         call(bob, ALICE, b"b%d" % i, ends, again=True)
     stage.run(lambda: len(ends) == 100)
     assert all(isinstance(end, Answer) for end in ends)
-    assert len(bodies(alice)) == len(bodies(bob)) == 50
+    assert len(received_bodies(alice)) == len(received_bodies(bob)) == 50
 
 
 def check_a_call_before_the_session_waits(stage: Stage) -> None:
@@ -279,33 +279,33 @@ def check_nobody_there(stage: Stage) -> None:
 
 
 def check_forget_ends_it(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     ends: list[Any] = []
     call(alice, BOB, b"x", ends)
-    stage.run(lambda: len(bodies(bob)) == 1)
+    stage.run(lambda: len(received_bodies(bob)) == 1)
     alice.transport.forget(BOB)
-    stage.run(lambda: not up(bob, ALICE), 5)
+    stage.run(lambda: not is_connected(bob, ALICE), 5)
     assert isinstance(ends[0], OutcomeUnknown)
     assert isinstance(send(alice, BOB, b"x"), Full)
 
 
 def check_draining_answers_what_was_asked(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     ends: list[Any] = []
     for i in range(20):
         call(alice, BOB, b"%d" % i, ends, again=True)
-    stage.run(lambda: len(bodies(bob)) == 20)
+    stage.run(lambda: len(received_bodies(bob)) == 20)
     arrivals = list(bob.handlers.arrivals)
     for arrival in arrivals:
         bob.transport.reply(arrival, Answer(arrival.body))
     stage.drain(bob)
     stage.run(lambda: len(ends) == 20)
     assert ends == [Answer(b"%d" % i) for i in range(20)]
-    assert not up(alice, BOB)
+    assert not is_connected(alice, BOB)
 
 
 def check_no_reply_is_lost_or_doubled_in_a_rolling_restart(stage: Stage) -> None:
-    alice, bob = pair(stage, both=True)
+    alice, bob = connected_pair(stage, both=True)
     echo(bob)
     asked, ends = 0, []
     for generation in (2, 3):
@@ -337,18 +337,18 @@ def send_chunks(player: Player, peer: NodeId, size: int) -> None:
         assert player.transport.send(peer, CONTROL, Kind.QUERY, chunk) == Accepted()
 
 
-def chunks(player: Player) -> list[bytes]:
+def received_chunks(player: Player) -> list[bytes]:
     return [arrival.body for arrival in player.handlers.arrivals if arrival.type == Type.SNAPSHOT]
 
 
 def check_snapshot_chunks_arrive_beside_messages_and_are_counted(stage: Stage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     size = 5 * (1 << 20) + 12345
     send_chunks(alice, BOB, size)
     for i in range(50):
         send(alice, BOB, b"%d" % i, Kind.CONTROL)
-    stage.run(lambda: len(bodies(bob)) == 50 + size // CHUNK_BYTES + 1, 30)
-    assert b"".join(chunks(bob)) == pattern(0, size)
+    stage.run(lambda: len(received_bodies(bob)) == 50 + size // CHUNK_BYTES + 1, 30)
+    assert b"".join(received_chunks(bob)) == pattern(0, size)
     assert alice.transport.stats.bulk_bytes_out == bob.transport.stats.bulk_bytes_in == size
 
 
@@ -356,7 +356,7 @@ CHECKS = [value for name, value in list(globals().items()) if name.startswith("c
 
 
 def check_transport(make: Callable[[], Stage]) -> None:
-    """Every check, each on a stage of its own."""
+    """Runs every check on a new Stage."""
     for check in CHECKS:
         stage = make()
         try:

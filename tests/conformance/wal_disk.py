@@ -7,15 +7,15 @@ from collections.abc import Callable
 from typing import Any
 
 from nodedb_node.native import wal
-from nodedb_node.native.wal import Segment
+from nodedb_node.native.wal import SegmentHeader
 from nodedb_node.native.walio import IoConfig, IoStats
 
 SECTOR = 512
-PHYSICAL = 4096  # what the disk reads, changes and writes when it is given a sector
+PHYSICAL = 4096  # the physical sector, which the disk rewrites whole
 
 
 class SimSegments:
-    """storage.directory.Segments in dictionaries: `files` is the page cache, `durable` what the disk holds."""
+    """storage.directory.SegmentFiles in dictionaries: `files` is the page cache, `durable` what the disk holds."""
 
     path = "sim"
     sector_bytes = PHYSICAL
@@ -51,12 +51,12 @@ class SimSegments:
     def open_io(self, config: IoConfig, sync_us: Any) -> "SimIo":
         return SimIo(self, config)
 
-    def make(self, config: IoConfig, number: int, size: int) -> Segment:
+    def make(self, config: IoConfig, number: int, size: int) -> SegmentHeader:
         """A synced segment of zeros with its header."""
         self.ids += 1
-        segment = Segment(config.log_id, number, self.ids, size)
+        segment = SegmentHeader(config.log_id, number, self.ids, size)
         data = bytearray(size)
-        data[: wal.HEADER_BYTES] = wal.segment_encode(segment)
+        data[: wal.HEADER_BYTES] = wal.encode_segment_header(segment)
         self.files[number], self.durable[number] = data, bytearray(data)
         return segment
 
@@ -71,8 +71,8 @@ class SimSegments:
             self.dirty = None
 
     def crash(self, keep: Callable[[int], bool], spoiled: int | None = None) -> "SimSegments":
-        """Power is cut: of the append in flight, sector i stays if keep(i). spoiled: the disk was about to write the
-        physical sector that holds the append's sector of this number, and leaves noise in all of it."""
+        """Returns the disk after a power cut. Sector i of the unsynced append survives if keep(i). The physical sector
+        around the append's sector `spoiled` is filled with noise."""
         after = SimSegments({n: bytes(data) for n, data in self.durable.items()})
         if self.dirty:
             number, off, data = self.dirty
@@ -88,7 +88,7 @@ class SimSegments:
 
 
 class SimIo:
-    """native.walio.Io whose appends become durable when the test says `complete`, or at the next wait."""
+    """native.walio.WalDisk whose appends become durable when the test says `complete`, or at the next wait."""
 
     fd = -1
 
@@ -107,7 +107,7 @@ class SimIo:
         assert not self.flight
         if self.full and not reserve:
             return 0
-        rows = [wal.record_of(records[i]) for i in range(n)]
+        rows = [wal.record_from_c_struct(records[i]) for i in range(n)]
         data, crc = self._encode(rows)
         if len(data) > self.current.bytes - self.used:
             self.current = self.disk.make(self.config, self.current.number + 1, self.config.segment_bytes)
@@ -123,7 +123,7 @@ class SimIo:
 
     def _encode(self, rows: list[wal.Record]) -> tuple[bytes, int]:
         at = (self.current.segment_id, self.sequence, self.prev_crc, self.used, self.flags)
-        return wal.append_encode(rows, *at, self.config.sector_bytes)
+        return wal.encode_append(rows, *at, self.config.sector_bytes)
 
     def complete(self) -> None:
         self.disk.sync()

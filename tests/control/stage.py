@@ -1,4 +1,4 @@
-"""A supervisor's stage for one real control process: shared memory, ports, boot, and stand-ins for the workers."""
+"""Runs one real control process without a supervisor: provides shared memory, ports and stand-ins for the workers."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ import msgspec
 from nodedb_node._native import lib
 from nodedb_node.config import Config, HttpSection
 from nodedb_node.host import syscalls
-from nodedb_node.host.boot import Boot, encode
-from nodedb_node.host.child import inherited
-from nodedb_node.host.ports import Reservation
-from nodedb_node.native.shm import ring_all
-from nodedb_node.supervisor.shared import Shared
+from nodedb_node.host.boot import BootParams, encode
+from nodedb_node.host.child import inherited_fds
+from nodedb_node.host.ports import PortReservation
+from nodedb_node.native.shm import wake_all_processes
+from nodedb_node.supervisor.shared import SharedResources
 
 WAIT_SECONDS = 20
 WORKERS = 2
@@ -38,14 +38,14 @@ def now_us() -> int:
 
 
 class Stage:
-    """Everything control needs of its surroundings; control itself is started by start()."""
+    """The environment that a control process needs. start() starts the process."""
 
     def __init__(self, data_dir: Path) -> None:
-        self.shared = Shared(WORKERS + 1, 262_144)
-        self.reservation = Reservation(EPHEMERAL, WORKERS)
+        self.shared = SharedResources(WORKERS + 1, 262_144)
+        self.reservation = PortReservation(EPHEMERAL, WORKERS)
         self.status_read, status_write = os.pipe2(os.O_CLOEXEC)
         self.generation = 1
-        self.boot = Boot(
+        self.boot = BootParams(
             role="control",
             process=0,
             generation=1,
@@ -88,10 +88,10 @@ class Stage:
             os.close(descriptor)
 
     def worker_ready(self, number: int) -> None:
-        """What a worker's start does to shared memory, and the bells it rings."""
-        self.shared.started(number + 1, self.workers[number].pid)
+        """Marks a worker as ready in shared memory and wakes all processes, as a real worker's start does."""
+        self.shared.record_start(number + 1, self.workers[number].pid)
         self.shared.memory.ready(number + 1, [0, 0, 0, 0])
-        ring_all(self.shared.bells)
+        wake_all_processes(self.shared.bells)
         block = self.block(number)
         block.wal_backend = lib.ND_WALIO_THREAD
         block.heartbeat_us = now_us() + WAIT_SECONDS * 1_000_000
@@ -101,21 +101,21 @@ class Stage:
         return lib.nd_shm_metrics(self.shared.memory.handle, number + 1)
 
     def start(self) -> subprocess.Popen[bytes]:
-        """A control process in its next life; does not wait for it."""
+        """Starts or restarts the control process, without waiting for it."""
         if self.controls:
-            self.generation = self.shared.died(0)
+            self.generation = self.shared.record_death(0)
         boot = msgspec.structs.replace(self.boot, generation=self.generation)
         descriptor = syscalls.memfd_create("boot", inheritable=True)
         os.write(descriptor, encode(boot))
         argv = [sys.executable, "-m", "nodedb_node.control", "--boot-fd", str(descriptor)]
-        child = subprocess.Popen(argv, pass_fds=[*inherited(boot), descriptor], stderr=subprocess.PIPE)
+        child = subprocess.Popen(argv, pass_fds=[*inherited_fds(boot), descriptor], stderr=subprocess.PIPE)
         os.close(descriptor)
-        self.shared.started(0, child.pid)
+        self.shared.record_start(0, child.pid)
         self.controls.append(child)
         return child
 
     def wait_ready(self) -> None:
-        """Until the last started control has said that it serves."""
+        """Waits until the control process reports that it is ready."""
         readable, _, _ = select.select([self.status_read], [], [], WAIT_SECONDS)
         assert readable, "control did not start"
         assert os.read(self.status_read, 100) == f"ready 0 {self.generation}\n".encode()
@@ -130,7 +130,7 @@ class Stage:
             return error.code, error.read().decode()
 
     def until_ready_answers(self, code: int) -> str:
-        """Asks /readyz until it answers `code`; its text."""
+        """Polls /readyz until its status is `code`, and returns the body."""
         deadline = time.monotonic() + WAIT_SECONDS
         while time.monotonic() < deadline:
             found, text = self.get("/readyz")

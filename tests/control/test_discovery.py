@@ -13,16 +13,16 @@ import pytest
 from msgspec.structs import replace
 
 from nodedb_node.config import Config
-from nodedb_node.control.beacon import Beacon
-from nodedb_node.control.discovery import Discovery
-from nodedb_node.control.reports import Reports
+from nodedb_node.control.beacon import MulticastBeacon
+from nodedb_node.control.discovery import NodeDiscovery
+from nodedb_node.control.reports import PeerStatusCollector
 from nodedb_node.ids import CONTROL, NodeId
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.rpc.addresses import Place
+from nodedb_node.rpc.addresses import NodeAddresses
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport import addresses as module
-from nodedb_node.transport.addresses import Addresses, place_of
-from nodedb_node.transport.interface import Answer, Arrival
+from nodedb_node.transport.addresses import AddressBook, announced_addresses
+from nodedb_node.transport.interface import Answer, ReceivedMessage
 from tests.transport.kit import CLUSTER, NODES, Authority, QuicStage, TestCredentials
 
 AUTHORITY = Authority()
@@ -40,26 +40,26 @@ class Host:
         self.player = stage.start(MEMBERS[number - 1], 2, host=host)
         self.cluster = known
         own = node(number, host, self.player.address.port)
-        self.places = Addresses(place_of(own, 2))
+        self.places = AddressBook(announced_addresses(own, 2))
         config = Config(peers=replace(Config().peers, **{"multicast": "", **peers}))
         ports = SimpleNamespace(peers_host=host, peers=[own.peers])
         boot: Any = SimpleNamespace(node_id=own.node_id, cluster_id=CLUSTER, config=config, ports=ports)
         self.lane: Any = SimpleNamespace(
             endpoint=self.player.endpoint, answers={}, credentials=TestCredentials(AUTHORITY, NodeId(own.node_id))
         )
-        self.finder = Discovery(boot, self.places, self.lane, self.follow)
-        self.reports = Reports(own.node_id, self.finder.ask)
+        self.finder = NodeDiscovery(boot, self.places, self.lane, self.follow)
+        self.reports = PeerStatusCollector(own.node_id, self.finder.exchange_addresses)
         self.player.handlers.on_peer = self.reports.on_peer  # type: ignore[method-assign]
         self.player.handlers.on_request = self.answer
         self.reports.opened(self.player.transport, None)
         self.follow()
 
     def follow(self) -> None:
-        self.cluster = self.places.applied(self.cluster)
-        self.reports.follow(self.cluster)
-        self.finder.follow(self.cluster)
+        self.cluster = self.places.with_known_addresses(self.cluster)
+        self.reports.on_members_changed(self.cluster)
+        self.finder.on_members_changed(self.cluster)
 
-    def answer(self, arrival: Arrival) -> None:
+    def answer(self, arrival: ReceivedMessage) -> None:
         body = self.lane.answers[arrival.type](arrival) if arrival.type == Type.PLACES else b""
         self.player.transport.reply(arrival, Answer(body))
 
@@ -131,29 +131,29 @@ def test_a_node_that_peers_let_in_although_it_was_removed_is_told(stage: QuicSta
     find_each_other(stage, hosts)
     known = first.cluster
     assert not replace(known, nodes=known.nodes[:2], numbers=2).has_removed(3)
-    first.finder.follow(replace(known, nodes=known.nodes[:2]))
+    first.finder.on_members_changed(replace(known, nodes=known.nodes[:2]))
     assert not any(host.finder.was_removed for host in hosts)
-    third.finder.ask(MEMBERS[0])
+    third.finder.exchange_addresses(MEMBERS[0])
     stage.run(lambda: third.finder.was_removed, 20)
     assert not first.finder.was_removed and not second.finder.was_removed
 
 
 def test_only_what_a_member_signed_is_heard_and_only_of_itself(stage: QuicStage) -> None:
-    heard: list[Place] = []
+    heard: list[NodeAddresses] = []
     group = "239.255.64.92", same_port()
     alice, bob = (TestCredentials(AUTHORITY, member) for member in MEMBERS[:2])
-    place = place_of(node(1, "127.0.9.1", 6490), 2)
+    place = announced_addresses(node(1, "127.0.9.1", 6490), 2)
     stranger = TestCredentials(Authority(), MEMBERS[0])
 
     async def say() -> None:
-        listens = Beacon(group, "127.0.0.1", CLUSTER, bob, heard.append)
+        listens = MulticastBeacon(group, "127.0.0.1", CLUSTER, bob, heard.append)
         for credentials, cluster in ((stranger, CLUSTER), (bob, CLUSTER), (alice, "d" * 32)):
-            speaks = Beacon(group, "127.0.0.1", cluster, credentials, lambda _: None)
-            speaks.say(place)
+            speaks = MulticastBeacon(group, "127.0.0.1", cluster, credentials, lambda _: None)
+            speaks.announce_address(place)
             speaks.close()
-        speaks = Beacon(group, "127.0.0.1", CLUSTER, alice, lambda _: None)
+        speaks = MulticastBeacon(group, "127.0.0.1", CLUSTER, alice, lambda _: None)
         speaks._socket.sendto(b"\xc1 no msgpack", group)
-        speaks.say(replace(place, host="127.0.9.9"))
+        speaks.announce_address(replace(place, host="127.0.9.9"))
         async with asyncio.timeout(10):
             while not heard:
                 await asyncio.sleep(0.001)

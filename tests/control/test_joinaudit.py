@@ -17,18 +17,18 @@ from nodedb_node.control.joinaudit import JoinAudit
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.membership import joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.membership.documents import Members
+from nodedb_node.membership.documents import MembersDocument
 
 NONCE = bytes(joinwire.NONCE_BYTES)
 FIRST = Node(1, "a" * 40, "10.0.0.1", 6379, 7000, 6490, 6500)
-_, TOKEN = rules.new_token(bytes(rules.TOKEN_BYTES), 0, 1 << 40, 1)
+_, TOKEN = rules.new_join_token(bytes(rules.TOKEN_BYTES), 0, 1 << 40, 1)
 
 
 class Member:
     """A join server whose member list is in memory."""
 
     def __init__(self, path: Path) -> None:
-        self.members = Members(Cluster("c" * 32, 8, 1, (FIRST,)), (TOKEN,))
+        self.members = MembersDocument(Cluster("c" * 32, 8, 1, (FIRST,)), (TOKEN,))
         self.tokens, self.me, self.cluster, self.path = (TOKEN,), FIRST, None, path
         self.hangs = False
         boot: Any = SimpleNamespace(data_dir=str(path), config=Config(), families=())
@@ -40,22 +40,22 @@ class Member:
             raise asyncio.CancelledError
         return b"", {}
 
-    async def join(self, token: str, request: joinwire.Request, *_: object) -> tuple[Members, Node]:
-        self.members, node = rules.with_node(self.members, token, request.node, 1)
+    async def join(self, token: str, request: joinwire.JoinRequest, *_: object) -> tuple[MembersDocument, Node]:
+        self.members, node = rules.add_node_using_token(self.members, token, request.node, 1)
         return self.members, node
 
-    def ask(self, node: int, token: str = TOKEN.id, key: bytes = TOKEN.key) -> joinwire.Sealed:
+    def ask(self, node: int, token: str = TOKEN.id, key: bytes = TOKEN.key) -> joinwire.EncryptedMessage:
         joiner = Node(0, str(node) * 40, f"10.0.0.{node}", 6379, 7000, 6490, 6500)
-        request = joinwire.Request("x", joiner, 0, b"csr", level=levels.OWN, machine=platform.machine())
+        request = joinwire.JoinRequest("x", joiner, 0, b"csr", level=levels.OWN, machine=platform.machine())
         sock = SimpleNamespace(getpeername=lambda: (joiner.host, 1), getsockname=lambda: (FIRST.host, 1))
         writer: Any = SimpleNamespace(get_extra_info=lambda _: sock)
 
         async def exchange() -> bytes:
             reader = asyncio.StreamReader()
-            reader.feed_data(joinwire.seal(token, key, request, NONCE))
-            return await self.server._answered(reader, writer)
+            reader.feed_data(joinwire.encrypt_frame(token, key, request, NONCE))
+            return await self.server._handle_request(reader, writer)
 
-        return joinwire.read(asyncio.run(exchange())[4:])
+        return joinwire.decode_frame(asyncio.run(exchange())[4:])
 
     def stored(self) -> list[tuple[str, str, int, int]]:
         """What a restarted process would find."""
@@ -103,7 +103,7 @@ def test_a_join_that_cannot_be_recorded_is_refused(tmp_path: Path, monkeypatch: 
 
     monkeypatch.setattr(joinaudit, "replace_file", full)
     member = Member(tmp_path)
-    answer = joinwire.unseal(member.ask(2), TOKEN.key, joinwire.Answer, NONCE)
+    answer = joinwire.decrypt_message(member.ask(2), TOKEN.key, joinwire.JoinReply, NONCE)
     assert "cannot record the join (No space" in answer.why and member.members.cluster.nodes == (FIRST,)
 
 

@@ -11,7 +11,7 @@ from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.config_sources import resolve
 from nodedb_node.control.peersecurity import INSECURE, RETRY_S, WARNED_S, PeerSecurity
 from nodedb_node.errors import StartError
-from nodedb_node.host.boot import Boot, Ports
+from nodedb_node.host.boot import BootParams, NodePorts
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.transport.credentials import files
 from nodedb_node.transport.credentials.authority import DAY_S, LIST_S
@@ -20,8 +20,8 @@ from tests.transport.credentials.kit import CLUSTER, NODE, NOW_S
 from tests.transport.credentials.stage import MemoryStore
 
 
-def boot(directory: Path, security: str = "mtls") -> Boot:
-    return Boot(
+def boot(directory: Path, security: str = "mtls") -> BootParams:
+    return BootParams(
         role="control",
         process=0,
         generation=1,
@@ -34,7 +34,7 @@ def boot(directory: Path, security: str = "mtls") -> Boot:
         groups=8,
         data_dir=str(directory),
         layout_dir=str(directory),
-        ports=Ports("", 0, [], "", 0),
+        ports=NodePorts("", 0, [], "", 0),
         pins=[[]] * 2,
         spares=[[]] * 2,
         memory_nodes=[-1] * 2,
@@ -102,7 +102,7 @@ def test_a_list_past_its_time_is_warned_of_every_minute(
 ) -> None:
     one, _ = security(tmp_path, store)
     one.open(NOW_S)
-    monkeypatch.setattr(one, "_keep_up", lambda now_s: None)
+    monkeypatch.setattr(one, "_renew_if_due", lambda now_s: None)
     with caplog.at_level(logging.WARNING):
         for second in range(WARNED_S + 2):
             one.tick(NOW_S + LIST_S + second)

@@ -11,10 +11,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nodedb_node.admin.status import Document
+from nodedb_node.admin.status import StatusDocument
 from nodedb_node.control.server import CONNECTIONS_MAX
-from nodedb_node.errors import Exit
-from nodedb_node.metadata.catalog import Catalog, Identity
+from nodedb_node.errors import ExitCode
+from nodedb_node.metadata.catalog import Catalog, NodeIdentity
 from tests.control.stage import WAIT_SECONDS, Stage
 
 pytestmark = pytest.mark.process
@@ -33,7 +33,7 @@ def test_serves_and_reports_what_workers_count(stage: Stage) -> None:
     assert stage.get("/livez") == (200, "ok\n")
     assert stage.get("/readyz") == (200, "ok\n")
     assert 'nodedb_commands_total{core="1"} 41.0' in stage.get("/metrics")[1]
-    found = msgspec.json.decode(stage.get("/status")[1], type=Document)
+    found = msgspec.json.decode(stage.get("/status")[1], type=StatusDocument)
     assert [process.pid for process in found.processes[1:]] == [worker.pid for worker in stage.workers]
     assert [worker.wal_backend for worker in found.workers] == ["thread", "thread"]
     assert [worker.port for worker in found.workers] == stage.boot.ports.workers
@@ -43,11 +43,11 @@ def test_serves_and_reports_what_workers_count(stage: Stage) -> None:
 def test_a_worker_that_dies_is_seen_and_seen_again(stage: Stage) -> None:
     stage.start()
     stage.wait_ready()
-    stage.shared.died(2)
+    stage.shared.record_death(2)
     assert "[-] worker-1 failed: not running" in stage.until_ready_answers(503)
     stage.worker_ready(1)
     stage.until_ready_answers(200)
-    found = msgspec.json.decode(stage.get("/status")[1], type=Document)
+    found = msgspec.json.decode(stage.get("/status")[1], type=StatusDocument)
     assert [process.restarts for process in found.processes] == [0, 0, 1]
 
 
@@ -88,16 +88,16 @@ def test_killed_and_started_again(stage: Stage) -> None:
     first.wait()
     stage.start()
     stage.wait_ready()
-    found = msgspec.json.decode(stage.get("/status")[1], type=Document)
+    found = msgspec.json.decode(stage.get("/status")[1], type=StatusDocument)
     assert (found.ready, found.processes[0].generation) == (True, 2)
     assert all(worker.poll() is None for worker in stage.workers)
 
 
 def test_a_catalog_of_another_directory_is_refused_in_one_line(stage: Stage) -> None:
     with Catalog.open(Path(stage.boot.data_dir) / "catalog") as catalog:
-        catalog.claim(Identity(cluster_id="b" * 32, node_id="f" * 40, groups=8), 1)
+        catalog.claim(NodeIdentity(cluster_id="b" * 32, node_id="f" * 40, groups=8), 1)
     control = stage.start()
     _, log = control.communicate(timeout=WAIT_SECONDS)
-    assert control.returncode == Exit.DATA.value
+    assert control.returncode == ExitCode.DATA.value
     assert len(log.splitlines()) == 1
     assert b"parts of two directories were mixed" in log

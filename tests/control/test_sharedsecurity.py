@@ -5,12 +5,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from nodedb_node.control.documents import SharedDocuments
-from nodedb_node.control.sharedsecurity import SharedSecurity, merged
+from nodedb_node.control.documents import ReplicatedMetadata
+from nodedb_node.control.sharedsecurity import SharedSecurity, three_way_merge
 from nodedb_node.membership import documents
-from nodedb_node.membership.documents import Document, Security
+from nodedb_node.membership.documents import MetadataDocument, SecurityDocument
 from nodedb_node.metadata.security import EMPTY, AuthorityRow, NodeRow, SecurityState
-from nodedb_node.metadata.securitycatalog import rows
+from nodedb_node.metadata.securitycatalog import encode_state
 
 KEY, NODE = b"authority/x", b"node/a"
 
@@ -23,7 +23,7 @@ def authority(number: int, **wrapped: bytes) -> bytes:
 def test_keys_sealed_for_two_nodes_at_once_are_kept_for_both_and_removed_ones_stay_so() -> None:
     base, ours = authority(1, a=b"1", z=b"9"), authority(1, a=b"1", b=b"2")
     theirs = authority(2, a=b"1", c=b"3", z=b"9")
-    row = msgspec.msgpack.decode(merged({KEY: base}, {KEY: ours}, {KEY: theirs})[KEY], type=AuthorityRow)
+    row = msgspec.msgpack.decode(three_way_merge({KEY: base}, {KEY: ours}, {KEY: theirs})[KEY], type=AuthorityRow)
     assert row.wrapped == {"a": b"1", "b": b"2", "c": b"3"} and (row.crl, row.crl_number) == (b"2", 2)
 
 
@@ -31,7 +31,7 @@ def test_a_pin_and_an_acknowledgement_of_one_node_do_not_undo_each_other() -> No
     rows = [NodeRow(node_id="a"), NodeRow(node_id="a", pins=(b"p",)), NodeRow(node_id="a", acknowledged=7)]
     base, ours, theirs = ({NODE: msgspec.msgpack.encode(row)} for row in rows)
     expected = NodeRow(node_id="a", pins=(b"p",), acknowledged=7)
-    assert msgspec.msgpack.decode(merged(base, ours, theirs)[NODE], type=NodeRow) == expected
+    assert msgspec.msgpack.decode(three_way_merge(base, ours, theirs)[NODE], type=NodeRow) == expected
 
 
 class Store:
@@ -56,15 +56,17 @@ def test_a_generation_names_one_state_of_a_node() -> None:
         return replace(EMPTY, generation=5, nodes={name: NodeRow(node_id=name, pins=(b"p",))})
 
     def tell(version: int, state: SecurityState) -> None:
-        data = documents.pack("c", Security(rows(state)))
-        shared.take(documents.DOCUMENT, 0, msgspec.msgpack.encode(Document(documents.SECURITY, version, data)))
+        data = documents.encode_with_cluster_id("c", SecurityDocument(encode_state(state)))
+        shared.handle_message(
+            documents.DOCUMENT, 0, msgspec.msgpack.encode(MetadataDocument(documents.SECURITY, version, data))
+        )
 
-    shared = SharedDocuments("c", lambda *_: True, {}, lambda _: None)
+    shared = ReplicatedMetadata("c", lambda *_: True, {}, lambda _: None)
     store: Any = Store(known("a"))
     security = SharedSecurity(store, shared)
     tell(1, known("a"))
-    security.look()
+    security.synchronize()
     assert store.state == known("a")
     tell(2, known("b"))
-    security.look()
+    security.synchronize()
     assert store.state.nodes.keys() == {"b"} and store.state.generation > 5

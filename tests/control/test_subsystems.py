@@ -3,7 +3,7 @@
 import asyncio
 
 from nodedb_node.admin.loops import LoopMetrics
-from nodedb_node.control.subsystems import Subsystem, Subsystems
+from nodedb_node.control.subsystems import Subsystem, SubsystemRunner
 
 
 def test_a_part_that_hangs_while_stopping_holds_up_no_other():
@@ -21,7 +21,7 @@ def test_a_part_that_hangs_while_stopping_holds_up_no_other():
         return Subsystem(name, needs, start=start, stop=stop)
 
     async def main():
-        parts = Subsystems(stop_s=0.01)
+        parts = SubsystemRunner(stop_s=0.01)
         await parts.start([part("c", "b", "a"), part("a"), part("b", "a")])
         await parts.stop()
 
@@ -34,14 +34,14 @@ def test_failures_show_in_a_part_and_in_those_that_need_it():
         raise ValueError("broken")
 
     async def main():
-        loop, parts = LoopMetrics("a"), Subsystems()
+        loop, parts = LoopMetrics("a"), SubsystemRunner()
         await parts.start([Subsystem("a", loop=loop), Subsystem("b", ("a",)), Subsystem("c", run=crash)])
         await asyncio.sleep(0)
         seen = []
         for fails in (False, True, True, True, False):
             if fails:
-                loop.failed(OSError("no space"))
-            loop.ran(0.0)
+                loop.record_error(OSError("no space"))
+            loop.record_run(0.0)
             states = {one.name: one.state for one in parts.health()}
             seen.append((states["a"], states["b"]))
         assert seen == [("ok", "ok"), *[("degraded", "degraded")] * 2, ("failed", "degraded"), ("ok", "ok")]
@@ -52,7 +52,7 @@ def test_failures_show_in_a_part_and_in_those_that_need_it():
 
 def test_a_part_that_crashes_is_restarted_after_growing_pauses():
     async def main():
-        parts, seen, runs = Subsystems(restart_s=1 / 1024), [], asyncio.Event()
+        parts, seen, runs = SubsystemRunner(restart_s=1 / 1024), [], asyncio.Event()
 
         async def crash_thrice():
             seen.append(parts.health()[0].state)

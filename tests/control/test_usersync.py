@@ -27,21 +27,21 @@ def test_a_request_fails_although_control_sees_only_the_restarted_worker(monkeyp
     """Events give a worker's latest state, so a busy control process can miss that it was down."""
     sync, rings = started(monkeypatch)
     ends = []
-    sync.documents.replace(documents.USERS, documents.Users({}), ends.append)
+    sync.documents.replace(documents.USERS, documents.UsersDocument({}), ends.append)
     assert not ends
     rings.event.side_effect = [PeerEvent(usersync.WORKER_0, state, generation, 1), None]
-    sync.turn()
+    sync.process_worker_messages()
     assert ends == [NOT_NOW]
 
 
 def test_the_acl_log_has_a_refusal_that_still_waits_in_another_ring(monkeypatch):
     sync, rings = started(monkeypatch)
-    denial = messages.Denial("auth", "toplevel", b"AUTH", b"shop", "", 1)
+    denial = messages.AclLogEntry("auth", "toplevel", b"AUTH", b"shop", "", 1)
     rings.next.side_effect = [
-        Message(2, 1, messages.READ_LOG, 7, messages.encode(messages.ReadLog(10))),
+        Message(2, 1, messages.READ_LOG, 7, messages.encode(messages.ReadAclLog(10))),
         Message(1, 1, messages.DENIED, 0, messages.encode(denial)),
         None,
     ]
-    sync.turn()
+    sync.process_worker_messages()
     *head, entries = rings.push.call_args.args
     assert head == [2, messages.LOG, 7] and len(msgspec.msgpack.decode(entries)) == 1

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nodedb_node.control.__main__ import answer_while, import_process, let_workers_start
-from nodedb_node.control.memory import Memory
+from nodedb_node.control.__main__ import import_control_modules, let_workers_start, serve_workers_while
+from nodedb_node.control.memory import SharedProcessTable
 from tests.control.stage import WAIT_SECONDS, Stage
 
 
@@ -18,14 +18,14 @@ def stage(tmp_path: Path) -> Iterator[Stage]:
         yield made
 
 
-def memory(stage: Stage) -> Memory:
-    return Memory(stage.boot.shm_fd, stage.boot.bell_fds)
+def memory(stage: Stage) -> SharedProcessTable:
+    return SharedProcessTable(stage.boot.shm_fd, stage.boot.bell_fds)
 
 
 def begin_again(stage: Stage, number: int) -> None:
     """The worker died and its next life is starting."""
-    stage.shared.died(number + 1)
-    stage.shared.started(number + 1, stage.workers[number].pid)
+    stage.shared.record_death(number + 1)
+    stage.shared.record_start(number + 1, stage.workers[number].pid)
 
 
 def test_no_wait_when_all_serve(stage: Stage) -> None:
@@ -60,15 +60,15 @@ def test_no_wait_on_a_core_of_its_own(stage: Stage) -> None:
 
 
 def test_a_worker_that_is_down_is_the_supervisors_to_start(stage: Stage) -> None:
-    stage.shared.died(1)
+    stage.shared.record_death(1)
     assert let_workers_start(stage.boot, memory(stage), lambda: None, 0.0)
 
 
 def test_workers_are_answered_while_control_imports(stage: Stage) -> None:
     imported, turns = threading.Event(), threading.Semaphore(0)
-    importing = threading.Thread(target=import_process, args=(stage.boot, imported))
+    importing = threading.Thread(target=import_control_modules, args=(stage.boot, imported))
     answering = threading.Thread(
-        target=answer_while, args=(lambda: not imported.is_set(), stage.boot, turns.release, float(WAIT_SECONDS))
+        target=serve_workers_while, args=(lambda: not imported.is_set(), stage.boot, turns.release, float(WAIT_SECONDS))
     )
     answering.start()
     stage.worker_ready(0)  # rings

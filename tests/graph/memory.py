@@ -9,16 +9,16 @@ import numpy as np
 
 from nodedb_node.membership import levels
 from workers.engines.graph.model import GraphError
-from workers.engines.graph.storage.cache import Caches
-from workers.engines.graph.storage.changes import Changes
+from workers.engines.graph.storage.cache import CacheManager
+from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.graph import StoredGraph
-from workers.engines.graph.storage.store import Outcome, StoreError, read_anchor
-from workers.engines.graph.storage.view import View
+from workers.engines.graph.storage.store import CommitOutcome, StoreError, read_anchor
+from workers.engines.graph.storage.view import GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
 
 
 class Rows:
-    """What the node would hold. Each connection to it is a Store."""
+    """The keys that a node would store, with the commands that the graph engine uses."""
 
     def __init__(self):
         self.anchors, self.hashes, self.streams, self.searches = {}, {}, {}, {}
@@ -109,7 +109,7 @@ class Rows:
 
 
 class MemoryStore:
-    """One connection. `before_commit` may disturb a commit, and may return the outcome that the caller is told."""
+    """A connection to in-memory rows. `before_commit` may disturb a commit, and may override its outcome."""
 
     def __init__(self, rows):
         self.rows, self.watched, self.round_trips = rows, None, 0
@@ -120,7 +120,7 @@ class MemoryStore:
     def pause(self):
         raise AssertionError("no other process runs meanwhile")
 
-    def ask(self, commands):
+    def execute(self, commands):
         self.round_trips += 1
         self.cells_read += sum(len(command) - 3 for command in commands if command[0] == b"HMGET")
         return [self._run(*command) for command in commands]
@@ -137,9 +137,9 @@ class MemoryStore:
 
         def commit():
             if self.rows.anchors.get(key) != seen:
-                return Outcome.CONFLICT
-            self.ask(commands)
-            return Outcome.COMMITTED
+                return CommitOutcome.CONFLICT
+            self.execute(commands)
+            return CommitOutcome.COMMITTED
 
         return self.before_commit(commit) or commit()
 
@@ -157,23 +157,23 @@ class Work:
 
     def run(self, graph):
         self.result = self.function(graph)
-        graph.finish()
+        graph.finish_query()
         return b""
 
 
 class Process:
-    """What a graph process has: a connection, caches and a writer. Several may share the same rows."""
+    """A stand-in for a graph process: a connection, caches and a writer. Several may share the same rows."""
 
     def __init__(self, rows=None, cache_bytes=64 << 20, name=b"g"):
         self.rows, self.name, self.time_ms = rows or Rows(), name, 0
         self.level, self.journal_bytes_max = levels.OWN, 128 << 20
-        self.store, self.caches = MemoryStore(self.rows), Caches(cache_bytes, threading.Lock())
+        self.store, self.caches = MemoryStore(self.rows), CacheManager(cache_bytes, threading.Lock())
         self.writer = Writer(self.store, self.caches, self)
 
     def now_ms(self):
         return self.time_ms
 
-    def token(self):
+    def random_token(self):
         return b"%016x" % random.SystemRandom().getrandbits(64)
 
     def write(self, function):
@@ -185,8 +185,8 @@ class Process:
         return work.result
 
     def view(self):
-        """The newest version, which the caller must close."""
-        return View.open(self.store, self.caches, self.name, read_anchor(self.store, self.name))
+        """Opens a view of the graph's newest version. The caller must close it."""
+        return GraphSnapshot.open(self.store, self.caches, self.name, read_anchor(self.store, self.name))
 
     def read(self, function):
         """Returns function(graph) for the newest version of a graph that has been written."""
@@ -195,4 +195,4 @@ class Process:
 
 
 def graph_of(view):
-    return StoredGraph(Changes(view), lambda: None)
+    return StoredGraph(UncommittedChanges(view), lambda: None)

@@ -4,18 +4,18 @@ import random
 from contextlib import closing
 
 from tests.graph.memory import Process, graph_of
-from workers.engines.graph.algorithms.shares import Shares
+from workers.engines.graph.algorithms.shares import SuperstepServer
 from workers.engines.graph.cypher.query import prepare
 from workers.engines.graph.model import GraphError
 
 
 class Host:
-    """Time passes only by being checked: the query times out after `checks_left` checks of its deadline."""
+    """A query's host without a clock: the query times out after `checks_left` checks of its deadline."""
 
     def __init__(self, rows, peers=0):
         self.rows_max, self.checks_left = 2_000_000, 1 << 62
         self.random = random.Random(0).random
-        self.peers = {number: (Process(rows), Shares()) for number in range(peers)}
+        self.peers = {number: (Process(rows), SuperstepServer()) for number in range(peers)}
         self.answered = 0  # Requests that the other processes have answered.
         self.before_exchange = lambda: None
 
@@ -27,18 +27,18 @@ class Host:
     def now_ms(self):
         return 1_700_000_000_000
 
-    def deal(self, parts):
+    def assign_parts(self, parts):
         processes = [None, *self.peers]
         return {process: parts[position :: len(processes)] for position, process in enumerate(processes)}
 
-    def exchange(self, requests, meanwhile):
+    def run_superstep(self, requests, meanwhile):
         self.before_exchange()
         meanwhile()
         replies = {}
         for number in requests.keys() & self.peers.keys():
             process, shares = self.peers[number]
             with closing(process.view()) as view:
-                replies[number] = shares.answer(graph_of(view), requests[number], self)
+                replies[number] = shares.handle_request(graph_of(view), requests[number], self)
         self.answered += len(replies)
         return replies
 

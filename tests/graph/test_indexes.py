@@ -95,7 +95,7 @@ def test_cost_follows_the_answer(large, query):
 def test_a_summary_of_most_nodes_reads_columns(large):
     query = "MATCH (p:P) WHERE p.id > 5 RETURN count(p)"
     assert large.value(query) == 3994
-    assert large.process.read(lambda graph: graph.derived(0, ("P", "id"), lambda: (None, 0))) is not None
+    assert large.process.read(lambda graph: graph.cached_for_part(0, ("P", "id"), lambda: (None, 0))) is not None
 
 
 def test_a_wide_range_gives_way_to_the_column_of_an_equality(large):
@@ -104,7 +104,10 @@ def test_a_wide_range_gives_way_to_the_column_of_an_equality(large):
         cold = Session()
         cold.process = Process(large.process.rows)
         assert cold(query, least=least) == []
-        assert bool(cold.process.read(lambda graph: graph.derived(0, ("P", "absent"), lambda: (None, 0)))) == has_column
+        assert (
+            bool(cold.process.read(lambda graph: graph.cached_for_part(0, ("P", "absent"), lambda: (None, 0))))
+            == has_column
+        )
 
 
 def test_reachable_nodes_take_few_steps():

@@ -24,8 +24,8 @@ from workers.engines.graph.model import (
     Vector,
 )
 from workers.engines.graph.storage import commits, layout, lists, trees
-from workers.engines.graph.storage.lifetime import sweep
-from workers.engines.graph.storage.store import Outcome, read_anchor
+from workers.engines.graph.storage.lifetime import sweep_deleted_graph
+from workers.engines.graph.storage.store import CommitOutcome, read_anchor
 
 NODE, EDGE = EntityKind.NODE, EntityKind.EDGE
 VALUES = [1, 1.0, True, 2, "a", "word here", "word " * 80, [1, 2], [1.0, 2], [Vector(b"1234")], Vector(b"5678"), None]
@@ -90,10 +90,10 @@ class Model:
         parts = range(graph.node_id_limit() // PART_NODES + 1)
         for label in (None, "A", "B"):
             wanted = [node for node in nodes if label is None or label in self.labels[node]]
-            assert np.concatenate(graph.members(parts, label)).tolist() == wanted
+            assert np.concatenate(graph.node_ids_by_part(parts, label)).tolist() == wanted
         assert [set(some) for some in graph.labels(nodes)] == [self.labels[node] for node in nodes]
         assert list(map(shown, graph.properties(entities))) == [shown(self.properties[one]) for one in entities]
-        assert repr(graph.values(entities, "x")) == repr([self.properties[one].get("x") for one in entities])
+        assert repr(graph.property_values(entities, "x")) == repr([self.properties[one].get("x") for one in entities])
         for types in ((), ("R",)):
             edges = sorted(edge for edge, name in self.types.items() if not types or name in types)
             assert graph.edges(nodes, Direction.OUT, types) == [[e for e in edges if e.source == n] for n in nodes]
@@ -111,8 +111,12 @@ class Model:
         for index in graph.indexes():
             if index.ordered:
                 held = {one: self.properties[one].get(index.key) for one in self.covered(index)}
-                keys = [(ordering.sort_key(its), one) for one, its in held.items() if its or index.entity is NODE]
-                assert list(graph.in_range(index, ordering.span([]), False)) == [one for _, one in sorted(keys)]
+                keys = [
+                    (ordering.range_index_key(its), one) for one, its in held.items() if its or index.entity is NODE
+                ]
+                assert list(graph.scan_index_range(index, ordering.key_range([]), False)) == [
+                    one for _, one in sorted(keys)
+                ]
             if index.kind is IndexKind.RANGE:
                 for value, found in zip(VALUES[:-1], graph.lookup(index, VALUES[:-1]), strict=True):
                     held = {one: self.properties[one].get(index.key) for one in self.covered(index)}
@@ -154,7 +158,7 @@ def disturbance(rng, late):
             commit()
         elif draw < 0.03:
             late.append(commit)
-        return Outcome.UNKNOWN if draw < 0.03 else None
+        return CommitOutcome.UNKNOWN if draw < 0.03 else None
 
     return before_commit
 
@@ -185,7 +189,7 @@ def test_random_histories_agree_with_a_model(small_limits, round_):
         except Killed:
             pass
         while late:
-            assert late.pop()() is Outcome.CONFLICT
+            assert late.pop()() is CommitOutcome.CONFLICT
         anchor = read_anchor(processes[0].store, b"g")
         rng.choice(processes).read(lambda graph, m=model, a=anchor: m.compare(graph, a.exposed <= a.visible))
         assert (anchor.nodes, anchor.edges) == (len(model.labels), len(model.types))
@@ -201,7 +205,7 @@ def test_random_histories_agree_with_a_model(small_limits, round_):
         if len(readers) > 3:
             readers.pop(0)[0].close()
     del rows.anchors[b"g"]
-    sweep(processes[0].store, b"g", anchor.uid)
+    sweep_deleted_graph(processes[0].store, b"g", anchor.uid)
     assert vars(rows) == vars(Rows())
 
 
@@ -210,7 +214,7 @@ def create(**properties):
 
 
 def count(graph):
-    return sum(map(len, graph.members(range(graph.node_id_limit() // PART_NODES + 1), None)))
+    return sum(map(len, graph.node_ids_by_part(range(graph.node_id_limit() // PART_NODES + 1), None)))
 
 
 def unique(process, *keys):
@@ -285,7 +289,7 @@ def test_a_warm_read_fetches_only_the_anchor_and_columns_last_until_their_part_c
     node = process.write(create(a=1))
 
     def column(graph):
-        return graph.derived(0, "a", lambda: (built.append(1) or graph.values([node], "a"), 8))
+        return graph.cached_for_part(0, "a", lambda: (built.append(1) or graph.property_values([node], "a"), 8))
 
     process.read(column)
     before = process.store.round_trips
@@ -304,7 +308,7 @@ def test_the_journal_is_trimmed_and_a_reader_behind_it_is_told():
             process.write(create())
         assert [len(stream) for stream in process.rows.streams.values()] == [2]
         with pytest.raises(GraphError, match="TRYAGAIN the graph has changed"):
-            graph_of(old).values([node], "a")
+            graph_of(old).property_values([node], "a")
 
 
 def stored_bytes(rows):
@@ -377,7 +381,7 @@ def test_edges_are_counted_and_found_after_an_older_version_has_written():
     edges = process.write(lambda graph: [graph.create_edge(node, name, node, {}) for name in "RRS"])
     (part,) = [fields for fields in process.rows.hashes.values() if layout.COUNTERS_CELL in fields]
     part[layout.COUNTERS_CELL] = layout.encode([1, 3, 1, 3])
-    del part[layout.sources_cell(0, 0)]
+    del part[layout.edge_sources_key(0, 0)]
     later = Process(process.rows)
     edges.append(later.write(lambda graph: graph.create_edge(node, "S", node, {})))
     later.write(lambda graph: graph.delete(edges[:1]))
@@ -400,7 +404,7 @@ def test_missing_parts_are_not_taken_for_empty_ones():
     process.write(create())
     anchor = read_anchor(process.store, b"g")
     with closing(Process(process.rows).view()) as view:
-        del process.rows.hashes[layout.Keys(b"g", anchor.uid).part(0)]
+        del process.rows.hashes[layout.GraphKeys(b"g", anchor.uid).part_key(0)]
         with pytest.raises(GraphError, match="rows were flushed"):
             graph_of(view)
         del process.rows.anchors[b"g"]

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from nodedb_node.host.cgroup import memory_bytes
+from nodedb_node.host.cgroup import memory_limit_bytes
 
 RECORDED = Path(__file__).parent / "sysfs"
 MACHINE = {"/proc/meminfo": "MemTotal:       16384000 kB\nMemAvailable:   14000000 kB\n"}
@@ -20,7 +20,7 @@ def recorded(name: str) -> dict[str, str]:
 
 
 def test_a_recorded_machine_without_limits() -> None:
-    assert memory_bytes(recorded("vm-2cpu-cgroup1").get) == 24_684_084 << 10
+    assert memory_limit_bytes(recorded("vm-2cpu-cgroup1").get) == 24_684_084 << 10
 
 
 @pytest.mark.parametrize(
@@ -40,8 +40,8 @@ def test_a_recorded_machine_without_limits() -> None:
     ],
 )
 def test_the_tightest_limit_counts(files: dict[str, str], expected: int) -> None:
-    assert memory_bytes((MACHINE | files).get) == expected
+    assert memory_limit_bytes((MACHINE | files).get) == expected
 
 
 def test_nothing_can_be_told() -> None:
-    assert memory_bytes({}.get) is None
+    assert memory_limit_bytes({}.get) is None

@@ -1,20 +1,21 @@
 """Groups of a new directory, and files replaced atomically."""
 
 import os
+import re
 from pathlib import Path
 
 import pytest
 
 from nodedb_node.config import CpuSection
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import datadir
-from nodedb_node.host.datadir import Holder, groups_for, holder, open_data_dir, replace_file
-from nodedb_node.supervisor.run import at_most
+from nodedb_node.host.datadir import LockHolder, initial_group_count, lock_holder, open_data_dir, replace_file
+from nodedb_node.supervisor.run import cap_worker_count
 
 
 @pytest.mark.parametrize(("workers", "groups"), [(1, 8), (2, 8), (3, 16), (4, 16), (5, 32), (64, 256), (256, 1024)])
 def test_groups(workers: int, groups: int) -> None:
-    assert groups_for(workers) == groups
+    assert initial_group_count(workers) == groups
 
 
 def test_a_directory_keeps_its_layout_whatever_is_asked(tmp_path: Path) -> None:
@@ -44,10 +45,10 @@ def test_a_power_cut_takes_no_directory_of_a_new_node(tmp_path: Path, monkeypatc
 def test_workers_that_are_chosen_for_the_user_are_no_more_than_the_groups(tmp_path: Path) -> None:
     data = open_data_dir(str(tmp_path), 2)
     data.close()
-    assert at_most(CpuSection(), 31, data).workers == 8
+    assert cap_worker_count(CpuSection(), 31, data).workers == 8
     with pytest.raises(StartError, match="at most 8 workers, not 31; start with --workers 8") as caught:
-        at_most(CpuSection(workers=31), 31, data)
-    assert caught.value.code is Exit.CONFIG
+        cap_worker_count(CpuSection(workers=31), 31, data)
+    assert caught.value.code is ExitCode.CONFIG
 
 
 @pytest.mark.parametrize("name", ["node.json", "layout"])
@@ -57,7 +58,7 @@ def test_damage_is_said_with_the_file(tmp_path: Path, name: str, content: str) -
     (tmp_path / name).write_text(content)
     with pytest.raises(StartError, match=f"{name} is damaged") as caught:
         open_data_dir(str(tmp_path), 1)
-    assert caught.value.code is Exit.DATA
+    assert caught.value.code is ExitCode.DATA
 
 
 def test_data_without_identity_is_not_taken_over(tmp_path: Path) -> None:
@@ -86,13 +87,13 @@ def test_a_write_that_takes_a_part_is_gone_on_with(tmp_path: Path, monkeypatch: 
 
 
 def test_the_holder_of_a_directory(tmp_path: Path) -> None:
-    assert holder(str(tmp_path)) is None
+    assert lock_holder(str(tmp_path)) is None
     held = open_data_dir(str(tmp_path), 1)
-    assert holder(str(tmp_path)) == Holder(str(os.getpid()))
-    held.serves_at("::1", 6480)
-    assert holder(str(tmp_path)) == Holder(str(os.getpid()), "::1", 6480)
+    assert lock_holder(str(tmp_path)) == LockHolder(str(os.getpid()))
+    held.record_http_address("::1", 6480)
+    assert lock_holder(str(tmp_path)) == LockHolder(str(os.getpid()), "::1", 6480)
     held.close()
-    assert holder(str(tmp_path)) is None
+    assert lock_holder(str(tmp_path)) is None
 
 
 NFS = "30 22 0:25 / / rw - nfs4 server:/x rw\n"
@@ -107,6 +108,21 @@ def test_no_new_node_on_a_network_file_system_and_a_warning_for_an_old_one(
     monkeypatch.setattr(datadir, "read_text", {"/proc/self/mountinfo": NFS}.get)
     with pytest.raises(StartError, match=r"nfs4, a network file system.*choose a local disk with --data-dir") as caught:
         open_data_dir(str(tmp_path / "new"), 1)
-    assert caught.value.code is Exit.CANT_CREATE and not (tmp_path / "new" / "layout").exists()
+    assert caught.value.code is ExitCode.CANT_CREATE and not (tmp_path / "new" / "layout").exists()
     open_data_dir(str(tmp_path / "old"), 1).close()
     assert "network file system" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("layout", rb'"workers":1', b'"workers":3'),
+        ("node.json", rb'"generation":1', b'"generation":3'),
+        ("layout", rb".+", b'{"number":3,"workers":1,"groups":8}'),  # older versions wrote no checksum
+    ],
+)
+def test_a_flipped_bit_that_leaves_valid_json_is_refused(tmp_path: Path, name: str, old: bytes, new: bytes) -> None:
+    open_data_dir(str(tmp_path), 1).close()
+    (tmp_path / name).write_bytes(re.sub(old, new, (tmp_path / name).read_bytes()))
+    with pytest.raises(StartError, match=f"{name} is damaged"):
+        open_data_dir(str(tmp_path), 1)

@@ -17,7 +17,7 @@ def test_a_module_is_imported_at_a_low_priority_that_this_thread_never_has(
     (tmp_path / "patience_probe.py").write_text(PROBE)
     monkeypatch.syspath_prepend(tmp_path)
     before = os.getpriority(os.PRIO_PROCESS, 0)
-    probe = patience.imported("patience_probe")
+    probe = patience.import_at_low_priority("patience_probe")
     monkeypatch.delitem(sys.modules, "patience_probe")
     assert probe.niceness == max(before, patience.NICENESS)
     assert os.getpriority(os.PRIO_PROCESS, 0) == before
@@ -25,4 +25,4 @@ def test_a_module_is_imported_at_a_low_priority_that_this_thread_never_has(
 
 def test_what_cannot_be_imported_fails_where_it_was_asked_for() -> None:
     with pytest.raises(ModuleNotFoundError, match="no_such_module"):
-        patience.imported("nodedb_node.no_such_module")
+        patience.import_at_low_priority("nodedb_node.no_such_module")

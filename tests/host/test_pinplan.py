@@ -10,7 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodedb_node.config import CpuSection
-from nodedb_node.host.pinplan import Machine, Plan, PlanError, core_list, cpu_list, machine, plan
+from nodedb_node.host.pinplan import (
+    CpuTopology,
+    PinningPlan,
+    PlanError,
+    format_core_list,
+    parse_cpu_list,
+    plan_cpu_pinning,
+    read_topology,
+)
 
 RECORDED = Path(__file__).parent / "sysfs"
 Files = dict[str, str]
@@ -38,56 +46,58 @@ def composed(sockets: int, cores: int, threads: int) -> Files:
     return files | {"/sys/devices/system/cpu/online": f"0-{sockets * cores * threads - 1}\n"}
 
 
-def seen(files: Files, affinity: range | set[int] = range(1024)) -> Machine:
-    return machine(files.get, affinity)
+def seen(files: Files, affinity: range | set[int] = range(1024)) -> CpuTopology:
+    return read_topology(files.get, affinity)
 
 
-def cores(found: Plan) -> list[int | None]:
+def cores(found: PinningPlan) -> list[int | None]:
     return [pins[0] if pins else None for pins in found.pins]
 
 
 def test_recorded_two_cores_leave_one_for_control() -> None:
     here = seen(recorded("vm-2cpu-cgroup1"))
     assert here.quota is None
-    assert plan(here, CpuSection()) == Plan(1, [[0], [1]], [-1, -1], True, [[], [0]])
+    assert plan_cpu_pinning(here, CpuSection()) == PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
 
 
 def test_two_workers_on_two_cores_are_not_pinned() -> None:
-    found = plan(seen(recorded("vm-2cpu-cgroup1")), CpuSection(workers=2))
+    found = plan_cpu_pinning(seen(recorded("vm-2cpu-cgroup1")), CpuSection(workers=2))
     assert (found.workers, found.pinned, found.pins) == (2, False, [[], [], []])
 
 
 def test_recorded_two_threads_of_one_core_are_one_core() -> None:
     here = seen(recorded("vm-2cpu-one-core"))
-    assert plan(here, CpuSection()) == Plan(1, [[], []], [-1, -1], False, [[], []], (), "no core is left for control")
-    assert plan(here, CpuSection(smt="all")) == Plan(1, [[0], [1]], [-1, -1], True, [[], [0]])
+    assert plan_cpu_pinning(here, CpuSection()) == PinningPlan(
+        1, [[], []], [-1, -1], False, [[], []], (), "no core is left for control"
+    )
+    assert plan_cpu_pinning(here, CpuSection(smt="all")) == PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
 
 
 def test_siblings_carry_no_workers_unless_asked() -> None:
     here = seen(composed(1, 4, 2))
-    assert cores(plan(here, CpuSection())) == [0, 1, 2, 3]
-    assert sorted(cores(plan(here, CpuSection(smt="all")))) == list(range(8))
+    assert cores(plan_cpu_pinning(here, CpuSection())) == [0, 1, 2, 3]
+    assert sorted(cores(plan_cpu_pinning(here, CpuSection(smt="all")))) == list(range(8))
 
 
 def test_workers_go_node_by_node_with_their_memory() -> None:
-    found = plan(seen(composed(2, 4, 1)), CpuSection())
+    found = plan_cpu_pinning(seen(composed(2, 4, 1)), CpuSection())
     assert cores(found) == list(range(8))
     assert found.memory_nodes == [0, 0, 0, 0, 1, 1, 1, 1]
-    assert plan(seen(composed(2, 4, 1)), CpuSection(numa=False)).memory_nodes == [-1] * 8
+    assert plan_cpu_pinning(seen(composed(2, 4, 1)), CpuSection(numa=False)).memory_nodes == [-1] * 8
 
 
 def test_affinity_and_reserved_cores_are_respected() -> None:
-    found = plan(seen(composed(1, 8, 1), {2, 3, 4, 5, 6}), CpuSection(reserved=[2]))
+    found = plan_cpu_pinning(seen(composed(1, 8, 1), {2, 3, 4, 5, 6}), CpuSection(reserved=[2]))
     assert cores(found) == [3, 4, 5, 6]
 
 
 def test_control_core_is_taken_from_its_physical_core() -> None:
-    found = plan(seen(composed(1, 4, 2)), CpuSection(control_core=6))
+    found = plan_cpu_pinning(seen(composed(1, 4, 2)), CpuSection(control_core=6))
     assert cores(found) == [6, 0, 1, 3]
 
 
 def test_pinned_workers_may_take_every_core_and_control_floats() -> None:
-    assert cores(plan(seen(composed(1, 4, 1)), CpuSection(workers=4, pin=True))) == [None, 0, 1, 2, 3]
+    assert cores(plan_cpu_pinning(seen(composed(1, 4, 1)), CpuSection(workers=4, pin=True))) == [None, 0, 1, 2, 3]
 
 
 @pytest.mark.parametrize(
@@ -115,26 +125,28 @@ def test_cgroup_quota(files: Files, quota: float | None) -> None:
 def test_quota_bounds_the_workers_and_leaves_their_places_to_the_kernel() -> None:
     """Containers with a quota see the same first cores: pinned, all of them would share these beside idle ones."""
     files = {"/proc/self/cgroup": "0::/\n", "/sys/fs/cgroup/cpu.max": "350000 100000\n"}
-    found = plan(seen(composed(1, 8, 1) | files), CpuSection())
+    found = plan_cpu_pinning(seen(composed(1, 8, 1) | files), CpuSection())
     assert (found.workers, found.pinned, found.why_not) == (2, False, "the cgroup's quota is 3.5 cores")
-    assert cores(plan(seen(composed(1, 8, 1) | files), CpuSection(pin=True))) == [0, 1, 2]
-    assert cores(plan(seen(composed(1, 8, 1) | files, {4, 5, 6}), CpuSection())) == [4, 5, 6], "a cpuset of its own"
+    assert cores(plan_cpu_pinning(seen(composed(1, 8, 1) | files), CpuSection(pin=True))) == [0, 1, 2]
+    assert cores(plan_cpu_pinning(seen(composed(1, 8, 1) | files, {4, 5, 6}), CpuSection())) == [4, 5, 6], (
+        "a cpuset of its own"
+    )
     files["/sys/fs/cgroup/cpu.max"] = "50000 100000\n"
-    assert plan(seen(composed(1, 8, 1) | files), CpuSection()).workers == 1
+    assert plan_cpu_pinning(seen(composed(1, 8, 1) | files), CpuSection()).workers == 1
 
 
 def test_nodes_on_one_machine_take_some_cores_each() -> None:
     here = seen(composed(1, 8, 1))
-    assert cores(plan(here, CpuSection(cores=[0, 1, 2, 3]))) == [0, 1, 2, 3]
-    assert cores(plan(here, CpuSection(cores=[4, 5, 6, 7], reserved=[4]))) == [5, 6, 7]
+    assert cores(plan_cpu_pinning(here, CpuSection(cores=[0, 1, 2, 3]))) == [0, 1, 2, 3]
+    assert cores(plan_cpu_pinning(here, CpuSection(cores=[4, 5, 6, 7], reserved=[4]))) == [5, 6, 7]
 
 
 @pytest.mark.parametrize("section", [CpuSection(pin=False), CpuSection(workers=3), CpuSection(workers=3, pin=True)])
 def test_reserved_cores_are_left_alone_whether_the_node_is_pinned_or_not(section: CpuSection) -> None:
     """Control, too, when no core is its own: it may run on all that the plan allows."""
     section = msgspec.structs.replace(section, reserved=[3])
-    assert plan(seen(composed(1, 4, 1)), section).allowed == (0, 1, 2)
-    assert plan(seen(composed(1, 4, 1)), msgspec.structs.replace(section, reserved=[])).allowed == ()
+    assert plan_cpu_pinning(seen(composed(1, 4, 1)), section).allowed == (0, 1, 2)
+    assert plan_cpu_pinning(seen(composed(1, 4, 1)), msgspec.structs.replace(section, reserved=[])).allowed == ()
 
 
 @pytest.mark.parametrize(
@@ -150,23 +162,23 @@ def test_reserved_cores_are_left_alone_whether_the_node_is_pinned_or_not(section
 )
 def test_what_cannot_be_is_said(section: CpuSection, words: str) -> None:
     with pytest.raises(PlanError) as caught:
-        plan(seen(recorded("vm-2cpu-cgroup1")), section)
+        plan_cpu_pinning(seen(recorded("vm-2cpu-cgroup1")), section)
     assert words in str(caught.value)
 
 
 def test_no_files_at_all() -> None:
-    assert plan(machine({}.get, {0, 1, 2}), CpuSection()).workers == 2
+    assert plan_cpu_pinning(read_topology({}.get, {0, 1, 2}), CpuSection()).workers == 2
 
 
 def test_cores_that_a_cpuset_keeps_from_the_node() -> None:
     with pytest.raises(PlanError, match=r"cores names 3, but this process may use 0-2 .* cpuset or affinity"):
-        plan(seen(composed(1, 4, 1), {0, 1, 2}), CpuSection(cores=[2, 3]))
+        plan_cpu_pinning(seen(composed(1, 4, 1), {0, 1, 2}), CpuSection(cores=[2, 3]))
 
 
 def test_cpu_list() -> None:
-    assert cpu_list("0-2,5,7-8\n") == [0, 1, 2, 5, 7, 8]
-    assert cpu_list("\n") == []
-    assert core_list([8, 0, 1, 2, 5, 7]) == "0-2,5,7,8"
+    assert parse_cpu_list("0-2,5,7-8\n") == [0, 1, 2, 5, 7, 8]
+    assert parse_cpu_list("\n") == []
+    assert format_core_list([8, 0, 1, 2, 5, 7]) == "0-2,5,7,8"
 
 
 @given(
@@ -182,7 +194,7 @@ def test_a_plan_is_always_possible(shape, affinity, reserved, workers, pin, smt,
     here = seen(composed(*shape), affinity)
     section = CpuSection(workers=workers, pin=pin, smt=smt, control_core=control, reserved=reserved)
     try:
-        found = plan(here, section)
+        found = plan_cpu_pinning(here, section)
     except PlanError:
         return
     used = [core for core in cores(found) if core is not None]
@@ -199,8 +211,8 @@ def test_a_plan_is_always_possible(shape, affinity, reserved, workers, pin, smt,
 
 
 def test_spares_are_cores_of_no_worker_on_the_same_node() -> None:
-    found = plan(seen(composed(2, 4, 1)), CpuSection(workers=5))
+    found = plan_cpu_pinning(seen(composed(2, 4, 1)), CpuSection(workers=5))
     assert found.pins == [[0], [1], [2], [3], [4], [5]]
     assert found.spares == [[], [0], [0], [0], [6, 7], [6, 7]]
-    anywhere = plan(seen(composed(2, 4, 1)), CpuSection(workers=5, numa=False))
+    anywhere = plan_cpu_pinning(seen(composed(2, 4, 1)), CpuSection(workers=5, numa=False))
     assert anywhere.spares == [[]] + [[0, 6, 7]] * 5

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from nodedb_node.host.ports import _bind, listener
+from nodedb_node.host.ports import _bind, open_listening_socket
 
 
 def test_a_port_that_somebody_holds_without_listening_is_in_use() -> None:
@@ -36,4 +36,4 @@ def test_a_port_is_taken_as_soon_as_another_server_has_stopped_on_it(host: str) 
         with socket.socket() as other, pytest.raises(OSError, match="in use"):
             other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             other.bind((host, port))
-        listener("127.0.0.1", port).close()
+        open_listening_socket("127.0.0.1", port).close()

@@ -1,4 +1,4 @@
-"""A server that says OK to every SET and forgets some: what --verify must find. Threads of the test's own process."""
+"""A server in this process that acknowledges every SET but loses some, to test --verify."""
 
 import contextlib
 import socketserver
@@ -49,7 +49,7 @@ class Forgetful(socketserver.ThreadingTCPServer):
 
 @contextlib.contextmanager
 def forgetful_server(forgets, instead=lambda words: None):
-    """The server; forgets(key) says whether a SET of it is lost, instead(words) answers what it wants to."""
+    """Runs the server. A SET is lost if forgets(key), and a result of instead(words) replaces the usual reply."""
     with Forgetful(forgets, instead) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:

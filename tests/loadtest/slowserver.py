@@ -1,4 +1,4 @@
-"""A server that answers each request after a known time: what a load test must find again. A process of its own."""
+"""A server process that replies after known delays, to test the latencies that a load test reports."""
 
 import contextlib
 import heapq
@@ -12,12 +12,12 @@ ANSWERS = {b"COMMAND": b"*1\r\n*3\r\n$4\r\nping\r\n:-1\r\n*1\r\n+fast\r\n", b"IN
 
 
 def delay_s(number):
-    """Of the number-th PING: 5 ms; each tenth 20 ms; each hundredth 50 ms."""
+    """Returns the delay of the n-th PING: 5 ms, but 20 ms for every tenth and 50 ms for every hundredth."""
     return 0.05 if number % 100 == 0 else 0.02 if number % 10 == 0 else 0.005
 
 
 def serve(listener, stalls):
-    """Until it is killed. stalls: (after which PING, seconds in which nothing is read or answered)."""
+    """Serves until it is killed. `stalls` maps the number of a PING to the seconds for which it freezes the server."""
     selector = selectors.DefaultSelector()
     selector.register(listener, selectors.EVENT_READ)
     due, number = [], 0
@@ -50,7 +50,7 @@ def serve(listener, stalls):
 
 @contextlib.contextmanager
 def slow_server(stalls=()):
-    """Its port."""
+    """Runs the server in a child process, and yields its port."""
     with socket.create_server(("127.0.0.1", 0), backlog=200) as listener:
         process = multiprocessing.get_context("fork").Process(target=serve, args=(listener, dict(stalls)), daemon=True)
         process.start()

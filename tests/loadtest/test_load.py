@@ -3,7 +3,7 @@
 import pytest
 from redis.crc import key_slot
 
-from nodedb_node.errors import Exit
+from nodedb_node.errors import ExitCode
 from nodedb_node.loadtest.crew import LoadError
 from nodedb_node.loadtest.run import Plan, run
 from nodedb_node.loadtest.server import Door
@@ -42,7 +42,7 @@ def test_a_stall_is_charged_to_all_who_were_due_meanwhile():
 def test_a_server_that_is_not_there_is_one_line():
     with pytest.raises(LoadError, match=r"no server answers on 127\.0\.0\.1:1 ") as caught:
         ping(1)
-    assert caught.value.code is Exit.UNAVAILABLE
+    assert caught.value.code is ExitCode.UNAVAILABLE
 
 
 def test_verify_names_each_acknowledged_write_that_is_not_there():

@@ -8,27 +8,44 @@ import pytest
 from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster, Intent, Node
-from nodedb_node.membership.placement import Change, HandOver, View, holders, leaders, step
+from nodedb_node.membership.cluster import Cluster, DesiredNodeState, Node
+from nodedb_node.membership.placement import (
+    GroupView,
+    LeaderHandover,
+    MembershipChange,
+    leaders,
+    next_placement_step,
+    next_replica_repair_step,
+    planned_replica_nodes,
+)
 
 
 def cluster(*numbers: int, draining: tuple[int, ...] = ()) -> Cluster:
     nodes = [
-        Node(n, f"{n:040x}", "h", 1, 2, 3, 4, intent=Intent.DRAINING if n in draining else Intent.MEMBER)
+        Node(
+            n,
+            f"{n:040x}",
+            "h",
+            1,
+            2,
+            3,
+            4,
+            intent=DesiredNodeState.DRAINING if n in draining else DesiredNodeState.MEMBER,
+        )
         for n in numbers
     ]
     return Cluster("c" * 32, 8, 1, tuple(nodes), max(numbers), level=levels.OWN)
 
 
-def settled(view: View, wanted: Cluster) -> tuple[View, list[Change]]:
+def settled(view: GroupView, wanted: Cluster) -> tuple[GroupView, list[MembershipChange]]:
     """The group after every step that leads nowhere else; each is carried out at once."""
-    done: list[Change] = []
+    done: list[MembershipChange] = []
     for _ in count():
-        now = step(view, wanted)
+        now = next_placement_step(view, wanted)
         if now is None:
             return view, done
         assert len(done) < 8, "it never ends"
-        if isinstance(now, HandOver):
+        if isinstance(now, LeaderHandover):
             view = view._replace(leader=now.to, reached=view.voters | view.learners - {now.to})
             continue
         done.append(now)
@@ -40,14 +57,14 @@ def settled(view: View, wanted: Cluster) -> tuple[View, list[Change]]:
     raise AssertionError
 
 
-def alone(group: int) -> View:
-    return View(group, 1, frozenset({1}), frozenset(), frozenset())
+def alone(group: int) -> GroupView:
+    return GroupView(group, 1, frozenset({1}), frozenset(), frozenset())
 
 
 @pytest.mark.parametrize("group", [0, 5])
 def test_a_node_alone_becomes_three_in_one_joint_change(group: int) -> None:
     view, steps = settled(alone(group), cluster(1, 2, 3))
-    assert view.voters == {1, 2, 3} and steps == [Change(add=(2, 3)), Change(promote=(2, 3))]
+    assert view.voters == {1, 2, 3} and steps == [MembershipChange(add=(2, 3)), MembershipChange(promote=(2, 3))]
 
 
 def test_the_second_of_two_nodes_follows_without_a_vote() -> None:
@@ -58,7 +75,10 @@ def test_the_second_of_two_nodes_follows_without_a_vote() -> None:
 def test_a_removed_node_is_replaced_by_the_one_that_joined() -> None:
     three, _ = settled(alone(5), cluster(1, 2, 3))
     view, steps = settled(three, cluster(1, 3, 4))
-    assert view.voters == {1, 3, 4} and steps == [Change(add=(4,)), Change(promote=(4,), remove=(2,))]
+    assert view.voters == {1, 3, 4} and steps == [
+        MembershipChange(add=(4,)),
+        MembershipChange(promote=(4,), remove=(2,)),
+    ]
 
 
 def test_a_draining_node_loses_its_groups_to_the_others_but_follows_the_first_one() -> None:
@@ -69,25 +89,29 @@ def test_a_draining_node_loses_its_groups_to_the_others_but_follows_the_first_on
 
 
 def test_a_leader_that_is_to_go_hands_over_before_it_goes() -> None:
-    view = View(5, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}))
-    assert step(view, cluster(1, 2, 3, 4, draining=(1,))) == HandOver(3)
+    view = GroupView(5, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}))
+    assert next_placement_step(view, cluster(1, 2, 3, 4, draining=(1,))) == LeaderHandover(3)
 
 
 def test_a_replica_comes_when_its_node_can_be_reached_and_a_leader_goes_when_who_follows_it_can_vote() -> None:
-    view = View(4, 1, frozenset({1, 2, 3}), frozenset(), frozenset({2, 3}))
+    view = GroupView(4, 1, frozenset({1, 2, 3}), frozenset(), frozenset({2, 3}))
     wanted = cluster(1, 2, 3, 4, draining=(1,))
-    assert step(view._replace(absent=frozenset({4})), wanted) == Change(), "until then all is as it was"
-    assert step(view, wanted) == Change(add=(4,))
+    assert next_placement_step(view._replace(absent=frozenset({4})), wanted) == MembershipChange(), (
+        "until then all is as it was"
+    )
+    assert next_placement_step(view, wanted) == MembershipChange(add=(4,))
     follows = view._replace(learners=frozenset({4}), reached=frozenset({2, 3, 4}))
-    assert step(follows._replace(behind=frozenset({4})), wanted) == Change()
-    assert step(follows, wanted) == HandOver(2), "4 would have its turn, and has no vote yet"
+    assert next_placement_step(follows._replace(behind=frozenset({4})), wanted) == MembershipChange()
+    assert next_placement_step(follows, wanted) == LeaderHandover(2), "4 would have its turn, and has no vote yet"
 
 
 def test_a_leader_that_goes_is_followed_by_the_one_whose_turn_it_will_be() -> None:
-    view = View(3, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}))
+    view = GroupView(3, 1, frozenset({1, 2, 3}), frozenset({4}), frozenset({2, 3, 4}))
     wanted = cluster(1, 2, 3, 4, draining=(1,))
-    assert step(view, wanted) == HandOver(3), "one change of leaders, not two"
-    assert step(view, replace(wanted, leaders={3: 2})) == HandOver(2), "whom operators name comes first"
+    assert next_placement_step(view, wanted) == LeaderHandover(3), "one change of leaders, not two"
+    assert next_placement_step(view, replace(wanted, leaders={3: 2})) == LeaderHandover(2), (
+        "whom operators name comes first"
+    )
 
 
 def test_the_first_group_follows_everywhere_and_others_have_three_holders() -> None:
@@ -110,25 +134,29 @@ def test_a_node_that_is_backed_up_follows_all_groups_until_that_is_done() -> Non
 
 def test_a_node_lost_for_long_gives_its_place_to_a_spare_one_and_only_then() -> None:
     lost = frozenset({2})
-    assert 2 not in holders(cluster(1, 2, 3, 4), 5, lost)
-    assert 2 in holders(cluster(1, 2, 3), 5, lost)
+    assert 2 not in planned_replica_nodes(cluster(1, 2, 3, 4), 5, lost)
+    assert 2 in planned_replica_nodes(cluster(1, 2, 3), 5, lost)
 
 
 def test_leaders_are_spread_only_while_every_voter_answers() -> None:
     led = [settled(alone(group), cluster(1, 2, 3))[0].leader for group in range(8)]
     assert sorted(led) == [1, 1, 1, 2, 2, 3, 3, 3]
-    view = View(4, 1, frozenset({1, 2, 3}), frozenset(), frozenset({2}))
-    assert step(view, cluster(1, 2, 3)) is None
+    view = GroupView(4, 1, frozenset({1, 2, 3}), frozenset(), frozenset({2}))
+    assert next_placement_step(view, cluster(1, 2, 3)) is None
 
 
 def test_whom_operators_name_leads_at_once_and_goes_on_while_it_votes() -> None:
     three = replace(cluster(1, 2, 3), leaders={6: 1})
-    view = View(6, 2, frozenset({1, 2, 3}), frozenset(), frozenset({1}))
-    assert step(view, three) == HandOver(1, asked=True), "also while another node is away"
+    view = GroupView(6, 2, frozenset({1, 2, 3}), frozenset(), frozenset({1}))
+    assert next_placement_step(view, three) == LeaderHandover(1, asked=True), "also while another node is away"
     led = view._replace(leader=1, reached=frozenset({2, 3}))
-    assert step(led, cluster(1, 2, 3)) == HandOver(2) and step(led, three) is None, "leaders are not spread over it"
-    assert step(view._replace(reached=frozenset({3})), three) is None, "it is waited for"
-    assert step(led, replace(three, leaders={6: 9})) == HandOver(2), "who has no vote leads nothing"
+    assert (
+        next_placement_step(led, cluster(1, 2, 3)) == LeaderHandover(2) and next_placement_step(led, three) is None
+    ), "leaders are not spread over it"
+    assert next_placement_step(view._replace(reached=frozenset({3})), three) is None, "it is waited for"
+    assert next_placement_step(led, replace(three, leaders={6: 9})) == LeaderHandover(2), (
+        "who has no vote leads nothing"
+    )
 
 
 @pytest.mark.parametrize("nodes", range(3, 10))
@@ -143,14 +171,21 @@ def test_no_node_holds_or_leads_two_groups_more_than_another(nodes: int) -> None
 
 def test_a_node_that_joins_leaves_most_groups_where_they_are() -> None:
     before, after = cluster(1, 2, 3, 4, 5), cluster(1, 2, 3, 4, 5, 6)
-    moved = sum(len(set(holders(after, group)) - set(holders(before, group))) for group in range(8))
+    moved = sum(
+        len(set(planned_replica_nodes(after, group)) - set(planned_replica_nodes(before, group))) for group in range(8)
+    )
     assert 4 <= moved <= 6, "of 24 replicas each of six nodes has four"
 
 
 def test_nodes_of_older_versions_and_newer_ones_agree_where_groups_go() -> None:
     """The places that the cluster's level of those days gave, so that no version brings back what another moved."""
     older = replace(cluster(1, 2, 3, 4, 5), level=levels.BALANCED - 1)
-    assert [sorted(holders(older, group)) for group in range(1, 5)] == [[1, 3, 4], [1, 3, 4], [1, 3, 4], [1, 4, 5]]
+    assert [sorted(planned_replica_nodes(older, group)) for group in range(1, 5)] == [
+        [1, 3, 4],
+        [1, 3, 4],
+        [1, 3, 4],
+        [1, 4, 5],
+    ]
     three = replace(cluster(1, 2, 3), level=levels.BALANCED - 1)
     assert [settled(alone(group), three)[0].leader for group in range(8)] == [1, 2, 3, 1, 2, 3, 1, 2]
 
@@ -163,7 +198,30 @@ def test_each_group_ends_with_the_leader_that_was_told() -> None:
 
 def test_a_leader_whose_list_is_older_than_a_member_leaves_the_group_alone() -> None:
     """Of two nodes that join at once, the first may lead a group before it has heard of the second."""
-    view = View(1, 2, frozenset({1, 2, 3}), frozenset(), frozenset({1, 3}))
-    assert step(view, cluster(1, 2)) == Change()
+    view = GroupView(1, 2, frozenset({1, 2, 3}), frozenset(), frozenset({1, 3}))
+    assert next_placement_step(view, cluster(1, 2)) == MembershipChange()
     after, _ = settled(view, replace(cluster(1, 2), numbers=3))
     assert after.voters | after.learners == {1, 2}, "a list that has dropped the number does remove it"
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "reached", "damaged", "expected"),
+    [
+        ({1, 2, 3}, set(), {2, 3}, {2, 3}, MembershipChange(remove=(2,))),
+        ({1, 3}, {2}, {2, 3}, {3}, None),  # one voter at a time
+        ({1, 3}, {2}, {2, 3}, {2, 3}, MembershipChange(remove=(2,))),
+        ({1, 2, 3}, set(), {2}, {2}, None),  # the group needs its vote
+        ({1, 2, 3}, set(), {2, 3}, {1, 2}, LeaderHandover(3)),
+        ({1, 2, 3}, set(), {2, 3}, {1, 2, 3}, None),  # there is no intact copy
+        ({1, 2, 3, 4, 5}, set(), {2, 3, 4}, {2}, MembershipChange(remove=(2,))),
+    ],
+)
+def test_a_damaged_replica_is_removed_only_if_the_group_can_spare_it(voters, learners, reached, damaged, expected):
+    assert next_replica_repair_step(GroupView(1, 1, voters, learners, reached, damaged=damaged)) == expected
+
+
+def test_a_damaged_sole_voter_gives_its_vote_to_the_learner():
+    view = GroupView(1, 1, frozenset({1}), frozenset({2}), frozenset({2}), damaged=frozenset({1}))
+    assert next_replica_repair_step(view) is None and next_placement_step(view, cluster(1, 2)) == MembershipChange(
+        promote=(2,), demote=(1,)
+    )

@@ -7,14 +7,14 @@ import random
 import pytest
 
 from nodedb_node.membership.swim import datagrams
-from nodedb_node.membership.swim.datagrams import Codec, Refusal
-from nodedb_node.membership.swim.detector import Detector
-from nodedb_node.membership.swim.messages import UPDATES_MAX, Kind, Message, State, Update
+from nodedb_node.membership.swim.datagrams import DatagramCodec, DropReason
+from nodedb_node.membership.swim.detector import FailureDetector
+from nodedb_node.membership.swim.messages import UPDATES_MAX, MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.sealing import SealingKey
 from tests.seeds import run_seed
 from tests.sim.swim import PERIOD_US, Network
 
-ALIVE, SUSPECT, DEAD = State
+ALIVE, SUSPECT, DEAD = MemberState
 # SWIM's guarantees are statistical, so the simulated runs have fixed seeds.
 SEEDS = range(3)
 
@@ -105,18 +105,18 @@ def test_a_healed_partition_spreads_no_old_verdicts(side):
 
 
 def detector(life=5):
-    found = Detector(1, life, PERIOD_US, random.Random(run_seed()).random, 0)
+    found = FailureDetector(1, life, PERIOD_US, random.Random(run_seed()).random, 0)
     found.set_members({2, 3})
     return found
 
 
 def ping(*updates, receiver_life=5):
-    return Message(Kind.PING, 1, 1, 7, 0, receiver_life, updates)
+    return Message(MessageKind.PING, 1, 1, 7, 0, receiver_life, updates)
 
 
 def test_messages_admit_nobody_and_a_removed_member_is_forgotten():
     one = detector()
-    one.receive(2, ping(Update(9, 1, 0, ALIVE), Update(3, 1, 0, DEAD)), 0)
+    one.receive(2, ping(MemberUpdate(9, 1, 0, ALIVE), MemberUpdate(3, 1, 0, DEAD)), 0)
     assert one.status(9) is None and one.status(3).state is SUSPECT
     one.set_members({2})
     one.outbox.clear()
@@ -127,9 +127,9 @@ def test_messages_admit_nobody_and_a_removed_member_is_forgotten():
 
 def test_a_recording_from_before_a_restart_changes_nothing():
     one = detector(life=6)
-    one.receive(2, ping(Update(3, 1, 0, DEAD), Update(1, 6, 0, SUSPECT, 2)), 0)
-    probe = next(message.probe for _, message in one.outbox if message.kind is Kind.PING)
-    one.receive(2, Message(Kind.ACK, probe, 2, 7, 0, 5), 0)
+    one.receive(2, ping(MemberUpdate(3, 1, 0, DEAD), MemberUpdate(1, 6, 0, SUSPECT, 2)), 0)
+    probe = next(message.probe for _, message in one.outbox if message.kind is MessageKind.PING)
+    one.receive(2, Message(MessageKind.ACK, probe, 2, 7, 0, 5), 0)
     assert (one.status(2), one.status(3), one.own.refutations, one.changes) == (None, None, 0, [])
 
 
@@ -139,7 +139,7 @@ KEYS = {number: SealingKey.make() for number in (1, 2, 3)}
 
 
 def codec(own, life=1, key=None):
-    found = Codec(own, life)
+    found = DatagramCodec(own, life)
     others = {number: one.public for number, one in KEYS.items() if number != own}
     found.set_secrets({number: (key or KEYS[own]).shared_secret(public, b"test") for number, public in others.items()})
     return found
@@ -148,28 +148,34 @@ def codec(own, life=1, key=None):
 def test_the_largest_message_fits():
     large, small = (1 << 62) - 1, (1 << 32) - 1
     message = Message(
-        Kind.NACK, large, small, large, large, large, (Update(small, large, large, DEAD, small),) * UPDATES_MAX
+        MessageKind.NACK,
+        large,
+        small,
+        large,
+        large,
+        large,
+        (MemberUpdate(small, large, large, DEAD, small),) * UPDATES_MAX,
     )
     assert codec(2).decode(codec(1).encode(2, message)) == (1, message)
 
 
 def test_forged_and_truncated_datagrams_are_refused_and_leave_the_window_alone():
-    receiver, message = codec(2), ping(Update(3, 1, 0, DEAD))
+    receiver, message = codec(2), ping(MemberUpdate(3, 1, 0, DEAD))
     good = codec(1).encode(2, message)
     flipped = [good[:at] + bytes([good[at] ^ 1 << bit]) + good[at + 1 :] for at in range(len(good)) for bit in range(8)]
     cut = [good[:length] for length in range(len(good))]
-    assert all(isinstance(receiver.decode(bad), Refusal) for bad in [*flipped, *cut, good + b"\0", good * 30])
-    assert receiver.decode(codec(1, life=9, key=KEYS[3]).encode(2, message)) is Refusal.FORGED, "by another member"
-    assert receiver.decode(codec(1).encode(3, message)) is Refusal.FORGED, "meant for another member"
-    assert receiver.decode(codec(2).encode(1, message)) is Refusal.UNKNOWN_SENDER, "reflected"
-    assert receiver.decode(codec(1, life=9).encode(2, ping(Update(-1, 1, 0, DEAD)))) is Refusal.MALFORMED
+    assert all(isinstance(receiver.decode(bad), DropReason) for bad in [*flipped, *cut, good + b"\0", good * 30])
+    assert receiver.decode(codec(1, life=9, key=KEYS[3]).encode(2, message)) is DropReason.FORGED, "by another member"
+    assert receiver.decode(codec(1).encode(3, message)) is DropReason.FORGED, "meant for another member"
+    assert receiver.decode(codec(2).encode(1, message)) is DropReason.UNKNOWN_SENDER, "reflected"
+    assert receiver.decode(codec(1, life=9).encode(2, ping(MemberUpdate(-1, 1, 0, DEAD)))) is DropReason.MALFORMED
     assert receiver.decode(good) == (1, message)
 
 
 def test_a_copy_s_datagram_does_not_make_the_original_s_look_replayed():
     original, receiver = codec(1), codec(2)
     assert receiver.decode(original.encode(2, ping())) == (1, ping())
-    assert receiver.decode(codec(1, life=2).encode(2, ping()), lambda sender, life: life > 1) is Refusal.DUPLICATE
+    assert receiver.decode(codec(1, life=2).encode(2, ping()), lambda sender, life: life > 1) is DropReason.DUPLICATE
     assert receiver.life(1) == 1 and receiver.decode(original.encode(2, ping())) == (1, ping())
 
 
@@ -180,8 +186,8 @@ def test_each_datagram_is_accepted_once_in_any_order_within_the_window():
     for step in range(2 * len(sent)):
         at = max(0, step // 2 - rng.choice([0, 1, 5, rng.randrange(2 * datagrams.WINDOW)]))
         new = at not in accepted and at > highest - datagrams.WINDOW
-        assert receiver.decode(sent[at]) == ((1, ping()) if new else Refusal.REPLAYED)
+        assert receiver.decode(sent[at]) == ((1, ping()) if new else DropReason.REPLAYED)
         accepted.add(at)
         highest = max(highest, at)
     assert receiver.decode(codec(1, life=2).encode(2, ping())) == (1, ping())
-    assert receiver.decode(sender.encode(2, ping())) is Refusal.REPLAYED, "of the life before"
+    assert receiver.decode(sender.encode(2, ping())) is DropReason.REPLAYED, "of the life before"

@@ -4,6 +4,7 @@
 
 import os
 import signal
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -12,9 +13,16 @@ import lmdb
 import msgspec
 import pytest
 
-from nodedb_node.metadata.catalog import VALUE_BYTES_MAX, CannotStore, Catalog, CatalogError, Identity
+from nodedb_node.metadata.catalog import (
+    VALUE_BYTES_MAX,
+    CannotStore,
+    Catalog,
+    CatalogError,
+    NodeIdentity,
+    require_readable,
+)
 
-OURS = Identity(cluster_id="c1", node_id="n1", groups=8)
+OURS = NodeIdentity(cluster_id="c1", node_id="n1", groups=8)
 
 ENGINE = """
 import sys
@@ -95,7 +103,7 @@ def test_bootstrap_cut_before_the_marker_is_done_again(tmp_path: Path) -> None:
         lmdb.open(str(path), max_dbs=2, lib_version=0) as environment,
         environment.begin(db=environment.open_db(b"node"), write=True) as change,
     ):
-        change.put(b"identity", msgspec.msgpack.encode(Identity(cluster_id="half", node_id="done", groups=1)))
+        change.put(b"identity", msgspec.msgpack.encode(NodeIdentity(cluster_id="half", node_id="done", groups=1)))
     with Catalog.open(path) as catalog:
         assert not catalog.bootstrapped
         catalog.claim(OURS, 1)
@@ -106,13 +114,13 @@ def test_bootstrap_cut_before_the_marker_is_done_again(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("identity", "generation", "message"),
     [
-        (Identity(cluster_id="c1", node_id="other", groups=8), 4, "parts of two directories were mixed"),
-        (Identity(cluster_id="c1", node_id="n1", groups=16), 4, "parts of two directories were mixed"),
+        (NodeIdentity(cluster_id="c1", node_id="other", groups=8), 4, "parts of two directories were mixed"),
+        (NodeIdentity(cluster_id="c1", node_id="n1", groups=16), 4, "parts of two directories were mixed"),
         (OURS, 2, "rolled back"),
     ],
 )
 def test_foreign_or_older_directory_is_refused(
-    tmp_path: Path, identity: Identity, generation: int, message: str
+    tmp_path: Path, identity: NodeIdentity, generation: int, message: str
 ) -> None:
     with Catalog.open(tmp_path / "catalog") as catalog:
         catalog.claim(OURS, 3)
@@ -172,3 +180,44 @@ def test_confirmed_changes_survive_kill(tmp_path: Path) -> None:
     with Catalog.open(path) as catalog:
         settings = catalog.settings()
     assert {f"setting.{number}" for number in confirmed} <= settings.keys()
+
+
+def test_a_zeroed_page_is_named_as_damage(tmp_path: Path) -> None:
+    require_readable(tmp_path / "new")
+    with Catalog.open(tmp_path) as catalog:
+        catalog.put_users([(b"alice", b"her record")], [], 1)
+    require_readable(tmp_path)
+    data = (tmp_path / "data.mdb").read_bytes()
+    page = data.index(b"her record") // 4096 * 4096
+    (tmp_path / "data.mdb").write_bytes(data[:page] + bytes(4096) + data[page + 4096 :])
+    with pytest.raises(CatalogError, match="is damaged"):
+        require_readable(tmp_path)
+
+
+def test_a_damaged_list_of_free_pages_is_named(tmp_path: Path) -> None:
+    with Catalog.open(tmp_path) as catalog:
+        for generation in range(1, 5):
+            catalog.claim(OURS, generation)
+    data, size = bytearray((tmp_path / "data.mdb").read_bytes()), os.sysconf("SC_PAGE_SIZE")
+    _, root = max(struct.unpack_from("=Q56xQ", data, header + 80)[::-1] for header in (0, size))  # by transaction id
+    data[root * size : (root + 1) * size] = bytes(size)
+    (tmp_path / "data.mdb").write_bytes(data)
+    with pytest.raises(CatalogError, match="is damaged"), Catalog.open(tmp_path) as catalog:
+        catalog.claim(OURS, 5)
+
+
+def test_a_flipped_bit_is_damage_but_a_change_by_an_older_version_is_not(tmp_path: Path) -> None:
+    with Catalog.open(tmp_path) as catalog:
+        catalog.security()
+        catalog.set("maxmemory", "1000 bytes")
+    data = (tmp_path / "data.mdb").read_bytes()
+    (tmp_path / "data.mdb").write_bytes(data.replace(b"1000 bytes", b"9000 bytes"))
+    with pytest.raises(CatalogError, match="is damaged"):
+        require_readable(tmp_path)
+    (tmp_path / "data.mdb").write_bytes(data)
+    with (
+        lmdb.open(str(tmp_path), max_dbs=8, lib_version=0) as old,
+        old.begin(old.open_db(b"settings"), write=True) as txn,
+    ):
+        txn.put(b"maxmemory", b"2000 bytes")
+    require_readable(tmp_path)

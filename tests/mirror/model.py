@@ -4,8 +4,9 @@ Consensus is taken for granted: each group has one log. The source writes plain 
 groups, and transactions with locks, orders and slices, some of which are given up, sent twice or come late. Its groups
 split, also under open locks, and each has a clock that is off and jumps. It may be fenced and opened, as in a switch.
 
-Each write appends its name to the rows of its vShards. Every state that a receiver shows is checked:
-  prefix  each vShard's rows are the beginning of the source's, with the source's times and seeds;
+A lock covers some keys of its vShard, and writes to the others pass it. Each write appends its name to one key in each
+of its vShards. Every state that a receiver shows is checked:
+  prefix  each key's writes are the beginning of the source's, with the source's times and seeds;
   whole   a transaction is in all of its vShards or in none;
   reads   whatever a transaction read under its locks is there if the transaction is;
   order   with equal clocks only: what was done in an earlier millisecond than a visible write began is there.
@@ -18,17 +19,32 @@ from types import SimpleNamespace as Space
 import msgspec
 
 from nodedb_node.mirror.stream import records
-from nodedb_node.mirror.stream.copying import LOCK, Copier, Piece
-from nodedb_node.mirror.stream.merge import Bookmark, Closed, Cursor, Entry, Merge
-from nodedb_node.mirror.stream.records import COMMAND, ENTRY, IN_SLICE, LENGTH, PAGE, RECORD, TX, Id
+from nodedb_node.mirror.stream.copying import LOCK, RowBatch, RowCopier
+from nodedb_node.mirror.stream.merge import CommittedEntry, GroupLogCursor, LeaderPosition, LogMerger, MergeBookmark
+from nodedb_node.mirror.stream.records import COMMAND, ENTRY, IN_SLICE, LENGTH, PAGE, RECORD, TX, InternalCommandId
 
 V = 8  # vShards
+KEYS = 3  # of each vShard
 WRITE = 1  # stands for the id of any client's command
 TOKEN = 77
 
 
 class Wrong(Exception):
     pass
+
+
+def key_of(name):
+    """The key that the command or transaction with this name writes, in each of its vShards."""
+    return name % KEYS
+
+
+def by_key(rows):
+    """A vShard's state: the order of writes to different keys is not part of it."""
+    return tuple(tuple(row for row in rows if key_of(row[0]) == key) for key in range(KEYS))
+
+
+def state(rows):
+    return [by_key(some) for some in rows]
 
 
 def write(vshard, name):
@@ -40,30 +56,30 @@ def order_bytes(vshards):
     return b"".join(COMMAND.pack(vshard, 0, 0) for vshard in vshards)
 
 
-def encoded(what, vshard, name, more=None):
+def encode_command(what, vshard, name, more=None):
     tx = TX.pack(1, name)
     if what == "write":
         return write(vshard, name)
     if what == "split":
-        return records.encode(Id.SPLIT, vshard, 2 * name.to_bytes(2, "little"))
+        return records.encode(InternalCommandId.SPLIT, vshard, 2 * name.to_bytes(2, "little"))
     if what == "slice":
         fence = more in (b"close", b"open")
-        inner = records.fence_command(vshard, TOKEN, more) if fence else write(vshard, name) if more else b""
-        return records.encode(Id.SLICE, vshard, tx, inner)
+        inner = records.encode_fence_command(vshard, TOKEN, more) if fence else write(vshard, name) if more else b""
+        return records.encode(InternalCommandId.SLICE, vshard, tx, inner)
     if what == "order":
-        return records.encode(Id.ORDER, vshard, tx, order_bytes(more))
-    return records.encode(Id.CLAIM if what == "lock" else Id.SETTLED, vshard, tx)
+        return records.encode(InternalCommandId.ORDER, vshard, tx, order_bytes(more))
+    return records.encode(InternalCommandId.CLAIM if what == "lock" else InternalCommandId.SETTLED, vshard, tx)
 
 
 class Source:
-    """A group's number is its first vShard."""
+    """A model of a source cluster that writes random logs. A group's number is its first vShard."""
 
     def __init__(self, rng, skew):
         self.rng, self.skew, self.now, self.names = rng, skew, 1000, itertools.count(1)
         self.groups = {a: Space(first=a, stop=b, base=0, log=[], off=0) for a, b in ((0, 3), (3, 6), (6, V))}
         self.rows = [[] for _ in range(V)]
         self.locks = [(0, 0) for _ in range(V)]  # the last transaction, and its time while it is open
-        self.fenced = set()
+        self.fenced, self.keys = set(), {}  # keys: those that each transaction reads or writes
         self.orders, self.active, self.late = {}, [], []
         self.writes, self.read, self.made = {}, {}, {}  # by name: its vShards, the lengths that it read, its true time
         self.past = [[(0, 0, (0, 0), {})] for _ in range(V)]  # what a checkpoint may hold
@@ -75,16 +91,18 @@ class Source:
         return group.base + len(group.log)
 
     def closed(self):
-        return {first: Cursor(first, group.stop, self.end(group)) for first, group in sorted(self.groups.items())}
+        return {
+            first: GroupLogCursor(first, group.stop, self.end(group)) for first, group in sorted(self.groups.items())
+        }
 
     def append(self, group, commands, joined=()):
         index, time_ms, seed = self.end(group) + 1, self.now + group.off, self.rng.getrandbits(64)
-        data = ENTRY.pack(8, 0, len(commands), time_ms << 16, seed) + b"".join(encoded(*one) for one in commands)
-        group.log.append(Entry(index, data, tuple(joined)))
+        data = ENTRY.pack(8, 0, len(commands), time_ms << 16, seed) + b"".join(encode_command(*one) for one in commands)
+        group.log.append(CommittedEntry(index, data, tuple(joined)))
         for number, (what, vshard, name, *more) in enumerate(commands):
             last, open_ms = self.locks[vshard]
             if what == "write":
-                self.store(vshard, name, time_ms, records.command_seed(seed, number))
+                self.store(vshard, name, time_ms, records.command_random_seed(seed, number))
             elif what == "lock" and not open_ms and last < name:
                 self.locks[vshard] = name, time_ms
             elif what == "order":
@@ -96,7 +114,7 @@ class Source:
                 if more[0] in (b"close", b"open"):
                     (self.fenced.add if more[0] == b"close" else self.fenced.discard)(vshard)
                 elif more[0]:
-                    self.store(vshard, name, open_ms, records.command_seed(seed, number))
+                    self.store(vshard, name, open_ms, records.command_random_seed(seed, number))
         for vshard in range(group.first, group.stop):
             orders = dict(self.orders) if vshard == 0 else {}
             self.past[vshard].append((index, len(self.rows[vshard]), self.locks[vshard], orders))
@@ -108,8 +126,13 @@ class Source:
             self.rows[vshard].append((name, time_ms, seed))
             self.made[name] = self.now
 
-    def free(self, group):
-        vshards = [vshard for vshard in range(group.first, group.stop) if not self.locks[vshard][1]]
+    def covers(self, tx, key):
+        return key in self.keys[tx]
+
+    def unlocked_vshards(self, group, name):
+        """Some vShards in which no open lock covers the key of this write."""
+        locks = enumerate(self.locks[group.first : group.stop], group.first)
+        vshards = [vshard for vshard, (tx, open_ms) in locks if not (open_ms and self.covers(tx, key_of(name)))]
         return self.rng.sample(vshards, min(len(vshards), self.rng.randint(1, 2)))
 
     def step(self):
@@ -133,7 +156,8 @@ class Source:
             group.stop = first
         else:
             chosen = rng.sample(list(self.groups.values()), 2) if drawn < 0.75 else [group]
-            parts, name = [(one, vshards) for one in chosen if (vshards := self.free(one))], next(self.names)
+            name = next(self.names)
+            parts = [(one, vshards) for one in chosen if (vshards := self.unlocked_vshards(one, name))]
             self.writes[name] = [vshard for _, vshards in parts for vshard in vshards]
             joined = [(one.first, self.end(one) + 1) for one, _ in parts] if len(parts) > 1 else ()
             for one, vshards in parts:
@@ -147,8 +171,10 @@ class Source:
         vshards = rng.sample(free, V if fence else rng.randint(2, min(3, len(free))))
         writes = [] if fence else vshards[: rng.randint(1, len(vshards))]
         how = {"at_once": rng.random() < 0.4, "fails": not fence and rng.random() < 0.15, "fence": fence}
-        state = {"left": list(vshards), "slicing": False, "ordered": False, "held": {}}
-        self.active.append(Space(tx=next(self.names), vshards=vshards, writes=writes, **how, **state))
+        progress = {"left": list(vshards), "slicing": False, "ordered": False, "held": []}
+        tx = next(self.names)
+        self.keys[tx] = set(range(KEYS)) if fence or rng.random() < 0.2 else {key_of(tx), rng.randrange(KEYS)}
+        self.active.append(Space(tx=tx, vshards=vshards, writes=writes, **how, **progress))
         return True
 
     def advance(self, one):
@@ -156,7 +182,7 @@ class Source:
         if not one.ordered and not one.slicing and (rng.random() < 0.5 * one.at_once or not (one.left or one.fails)):
             self.append(self.groups[0], [("order", 0, one.tx, one.vshards)])
             one.ordered = True
-        elif not one.slicing and one.fails and rng.random() < 0.5:  # it is revoked, and its locks are ended
+        elif not one.slicing and one.fails and rng.random() < 0.5:  # the transaction is revoked
             if one.ordered:
                 self.append(self.groups[0], [("settled", 0, one.tx)])
             self.late += [("slice", vshard, one.tx, True) for vshard in one.left]  # without a lock, so without effect
@@ -165,26 +191,30 @@ class Source:
             self.send(one, rng.choice(one.left))
         elif not one.slicing and not one.fails:
             one.slicing, one.left = True, list(one.vshards)
-            self.writes[one.tx], self.read[one.tx] = list(one.writes), dict(one.held)
+            self.writes[one.tx], self.read[one.tx] = list(one.writes), self.lengths_read(one)
         elif one.slicing:
             if one.ordered:
                 self.append(self.groups[0], [("settled", 0, one.tx)])
             self.active.remove(one)
 
+    def lengths_read(self, one):
+        """What a transaction reads when it has all its locks."""
+        return {(v, key): len(by_key(self.rows[v])[key]) for v in one.vshards for key in self.keys[one.tx]}
+
     def send(self, one, vshard):
         command = ("slice", vshard, one.tx, one.fence or vshard in one.writes)
         command = command if one.slicing else ("lock", vshard, one.tx)
-        beside = []
-        for other in self.free(self.group(vshard))[:1]:
-            if other != vshard and self.rng.random() < 0.3:
-                beside.append(("write", other, next(self.names)))
-                self.writes[beside[0][2]] = [other]
+        beside, name = [], next(self.names)
+        for other in self.unlocked_vshards(self.group(vshard), name)[:1]:
+            if self.rng.random() < 0.3:
+                beside.append(("write", other, name))
+                self.writes[name] = [other]
         self.append(self.group(vshard), [*beside, command])
         if one.slicing:
             self.late += [command, ("lock", vshard, one.tx)]
-        if one.slicing or self.locks[vshard][0] == one.tx:  # else another lock is open: it asks again
+        if one.slicing or self.locks[vshard][0] == one.tx:  # otherwise another lock is open, and it retries
             one.left.remove(vshard)
-            one.held[vshard] = len(self.rows[vshard])
+            one.held.append(vshard)
 
     def finish(self):
         while self.active:
@@ -196,23 +226,23 @@ class Source:
             self.advance(self.rng.choice(self.active))
 
     def pieces(self, vshard, floor):
-        """The vShard as some checkpoint has it that holds the entry at `floor`."""
+        """Returns the vShard's rows from a random checkpoint that includes the entry at `floor`."""
         index, count, (last, open_ms), orders = self.rng.choice([p for p in self.past[vshard] if p[0] >= floor][-12:])
-        rows = records.row(1, b"rows", msgspec.msgpack.encode(self.rows[vshard][:count]))
+        rows = records.encode_row(1, b"rows", msgspec.msgpack.encode(self.rows[vshard][:count]))
         if last:
-            rows += records.row(PAGE, b"claim", LOCK.pack(1, last, open_ms or 5, bool(open_ms)))
+            rows += records.encode_row(PAGE, b"claim", LOCK.pack(1, last, open_ms or 5, bool(open_ms)))
         for name, vshards in orders.items():
-            rows += records.row(PAGE, b"order/" + TX.pack(1, name) + bytes(4), order_bytes(vshards))
-        return [Piece(vshard, index, rows), Piece(vshard, index)]
+            rows += records.encode_row(PAGE, b"order/" + TX.pack(1, name) + bytes(4), order_bytes(vshards))
+        return [RowBatch(vshard, index, rows), RowBatch(vshard, index)]
 
     def indexes(self):
         return [self.end(self.group(vshard)) for vshard in range(V)]
 
     def copy(self, mark):
-        """As Stream.copy, while the source goes on."""
-        copier, found, floors = Copier(mark), [], self.indexes()
+        """Copies all vShards as Stream.copy does, while the source keeps writing."""
+        copier, found, floors = RowCopier(mark), [], self.indexes()
         for vshard in range(V):
-            found += [record for piece in self.pieces(vshard, floors[vshard]) for record in copier.take(piece)]
+            found += [record for piece in self.pieces(vshard, floors[vshard]) for record in copier.convert_piece(piece)]
             floors = self.indexes() if vshard == 0 else floors
             for _ in range(self.rng.randrange(4)):
                 self.step()
@@ -221,11 +251,13 @@ class Source:
 
     def check(self, rows):
         names = Counter(row[0] for some in rows for row in some)
-        if any(some != self.rows[vshard][: len(some)] for vshard, some in enumerate(rows)):
+        shown = state(rows)
+        pairs = zip(itertools.chain(*shown), itertools.chain(*state(self.rows)), strict=True)
+        if any(some != every[: len(some)] for some, every in pairs):
             raise Wrong("prefix")
         if any(count != len(self.writes[name]) for name, count in names.items()):
             raise Wrong("whole")
-        if any(len(rows[v]) < count for name in names for v, count in self.read.get(name, {}).items()):
+        if any(len(shown[v][key]) < count for name in names for (v, key), count in self.read.get(name, {}).items()):
             raise Wrong("reads")
         if not self.skew and names:
             newest = max(row[1] for some in rows for row in some)
@@ -236,37 +268,40 @@ class Source:
 def apply(rows, found):
     for vshard, record in found:
         _, _, _, time_ms, seed, number, _ = RECORD.unpack_from(record)
-        kind, argv = COMMAND.unpack_from(record, RECORD.size)[0], records.arguments(record, RECORD.size)
+        kind, argv = COMMAND.unpack_from(record, RECORD.size)[0], records.parse_arguments(record, RECORD.size)
         if kind == WRITE:
             rows[vshard].append(
-                (int(argv[1]), time_ms, seed if number & IN_SLICE else records.command_seed(seed, number))
+                (int(argv[1]), time_ms, seed if number & IN_SLICE else records.command_random_seed(seed, number))
             )
-        elif kind == Id.MIRROR_ROWS:
+        elif kind == InternalCommandId.MIRROR_ROWS:
             rows[vshard] = [tuple(row) for row in msgspec.msgpack.decode(argv[1][records.ROW.size + len(b"rows") :])]
 
 
 class Receiver:
-    """Its bookmark survives a death only in the state of its last round, by way of its bytes."""
+    """A receiver that uses the real merge. A restart keeps only the serialised bookmark of its last round."""
 
-    def __init__(self, source, mark=None, rows=None, kind=Merge):
+    def __init__(self, source, mark=None, rows=None, kind=LogMerger):
         self.source, self.kind, self.ticks = source, kind, itertools.count(1)
         self.rows, self.units = rows or [[] for _ in range(V)], []  # units: all that were applied
         if mark is None:
-            mark = Bookmark(source.closed())
+            mark = MergeBookmark(source.closed())
             self.base = source.copy(mark)
             self.copied = list(mark.copied)
             apply(self.rows, self.base)
         self.saved = msgspec.msgpack.encode(mark)
-        self.kept = {first: at.index for first, at in mark.groups.items()}  # the source has nothing up to these
+        self.kept = {first: at.index for first, at in mark.groups.items()}  # the source may delete entries up to these
         self.restart()
 
     def restart(self):
-        self.merge, self.round = self.kind(msgspec.msgpack.decode(self.saved, type=Bookmark)), []
+        self.merge, self.round = self.kind(msgspec.msgpack.decode(self.saved, type=MergeBookmark)), []
 
     def fetch(self, first):
         source, tick = self.source, next(self.ticks)
-        group, after = source.groups[first], self.merge.wanted(source.rng.choice((0, 2000, 1 << 30))).get(first)
-        self.merge.close(first, Closed(tick, source.end(group), 0.0, source.now + group.off))
+        group, after = (
+            source.groups[first],
+            self.merge.groups_to_fetch(source.rng.choice((0, 2000, 1 << 30))).get(first),
+        )
+        self.merge.add_leader_position(first, LeaderPosition(tick, source.end(group), 0.0, source.now + group.off))
         if after is not None:
             if after < self.kept.get(first, 0):
                 raise Wrong("released")
@@ -274,7 +309,7 @@ class Receiver:
             self.merge.add(first, some, next(self.ticks))
 
     def run(self, eager=False):
-        for unit in self.merge.units():
+        for unit in self.merge.ready_transactions():
             self.round.append(unit)
             if not eager and self.source.rng.random() < 0.3:
                 break
@@ -310,12 +345,12 @@ class Receiver:
                 break
         else:
             raise Wrong("stuck")
-        if self.rows != self.source.rows or not self.merge.mark.ready:
+        if state(self.rows) != state(self.source.rows) or not self.merge.mark.ready:
             raise Wrong("differs")
 
 
-def started(rng):
-    source = Source(rng, rng.choice((0, 3, 40)))
+def started_source(rng, kind=Source):
+    source = kind(rng, rng.choice((0, 3, 40)))
     for _ in range(30):
         source.step()
     return source

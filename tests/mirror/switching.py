@@ -1,4 +1,4 @@
-"""Two clusters in memory, in which the real Roles, Downstream and transitions switch back and forth.
+"""Two clusters in memory, in which the real Roles, MirrorServer and transitions switch back and forth.
 
 A cluster is its shared document, one fence, and one log. Every call of a mirror process takes effect after a random
 delay, also if the process is killed meanwhile. The merge is replaced by reading that log.
@@ -12,29 +12,36 @@ from types import SimpleNamespace
 import msgspec
 from msgspec.structs import replace
 
-from nodedb_node.membership.mirrors import Access, Mirror, MirrorStatus, Phase, State, Upstream
+from nodedb_node.membership.mirrors import (
+    MirroringState,
+    MirrorPhase,
+    MirrorStatus,
+    RegisteredMirror,
+    SourceCredentials,
+    UpstreamCluster,
+)
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import secure, tokens, wire
-from nodedb_node.mirror.downstream import Downstream
+from nodedb_node.mirror.downstream import MirrorServer
 from nodedb_node.mirror.replica import roles
-from nodedb_node.mirror.replica.fence import SUPERSEDED, Saved
-from nodedb_node.mirror.stream.merge import Bookmark, Cursor
-from nodedb_node.mirror.stream.receiver import Diverged
+from nodedb_node.mirror.replica.fence import SUPERSEDED, SavedProgress
+from nodedb_node.mirror.stream.merge import GroupLogCursor, MergeBookmark
+from nodedb_node.mirror.stream.receiver import LogsDiverged
 from nodedb_node.native.store import FENCE_LOADING, FENCE_OPEN
 from nodedb_node.partition import VSHARDS
 
 FENCE_CLOSED = FENCE_OPEN + 1
 assert FENCE_CLOSED != FENCE_LOADING
-IDENTITY = secure.new_identity()
+IDENTITY = secure.new_tls_identity()
 MIRROR_ID = 77
 
 
 class Cluster:
-    """What survives its processes. The log has clients' writes, and the negated successor of each closed fence."""
+    """A cluster's durable state. The log has clients' writes, and the negated successor of each closed fence."""
 
     def __init__(self, name, rng):
         self.name, self.rng = name, rng
-        self.state, self.fence, self.token, self.saved = State(IDENTITY), FENCE_OPEN, None, None
+        self.state, self.fence, self.token, self.saved = MirroringState(IDENTITY), FENCE_OPEN, None, None
         self.log, self.rows = [], []
         self.other = None
         self.leader = Process(self)
@@ -56,11 +63,18 @@ def source_and_mirror(seed):
     rng, secret = random.Random(seed), b"secret"
     source, mirror = Cluster("a", rng), Cluster("b", rng)
     source.other, mirror.other = mirror, source
-    source.state = replace(source.state, mirrors=(Mirror(MIRROR_ID, tokens.digest(secret), "a", owner="b"),))
-    access = Access(MIRROR_ID, secret, b"")
-    upstream = Upstream(epoch="first", phase=Phase.FOLLOWING, access=access, back_secret=b"back", owner="a")
+    source.state = replace(
+        source.state, mirrors=(RegisteredMirror(MIRROR_ID, tokens.hash_secret(secret), "a", owner="b"),)
+    )
+    access = SourceCredentials(MIRROR_ID, secret, b"")
+    upstream = UpstreamCluster(
+        epoch="first", phase=MirrorPhase.FOLLOWING, access=access, back_secret=b"back", owner="a"
+    )
     mirror.state = replace(mirror.state, upstream=replace(upstream, history=source.history))
-    mirror.fence, mirror.saved = FENCE_CLOSED, Saved("first", Bookmark({0: Cursor(0, VSHARDS, 0)}, ready=True))
+    mirror.fence, mirror.saved = (
+        FENCE_CLOSED,
+        SavedProgress("first", MergeBookmark({0: GroupLogCursor(0, VSHARDS, 0)}, ready=True)),
+    )
     return source, mirror
 
 
@@ -69,11 +83,11 @@ class Process:
 
     def __init__(self, cluster):
         self.cluster, self.node, self.owner = cluster, self, cluster.name
-        self.boot, self.view = SimpleNamespace(node_id="n", folders=(), families=()), wire.View()
+        self.boot, self.view = SimpleNamespace(node_id="n", folders=(), families=()), wire.ClusterView()
         self.awake, self.is_dead = asyncio.Event(), False
         self.awake.set()
-        self.downstream = Downstream(self)
-        self.roles = roles.Roles(self, self.downstream)
+        self.downstream = MirrorServer(self)
+        self.roles = roles.RoleManager(self, self.downstream)
 
     state = property(lambda self: self.cluster.state)
     history = property(lambda self: self.cluster.history)
@@ -99,7 +113,7 @@ class Process:
         await self.delay()
         return result
 
-    async def change(self, decide=lambda state: state):
+    async def update_state(self, decide=lambda state: state):
         while True:
             before = await self.call(lambda: self.cluster.state)
             wanted = decide(before)
@@ -111,16 +125,16 @@ class Process:
             if wanted == before or await self.call(swap):
                 return wanted
 
-    async def document(self, _):
+    async def read_cluster_metadata(self, _):
         return 0, b""
 
     async def fetch(self, _, asked):
         entries = {0: self.cluster.log[asked.after[0] :]}
-        return wire.Fetched(history=self.history, level=0, positions=[], entries=entries, busy=False)
+        return wire.FetchLogReply(history=self.history, level=0, positions=[], entries=entries, busy=False)
 
 
 class Fence:
-    """As fence_apply of csrc/groups/mirror.c."""
+    """A model of apply_write_fence_change in csrc/groups/mirror.c."""
 
     def __init__(self, node):
         self._node, self._cluster = node, node.cluster
@@ -136,14 +150,14 @@ class Fence:
 
         await self._node.call(effect)
 
-    async def take(self):
+    async def acquire_fence(self):
         def effect():
             self._cluster.token = None if self._cluster.fence == FENCE_OPEN else self
             return self._cluster.token
 
         if await self._node.call(effect) is None:
             return None
-        return await self._node.call(lambda: _copied(self._cluster.saved or Saved()))
+        return await self._node.call(lambda: _copied(self._cluster.saved or SavedProgress()))
 
     def _check(self):
         if self._cluster.token is not self:
@@ -168,11 +182,11 @@ class Fence:
 
 
 def _copied(saved):
-    return msgspec.msgpack.decode(msgspec.msgpack.encode(saved), type=Saved)
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(saved), type=SavedProgress)
 
 
 class Follower:
-    """It cannot take a copy, because a switch never needs one."""
+    """A stand-in that follows the other cluster's log. It cannot take a copy, because a switch never needs one."""
 
     def __init__(self, node, upstream, report):
         self._node, self._upstream, self._report = node, upstream, report
@@ -187,11 +201,11 @@ class Follower:
             raise Refused("the mirror needs a copy")
         while not mark.ended_for:
             await self._node.delay()
-            asked = wire.Fetch({0: mark.groups[0].index}, report=self._report(self.status()))
+            asked = wire.FetchLog({0: mark.groups[0].index}, report=self._report(self.status()))
             reply = await self._node.cluster.other.leader.downstream.fetch(_hello(upstream), asked, "")
             await asyncio.sleep(0)
             if reply.history != upstream.history:
-                raise Diverged("the source was promoted")
+                raise LogsDiverged("the source was promoted")
             if entries := reply.entries[0]:
                 mark.groups[0].index += len(entries)
                 mark.ended_for = max(0, -entries[-1])
@@ -203,21 +217,27 @@ def _hello(upstream):
 
 
 def install(monkeypatch, clusters):
-    """clusters: by name; the caller fills it."""
+    """Replaces the I/O of the module `roles` with these models. The caller fills `clusters`, by name."""
 
     async def greet(upstream, owner):
         await clusters[owner].leader.delay()
-        welcome = clusters[owner].other.leader.downstream.greet(_hello(upstream), wire.Greet(owner))
+        welcome = clusters[owner].other.leader.downstream.greet(_hello(upstream), wire.DescribeCluster(owner))
         await asyncio.sleep(0)
         return welcome
 
     def stream(node, _):
         def closed():
-            return node.call(lambda: {0: Cursor(0, VSHARDS, len(node.cluster.log))})
+            return node.call(lambda: {0: GroupLogCursor(0, VSHARDS, len(node.cluster.log))})
 
-        return nullcontext(SimpleNamespace(closed=closed))
+        return nullcontext(SimpleNamespace(fetch_leader_positions=closed))
 
-    parts = {"Fence": Fence, "Follower": Follower, "greet": greet, "Stream": stream, "OwnPeers": lambda node: node}
-    parts |= {"remove_copies": lambda _: None, "RETRY_S": 0, "GREET_S": 0}
+    parts = {
+        "FencedWriter": Fence,
+        "SourceFollower": Follower,
+        "greet_source": greet,
+        "ReplicationStream": stream,
+        "LocalClusterClient": lambda node: node,
+    }
+    parts |= {"remove_local_copies": lambda _: None, "RETRY_S": 0, "GREET_S": 0}
     for name, part in parts.items():
         monkeypatch.setattr(roles, name, part)

@@ -11,8 +11,8 @@ import pytest
 from nodedb_node.backup import objects
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror.archive import archiving
-from nodedb_node.mirror.archive.layout import Owner
-from nodedb_node.mirror.archive.shelf import Shelf
+from nodedb_node.mirror.archive.layout import ArchiveOwner
+from nodedb_node.mirror.archive.shelf import ArchiveStorage
 from workers.engines.cold import process as cold
 from workers.engines.cold.wire import Open, Put
 
@@ -53,20 +53,20 @@ def bucket(monkeypatch):
 def test_a_refusal_shows_the_code_of_the_store(bucket):
     bucket.refusal = "ExpiredToken"
     with pytest.raises(Refused, match=r"cannot be used: ExpiredToken: It says why\.$"):
-        Shelf(URL, create=True).write("one", 1)
+        ArchiveStorage(URL, create=True).write("one", 1)
 
 
 def test_an_upload_gets_time_by_its_size(bucket, monkeypatch):
     monkeypatch.setattr(objects, "REQUEST_S", 0.1)
     bucket.delay_s = 0.3
-    assert Shelf(URL, create=True).write("one", os.urandom(1 << 20)).size > 1 << 20
+    assert ArchiveStorage(URL, create=True).write("one", os.urandom(1 << 20)).size > 1 << 20
 
 
 def test_an_upload_of_old_samples_gets_time_by_its_size(bucket, monkeypatch):
     async def upload():
         process = cold.Process()
         for request in (Open(URL), Put("one", bytes(1 << 20))):
-            assert await process._answer(msgspec.msgpack.encode(request)) is None
+            assert await process._handle_request(msgspec.msgpack.encode(request)) is None
 
     for module in (objects, cold):
         monkeypatch.setattr(module, "REQUEST_S", 0.1)
@@ -76,12 +76,12 @@ def test_an_upload_of_old_samples_gets_time_by_its_size(bucket, monkeypatch):
 
 def test_plain_http_is_allowed_unless_it_is_forbidden(bucket, monkeypatch):
     monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
-    assert Shelf(URL, create=True).write("one", 1)
+    assert ArchiveStorage(URL, create=True).write("one", 1)
     monkeypatch.setenv("AWS_ALLOW_HTTP", "false")
     with pytest.raises(Refused, match="AWS_ALLOW_HTTP"):
-        Shelf(URL, create=True)
+        ArchiveStorage(URL, create=True)
 
 
 def test_a_store_that_ignores_conditions_is_refused(bucket):
     with pytest.raises(Refused, match="If-None-Match"):
-        archiving._refuse_overwriting_store(Shelf(URL, create=True), Owner(("a",)))
+        archiving._refuse_overwriting_store(ArchiveStorage(URL, create=True), ArchiveOwner(("a",)))

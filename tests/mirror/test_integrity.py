@@ -6,8 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from nodedb_node.mirror.archive import integrity, layout, replay
-from nodedb_node.mirror.archive.layout import Base, Damaged, Head, Log, Newest
-from nodedb_node.mirror.archive.shelf import Shelf
+from nodedb_node.mirror.archive.layout import (
+    ArchiveDamaged,
+    BaseBackupManifest,
+    HistoryHead,
+    LogObject,
+    NewestHistoryPointer,
+)
+from nodedb_node.mirror.archive.shelf import ArchiveStorage
 from nodedb_node.mirror.texts import parse_time
 from tests.old_data import unpack
 
@@ -20,7 +26,7 @@ def old_archive(directory):
 
 @pytest.fixture
 def shelf(tmp_path):
-    return Shelf(old_archive(tmp_path), create=False)
+    return ArchiveStorage(old_archive(tmp_path), create=False)
 
 
 def quiet(*_):
@@ -28,11 +34,11 @@ def quiet(*_):
 
 
 def damage(shelf):
-    return [line for history in shelf.histories() for line in integrity.all_damage(shelf, history, quiet)]
+    return [line for history in shelf.histories() for line in integrity.find_all_damage(shelf, history, quiet)]
 
 
 def restore(shelf, at_ms=None, command=None):
-    return list(replay.Replay(shelf, replay.plan(shelf, at_ms, command, quiet)[0]).batches(quiet))
+    return list(replay.ArchiveReplay(shelf, replay.plan_restore(shelf, at_ms, command, quiet)[0]).batches(quiet))
 
 
 def advised_time(refusal):
@@ -46,24 +52,29 @@ def rewrite(shelf, name, kind, **changes):
 def chained(shelf):
     """Gives the objects the digests that this version writes. Returns the names of the log objects."""
     (history,) = shelf.histories()
-    names, digests = [layout.log_name(history.name, number) for number in range(3)], [b""]
+    names, digests = [layout.log_object_name(history.name, number) for number in range(3)], [b""]
     for name in names:
-        digests.append(rewrite(shelf, name, Log, follows=digests[-1]))
-    rewrite(shelf, layout.head_name(history.name), Head, digest=digests[-1], has_base=True)
-    rewrite(shelf, layout.manifest_name(history.bases[0][0]), Base, ready_digest=digests[1])
+        digests.append(rewrite(shelf, name, LogObject, follows=digests[-1]))
+    rewrite(shelf, layout.head_object_name(history.name), HistoryHead, digest=digests[-1], has_base=True)
+    rewrite(shelf, layout.manifest_name(history.bases[0][0]), BaseBackupManifest, ready_digest=digests[1])
     return names
 
 
 def test_the_old_format_is_whole_and_can_be_continued(shelf):
     assert damage(shelf) == [] and restore(shelf)
-    last, digest = integrity.check_head(shelf, *shelf.histories())
+    last, digest = integrity.check_newest_objects(shelf, *shelf.histories())
     assert last.mark.ready and last.mark.witnesses == {} and len(digest) == layout.DIGEST_BYTES
 
 
 def test_an_old_object_that_repeats_entries_is_refused(shelf):
     (history,) = shelf.histories()
-    rewrite(shelf, layout.log_name(history.name, 2), Log, units=shelf.read(layout.log_name(history.name, 1), Log).units)
-    with pytest.raises(Damaged, match="does not continue"):
+    rewrite(
+        shelf,
+        layout.log_object_name(history.name, 2),
+        LogObject,
+        units=shelf.read(layout.log_object_name(history.name, 1), LogObject).units,
+    )
+    with pytest.raises(ArchiveDamaged, match="does not continue"):
         restore(shelf)
 
 
@@ -71,9 +82,9 @@ def test_an_old_object_that_repeats_entries_is_refused(shelf):
 def test_an_object_of_another_writer_is_refused(shelf, number):
     names = chained(shelf)
     assert damage(shelf) == [] and restore(shelf)
-    rewrite(shelf, names[number], Log, users={b"other": b"writer"})
+    rewrite(shelf, names[number], LogObject, users={b"other": b"writer"})
     assert len(damage(shelf)) == 1
-    with pytest.raises(Damaged, match=r"does not continue|was replaced"):
+    with pytest.raises(ArchiveDamaged, match=r"does not continue|was replaced"):
         restore(shelf)
 
 
@@ -83,21 +94,21 @@ def test_the_check_of_the_head_misses_no_object(shelf, tmp_path, pattern):
     (history,) = shelf.histories()
     next((tmp_path / "archive").glob(pattern)).unlink()
     assert damage(shelf)
-    with pytest.raises(Damaged, match="is missing"):
-        integrity.check_head(shelf, history)
+    with pytest.raises(ArchiveDamaged, match="is missing"):
+        integrity.check_newest_objects(shelf, history)
 
 
 @pytest.mark.parametrize("manifest", [None, b"NDARCH01 cut short"])
 def test_a_restore_does_not_pass_over_a_newer_range_that_is_damaged(shelf, tmp_path, manifest):
     (older,), newer = shelf.histories(), "9000000000000-0123abcd"
-    shelf.write(layout.head_name(newer), Head(0, 1))
+    shelf.write(layout.head_object_name(newer), HistoryHead(0, 1))
     assert restore(shelf)  # its first copy is not complete yet
-    shelf.write(layout.head_name(newer), Head(0, 1, has_base=True))
+    shelf.write(layout.head_object_name(newer), HistoryHead(0, 1, has_base=True))
     if manifest:
-        shelf.write(name := layout.manifest_name(layout.base_folder(newer, 1)), None)
+        shelf.write(name := layout.manifest_name(layout.base_backup_folder(newer, 1)), None)
         (tmp_path / "archive" / name).write_bytes(manifest)
     for command in (None, "RPUSH"):
-        with pytest.raises(Damaged, match=r"manifest.*--at"):
+        with pytest.raises(ArchiveDamaged, match=r"manifest.*--at"):
             restore(shelf, command=command)
     assert restore(shelf, older.head.until_ms)
 
@@ -106,17 +117,17 @@ def test_a_restore_does_not_pass_over_a_newer_range_that_is_damaged(shelf, tmp_p
 def test_a_restore_notices_that_the_newest_range_is_gone(shelf, tmp_path, fault):
     (older,), newer = shelf.histories(), "9000000000000-0123abcd"
     for name in ("0000000000001-0123abcd", older.name):  # an earlier version has pruned the first
-        shelf.write(layout.NEWEST, Newest(name))
+        shelf.write(layout.NEWEST, NewestHistoryPointer(name))
         assert restore(shelf) and not damage(shelf)
-    shelf.write(layout.NEWEST, Newest(newer))
+    shelf.write(layout.NEWEST, NewestHistoryPointer(newer))
     if fault == "emptied":
         (tmp_path / "archive" / newer / "log").mkdir(parents=True)
     elif fault == "begun again":
-        shelf.write(layout.head_name("9000000000001-0123abcd"), Head(0, 1))
+        shelf.write(layout.head_object_name("9000000000001-0123abcd"), HistoryHead(0, 1))
     elif fault == "unreadable":
         (tmp_path / "archive" / layout.NEWEST).write_bytes(b"cut short")
     for command in (None, "RPUSH"):
-        with pytest.raises(Damaged, match=rf"({newer} is missing|newest is damaged).*--at") as refusal:
+        with pytest.raises(ArchiveDamaged, match=rf"({newer} is missing|newest is damaged).*--at") as refusal:
             restore(shelf, command=command)
     assert restore(shelf, advised_time(refusal)) and len(damage(shelf)) == 1
 
@@ -124,31 +135,31 @@ def test_a_restore_notices_that_the_newest_range_is_gone(shelf, tmp_path, fault)
 def test_a_range_without_its_head_is_restored_only_to_a_given_time(shelf):
     names = chained(shelf)
     (history,) = shelf.histories()
-    shelf.delete([layout.head_name(history.name), names[2]])
+    shelf.delete([layout.head_object_name(history.name), names[2]])
     for command in (None, "RPUSH"):
-        with pytest.raises(Damaged, match=r"no usable head.*--at") as refusal:
+        with pytest.raises(ArchiveDamaged, match=r"no usable head.*--at") as refusal:
             restore(shelf, command=command)
     assert restore(shelf, advised_time(refusal))
 
 
 def test_a_range_that_has_only_its_log_is_damaged(shelf):
     (history,) = shelf.histories()
-    shelf.delete([layout.head_name(history.name), layout.manifest_name(history.bases[0][0])])
+    shelf.delete([layout.head_object_name(history.name), layout.manifest_name(history.bases[0][0])])
     assert "no usable head" in damage(shelf)[0]
 
 
 def test_a_base_is_not_restored_without_the_log_that_makes_it_consistent(shelf):
     """A copy of a running archive may have a head that is older than the manifest."""
     (history,) = shelf.histories()
-    rewrite(shelf, layout.manifest_name(history.bases[0][0]), Base, ready=3)
+    rewrite(shelf, layout.manifest_name(history.bases[0][0]), BaseBackupManifest, ready=3)
     assert "is missing" in damage(shelf)[0]
-    with pytest.raises(Damaged, match="is missing"):
+    with pytest.raises(ArchiveDamaged, match="is missing"):
         restore(shelf)
 
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_the_advised_time_does_without_the_missing_object(shelf, number):
     shelf.delete([chained(shelf)[number]])
-    with pytest.raises(Damaged, match="does not need it") as refusal:
+    with pytest.raises(ArchiveDamaged, match="does not need it") as refusal:
         restore(shelf)
     assert restore(shelf, advised_time(refusal))

@@ -6,8 +6,8 @@ from moto.server import ThreadedMotoServer
 
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror.archive import layout
-from nodedb_node.mirror.archive.layout import Base, Damaged, Head
-from nodedb_node.mirror.archive.shelf import Shelf, Taken
+from nodedb_node.mirror.archive.layout import ArchiveDamaged, BaseBackupManifest, HistoryHead
+from nodedb_node.mirror.archive.shelf import ArchiveStorage, ObjectExists
 
 
 @pytest.fixture(params=["folder", pytest.param("bucket", marks=pytest.mark.slow)])
@@ -27,24 +27,24 @@ def url(request, tmp_path, monkeypatch):
 
 
 def test_a_history_is_listed_excludes_a_second_writer_and_is_deleted(url):
-    shelf, name = Shelf(url, create=True), "1700000000000-0123abcd"
-    folder, base = layout.base_folder(name, 5), Base(8, 1, 10, [], 0, 0, 7)
-    shelf.write(layout.part_name(folder, 0), b"rows")
+    shelf, name = ArchiveStorage(url, create=True), "1700000000000-0123abcd"
+    folder, base = layout.base_backup_folder(name, 5), BaseBackupManifest(8, 1, 10, [], 0, 0, 7)
+    shelf.write(layout.base_backup_part_name(folder, 0), b"rows")
     assert [history.bases for history in shelf.histories()] == [[]]
     shelf.write(layout.manifest_name(folder), base)
-    shelf.write(layout.head_name(name), Head(0, 9))
-    assert shelf.histories() == [(name, [(folder, base)], Head(0, 9), [])]
-    shelf.write(layout.log_name(name, 0), "first", new=True)
-    with pytest.raises(Taken):
-        shelf.write(layout.log_name(name, 0), "second", new=True)
-    assert shelf.read(layout.log_name(name, 0), str) == "first"
+    shelf.write(layout.head_object_name(name), HistoryHead(0, 9))
+    assert shelf.histories() == [(name, [(folder, base)], HistoryHead(0, 9), [])]
+    shelf.write(layout.log_object_name(name, 0), "first", new=True)
+    with pytest.raises(ObjectExists):
+        shelf.write(layout.log_object_name(name, 0), "second", new=True)
+    assert shelf.read(layout.log_object_name(name, 0), str) == "first"
     shelf.delete_folder(name)
-    assert shelf.histories() == [] and shelf.find(layout.head_name(name), Head) is None
+    assert shelf.histories() == [] and shelf.find(layout.head_object_name(name), HistoryHead) is None
 
 
 def test_an_object_in_another_place_or_of_a_newer_format_is_refused():
     data = layout.encode("one", 1)
-    with pytest.raises(Damaged):
+    with pytest.raises(ArchiveDamaged):
         layout.decode("other", data, int)
     with pytest.raises(Refused, match="newer"):
         layout.decode("one", data.replace(b"NDARCH01", b"NDARCH02"), int)

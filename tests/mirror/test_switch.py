@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from nodedb_node.membership.mirrors import Mirror, Phase, State
+from nodedb_node.membership.mirrors import MirroringState, MirrorPhase, RegisteredMirror
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import transitions
 from nodedb_node.mirror.replica import roles
@@ -15,8 +15,18 @@ from tests.mirror.switching import Process, install, source_and_mirror
 from tests.seeds import run_seed
 
 TICKS_MAX = 3000
-SOURCE_STEPS = {(None, True), (Phase.SWITCHING, True), (Phase.SWITCHING, False), (Phase.FOLLOWING, False)}
-MIRROR_STEPS = {(Phase.FOLLOWING, False), (Phase.PROMOTING, False), (Phase.PROMOTING, True), (None, True)}
+SOURCE_STEPS = {
+    (None, True),
+    (MirrorPhase.SWITCHING, True),
+    (MirrorPhase.SWITCHING, False),
+    (MirrorPhase.FOLLOWING, False),
+}
+MIRROR_STEPS = {
+    (MirrorPhase.FOLLOWING, False),
+    (MirrorPhase.PROMOTING, False),
+    (MirrorPhase.PROMOTING, True),
+    (None, True),
+}
 
 
 class Run:
@@ -38,7 +48,7 @@ class Run:
                 for written in (cluster.log, cluster.rows, self.acknowledged):
                     written.append(self.ticks + 1)
         for cluster in self.both:
-            cluster.leader.roles.look(True, True)
+            cluster.leader.roles.start_or_stop_task(True, True)
         self.ticks += 1
         assert self.ticks < TICKS_MAX, f"it does not end: {[(one.phase, one.fence) for one in self.both]}"
         await asyncio.sleep(0)
@@ -56,7 +66,7 @@ class Run:
 
         async def ask():
             while source.is_source and source.history == history:
-                asked = asyncio.create_task(source.leader.roles.switch(""))
+                asked = asyncio.create_task(source.leader.roles.switch_roles(""))
                 self._orders.append(asked)
                 await asyncio.wait([asked])
                 with suppress(Refused, asyncio.CancelledError):
@@ -66,7 +76,7 @@ class Run:
         self._orders.append(asyncio.create_task(ask()))
 
     async def switched(self, old):
-        await self.until(lambda: old.other.is_source and old.phase is Phase.FOLLOWING)
+        await self.until(lambda: old.other.is_source and old.phase is MirrorPhase.FOLLOWING)
         count = len(self.acknowledged)
         await self.until(lambda: len(old.rows) > count)
         assert old.rows == self.acknowledged[: len(old.rows)], "a write was lost or repeated"
@@ -83,7 +93,7 @@ class Run:
 async def crash(run, cluster):
     old, cluster.leader = cluster.leader, Process(cluster)
     old.is_dead = True
-    old.roles.look(False, False)
+    old.roles.start_or_stop_task(False, False)
     await run.switched(run.source)
     run.begin_switch(run.mirror)
     await run.switched(run.mirror)
@@ -101,13 +111,13 @@ async def pause(run, cluster):
         await run.switched(run.mirror)
     old.awake.set()
     await run.ticks_pass(60)
-    old.roles.look(False, False)
+    old.roles.start_or_stop_task(False, False)
     await run.switched(run.mirror if switches_first else run.source)
 
 
 async def promote(run, cluster):
     """The operator takes the other side for lost. It goes on though, so both sides may end up taking writes."""
-    has_ended, had_taken_over = bool(run.mirror.saved.mark.ended_for), run.mirror.phase is not Phase.FOLLOWING
+    has_ended, had_taken_over = bool(run.mirror.saved.mark.ended_for), run.mirror.phase is not MirrorPhase.FOLLOWING
     run.may_both_write = not (cluster is run.mirror and (has_ended or had_taken_over))
     before = list(cluster.rows)
     is_refused = await run.promote(cluster)
@@ -132,7 +142,7 @@ def test_a_switch_ends_with_one_source_and_every_write(fault, side, monkeypatch)
         run.begin_switch(run.source)
         await run.ticks_pass(ticks)
         seen.add((cluster.phase, cluster.fence == FENCE_OPEN))
-        is_over = run.source.phase is Phase.FOLLOWING
+        is_over = run.source.phase is MirrorPhase.FOLLOWING
         await fault(run, cluster)
         return is_over
 
@@ -143,6 +153,8 @@ def test_a_switch_ends_with_one_source_and_every_write(fault, side, monkeypatch)
 
 
 def test_a_mirror_that_follows_with_a_new_token_is_the_only_one_to_switch_to():
-    state = State(mirrors=(Mirror(1, b"", "a", owner="b"), Mirror(2, b"", "a"), Mirror(3, b"", "a")))
-    state = transitions.bound(transitions.bound(state, 2, "b"), 2, "c")
-    assert [one.id for one in state.mirrors] == [2, 3] and transitions.chosen(state, "a", "").owner == "b"
+    state = MirroringState(
+        mirrors=(RegisteredMirror(1, b"", "a", owner="b"), RegisteredMirror(2, b"", "a"), RegisteredMirror(3, b"", "a"))
+    )
+    state = transitions.bind_token_to_mirror(transitions.bind_token_to_mirror(state, 2, "b"), 2, "c")
+    assert [one.id for one in state.mirrors] == [2, 3] and transitions.choose_switch_target(state, "a", "").owner == "b"

@@ -1,5 +1,5 @@
-"""Whole processes of MultiRaft in virtual time, with lanes that can be cut: the least that the unit tests of this
-directory need. Disks are instant unless held; faults of every kind are tests/sim's."""
+"""A minimal cluster of MultiRaft instances in virtual time, for this directory's unit tests. Links can be cut and syncs
+delayed; tests/sim has the other faults."""
 
 import random
 from collections import defaultdict
@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from nodedb_node.ids import GroupId, NodeNumber
-from nodedb_node.multiraft.commits import Commits
+from nodedb_node.multiraft.commits import CommitQueue
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
-from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, Turn
-from nodedb_node.raft.configuration import founding
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, RaftOutput
+from nodedb_node.raft.configuration import initial_configuration
 from nodedb_node.raft.messages import (
     FOUNDER,
     Append,
@@ -35,8 +35,8 @@ class Process:
         self.hard: dict[int, HardState] = {}
         self.entries: dict[int, list[Entry]] = defaultdict(list)
         self.committed: dict[int, int] = defaultdict(int)
-        self.turns: list[Turn] = []
-        self.held: list[Turn] = []  # not durable
+        self.turns: list[RaftOutput] = []
+        self.held: list[RaftOutput] = []  # turns that are not yet durable
         self.disk_waits = False
         self.start(cluster)
 
@@ -45,7 +45,7 @@ class Process:
         rows = {GroupId(group): (FOUNDER, self.restored(cluster, group)) for group in cluster.groups_of[self.node]}
         config = MultiConfig(pattern, self.generation, **cluster.options)
         self.multi = cluster.machine(config, rows, random.Random(self.node * 100 + self.generation), cluster.now_us)
-        self.commits = Commits(self.multi)
+        self.commits = CommitQueue(self.multi)
 
     def restored(self, cluster: "Cluster", group: int) -> Restored:
         hard = self.hard.get(group, HardState(0, NodeNumber(0), FOUNDER))
@@ -53,7 +53,7 @@ class Process:
             term=hard.term,
             vote=hard.vote,
             vote_replica=hard.vote_replica,
-            configuration=founding(cluster.members[group]),
+            configuration=initial_configuration(cluster.members[group]),
             entries=tuple(self.entries[group]),
             applied=self.committed[group],
             promised=self.generation > 1,
@@ -80,7 +80,7 @@ class Cluster:
                 if peer != process.node:
                     process.multi.lane_up(self.now_us, peer, 1)
 
-    # ---- life ----
+    # ---- running ----
 
     def run(self, us: int) -> None:
         end = self.now_us + us
@@ -100,7 +100,7 @@ class Cluster:
             if due is not None and due <= self.now_us:
                 process.multi.tick(self.now_us)
             self.pump(process)
-        for _ in range(4):  # answers of answers within the step
+        for _ in range(4):  # replies to replies also arrive within this step
             self.deliver()
 
     def pump(self, process: Process) -> None:
@@ -109,17 +109,17 @@ class Cluster:
             process.held.append(turn)
             self.send(process, turn.free)
             for committed in turn.committed:
-                process.commits.note(*committed)
+                process.commits.enqueue(*committed)
             if not process.disk_waits:
                 self.sync(process)
-        rows, n = process.commits.give()
+        rows, n = process.commits.take_for_engine()
         for row in rows[0:n]:
             assert row.first == process.committed[row.group] + 1
             process.committed[row.group] = row.last
-        process.commits.applied()
+        process.commits.mark_applied()
 
     def sync(self, process: Process) -> None:
-        """Everything taken so far is durable."""
+        """Makes the process's pending turns durable, and sends the messages that waited for that."""
         for turn in process.held:
             for row in turn.records:
                 self.store(process, row.group, row.record)
@@ -147,7 +147,7 @@ class Cluster:
                 self.frames[process.node, peer] += full
 
     def attach(self, process: Process, message: Any) -> Any:
-        """The encoder's part: payloads of the entries that an append names."""
+        """Attaches the entries that an append names, as the encoder would."""
         if not isinstance(message, AppendEntries):
             return message
         unwritten = {
@@ -194,10 +194,10 @@ class Cluster:
                 other.multi.lane_up(self.now_us, NodeNumber(node), process.generation)
         return process
 
-    # ---- looking ----
+    # ---- inspection ----
 
     def leader(self, group: int) -> int | None:
-        """Who leads in the newest term."""
+        """Returns the node that leads the group in the highest term, if any."""
         found = [
             (p.multi.raft(GroupId(group)).term, p.node)
             for p in self.processes.values()
@@ -206,7 +206,7 @@ class Cluster:
         return max(found)[1] if found else None
 
     def led(self) -> bool:
-        """Every group has a leader that has committed in its term, and nobody is behind."""
+        """Returns whether every group has a leader that has committed in its term, and no replica is behind."""
         for group, members in self.members.items():
             leader = self.leader(group)
             if leader is None or not self.processes[NodeNumber(leader)].multi.raft(GroupId(group)).committed_in_term:

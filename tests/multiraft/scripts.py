@@ -8,7 +8,7 @@ change.
 from typing import Any
 
 from nodedb_node.ids import GroupId, NodeNumber
-from nodedb_node.multiraft.messages import Doubt, LaneAck, LaneHeartbeat
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtReason
 from nodedb_node.raft.messages import AppendEntries, Role, RoleChanged
 from tests.multiraft.cluster import Cluster, Process
 from tests.raft.scripts import Commands, micros
@@ -24,12 +24,12 @@ class Script(Commands):
     # ---- the cluster ----
 
     def do_cluster(self, nodes: str, groups: str, **options: str) -> None:
-        """cluster NODES groups=N [groups_per_turn=N]: led by whoever wins, at rest. Not traced."""
+        """cluster NODES groups=N [groups_per_turn=N]: creates a cluster and waits for its leaders. Not traced."""
         self.cluster = Cluster(int(nodes), int(groups), **{name: int(value) for name, value in options.items()})
         self.do_settle()
 
     def do_lead(self, node: str, *groups: str) -> None:
-        """lead NODE GROUP …: it is handed these groups, and the lanes come to rest. Not traced."""
+        """lead NODE GROUP …: transfers these groups to the node, and waits until the cluster is idle. Not traced."""
         cluster, to = self.cluster, NodeNumber(int(node))
         for group in map(int, groups):
             while (leader := cluster.leader(group)) != to:
@@ -40,10 +40,10 @@ class Script(Commands):
         self.do_settle()
 
     def do_settle(self) -> None:
-        """settle: until every group is led and equal, and the lanes have said so. Not traced."""
+        """settle: runs until every group has a leader and equal replicas. Not traced."""
         self.cluster.until(self.cluster.led)
         self.cluster.run(500_000)
-        self.quietly(self.look)
+        self.quietly(self.print_events)
 
     def do_restart(self, node: str) -> None:
         """restart NODE: a new process, to which its peers have lanes at once."""
@@ -62,7 +62,7 @@ class Script(Commands):
         self.cluster.heal()
 
     def do_disk(self, node: str, what: str) -> None:
-        """disk NODE stop|go: its oldest write does not end; it ends."""
+        """disk NODE stop|go: stalls or resumes the node's disk."""
         process = self.process(node)
         process.disk_waits = what == "stop"
         process.multi.disk_age(self.cluster.now_us, 10_000_000 if process.disk_waits else 0)
@@ -76,39 +76,39 @@ class Script(Commands):
         self.pump_all()
 
     def do_run(self, how_long: str) -> None:
-        """run TIME: what lanes say, and who becomes what."""
+        """run TIME: advances time, and prints heartbeats, their responses and new leaders."""
         self.cluster.run(micros(how_long))
-        self.look()
+        self.print_events()
 
     def do_wait(self, how_long: str) -> None:
-        """wait TIME: as run, without what lanes say."""
+        """wait TIME: advances time, and prints only new leaders."""
         self.cluster.run(micros(how_long))
-        self.look(lanes=False)
+        self.print_events(lanes=False)
 
     # ---- turns ----
 
     def do_propose(self, node: str, *groups: str, entries: str = "1") -> None:
-        """propose NODE GROUP … [entries=N]: at once, no turn is taken."""
+        """propose NODE GROUP … [entries=N]: proposes entries without running a turn."""
         rows = [(GroupId(int(group)), 1, b"x") for group in groups for _ in range(int(entries))]
         for row, answer in zip(rows, self.process(node).multi.propose(self.cluster.now_us, rows), strict=True):
             if not isinstance(answer, tuple):
                 self.say(f"group {row[0]} refused: {answer}")
 
     def do_tick(self, node: str, later: str) -> None:
-        """tick NODE TIME: time passes for it alone, and it is told so; no turn is taken."""
+        """tick NODE TIME: advances time and ticks only this node, without running a turn."""
         self.cluster.now_us += micros(later)
         self.process(node).multi.tick(self.cluster.now_us)
 
     def do_turn(self, node: str) -> None:
-        """turn NODE: one turn, and what it holds by group; durable and sent."""
+        """turn NODE: runs, syncs and sends one turn, and prints its contents by group."""
         process = self.process(node)
         turn = process.multi.take_turn(self.cluster.now_us)
         if turn is None:
             self.say("nothing to do")
             return
-        self.say(f"write {numbers(row.group for row in turn.records) or 'nothing'}")
+        self.say(f"write {format_groups(row.group for row in turn.records) or 'nothing'}")
         for peer, frame in sorted(turn.free.items()):
-            self.say(f"to {peer}: {', '.join(map(in_frame, frame))}")
+            self.say(f"to {peer}: {', '.join(map(format_message, frame))}")
         for group, first, last in turn.committed:
             self.say(f"group {group} commits {first}..{last}")
         process.turns.append(turn)
@@ -116,7 +116,7 @@ class Script(Commands):
         self.cluster.send(process, turn.free)
         self.cluster.sync(process)
 
-    # ---- looking ----
+    # ---- inspection ----
 
     def do_status(self, *groups: str) -> None:
         """status [GROUP …]: role and term at each node."""
@@ -125,10 +125,10 @@ class Script(Commands):
             self.say(f"group {group}: " + ", ".join(f"{n} {raft.role.name.lower()} t{raft.term}" for n, raft in rows))
 
     def do_deadline(self, node: str) -> None:
-        """deadline NODE: groups of it that wait for a time of their own."""
+        """deadline NODE: prints the node's groups that have a timer of their own."""
         multi = self.process(node).multi
         waiting = [group for group in multi.groups() if multi.raft(group).next_deadline_us() is not None]
-        self.say(f"groups with a deadline: {numbers(waiting) or 'none'}")
+        self.say(f"groups with a deadline: {format_groups(waiting) or 'none'}")
 
     # ---- helpers ----
 
@@ -141,13 +141,13 @@ class Script(Commands):
         for _ in range(4):
             self.cluster.deliver()
 
-    def look(self, lanes: bool = True) -> None:
-        """What was said and what happened since the last look."""
+    def print_events(self, lanes: bool = True) -> None:
+        """Prints the heartbeats and the new leaders since the last call."""
         for source, target, frame in self.cluster.sent:
             for message in frame:
                 if lanes and isinstance(message, LaneHeartbeat | LaneAck):
                     lost = " (lost)" if (source, target) in self.cluster.cut else ""
-                    self.say(f"{source} -> {target}: {in_frame(message)}{lost}")
+                    self.say(f"{source} -> {target}: {format_message(message)}{lost}")
         self.cluster.sent.clear()
         for process in self.cluster.processes.values():
             for group, event in [row for turn in process.turns for row in turn.events]:
@@ -156,14 +156,16 @@ class Script(Commands):
             process.turns.clear()
 
 
-def in_frame(message: Any) -> str:
+def format_message(message: Any) -> str:
     if isinstance(message, LaneHeartbeat):
         present = " present " + " ".join(f"{group}@{term}" for group, term in message.present)
-        absent = " absent " + numbers(message.absent)
+        absent = " absent " + format_groups(message.absent)
         row = f"beat epoch {message.epoch} base {message.base}"
         return row + present * bool(message.present) + absent * bool(message.absent)
     if isinstance(message, LaneAck):
-        rows = " ".join(f"{group} {Doubt(doubt).name.lower()}@{term}" for group, doubt, term in message.doubts)
+        rows = " ".join(
+            f"{group} {LeaderDoubtReason(doubt).name.lower()}@{term}" for group, doubt, term in message.doubts
+        )
         return f"ack epoch {message.epoch}" + " say all" * message.full + f" doubts {rows}" * bool(rows)
     if isinstance(message, AppendEntries):
         count = message.last_index - message.prev_index
@@ -171,5 +173,5 @@ def in_frame(message: Any) -> str:
     return f"group {message.group} {type(message).__name__}"
 
 
-def numbers(groups: Any) -> str:
+def format_groups(groups: Any) -> str:
     return " ".join(map(str, groups))

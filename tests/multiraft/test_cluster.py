@@ -9,8 +9,8 @@ import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
-from nodedb_node.multiraft.messages import Doubt, LaneAck, LaneHeartbeat, Reason
-from nodedb_node.raft.configuration import founding
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtReason, StallReason
+from nodedb_node.raft.configuration import initial_configuration
 from nodedb_node.raft.messages import (
     FOUNDER,
     AppendEntries,
@@ -155,7 +155,7 @@ def test_a_stalled_disk_falls_silent_and_loses_its_groups() -> None:
         return all(cluster.leader(group) not in (None, slow) for group in range(6))
 
     cluster.until(moved)
-    assert process.multi.status(GroupId(0)).reason in (Reason.DISK, Reason.NO_LEADER)
+    assert process.multi.status(GroupId(0)).reason in (StallReason.DISK, StallReason.NO_LEADER)
     cluster.sent.clear()
     process.multi.disk_age(cluster.now_us, 700_000)
     cluster.run(SECOND)
@@ -188,7 +188,7 @@ def test_a_group_that_is_not_there_is_doubted_and_counts_for_nothing() -> None:
     cluster.sent.clear()
     cluster.run(SECOND)
     doubts = [d for m in lane_messages(cluster.sent) if isinstance(m, LaneAck) and m.sender == other for d in m.doubts]
-    assert (1, Doubt.ABSENT, 0) in doubts
+    assert (1, LeaderDoubtReason.ABSENT, 0) in doubts
     assert cluster.leader(1) == leader, "the other one is a quorum"
 
 
@@ -262,11 +262,11 @@ def test_an_only_member_is_alone_until_something_of_its_own_is_in_flight() -> No
     assert multi.alone(GroupId(0)) is None
     cluster.step()
     assert multi.alone(GroupId(0)) == (2, 1)
-    multi.settle(GroupId(0), 40)
+    multi.record_bypassed_entries(GroupId(0), 40)
     multi.raft(GroupId(0)).check_invariants()
     assert multi.alone(GroupId(0)) == (40, 1)
     status = multi.status(GroupId(0))
-    assert (status.commit, status.applied, status.last, status.reason) == (40, 40, 40, Reason.MOVES)
+    assert (status.commit, status.applied, status.last, status.reason) == (40, 40, 40, StallReason.MOVES)
 
 
 # Proves: R12
@@ -298,7 +298,7 @@ def test_a_replica_that_was_removed_before_the_start_says_so_at_once() -> None:
         mark_index=5,
         mark_term=1,
         config_index=4,
-        configuration=founding([NodeNumber(1), NodeNumber(2)]),
+        configuration=initial_configuration([NodeNumber(1), NodeNumber(2)]),
         applied=5,
     )
     multi = MultiRaft(config, {GroupId(0): (FOUNDER, row)}, random.Random(1), SECOND)

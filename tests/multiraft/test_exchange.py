@@ -7,10 +7,10 @@ import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import wire
-from nodedb_node.multiraft.exchange import Exchange
-from nodedb_node.multiraft.messages import Turn
-from nodedb_node.multiraft.names import Names
-from nodedb_node.multiraft.service import Service
+from nodedb_node.multiraft.exchange import RaftOutbox
+from nodedb_node.multiraft.messages import RaftOutput
+from nodedb_node.multiraft.names import MemberMap
+from nodedb_node.multiraft.service import LeaderTracker
 from nodedb_node.raft.messages import LEADER, AppendEntries, ReplicaId
 from nodedb_node.rpc.frame import Kind
 
@@ -64,12 +64,12 @@ def test_what_is_not_yet_in_the_files_is_sent_from_the_tail(kept_from: int) -> N
         return parts(first, last)
 
     members = Sent()
-    exchange = Exchange(NoGroups(), Tail(kept_from), older)
+    exchange = RaftOutbox(NoGroups(), Tail(kept_from), older)
     exchange.connect(members)
     append = AppendEntries(GROUP, NodeNumber(1), ReplicaId(1), PEER, ReplicaId(2), 1, 1, 2, 1, 6, 2, 2, ((3, 1),))
-    exchange.take(Turn(1, [], {PEER: [append]}, {}, [], {}, [], []))
+    exchange.queue_output(RaftOutput(1, [], {PEER: [append]}, {}, [], {}, [], []))
     exchange.send(0)
-    [found] = [message for body in members.bodies for message in wire.messages_of(body)]
+    [found] = [message for body in members.bodies for message in wire.decode_messages(body)]
     assert [int.from_bytes(entry.data, "little") for entry in found.entries] == [3, 4, 5, 6]
     assert len(read) <= 1, "read once, not again for copying"
 
@@ -87,9 +87,9 @@ def test_an_append_without_entries_does_not_overtake_those_before_it() -> None:
         return tail.entries_bytes(group, first, last)
 
     for messages in ([entries], [news], [entries, news]):
-        [(kind, body)] = wire.frames(messages, fill)
+        [(kind, body)] = wire.encode_frames(messages, fill)
         assert kind == Kind.LOG
-        assert [message.request for message in wire.messages_of(body)] == [m.request for m in messages]
+        assert [message.request for message in wire.decode_messages(body)] == [m.request for m in messages]
 
 
 @pytest.mark.parametrize(
@@ -106,10 +106,10 @@ def test_the_newest_word_of_a_leader_counts(
     known: tuple[int, int], removed: bool, told: tuple[int, int], leader: tuple[int, int]
 ) -> None:
     raft = SimpleNamespace(term=known[0], leader=known[1], removed=removed)
-    multi = SimpleNamespace(node=NodeNumber(2), names=Names(NodeNumber(1)), groups=tuple, peek=lambda _: raft)
-    service = Service(multi, lambda *_: None)
+    multi = SimpleNamespace(node=NodeNumber(2), names=MemberMap(NodeNumber(1)), groups=tuple, peek=lambda _: raft)
+    service = LeaderTracker(multi, lambda *_: None)
     service.add(GROUP)
-    service.led_by(GROUP, told[0], NodeNumber(told[1]))
+    service.on_leader_report(GROUP, told[0], NodeNumber(told[1]))
     assert service.leader_of(GROUP) == leader
 
 
@@ -126,9 +126,9 @@ def test_a_new_leader_s_lease_is_told_as_soon_as_there_is_one() -> None:
         lease_until_us=lambda now_us: lease[0],
     )
     served: list[tuple[int, ...]] = []
-    multi = SimpleNamespace(node=NodeNumber(2), names=Names(NodeNumber(1)), groups=tuple, peek=lambda _: raft)
-    service = Service(multi, lambda *row: served.append(row))
+    multi = SimpleNamespace(node=NodeNumber(2), names=MemberMap(NodeNumber(1)), groups=tuple, peek=lambda _: raft)
+    service = LeaderTracker(multi, lambda *row: served.append(row))
     service.add(GROUP)
     for lease[0] in (0, 0, 700, 800):
-        service.tell(1)
+        service.update_engine(1)
     assert served == [(GROUP, True, 0, 4, 2), (GROUP, True, 700, 4, 2)]

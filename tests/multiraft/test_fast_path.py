@@ -21,7 +21,9 @@ class FastPathCluster(Cluster):
 
     def held(self) -> set[tuple[int, int]]:
         """(node, group) that C runs."""
-        return {(n, g) for n, p in self.processes.items() for g in self.members if p.multi.fast_path.holds(GroupId(g))}
+        return {
+            (n, g) for n, p in self.processes.items() for g in self.members if p.multi.fast_path.has_group(GroupId(g))
+        }
 
 
 def payloads(cluster: Cluster, group: int) -> list[list[bytes]]:
@@ -70,6 +72,23 @@ def test_a_member_that_does_not_answer_brings_the_group_back_to_python() -> None
     cluster.heal()
     cluster.until(cluster.led)
     assert payloads(cluster, 0) == [[b"a", b"b", b"c"]] * 3
+
+
+def test_a_follower_with_a_slow_disk_leaves_the_group_on_the_fast_path() -> None:
+    cluster = FastPathCluster(3, 1)
+    cluster.until(cluster.led)
+    leader = cluster.leader(0)
+    assert leader is not None
+    slow = cluster.processes[NodeNumber(leader % 3 + 1)]
+    slow.disk_waits, held = True, 0
+    for _ in range(40):
+        cluster.propose(0, b"a")
+        held += (leader, 0) in cluster.held()
+        cluster.run(20_000)
+    assert held >= 36
+    slow.disk_waits = False
+    cluster.sync(slow)
+    cluster.until(lambda: payloads(cluster, 0) == [[b"a"] * 40] * 3)
 
 
 def test_learners_follow_a_group_that_c_runs_and_do_not_count() -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.messages import Reason
-from nodedb_node.multiraft.start import Held, LogConfig, open_log
+from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig, open_log
 from nodedb_node.native import wal
 from nodedb_node.native.engine import TEXT_HALTED
 from nodedb_node.native.wal import Record
@@ -24,22 +24,22 @@ def opened(disk: SimSegments, unappliable: int = 0) -> RaftLog:
     """unappliable: the entry of group 1 at which its state machine stops."""
 
     def apply(records: Any, n: int) -> dict[int, int]:
-        rows = [wal.record_of(records[i]) for i in range(n)]
+        rows = [wal.record_from_c_struct(records[i]) for i in range(n)]
         return {1: unappliable} if (1, unappliable) in {(row.group, row.index) for row in rows} else {}
 
-    return open_log(disk, CONFIG, {0: Held(), 1: Held()}, apply, lambda: 1)
+    return open_log(disk, CONFIG, {0: CheckpointedGroup(), 1: CheckpointedGroup()}, apply, lambda: 1)
 
 
 def append(disk: SimSegments, record: Record) -> None:
     """One valid append behind all others, as a program of another version would write it."""
     number = max(disk.files)
-    header = wal.segment_read(disk.read(number))
+    header = wal.decode_segment_header(disk.read(number))
     assert not isinstance(header, int)
     off, sequence, crc = wal.HEADER_BYTES, 0, 0
-    while found := wal.append_check(disk.read(number), off, header.segment_id):
+    while found := wal.valid_append_at(disk.read(number), off, header.segment_id):
         off, sequence, crc = off + found.bytes, found.sequence, found.crc
     assert sequence
-    data, _ = wal.append_encode([record], header.segment_id, sequence + 1, crc, off)
+    data, _ = wal.encode_append([record], header.segment_id, sequence + 1, crc, off)
     disk.write(number, off, data)
 
 
@@ -54,7 +54,7 @@ def filled() -> SimSegments:
 def offered(log: RaftLog) -> list[tuple[int, int]]:
     """A turn with a command of each group: (index, term or text) of both records."""
     rows = [Record(wal.ENTRY, group, data=b"x", kind=wal.DATA) for group in (0, 1)]
-    array, keep = wal.records_array(rows)
+    array, keep = wal.to_c_record_array(rows)
     assert log.propose(array, 2, False)
     wait(log)
     del keep
@@ -63,7 +63,7 @@ def offered(log: RaftLog) -> list[tuple[int, int]]:
 
 def is_refused(log: RaftLog, why: str) -> None:
     assert list(log.halted) == [BROKEN] and why in log.halted[BROKEN]
-    assert log._multi.status(BROKEN).reason is Reason.HALTED
+    assert log._multi.status(BROKEN).reason is StallReason.HALTED
     before = log.last(0)
     places = offered(log)
     assert places[0] == (before[0] + 1, before[1]) and places[1] == (0, TEXT_HALTED)
@@ -112,7 +112,9 @@ def test_a_halted_group_keeps_its_entries_while_the_others_are_compacted() -> No
         log.compact({0: index, 1: 2})
         propose(log, [(0, b"carries the compaction")])
     log.close(mark=False)
-    log = open_log(disk, CONFIG, {0: Held(40, 2), 1: Held(2, 1)}, lambda records, n: None, lambda: 1)
+    log = open_log(
+        disk, CONFIG, {0: CheckpointedGroup(40, 2), 1: CheckpointedGroup(2, 1)}, lambda records, n: None, lambda: 1
+    )
     is_refused(log, "entry 3 of its log")
     assert log._wal_index.entry(1, 3).kind == 9
     log.close(mark=True)
@@ -133,9 +135,9 @@ def test_a_checkpoint_may_hold_all_that_the_start_has_replayed_of_a_halted_group
 
 def test_a_group_that_is_halted_while_it_serves_is_refused_from_then_on() -> None:
     log = opened(filled())
-    log._alone.settle()
+    log._alone.sync_raft_state()
     log._multi.raft(BROKEN).halt("an impossible message")
-    log._multi._touch(BROKEN)
+    log._multi._mark_busy(BROKEN)
     log.tick()
     is_refused(log, "an impossible message")
     for _ in range(3):

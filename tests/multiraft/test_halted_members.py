@@ -23,7 +23,7 @@ def led(request: pytest.FixtureRequest) -> tuple[Cluster, Process, list[Process]
 
 def halt(process: Process) -> None:
     process.multi.raft(GROUP).halt("an entry of a newer version")
-    process.multi._touch(GROUP)
+    process.multi._mark_busy(GROUP)
 
 
 @pytest.mark.parametrize("led", [5], indirect=True)

@@ -8,24 +8,24 @@ import msgspec
 import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
-from nodedb_node.multiraft.lanes import Inbound, Outbound
-from nodedb_node.multiraft.messages import Doubt, LaneAck, LaneHeartbeat
+from nodedb_node.multiraft.lanes import InboundHeartbeats, OutboundHeartbeats
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtReason
 from tests.seeds import run_seed
 
 A, B = NodeNumber(1), NodeNumber(2)
 PROMISE_US = 1_000
 
 
-def beat(lane: Outbound, now_us: int, generation: int = 1) -> LaneHeartbeat:
-    return lane.beat(now_us, A, generation, PROMISE_US, 0)
+def beat(lane: OutboundHeartbeats, now_us: int, generation: int = 1) -> LaneHeartbeat:
+    return lane.build_heartbeat(now_us, A, generation, PROMISE_US, 0)
 
 
-def no_doubt(group: GroupId, term: int) -> tuple[Doubt, int] | None:
+def no_doubt(group: GroupId, term: int) -> tuple[LeaderDoubtReason, int] | None:
     return None
 
 
 def test_only_changes_are_said_once_the_peer_knows_the_set() -> None:
-    out, lane = Outbound(B), Inbound(A, PROMISE_US)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     for group in range(100):
         out.put(GroupId(group), 5)
     first = beat(out, 10)
@@ -48,7 +48,7 @@ def test_only_changes_are_said_once_the_peer_knows_the_set() -> None:
 
 
 def test_contact_is_anchored_at_the_send_and_needs_the_term() -> None:
-    out, lane = Outbound(B), Inbound(A, PROMISE_US)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     out.put(GroupId(1), 3)
     message = beat(out, 100)
     out.put(GroupId(2), 3)  # after the heartbeat left
@@ -57,24 +57,24 @@ def test_contact_is_anchored_at_the_send_and_needs_the_term() -> None:
     out.ack(ack)
     counts = [out.acked_us(GroupId(group), term) for group, term in ((1, 3), (2, 3), (1, 4))]
     assert counts == [100, 0, 0]
-    assert (lane.counted_us(GroupId(1), 3), lane.counted_us(GroupId(1), 4)) == (150, 0)
+    assert (lane.last_leader_contact_us(GroupId(1), 3), lane.last_leader_contact_us(GroupId(1), 4)) == (150, 0)
 
 
 def test_a_doubt_stops_contact_but_not_what_was_before() -> None:
-    out, lane = Outbound(B), Inbound(A, PROMISE_US)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     out.put(GroupId(1), 3)
     ack, _, _ = lane.take(1, beat(out, 1), (B, 1, 0), no_doubt)
     assert ack is not None
     out.ack(ack)
     ack, _, _ = lane.take(2, beat(out, 2), (B, 1, 0), lambda group, term: None)
-    lane.judge(GroupId(1), lambda group, term: (Doubt.TERM, 9))
+    lane.recheck_leader(GroupId(1), lambda group, term: (LeaderDoubtReason.TERM, 9))
     ack, _, _ = lane.take(3, beat(out, 3), (B, 1, 0), no_doubt)
     assert ack is not None
-    assert out.ack(ack) == [(1, Doubt.TERM, 9)]
+    assert out.ack(ack) == [(1, LeaderDoubtReason.TERM, 9)]
     assert out.acked_us(GroupId(1), 3) == 1
-    assert lane.counted_us(GroupId(1), 3) == 0
+    assert lane.last_leader_contact_us(GroupId(1), 3) == 0
     assert lane.promised_us(GroupId(1)) == 2 + PROMISE_US, "what was promised holds"
-    lane.judge(GroupId(1), no_doubt)
+    lane.recheck_leader(GroupId(1), no_doubt)
     ack, _, _ = lane.take(4, beat(out, 4), (B, 1, 0), no_doubt)
     assert ack is not None
     out.ack(ack)
@@ -82,28 +82,28 @@ def test_a_doubt_stops_contact_but_not_what_was_before() -> None:
 
 
 def test_an_unknown_base_is_asked_for_in_full() -> None:
-    out = Outbound(B)
+    out = OutboundHeartbeats(B)
     out.put(GroupId(1), 3)
-    ack, _, _ = Inbound(A, PROMISE_US).take(1, beat(out, 1), (B, 1, 0), no_doubt)
+    ack, _, _ = InboundHeartbeats(A, PROMISE_US).take(1, beat(out, 1), (B, 1, 0), no_doubt)
     assert ack is not None
     out.ack(ack)
-    later = Inbound(A, PROMISE_US)  # the peer's next process
+    later = InboundHeartbeats(A, PROMISE_US)  # the peer's next process
     ack, _, _ = later.take(2, beat(out, 2), (B, 2, 0), no_doubt)
     assert ack is not None and ack.full
-    assert later.counted_us(GroupId(1), 3) == 0
+    assert later.last_leader_contact_us(GroupId(1), 3) == 0
     assert out.ack(ack) is None and out.peer_generation == 2
     assert out.acked_us(GroupId(1), 3) == 1
     ack, _, _ = later.take(3, beat(out, 3), (B, 2, 0), no_doubt)
     assert ack is not None and not ack.full
     out.ack(ack)
-    assert (out.acked_us(GroupId(1), 3), later.counted_us(GroupId(1), 3)) == (3, 3)
+    assert (out.acked_us(GroupId(1), 3), later.last_leader_contact_us(GroupId(1), 3)) == (3, 3)
 
 
 def test_a_new_process_of_the_sender_begins_with_an_empty_set_and_promises_stay() -> None:
-    old, lane = Outbound(B), Inbound(A, PROMISE_US)
+    old, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     old.put(GroupId(1), 3)
     lane.take(10, beat(old, 10), (B, 1, 0), no_doubt)
-    new = Outbound(B)
+    new = OutboundHeartbeats(B)
     new.put(GroupId(2), 4)
     _, left, fresh = lane.take(20, beat(new, 20, 2), (B, 1, 0), no_doubt)
     assert (left, fresh) == ([1], True)
@@ -115,14 +115,14 @@ def test_a_new_process_of_the_sender_begins_with_an_empty_set_and_promises_stay(
 def test_whatever_is_lost_doubled_or_late_contact_is_never_more_than_what_arrived(part: int) -> None:
     """Truth: the heartbeats that the receiver took, and what it thought of each group then."""
     rng = random.Random(run_seed() + part)
-    out, lane, generation, peer_generation = Outbound(B), Inbound(A, PROMISE_US), 1, 1
-    doubts: dict[int, tuple[Doubt, int]] = {}
+    out, lane, generation, peer_generation = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US), 1, 1
+    doubts: dict[int, tuple[LeaderDoubtReason, int]] = {}
     said: dict[tuple[int, int], dict[int, int]] = {}  # (generation, number) → the set then
     sent_us: dict[tuple[int, int], int] = {}
     counted: dict[tuple[int, int], int] = {}  # (group, term) → newest send time that counted at the receiver
     road: list[LaneHeartbeat | LaneAck] = []
 
-    def judge(group: int, term: int) -> tuple[Doubt, int] | None:
+    def judge(group: int, term: int) -> tuple[LeaderDoubtReason, int] | None:
         return doubts.get(group)
 
     for now_us in range(1, 3_000):
@@ -133,15 +133,15 @@ def test_whatever_is_lost_doubled_or_late_contact_is_never_more_than_what_arrive
             case 1:
                 out.drop(group)
             case 2:
-                doubts[group] = (rng.choice([*Doubt]), rng.randrange(60))
-                lane.judge(group, judge)
+                doubts[group] = (rng.choice([*LeaderDoubtReason]), rng.randrange(60))
+                lane.recheck_leader(group, judge)
             case 3:
                 doubts.pop(group, None)
-                lane.judge(group, judge)
+                lane.recheck_leader(group, judge)
             case 4 if rng.random() < 0.05:
-                out, generation, counted = Outbound(B), generation + 1, {}
+                out, generation, counted = OutboundHeartbeats(B), generation + 1, {}
             case 5 if rng.random() < 0.05:
-                lane, peer_generation = Inbound(A, PROMISE_US), peer_generation + 1
+                lane, peer_generation = InboundHeartbeats(A, PROMISE_US), peer_generation + 1
             case 6 | 7:
                 message = beat(out, now_us, generation)
                 said[generation, message.number] = dict(out.set)
@@ -169,7 +169,7 @@ def test_whatever_is_lost_doubled_or_late_contact_is_never_more_than_what_arrive
 
 def test_a_promise_is_no_longer_than_the_receiver_s_fence_and_contact_ends_with_it() -> None:
     """A start fences the receiver for its own time only: what the sender rests on a longer promise would not hold."""
-    out, lane = Outbound(B), Inbound(A, PROMISE_US // 4)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US // 4)
     out.put(GroupId(1), 3)
     ack, _, _ = lane.take(10_005, beat(out, 10_000), (B, 1, 0), no_doubt)
     assert ack is not None and lane.promised_us(GroupId(1)) == 10_005 + PROMISE_US // 4
@@ -182,7 +182,7 @@ def test_a_promise_is_no_longer_than_the_receiver_s_fence_and_contact_ends_with_
 
 def test_many_heartbeats_on_a_long_way_count() -> None:
     """Reads that wait for contact ask for one per turn."""
-    out, lane = Outbound(B), Inbound(A, PROMISE_US)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     out.put(GroupId(1), 3)
     road = [beat(out, now_us) for now_us in range(1_000)]
     for number, message in enumerate(road):
@@ -194,7 +194,7 @@ def test_many_heartbeats_on_a_long_way_count() -> None:
 
 
 def test_unanswered_heartbeats_are_forgotten() -> None:
-    out = Outbound(B)
+    out = OutboundHeartbeats(B)
     out.put(GroupId(1), 3)
     for now_us in range(0, 100 * PROMISE_US, 10):
         beat(out, now_us)
@@ -202,7 +202,7 @@ def test_unanswered_heartbeats_are_forgotten() -> None:
 
 
 def test_promises_that_are_over_are_forgotten() -> None:
-    out, lane = Outbound(B), Inbound(A, PROMISE_US)
+    out, lane = OutboundHeartbeats(B), InboundHeartbeats(A, PROMISE_US)
     for group in range(300):
         out.put(GroupId(group), 1)
         ack, _, _ = lane.take(group * 100, beat(out, group * 100), (B, 1, 0), no_doubt)
@@ -214,6 +214,6 @@ def test_promises_that_are_over_are_forgotten() -> None:
 
 def test_messages_survive_the_wire() -> None:
     hello = LaneHeartbeat(A, 3, 9, 2, 0, PROMISE_US, 77, ((GroupId(1), 5),), (GroupId(2),))
-    answer = LaneAck(B, 1, 3, 9, 2, False, 78, ((GroupId(1), Doubt.UNFIT, 5),))
+    answer = LaneAck(B, 1, 3, 9, 2, False, 78, ((GroupId(1), LeaderDoubtReason.UNFIT, 5),))
     for message in (hello, answer):
         assert msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=LaneHeartbeat | LaneAck) == message

@@ -10,7 +10,7 @@ import pytest
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.multiraft.start import Held, open_log
+from nodedb_node.multiraft.start import CheckpointedGroup, open_log
 from nodedb_node.raft.messages import LEADER
 from nodedb_node.rpc.frame import Kind
 from tests.conformance.wal_disk import SimSegments
@@ -66,14 +66,16 @@ class Pair:
         self.rows = {node: Rows() for node in (1, 2)}
         self.logs = {node: self._opened(node) for node in (1, 2)}
         for node, log in self.logs.items():
-            log.speak_bundles(False)
+            log.enable_bundles(False)
             log.connect(_Lane(self, node))
             log.lane_up(NodeNumber(3 - node), 1)
 
     def _opened(self, node: int) -> RaftLog:
         config = CONFIG._replace(node=NodeNumber(node), members=(NodeNumber(1), NodeNumber(2)))
         rows = self.rows[node]
-        return open_log(SimSegments(), config, {GROUP: Held()}, lambda *_: None, lambda: self.now_us, machine=rows)
+        return open_log(
+            SimSegments(), config, {GROUP: CheckpointedGroup()}, lambda *_: None, lambda: self.now_us, machine=rows
+        )
 
     def step(self) -> None:
         self.now_us += STEP_US
@@ -82,7 +84,7 @@ class Pair:
             self.go_on(node)
             while self.sent[node]:
                 sender, body = self.sent[node].pop(0)
-                log.step(NodeNumber(sender), wire.messages_of(body))
+                log.step(NodeNumber(sender), wire.decode_messages(body))
                 log.send()  # as a turn does that has something to propose
                 self.go_on(node)
 

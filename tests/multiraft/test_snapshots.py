@@ -15,9 +15,9 @@ from nodedb_node.multiraft import wal_records
 from nodedb_node.multiraft.snapshot.executor import SnapshotExecutor
 from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
-from nodedb_node.multiraft.snapshot.messages import Accept, Chunk, Done, Manifest, Offer, Reason, Refusal
-from nodedb_node.multiraft.snapshot.receiver import Discard
-from nodedb_node.multiraft.snapshot.work import Install
+from nodedb_node.multiraft.snapshot.messages import Accept, Chunk, Done, Manifest, Offer, Refusal, RefusalReason
+from nodedb_node.multiraft.snapshot.receiver import DiscardFile
+from nodedb_node.multiraft.snapshot.work import InstallReceivedSnapshot
 from nodedb_node.raft.messages import (
     DATA,
     NOOP,
@@ -29,7 +29,7 @@ from nodedb_node.raft.messages import (
     Reset,
     Restored,
 )
-from nodedb_node.raft.progress import Flow
+from nodedb_node.raft.progress import ReplicationMode
 from tests.multiraft.cluster import Cluster, Process
 from tests.storage.rows import contents, fill, keys_of_group, open_store, vshards_of
 
@@ -62,7 +62,7 @@ class Stored(Cluster):
         for turn in process.turns[seen:]:
             assert executor is not None or not turn.work
             if executor is not None:
-                executor.take(turn.work)
+                executor.enqueue(turn.work)
             self.bulk += [(process.node, peer, messages) for peer, messages in turn.bulk.items()]
         for _ in range(STEPS):
             if executor is None or not executor.step(self.now_us):
@@ -114,7 +114,7 @@ def checkpoint(cluster: Stored, process: Process, index: int) -> None:
     """Its store holds the group up to there, in rows of some size."""
     term = process.multi.raft(GROUP).term
     pairs = [(key, b"%05d" % index * 1000) for key in keys_of_group(GROUP, 30)]
-    state = wal_records.carried_bytes(wal_records.Carried(term=term))
+    state = wal_records.encode_checkpoint_state(wal_records.CheckpointState(term=term))
     fill(cluster.stores[process.node], GROUP, pairs, index, state=state, term=term)
 
 
@@ -125,7 +125,7 @@ def test_a_member_left_behind_gets_the_rows_and_goes_on_with_the_log(cluster: St
     store = cluster.stores[behind.node]
     assert store.group(GROUP).applied_index == index
     assert contents(store, GROUP) == contents(cluster.stores[leader.node], GROUP)
-    row = wal_records.carried_of(store.group(GROUP).state, wal_records.Configuration())
+    row = wal_records.decode_checkpoint_state(store.group(GROUP).state, wal_records.Configuration())
     assert row.installed and wal_records.configurations.decode(row.configuration) is not None
     cluster.until(lambda: any(isinstance(message, Done) for message in cluster.moved))
     assert sum(isinstance(message, Chunk) for message in cluster.moved) > 10
@@ -169,11 +169,11 @@ def test_a_partial_that_the_group_has_passed_by_the_log_is_discarded(cluster: St
     cluster.until(lambda: sum(isinstance(message, Chunk) for message in cluster.moved) > 4)
     offer = next(message for message in cluster.moved if isinstance(message, Offer))
     transfers = behind.multi.transfers
-    assert transfers._receiver.partials() == [(GROUP, index)]
+    assert transfers._receiver.partial_snapshots() == [(GROUP, index)]
     behind.multi.raft(GROUP).applied = index  # as the next leader's log had it
     behind.multi.step_bulk(cluster.now_us, leader.node, [offer])
     turn = behind.multi.take_turn(cluster.now_us)
-    assert turn is not None and turn.work == [Discard(offer.manifest)]
+    assert turn is not None and turn.work == [DiscardFile(offer.manifest)]
     assert turn.bulk == {leader.node: [Done(GROUP, offer.term, offer.transfer)]}
 
 
@@ -189,7 +189,7 @@ def test_no_snapshot_is_cut_for_a_member_that_has_no_lane(cluster: Stored) -> No
     third.multi.raft(GROUP).peers[behind.node].next = 1
     third.turns.clear()
     cluster.run(10_000_000)
-    assert third.multi.raft(GROUP).peers[behind.node].flow is Flow.SNAPSHOT
+    assert third.multi.raft(GROUP).peers[behind.node].flow is ReplicationMode.SNAPSHOT
     assert not any(turn.work for turn in third.turns)
 
 
@@ -208,7 +208,7 @@ def test_an_offer_that_raft_has_not_accepted_is_not_taken(cluster: Stored) -> No
     behind.multi.step_bulk(cluster.now_us, third.node, [stale])
     turn = behind.multi.take_turn(cluster.now_us)
     assert turn is not None
-    assert turn.bulk == {third.node: [Refusal(GROUP, offer.term, 5, Reason.STALE_TERM)]}
+    assert turn.bulk == {third.node: [Refusal(GROUP, offer.term, 5, RefusalReason.STALE_TERM)]}
     assert index == offer.manifest.index
 
 
@@ -268,7 +268,7 @@ def join_who_was_alone(cluster: Stored) -> tuple[Process, Process, int]:
     end = raft.applied + 10
     leader.entries[GROUP] += [Entry(raft.term, DATA, 1, b"x")] * 10
     leader.committed[GROUP] = end
-    leader.multi.settle(GROUP, end)
+    leader.multi.record_bypassed_entries(GROUP, end)
 
     joining = cluster.processes[others[0]]
     joining.multi.remove_group(cluster.now_us, GROUP)
@@ -316,13 +316,13 @@ def test_a_member_catches_up_though_checkpoints_come_faster_than_its_snapshot(
         for i in range(300):
             cluster.propose(GROUP, b"more")
             cluster.run(100_000)
-            if raft.peers[behind.node].flow is Flow.REPLICATE:
+            if raft.peers[behind.node].flow is ReplicationMode.REPLICATE:
                 break
             if i % 20 == 19:
                 checkpoint(cluster, leader, raft.applied)
                 to = min(raft.applied, leader.multi.retained_index(cluster.now_us, GROUP))
                 leader.multi.compacted({GROUP: (to, raft.term)})
-        assert raft.peers[behind.node].flow is Flow.REPLICATE and i > 20
+        assert raft.peers[behind.node].flow is ReplicationMode.REPLICATE and i > 20
         assert sum(isinstance(message, Done) for message in cluster.moved) == 1
 
 
@@ -342,7 +342,7 @@ def test_a_replica_that_is_removed_when_its_last_chunk_is_written_installs_nothi
     monkeypatch.setattr(multi.transfers, "written", and_removed)
     cluster.until(lambda: GROUP not in multi.groups())
     turn = multi.take_turn(cluster.now_us)
-    assert turn is None or not any(isinstance(work, Install) for work in turn.work)
+    assert turn is None or not any(isinstance(work, InstallReceivedSnapshot) for work in turn.work)
 
 
 def commit_beside_an_install(cluster: Stored) -> tuple[Process, int, Callable[[], None]]:
@@ -377,6 +377,6 @@ def test_a_write_that_fails_behind_its_install_does_not_hold_the_group_for_ever(
     the answer of the first was taken for the second's."""
     behind, index, go_on = commit_beside_an_install(cluster)
     manifest = behind.multi.transfers.installing[GROUP].manifest
-    behind.multi.transfers.write_failed(cluster.now_us, manifest, Reason.FAILED)
+    behind.multi.transfers.write_failed(cluster.now_us, manifest, RefusalReason.FAILED)
     go_on()
     cluster.until(lambda: behind.committed[GROUP] >= index)

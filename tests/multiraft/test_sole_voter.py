@@ -15,16 +15,18 @@ ONE, TWO = NodeNumber(1), NodeNumber(2)
 
 def settled(group: Group, node: NodeNumber) -> Restored:
     """What a start makes of the records that this replica's disk holds."""
-    disk, founders = group.replicas[node].disk, configurations.founding([ONE, TWO])
-    records = wal_records.beginning(1, wal_records.Carried(configuration=configurations.encode(founders)), 0, 0)
+    disk, founders = group.replicas[node].disk, configurations.initial_configuration([ONE, TWO])
+    records = wal_records.new_replica_records(
+        1, wal_records.CheckpointState(configuration=configurations.encode(founders)), 0, 0
+    )
     for index, row in enumerate(disk.entries, 1):
         data = row.data if row.kind == CONFIG else b"x"
-        records.append(wal_records.entry(1, index, msgspec.structs.replace(row, data=data)))
-    records += wal_records.written(1, HardState(disk.term, disk.vote, disk.vote_replica))
-    array, keep = wal.records_array(records)
+        records.append(wal_records.entry_record(1, index, msgspec.structs.replace(row, data=data)))
+    records += wal_records.to_wal_records(1, HardState(disk.term, disk.vote, disk.vote_replica))
+    array, keep = wal.to_c_record_array(records)
     with WalIndex() as wal_index:
-        wal_index.write(array, len(records), 1, wal.HEADER_BYTES, wal.group_array())
-        restored = wal_records.settled(1, wal_index, node)
+        wal_index.write(array, len(records), 1, wal.HEADER_BYTES, wal.to_c_array_by_group())
+        restored = wal_records.restore_sole_voter(1, wal_index, node)
     del keep
     return restored
 

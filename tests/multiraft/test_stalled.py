@@ -11,7 +11,7 @@ import pytest
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat
-from nodedb_node.raft.configuration import founding
+from nodedb_node.raft.configuration import initial_configuration
 from nodedb_node.raft.messages import GroupConfig, ReplicaId, Restored, Role, VoteResponse
 from tests.multiraft.cluster import Cluster, Process
 
@@ -23,7 +23,7 @@ START_US = 10_000_000
 def leading() -> tuple[MultiRaft, int]:
     """A leader of one group with two voters, and now."""
     config = MultiConfig(GroupConfig(group=GROUP, node=ME), generation=1)
-    restored = {GROUP: (ReplicaId(0), Restored(configuration=founding([ME, OTHER])))}
+    restored = {GROUP: (ReplicaId(0), Restored(configuration=initial_configuration([ME, OTHER])))}
     multi = MultiRaft(config, restored, random.Random(1), START_US)
     multi.lane_up(START_US, OTHER, 1)
     now_us = START_US

@@ -6,7 +6,7 @@ import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import core
-from nodedb_node.multiraft.start import Held, open_log
+from nodedb_node.multiraft.start import CheckpointedGroup, open_log
 from nodedb_node.raft.messages import AppendEntries, ReplicaId
 from tests.conformance.wal_disk import SimSegments
 from tests.multiraft.test_halted import CONFIG
@@ -16,7 +16,7 @@ from tests.multiraft.test_halted import CONFIG
 def test_an_append_for_a_group_that_is_not_here_is_dropped(replica: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such an append once ended the worker, and all its groups with it."""
     marks: list[str] = []
-    log = open_log(SimSegments(), CONFIG, {0: Held()}, lambda records, n: None, lambda: 1)
+    log = open_log(SimSegments(), CONFIG, {0: CheckpointedGroup()}, lambda records, n: None, lambda: 1)
     monkeypatch.setattr(core, "mark", marks.append)
     before = (log.raft(GroupId(0)).dump(), list(log.groups), log.stats().appends)
     head = (GroupId(700), NodeNumber(2), ReplicaId(0), NodeNumber(1), ReplicaId(replica), 1)

@@ -5,7 +5,7 @@
 import msgspec
 
 from nodedb_node.ids import GroupId, NodeNumber
-from nodedb_node.multiraft.messages import Doubt, LaneAck, LaneHeartbeat
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtReason
 from nodedb_node.raft.messages import FOUNDER, RequestVote, Role
 from tests.multiraft.cluster import Cluster, Process
 
@@ -55,7 +55,7 @@ def test_who_voted_in_this_turn_promises_nothing_to_the_leader_of_before() -> No
     assert voter.multi.raft(GROUP).vote == candidate.node
     voter.multi.step(cluster.now_us, leader.node, [beat])
     (ack,) = answers(cluster, voter, leader)
-    assert ack.doubts == ((GROUP, Doubt.TERM, term + 1),)
+    assert ack.doubts == ((GROUP, LeaderDoubtReason.TERM, term + 1),)
     leader.multi.step(cluster.now_us, voter.node, [ack])
     assert leader.multi.raft(GROUP).role is Role.FOLLOWER
     assert not leader.multi.raft(GROUP).lease_valid(cluster.now_us)
@@ -95,7 +95,7 @@ def test_a_leader_whose_group_halts_leads_no_more() -> None:
     assert raft.lease_valid(cluster.now_us)
     cluster.isolate(leader.node)
     raft.halt("what it is told contradicts what is committed")
-    leader.multi._touch(GROUP)
+    leader.multi._mark_busy(GROUP)
     cluster.pump(leader)
     assert raft.role is Role.FOLLOWER and not raft.lease_valid(cluster.now_us)
     cluster.heal()

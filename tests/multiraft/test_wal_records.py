@@ -15,7 +15,7 @@ from nodedb_node.native.walio import IoConfig
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.messages import CONFIG, DATA, NOOP, Append, Entry, HardState, QuarantineMark, Reset, Truncate
 from nodedb_node.storage import recovery
-from nodedb_node.storage.recovery import Recovered
+from nodedb_node.storage.recovery import RecoveredLog
 from tests.conformance.wal_disk import SimIo, SimSegments
 from tests.seeds import run_seed
 
@@ -74,7 +74,7 @@ class Model:
         assert (found.first, found.last, found.last_term) == (self.mark[0] + 1, self.last, self.last_term)
         assert {row.index: row.data for row in found.configs} == self.configs
         assert (found.quarantined, found.replica, found.removed) == (self.quarantined, self.replica, False)
-        restored = wal_records.restored(group, log, self.mark[0], promised=False)
+        restored = wal_records.restore_raft_state(group, log, self.mark[0], promised=False)
         kinds = [(e.term, e.kind, e.size_bytes) for e in restored.entries]
         assert kinds == [(e.term, e.kind, e.size_bytes) for _, e in sorted(self.entries.items())]
         assert [e.data for e in restored.entries if e.kind == CONFIG] == [
@@ -84,15 +84,15 @@ class Model:
 
 
 def founders(*nodes: int) -> bytes:
-    return configurations.encode(configurations.founding([*nodes]))  # type: ignore[list-item]
+    return configurations.encode(configurations.initial_configuration([*nodes]))  # type: ignore[list-item]
 
 
 class Life:
     """One process on the disk: the writer and its live WAL index."""
 
-    def __init__(self, disk: SimSegments, recovered: Recovered) -> None:
+    def __init__(self, disk: SimSegments, recovered: RecoveredLog) -> None:
         recovered.drop_unused()
-        again, end, segments = recovered.again(), recovered.end, recovered.segments
+        again, end, segments = recovered.last_append_records(), recovered.end, recovered.segments
         newest = segments[-1].header.number if segments else 0
         self.io = SimIo(
             disk,
@@ -105,14 +105,14 @@ class Life:
             ),
         )
         self.wal_index = recovered.wal_index
-        self.last = wal.group_array()
+        self.last = wal.to_c_array_by_group()
         if again:
             self.write(again)
             self.io.complete()
             self.io.reap()
 
     def write(self, records: list[Record]) -> None:
-        array, keep = wal.records_array(records)
+        array, keep = wal.to_c_record_array(records)
         assert self.io.append(array, len(records), True)
         self.wal_index.write(array, len(records), self.io.segment(), self.io.append_off(), self.last)
         del keep
@@ -132,7 +132,7 @@ def something(rng: random.Random, model: Model) -> Any:
     if model.removed:
         model.__init__()  # type: ignore[misc]
         model.replica = rng.randrange(10, 1 << 30)
-        return wal_records.Carried(replica=model.replica, configuration=model.configs[0])
+        return wal_records.CheckpointState(replica=model.replica, configuration=model.configs[0])
     draw = rng.random()
     if draw < 0.25:
         model.hard = (model.hard[0] + 1, rng.randrange(1, 9), rng.randrange(9))
@@ -167,11 +167,11 @@ def something(rng: random.Random, model: Model) -> Any:
 
 def records_of(group: int, made: Any, model: Model) -> list[Record]:
     if made is None:
-        return [wal_records.tombstone(group, model.replica)]  # type: ignore[arg-type]
-    if isinstance(made, wal_records.Carried):
-        return wal_records.beginning(group, made, 0, 0)
+        return [wal_records.replica_tombstone_record(group, model.replica)]  # type: ignore[arg-type]
+    if isinstance(made, wal_records.CheckpointState):
+        return wal_records.new_replica_records(group, made, 0, 0)
     rows = made if isinstance(made, list) else [made]
-    return [record for row in rows for record in wal_records.written(group, row)]
+    return [record for row in rows for record in wal_records.to_wal_records(group, row)]
 
 
 def compaction(rng: random.Random, life: Life, models: dict[int, Model]) -> list[Record]:
@@ -186,7 +186,7 @@ def compaction(rng: random.Random, life: Life, models: dict[int, Model]) -> list
             index = rng.choice(sorted(model.entries))
             mark = (index, model.entries[index].term)
             model.compact(*mark)
-        records += wal_records.rewritten(group, life.wal_index, mark)
+        records += wal_records.compaction_records(group, life.wal_index, mark)
     return records
 
 
@@ -207,7 +207,9 @@ def test_lives_cut_at_any_append_find_what_was_recorded(part: int) -> None:
                 [
                     r
                     for g in GROUPS
-                    for r in wal_records.beginning(g, wal_records.Carried(configuration=founders(1)), 0, 0)
+                    for r in wal_records.new_replica_records(
+                        g, wal_records.CheckpointState(configuration=founders(1)), 0, 0
+                    )
                 ]
             )
             life.io.complete()
@@ -254,12 +256,12 @@ def check(wal_index: WalIndex, models: dict[int, Model], before: dict[int, Model
 
 def test_a_checkpoint_carries_the_configuration_in_force_where_it_is_cut() -> None:
     wal_index = WalIndex()
-    records = wal_records.beginning(5, wal_records.Carried(4, 7, 2, 3, 6, founders(1, 2)), 100, 6)
+    records = wal_records.new_replica_records(5, wal_records.CheckpointState(4, 7, 2, 3, 6, founders(1, 2)), 100, 6)
     records.append(wal.Record(wal.ENTRY, 5, 7, 101, founders(1, 2, 3), wal.MEMBERS))
     records.append(wal.Record(wal.ENTRY, 5, 7, 102, b"x", wal.DATA))
-    array, keep = wal.records_array(records)
-    wal_index.write(array, len(records), 1, 4096, wal.group_array())
-    rows = [wal_records.carried(wal_index.group(5), at) for at in (100, 101, 102)]
+    array, keep = wal.to_c_record_array(records)
+    wal_index.write(array, len(records), 1, 4096, wal.to_c_array_by_group())
+    rows = [wal_records.raft_state_for_checkpoint(wal_index.group(5), at) for at in (100, 101, 102)]
     found = [(row.config_index, row.configuration) for row in rows]
     assert found == [(6, founders(1, 2)), (101, founders(1, 2, 3)), (101, founders(1, 2, 3))]
     del keep
@@ -268,12 +270,14 @@ def test_a_checkpoint_carries_the_configuration_in_force_where_it_is_cut() -> No
 
 def test_a_carried_group_begins_where_its_checkpoint_ends() -> None:
     wal_index = WalIndex()
-    records = wal_records.beginning(5, wal_records.Carried(4, 7, 2, 3, 6, founders(1, 2)), 100, 6)
-    array, keep = wal.records_array(records)
-    wal_index.write(array, len(records), 1, 4096, wal.group_array())
-    found = wal_records.restored(5, wal_index, 100, promised=True)
+    records = wal_records.new_replica_records(5, wal_records.CheckpointState(4, 7, 2, 3, 6, founders(1, 2)), 100, 6)
+    array, keep = wal.to_c_record_array(records)
+    wal_index.write(array, len(records), 1, 4096, wal.to_c_array_by_group())
+    found = wal_records.restore_raft_state(5, wal_index, 100, promised=True)
     assert (found.term, found.vote, found.vote_replica) == (7, 2, 3)
     assert (found.mark_index, found.mark_term, found.config_index, found.entries) == (100, 6, 6, [])
-    assert wal_records.carried(wal_index.group(5), 100) == wal_records.Carried(4, 7, 2, 3, 6, founders(1, 2))
+    assert wal_records.raft_state_for_checkpoint(wal_index.group(5), 100) == wal_records.CheckpointState(
+        4, 7, 2, 3, 6, founders(1, 2)
+    )
     del keep
     wal_index.close()

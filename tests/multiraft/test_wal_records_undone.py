@@ -8,8 +8,8 @@ from nodedb_node.native import wal
 from nodedb_node.native.wal import Record, WalIndex
 from nodedb_node.raft import configuration as configurations
 
-BASE = configurations.encode(configurations.founding([NodeNumber(1), NodeNumber(2), NodeNumber(3)]))
-UNDONE = configurations.encode(configurations.founding([NodeNumber(1), NodeNumber(4), NodeNumber(5)]))
+BASE = configurations.encode(configurations.initial_configuration([NodeNumber(1), NodeNumber(2), NodeNumber(3)]))
+UNDONE = configurations.encode(configurations.initial_configuration([NodeNumber(1), NodeNumber(4), NodeNumber(5)]))
 GROUP = GroupId(3)
 
 
@@ -29,12 +29,14 @@ def test_an_undone_configuration_is_not_the_base_when_the_real_one_was_in_a_segm
         Record(wal.REPLICA, GROUP, 0, 0, b"\1").rewritten(),
         Record(wal.CONFIG, GROUP, 0, 4, BASE).rewritten(),
         Record(wal.COMPACT, GROUP, 8, 12).rewritten(),
-        wal_records.written(GROUP, wal_records.HardState(8, NodeNumber(0), wal_records.ReplicaId(0)))[0].rewritten(),
+        wal_records.to_wal_records(GROUP, wal_records.HardState(8, NodeNumber(0), wal_records.ReplicaId(0)))[
+            0
+        ].rewritten(),
     ]
-    array, keep = wal.records_array(surviving)
+    array, keep = wal.to_c_record_array(surviving)
     with WalIndex() as wal_index:
-        wal_index.write(array, len(surviving), 1, wal.HEADER_BYTES, wal.group_array())
-        restored = wal_records.restored(GROUP, wal_index, 12, promised=True)
+        wal_index.write(array, len(surviving), 1, wal.HEADER_BYTES, wal.to_c_array_by_group())
+        restored = wal_records.restore_raft_state(GROUP, wal_index, 12, promised=True)
     del keep
     assert (restored.mark_index, restored.config_index) == (12, 4)
     assert configurations.encode(restored.configuration) == BASE

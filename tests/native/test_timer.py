@@ -6,7 +6,7 @@ import time
 import pytest
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.native.metrics import STEPS, bucket_of, bucket_start
+from nodedb_node.native.metrics import STEPS, bucket_lower_bound, histogram_bucket_index
 from nodedb_node.native.timer import LatenessTimer
 
 PERIOD_US = 1_000
@@ -22,13 +22,17 @@ def counts(histogram: object) -> list[int]:
 def test_c_and_python_agree_on_the_bucket(value: int) -> None:
     histogram = ffi.new("nd_hist *")
     lib.nd_hist_add(histogram, value)
-    assert counts(histogram).index(1) == bucket_of(value)
-    assert bucket_start(bucket_of(value)) <= value < bucket_start(bucket_of(value) + 1)
+    assert counts(histogram).index(1) == histogram_bucket_index(value)
+    assert (
+        bucket_lower_bound(histogram_bucket_index(value))
+        <= value
+        < bucket_lower_bound(histogram_bucket_index(value) + 1)
+    )
 
 
 def test_a_buckets_bounds_are_at_most_a_quarter_apart() -> None:
     for bucket in range(STEPS, lib.ND_HIST_BUCKETS):
-        assert bucket_start(bucket + 1) <= 1.25 * bucket_start(bucket)
+        assert bucket_lower_bound(bucket + 1) <= 1.25 * bucket_lower_bound(bucket)
 
 
 def test_what_is_too_large_is_counted_in_the_last_bucket() -> None:
@@ -52,8 +56,8 @@ def test_a_stall_counts_once_for_every_period_it_lasted() -> None:
     assert STALL_S * 1e6 / PERIOD_US - 1 <= missed <= stalled_us / PERIOD_US
     assert histogram.count == missed == sum(counts(histogram))
     longest = max(bucket for bucket, count in enumerate(counts(histogram)) if count)
-    assert bucket_start(longest) <= stalled_us, "no lateness is longer than the stall"
-    assert bucket_start(longest + 1) > (missed - 1) * PERIOD_US, "the first period's lateness covers the others"
+    assert bucket_lower_bound(longest) <= stalled_us, "no lateness is longer than the stall"
+    assert bucket_lower_bound(longest + 1) > (missed - 1) * PERIOD_US, "the first period's lateness covers the others"
 
 
 def test_a_stopped_timer_is_silent_and_starts_again() -> None:

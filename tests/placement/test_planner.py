@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from nodedb_node.membership import rules
-from nodedb_node.membership.cluster import Cause
+from nodedb_node.membership.cluster import MoveCause
 from nodedb_node.placement import load, table
-from nodedb_node.placement.shares import Cost
+from nodedb_node.placement.shares import GroupCpuCost
 from nodedb_node.placement.steps import MoveReplica, Split, TransferLeader
-from nodedb_node.placement.survey import survey
-from nodedb_node.rpc.reports import GroupState, Holdings, WorkerState
+from nodedb_node.placement.survey import build_cluster_view
+from nodedb_node.rpc.reports import GroupState, PlacementReport, WorkerState
 from tests.placement.world import GIB, LIMITS, World
 
 
@@ -75,7 +75,7 @@ def test_a_lost_zone_is_replaced_and_filled_again_when_it_returns():
     world.silent = {3, 6}
     assert world.plan().steps == () and world.plan().waiting == ("balancing waits for a report from nodes 3, 6",)
     world.lost = {3, 6}
-    assert world.settle()[0].cause is Cause.REPAIR and world.held().keys() == {1, 2, 4, 5}
+    assert world.settle()[0].cause is MoveCause.REPAIR and world.held().keys() == {1, 2, 4, 5}
     assert world.plan().waiting == ()
     world.silent = world.lost = set()
     world.settle()
@@ -94,32 +94,32 @@ def test_no_copy_goes_to_a_suspect_and_none_is_taken_from_it():
 def test_a_drain_waits_for_the_busy_node_of_the_right_zone():
     world = World("abcab", groups=16)
     world.settle()
-    world.rule(rules.draining, 1)
+    world.rule(rules.start_drain, 1)
     assert {step.target for step in world.settle() if isinstance(step, MoveReplica)} == {4}
     assert set(world.zones()) == {3}
 
 
 def test_pausing_and_pinning_stop_everything_but_repairs():
     world = World(" " * 5)
-    world.change(table.pause(world.cluster, True))
+    world.change(table.set_balancing_paused(world.cluster, True))
     assert world.plan().steps == () and world.plan().paused
     world.change(replace(world.cluster, paused=False, pinned=tuple(range(9))))
     assert world.settle() == []
-    world.change(table.pause(world.cluster, True))
+    world.change(table.set_balancing_paused(world.cluster, True))
     world.remove(2)
     assert {step.reason for step in world.settle()} == {"repair: node 2 was removed"} and 2 not in world.held()
 
 
 def test_a_backup_holds_balancing_back():
     world = World(" " * 5)
-    world.rule(rules.gathering, 2, True)
+    world.rule(rules.set_backup_follower, 2, True)
     assert world.plan()[:3] == ((), (), ("balancing waits for the backup of node 2",))
 
 
 def test_a_node_that_operators_named_as_leader_keeps_its_copy():
     world = World(" " * 3)
     for group in range(8):
-        world.rule(rules.led_by, group, 1)
+        world.rule(rules.set_preferred_leader, group, 1)
     world.join("  ")
     world.settle()
     assert world.held()[1] == 16 and world.held()[5] == 8
@@ -185,10 +185,10 @@ def windows(world, loads, count, rng=None):
     for _ in range(count):
         world.now_s += 30
         for group, cores in enumerate(loads):
-            old = world.meter.costs.get(group, Cost()).lead
+            old = world.meter.costs.get(group, GroupCpuCost()).lead
             lead = old + load.SMOOTH * (cores * (rng.lognormvariate(0, 0.3) if rng else 1) - old)
-            world.meter.costs[group] = Cost(lead, lead / 5)
-        world.meter.count_busy(world.survey(), LIMITS, world.now_s)
+            world.meter.costs[group] = GroupCpuCost(lead, lead / 5)
+        world.meter.count_busy_windows(world.survey(), LIMITS, world.now_s)
         done += world.round()
     return done
 
@@ -200,7 +200,7 @@ def test_a_busy_worker_gives_away_a_leadership_and_count_does_not_bring_it_back(
     loads = [0.45 if group in own else 0.005 for group in range(16)]
     assert windows(world, loads, 8) == [], "a short peak moves nothing"
     first = windows(world, loads, 60)[0]
-    assert (first.cause, type(first), first.source) == (Cause.LOAD, TransferLeader, 1)
+    assert (first.cause, type(first), first.source) == (MoveCause.LOAD, TransferLeader, 1)
     assert len({world.cluster.places[group].leader for group in own}) == 2
     assert windows(world, loads, 120) == []
 
@@ -217,7 +217,7 @@ def measured_windows(world, count):
     done = []
     for _ in range(count):
         world.now_s += 30
-        world.meter.window(world.survey(), LIMITS, world.now_s)
+        world.meter.record_window(world.survey(), LIMITS, world.now_s)
         while steps := world.round():
             done += steps
     return done
@@ -248,7 +248,7 @@ def test_noisy_loads_come_to_rest():
     world = World("abcde" * 4, groups=64)
     world.settle()
     loads = [min(0.5, 0.06 * rng.lognormvariate(0, 1)) for _ in range(64)]
-    assert any(step.cause is Cause.LOAD for step in windows(world, loads, 120, rng))
+    assert any(step.cause is MoveCause.LOAD for step in windows(world, loads, 120, rng))
     assert len(windows(world, loads, 120, rng)) <= 4, "steps in the second hour"
 
 
@@ -258,8 +258,10 @@ def test_a_worker_s_cpu_time_is_divided_among_its_commands():
 
     first = WorkerState((state(0, 3000), state(1, 1000), state(2)), cores=0.5, write_share=0.5)
     second = WorkerState((state(2, 2000),), cores=0.3, write_share=1.0, forwarded_per_second=2000)
-    found = survey(World("   ").cluster, {1: Holdings(workers=(first,)), 2: Holdings(workers=(second,))})
-    meter = load.Meter()
-    meter.window(found, LIMITS, 0)
+    found = build_cluster_view(
+        World("   ").cluster, {1: PlacementReport(workers=(first,)), 2: PlacementReport(workers=(second,))}
+    )
+    meter = load.LoadMeter()
+    meter.record_window(found, LIMITS, 0)
     costs = [cores / load.SMOOTH for group in range(3) for cores in meter.costs[group]]
     assert costs == pytest.approx([0.3, 0.075, 0.1, 0.025, 0.2, 0.1])

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from nodedb_node.membership import placement, rules
-from nodedb_node.membership.cluster import Cause
-from nodedb_node.membership.placement import Change, View
+from nodedb_node.membership.cluster import MoveCause
+from nodedb_node.membership.placement import GroupView, MembershipChange
 from nodedb_node.placement import table
 from nodedb_node.placement.steps import TransferLeader
 from nodedb_node.rpc.reports import GroupState
@@ -19,22 +19,22 @@ FIVE = frozenset(range(1, 6))
 def test_the_fifth_node_splits_group_0_and_its_departure_brings_the_learners_back():
     world = World("    ")
     assert world.cluster.splits == () and placement.followers(world.cluster, 0) == {1, 2, 3, 4}
-    world.change(table.pause(world.cluster, True))
+    world.change(table.set_balancing_paused(world.cluster, True))
     world.join(" ")
     assert world.cluster.ranges()[0] == (0, 0) and world.cluster.places[0].holders == (1, 2, 3, 4, 5)
     assert world.cluster.places[8].holders == (1, 2, 3) and not placement.followers(world.cluster, 0)
-    world.rule(rules.draining, 1)
+    world.rule(rules.start_drain, 1)
     assert world.cluster.places[0].holders == (2, 3, 4) and placement.followers(world.cluster, 0) == FIVE
-    world.rule(rules.staying, 1)
+    world.rule(rules.cancel_drain, 1)
     assert world.cluster.splits == (1,) and len(world.cluster.places[0].holders) == 5
 
 
 def test_a_move_of_group_0_ends_first():
     world = World("    ")
-    world.change(table.move_by_hand(world.cluster, 0, 1, 4, 0))
+    world.change(table.begin_manual_move(world.cluster, 0, 1, 4, 0))
     world.join(" ")
     assert world.cluster.splits == ()
-    world.change(table.finish(world.cluster, world.cluster.moves[0]))
+    world.change(table.finish_move(world.cluster, world.cluster.moves[0]))
     assert world.cluster.splits == (1,)
 
 
@@ -67,16 +67,18 @@ def test_a_lost_voter_is_replaced_and_holds_nothing_up_if_it_cannot_be():
     ("voters", "lost", "change"),
     [
         (FIVE, {5}, None),
-        (FIVE, {4, 5}, Change(demote=(4, 5))),
+        (FIVE, {4, 5}, MembershipChange(demote=(4, 5))),
         ({1, 2, 3}, {5}, None),
-        ({1, 2, 3}, set(), Change(promote=(4, 5))),
+        ({1, 2, 3}, set(), MembershipChange(promote=(4, 5))),
     ],
 )
 def test_five_voters_become_three_while_two_are_lost(voters, lost, change):
     world = World(" " * 5)
     leader = world.cluster.places[0].leader
-    view = View(0, leader, frozenset(voters), FIVE - voters, FIVE - lost - {leader}, frozenset(lost), frozenset(lost))
-    assert placement.step(view, world.cluster) == change
+    view = GroupView(
+        0, leader, frozenset(voters), FIVE - voters, FIVE - lost - {leader}, frozenset(lost), frozenset(lost)
+    )
+    assert placement.next_placement_step(view, world.cluster) == change
     world.lost = lost
     state = GroupState(group=0, term=1, leads=True, voters=tuple(voters), learners=tuple(FIVE - voters))
     assert world.survey({0: state}).groups[0].in_place == (len(voters) == 5 or bool(lost))
@@ -93,7 +95,7 @@ def test_the_sequencer_counts_as_load_of_group_0():
         told = found.hosts[leader].holdings
         worker = replace(told.workers[0], cores=0.8, sequencer_cores=0.5)
         found.hosts[leader] = found.hosts[leader]._replace(holdings=replace(told, workers=(worker,)))
-        world.meter.window(found, LIMITS, world.now_s)
+        world.meter.record_window(found, LIMITS, world.now_s)
     assert [world.meter.costs[number].lead for number in (0, group)] == pytest.approx([0.5, 0.3], rel=0.05)
     (step,) = world.plan().steps
-    assert (step.cause, step.source, type(step)) == (Cause.LOAD, leader, TransferLeader)
+    assert (step.cause, step.source, type(step)) == (MoveCause.LOAD, leader, TransferLeader)

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from nodedb_node.membership.cluster import Cluster, Node, Place
+from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
 from nodedb_node.membership.rules import Refused
 from nodedb_node.placement import splits
 
 NODES = tuple(Node(number, f"{number:040x}", "", 0, 0, 0, 0) for number in (1, 2, 3, 4))
-CLUSTER = Cluster("c" * 32, 8, 1, NODES, level=8, places=(Place((1, 2, 3), 2),) * 8, pinned=(3,))
+CLUSTER = Cluster("c" * 32, 8, 1, NODES, level=8, places=(GroupPlacement((1, 2, 3), 2),) * 8, pinned=(3,))
 
 
 def test_a_child_has_the_next_number_and_its_parents_place() -> None:
@@ -35,9 +35,9 @@ def test_refusals(cluster: Cluster, group: int, at: int, why: str) -> None:
 @pytest.mark.parametrize("vshard", [128, 200, 255])
 def test_a_moved_vshard_is_a_group_of_its_own(vshard: int) -> None:
     cluster = splits.move_vshard(CLUSTER, vshard, 4, 0)
-    group = splits.group_of(cluster, vshard)
+    group = splits.group_owning_vshard(cluster, vshard)
     assert cluster.ranges()[group] == (vshard, vshard) and group in cluster.pinned
-    assert cluster.places[group] == Place((1, 3, 4), 4)
+    assert cluster.places[group] == GroupPlacement((1, 3, 4), 4)
     assert [place for at, place in enumerate(cluster.places) if at != group] == [CLUSTER.places[0]] * (
         cluster.count - 1
     )
@@ -45,5 +45,5 @@ def test_a_moved_vshard_is_a_group_of_its_own(vshard: int) -> None:
 
 
 def test_a_restored_list_takes_the_splits_of_the_logs() -> None:
-    cluster = splits.including(CLUSTER, {9: 10})
+    cluster = splits.with_applied_splits(CLUSTER, {9: 10})
     assert cluster.children[9] == 10 and len(set(cluster.ranges())) == len(cluster.places) == 10

@@ -7,20 +7,20 @@ from nodedb_node.membership import levels, rules
 from nodedb_node.membership.cluster import lane_number
 from nodedb_node.membership.rules import Refused
 from nodedb_node.multiraft import wal_records
-from nodedb_node.multiraft.names import ClusterNames
+from nodedb_node.multiraft.names import ClusterMemberMap
 from nodedb_node.native.store import GroupHeader
 from nodedb_node.partition import VSHARDS, bounds, worker_of_vshard
 from nodedb_node.placement import workers
 from nodedb_node.raft import configuration
 from tests.placement.world import World
-from workers.redistribute import is_from_before_others
+from workers.redistribute import checkpoint_names_sole_voter
 
 
 def cluster_of(*counts, founded=2):
     cluster = World(" " * len(counts), workers=founded).cluster
     for node, count in zip(cluster.nodes, counts, strict=True):
         node = replace(node, host=f"h{node.number}", worker_count=count, was_alone=node.number == 1)
-        cluster = workers.with_bounds(rules.with_changed(cluster, node), node, count)
+        cluster = workers.split_at_worker_bounds(rules.with_updated_node(cluster, node), node, count)
     return cluster
 
 
@@ -42,8 +42,8 @@ def test_no_group_spans_two_workers_of_any_node():
 
 def test_members_keep_their_numbers_and_lanes_follow_the_workers():
     cluster = cluster_of(2, 1, 3)
-    names = ClusterNames(lane_number(2, 0), cluster, lambda group: 128 * group)
-    assert [names.own(group) for group in (0, 7)] == [65, 66]
+    names = ClusterMemberMap(lane_number(2, 0), cluster, lambda group: 128 * group)
+    assert [names.own_member(group) for group in (0, 7)] == [65, 66]
     assert [names.lane(group, 1) for group in (0, 7)] == [1, 2], "all workers of the founder are member 1"
     assert (names.member(7, 2), names.member(7, 1), names.member(7, 131)) == (1, 0, 130)
     assert names.follow(cluster_of(2, 1, 8)) == {3} and (names.lane(7, 130), names.member(7, 136)) == (136, 130)
@@ -51,27 +51,31 @@ def test_members_keep_their_numbers_and_lanes_follow_the_workers():
 
 def test_a_joiner_has_the_workers_of_its_host_once_the_cluster_is_upgraded():
     cluster = cluster_of(2, 2, 2)
-    assert [workers.of_joiner(cluster, *asked) for asked in ((4, 4), (0, 15), (0, 0))] == [4, 15, 2]
+    assert [workers.count_for_joining_node(cluster, *asked) for asked in ((4, 4), (0, 15), (0, 0))] == [4, 15, 2]
     older = replace(cluster, level=levels.PLACES - 1)
-    assert workers.of_joiner(older, 0, 15) == 2
+    assert workers.count_for_joining_node(older, 0, 15) == 2
     with pytest.raises(Refused, match="has 2 workers until its upgrade is finished"):
-        workers.of_joiner(older, 4, 4)
+        workers.count_for_joining_node(older, 4, 4)
 
 
 def test_a_founder_s_checkpoint_from_before_the_others_is_not_copied():
     def header(*voters):
-        carried = wal_records.Carried(configuration=configuration.encode(configuration.founding(list(voters))))
-        return GroupHeader(5, 1, wal_records.carried_bytes(carried))
+        carried = wal_records.CheckpointState(
+            configuration=configuration.encode(configuration.initial_configuration(list(voters)))
+        )
+        return GroupHeader(5, 1, wal_records.encode_checkpoint_state(carried))
 
-    assert is_from_before_others(header(1), 1)
-    assert not is_from_before_others(header(1, 65, 129), 1) and not is_from_before_others(GroupHeader(0, 0, b""), 1)
+    assert checkpoint_names_sole_voter(header(1), 1)
+    assert not checkpoint_names_sole_voter(header(1, 65, 129), 1) and not checkpoint_names_sole_voter(
+        GroupHeader(0, 0, b""), 1
+    )
 
 
 def test_refusals_of_a_change():
     cluster = cluster_of(2, 1, 3)
-    changing = workers.wanted(cluster, 2, 4)
-    assert workers.wanted(changing, 2, 4) == changing
-    neighbours = rules.with_changed(cluster, replace(cluster.node(3), host="h2", clients=9, peers=9, workers=4))
+    changing = workers.request_count_change(cluster, 2, 4)
+    assert workers.request_count_change(changing, 2, 4) == changing
+    neighbours = rules.with_updated_node(cluster, replace(cluster.node(3), host="h2", clients=9, peers=9, workers=4))
     for of, number, count, why in (
         (cluster, 4, 2, "there is no node 4"),
         (cluster, 2, 65, "a node has 1 to 64 workers"),
@@ -82,6 +86,6 @@ def test_refusals_of_a_change():
         (replace(cluster, level=levels.PLACES - 1), 2, 2, "upgrade finish"),
     ):
         with pytest.raises(Refused, match=why):
-            workers.wanted(of, number, count)
+            workers.request_count_change(of, number, count)
     with pytest.raises(Refused, match="one worker of the cluster would need"):
         cluster_of(1, 64, 64, 64, 64, 64)

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from nodedb_node.config import PlacementSection
 from nodedb_node.membership import levels, rules
-from nodedb_node.membership.cluster import Cluster, Node, Place
-from nodedb_node.membership.documents import Members
+from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
+from nodedb_node.membership.documents import MembersDocument
 from nodedb_node.placement import planner, sequencer, table
-from nodedb_node.placement.load import Meter
+from nodedb_node.placement.load import LoadMeter
 from nodedb_node.placement.steps import MoveReplica, Split
-from nodedb_node.placement.survey import survey
-from nodedb_node.rpc.reports import GroupState, Holdings, WorkerState
+from nodedb_node.placement.survey import build_cluster_view
+from nodedb_node.rpc.reports import GroupState, PlacementReport, WorkerState
 
 LIMITS = PlacementSection()
 GIB = 1 << 30
@@ -26,24 +26,27 @@ def node(number, zone=""):
 
 
 class World:
-    """`zones` has a letter for each node, or a space for none. `sizes` gives nodes unequal numbers of workers."""
+    """A simulated cluster. `zones` has a letter for each node, or a space. `sizes` gives nodes their numbers of
+    workers."""
 
     def __init__(self, zones, groups=8, workers=1, sizes=None):
-        self.now_s, self.meter = 1_000_000, Meter()
+        self.now_s, self.meter = 1_000_000, LoadMeter()
         self.sizes = sizes or {}
         self.silent, self.suspect, self.lost = set(), set(), set()
         self.foreign_bytes, self.group_bytes = Counter(), Counter()
         self.unreached = {}  # by node, those that it cannot reach
         self.rates = Counter()  # reads a second, by vShard
         first = tuple(node(number, zone.strip()) for number, zone in enumerate(zones[:3], 1))
-        self.cluster = table.fitted(Cluster("c" * 32, groups, workers, first, level=levels.OWN), self.now_s)
+        self.cluster = table.reconcile_table_with_nodes(
+            Cluster("c" * 32, groups, workers, first, level=levels.OWN), self.now_s
+        )
         self.join(zones[3:])
 
     def change(self, cluster):
-        self.cluster = replace(table.fitted(cluster, self.now_s), epoch=self.cluster.epoch + 1)
+        self.cluster = replace(table.reconcile_table_with_nodes(cluster, self.now_s), epoch=self.cluster.epoch + 1)
 
     def rule(self, rule, *arguments):
-        self.change(rule(Members(self.cluster), *arguments).cluster)
+        self.change(rule(MembersDocument(self.cluster), *arguments).cluster)
 
     def join(self, zones):
         first = max(one.number for one in self.cluster.nodes) + 1
@@ -56,10 +59,10 @@ class World:
     def scatter(self, rng: random.Random):
         numbers = [one.number for one in self.cluster.nodes]
         drawn = [rng.sample(numbers, len(place.holders)) for place in self.cluster.places]
-        self.change(replace(self.cluster, places=tuple(Place(tuple(sorted(row)), row[0]) for row in drawn)))
+        self.change(replace(self.cluster, places=tuple(GroupPlacement(tuple(sorted(row)), row[0]) for row in drawn)))
 
     def survey(self, states=None):
-        """states: by group, what its leader reports instead of the planned members."""
+        """Returns the planner's view of the cluster. `states` overrides the reports of some groups' leaders."""
         held = {one.number: [] for one in self.cluster.nodes if one.number not in self.silent | self.lost}
         used = Counter(self.foreign_bytes)
         ranges = self.cluster.ranges()
@@ -75,14 +78,14 @@ class World:
                 held[place.leader if place.leader in up else up[0]].append((states or {}).get(group, state))
         told = {number: holdings(groups, used[number]) for number, groups in held.items()}
         told |= {number: replace(told[number], unreached=far) for number, far in self.unreached.items()}
-        found = survey(self.cluster, told, self.suspect, self.lost)
+        found = build_cluster_view(self.cluster, told, self.suspect, self.lost)
         for number, size in self.sizes.items():
             found.hosts[number] = found.hosts[number]._replace(bounds=tuple(range(0, 1024, 1024 // size)))
         return found
 
     def plan(self):
-        self.meter.follow(self.cluster)
-        return planner.plan(self.survey(), LIMITS, self.now_s, self.meter.costs, self.meter.hot)
+        self.meter.apply_splits(self.cluster)
+        return planner.make_plan(self.survey(), LIMITS, self.now_s, self.meter.costs, self.meter.hot_workers)
 
     def round(self):
         """Begins and finishes the steps of one plan, and returns them."""
@@ -93,9 +96,9 @@ class World:
             (step.target, worker_of(found, step.target, step.group)) for step in steps if isinstance(step, MoveReplica)
         ]
         assert len(set(ends)) == len(ends), "a worker receives one copy at a time"
-        self.change(table.begin(self.cluster, steps, self.now_s))
+        self.change(table.record_planned_steps(self.cluster, steps, self.now_s))
         self.change(replace(self.cluster, moves=()))
-        sizes = [sequencer.wanted_holders(self.cluster), *[3] * (self.cluster.count - 1)]
+        sizes = [sequencer.wanted_replica_count(self.cluster), *[3] * (self.cluster.count - 1)]
         assert [len(set(place.holders)) for place in self.cluster.places] == sizes
         assert all(place.leader in place.holders for place in self.cluster.places)
         return steps
@@ -110,7 +113,7 @@ class World:
 
     @property
     def places(self):
-        """Those of the groups with three copies. The sequencer's single vShard does not count."""
+        """The places of the groups with three replicas, which leaves out a sequencer group with five."""
         return [place for place in self.cluster.places if len(place.holders) == 3]
 
     def held(self):
@@ -128,7 +131,7 @@ class World:
 def holdings(groups, used):
     disk = {"disk_bytes": DISK, "disk_used_bytes": used, "disk_spare_bytes": max(0, DISK - used)}
     cores = sum(sum(state.commands_per_second) for state in groups) / READS_PER_CORE
-    return Holdings(serves=True, workers=(WorkerState(tuple(groups), cores=cores),), **disk)
+    return PlacementReport(serves=True, workers=(WorkerState(tuple(groups), cores=cores),), **disk)
 
 
 def worker_of(found, number, group):

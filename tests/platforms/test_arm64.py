@@ -21,6 +21,8 @@ printf '#!/bin/sh\\nexec qemu-aarch64 -cpu cortex-a72 -0 "$0" /opt/python/usr/bi
 chmod +x {PYTHON}; cd /usr/local/bin
 ln -sf /usr/bin/aarch64-linux-gnu-gcc gcc; ln -sf gcc cc; ln -sf /usr/bin/aarch64-linux-gnu-ar ar
 """
+# Under emulation, loading an engine's libraries can block a worker for longer than the default limits.
+LONG_TIMEOUTS = {"NODEDB_SUPERVISE_STALL_MS": "300000", "NODEDB_CLIENTS_DEADLINE_MS": "300000"}
 FLOATS = ["0.1", "1234567.1", "-1e-3", "1e17", "3.3333333333333333333333", "-1e17"]
 
 
@@ -46,7 +48,7 @@ def install_wheels(root):
 
 @pytest.fixture(scope="module")
 def root():
-    system = roots.bare(13, "arm64")
+    system = roots.create_bare_system(13, "arm64")
     system.copy_checkout("/src")
     if not (system / SITE / "cffi").exists():
         system.shell("dpkg --add-architecture arm64")
@@ -59,7 +61,7 @@ def root():
 
 
 def program(root):
-    return root.command(PYTHON, "-m", "nodedb_node", env=trial.SETTINGS)
+    return root.command(PYTHON, "-m", "nodedb_node", env=trial.SETTINGS | LONG_TIMEOUTS)
 
 
 def test_the_c_tests_pass(root):
@@ -110,6 +112,6 @@ def test_backups_move_both_ways_and_results_are_the_same(root, tmp_path):
 
 def test_a_cluster_of_another_architecture_refuses_the_node(root, tmp_path):
     with trial.Node(HERE, f"{tmp_path}/x86") as x86, trial.Node(program(root), f"{tmp_path}/arm") as arm:
-        invitation = x86.start().invitation()
+        invitation = x86.start().join_options()
         with pytest.raises(roots.Failed, match="this cluster runs on x86_64, and a node on aarch64 cannot join it"):
             arm.start(*invitation)

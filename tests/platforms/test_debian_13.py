@@ -12,7 +12,7 @@ HERE = ["env", "NODEDB_CPU_PIN=false", sys.executable, "-m", "nodedb_node"]
 
 @pytest.fixture(scope="module")
 def root():
-    system = roots.bare(13, "debian-13")
+    system = roots.create_bare_system(13, "debian-13")
     system.copy_checkout("/src")
     return system
 
@@ -35,8 +35,8 @@ def test_three_nodes_serve_every_engine_with_one_from_this_system(root, tmp_path
         programs = enumerate([program(root), HERE, program(root)])
         first, ours, third = nodes = [stack.enter_context(trial.Node(one, f"{tmp_path}/{n}")) for n, one in programs]
         first.start()
-        ours.start(*first.invitation())
-        third.start(*first.invitation())
+        ours.start(*first.join_options())
+        third.start(*first.join_options())
         trial.until(lambda: "any 1 of 3 nodes may fail" in first.verb("node", "list"))
         trial.write_with_every_engine(first)
         for node in nodes:

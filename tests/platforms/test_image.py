@@ -10,7 +10,7 @@ class Stage:
     """What a FROM begins."""
 
     def __init__(self, image, number):
-        self.root = roots.bare(int(re.fullmatch(r"debian:(\d+)-slim", image)[1]), f"image-{number}")
+        self.root = roots.create_bare_system(int(re.fullmatch(r"debian:(\d+)-slim", image)[1]), f"image-{number}")
         self.env, self.user, self.cwd, self.start, self.health = {}, "root", "/", [], []
 
     def command(self, argv):

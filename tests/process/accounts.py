@@ -12,7 +12,7 @@ ACCOUNTS, OPENING = 40, 100
 
 
 def transfer(client: "redis.Redis", rng: random.Random) -> None:
-    """Between two accounts of different vShards; every third one watches what it takes from."""
+    """Moves money between two random accounts. Three in ten transfers use WATCH."""
     source, target = (b"account:%d" % i for i in rng.sample(range(ACCOUNTS), 2))
     amount = rng.randint(1, 50)
     with client.pipeline() as pipe:

@@ -42,7 +42,7 @@ class Tab:
         self.wait(f"!window.replaced && location.href === {json.dumps(url)} && document.readyState === 'complete'")
 
     def value(self, expression):
-        """None while a page is being replaced."""
+        """Evaluates a JavaScript expression. Returns None while the page is being replaced."""
         found = self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in found, found
         return found.get("result", {}).get("value")

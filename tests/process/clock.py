@@ -37,7 +37,7 @@ needs_gcc = pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 
 
 class Clock:
-    """Of the nodes that have `environment`. Its directory is the clock: made a second time it is the same one."""
+    """The wall clock of the nodes that start with `environment`. Objects with the same directory share one clock."""
 
     def __init__(self, directory: Path, ahead_s: float | None = None) -> None:
         source, library, self._ahead = directory / "clock.c", directory / "clock.so", directory / "ahead"
@@ -51,6 +51,6 @@ class Clock:
             self.set_ahead(ahead_s)
 
     def set_ahead(self, seconds: float) -> None:
-        """Of the true time; negative: behind it."""
+        """Sets the clock this far ahead of the real time, or behind it if `seconds` is negative."""
         with open(self._ahead, "r+b") as file:
             file.write(struct.pack("q", int(seconds * 1e6)))

@@ -12,7 +12,7 @@ from redis.cluster import RedisCluster
 from redis.retry import Retry
 
 from tests.process.node import BUSY_MACHINE, wait_for
-from tools.support.cluster import Local, down
+from tools.support.cluster import LocalCluster, down
 from tools.support.ports import free_ports
 
 EQUAL = "8 of 8 groups are equal on all replicas\n"
@@ -23,10 +23,10 @@ def three_nodes(
     directory: Path,
     workers: int = 1,
     disk: Path | None = None,
-    kind: type[Local] = Local,
+    kind: type[LocalCluster] = LocalCluster,
     nodes: int = 3,
     **settings: str,
-) -> Iterator[Local]:
+) -> Iterator[LocalCluster]:
     """Starts a cluster, and stops it after the block. disk: where node 1 has its data."""
     base = free_ports(100 * (nodes + 1)) - 100
     named = {f"NODEDB_{name}": text for name, text in settings.items()}
@@ -42,8 +42,8 @@ def three_nodes(
 
 
 @dataclass
-class Mixed(Local):
-    """Each node runs a version of its own, from its next start on."""
+class Mixed(LocalCluster):
+    """A cluster whose nodes run different versions. A change of `programs` applies at a node's next start."""
 
     programs: dict[int, Path] = field(default_factory=dict)
 
@@ -54,11 +54,11 @@ class Mixed(Local):
         self.signal(node, signal.SIGTERM)
         self.programs[node] = program
         self.spawn(node)
-        self.wait_serves(node, time.monotonic() + 120)
+        self.wait_until_serving(node, time.monotonic() + 120)
         wait_for(lambda: not self.missing(), f"node {node} to be back", 120)
 
 
-def client(cluster: Local) -> RedisCluster:
+def client(cluster: LocalCluster) -> RedisCluster:
     """Returns a cluster client that retries for long enough to outlast an election."""
     host, port = cluster.clients[0].split(":")
     return RedisCluster(host=host, port=int(port), retry=Retry(ConstantBackoff(0.2), 5000))

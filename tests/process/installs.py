@@ -20,7 +20,7 @@ def _pip(*arguments: str | Path) -> None:
     subprocess.run([sys.executable, "-m", "pip", *arguments], check=True, timeout=600)
 
 
-def _kept(wanted: Path, install: Callable[[Path], None], *more: Path) -> Path:
+def _cached_install(wanted: Path, install: Callable[[Path], None], *more: Path) -> Path:
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in (wanted, *more)))
     home = ROOT / "build" / f"{wanted.parent.name}-{digest.hexdigest()[:12]}"
     with home.with_suffix(".lock").open("w") as lock:
@@ -40,7 +40,7 @@ def python_with(requirements: Path) -> Path:
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True, timeout=120)
         _pip("--python", home / "bin/python", *PIP_INSTALL, "-r", requirements)
 
-    return _kept(requirements, install) / "bin/python"
+    return _cached_install(requirements, install) / "bin/python"
 
 
 def python_packages(requirements: Path) -> Path:
@@ -49,7 +49,7 @@ def python_packages(requirements: Path) -> Path:
     def install(home: Path) -> None:
         _pip(*PIP_INSTALL, "--target", home, "-r", requirements)
 
-    return _kept(requirements, install)
+    return _cached_install(requirements, install)
 
 
 def javascript_packages(directory: Path) -> Path:
@@ -61,15 +61,15 @@ def javascript_packages(directory: Path) -> Path:
             shutil.copy(directory / name, home)
         subprocess.run(["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=home, check=True, timeout=600)
 
-    return _kept(directory / "package-lock.json", install) / "node_modules"
+    return _cached_install(directory / "package-lock.json", install) / "node_modules"
 
 
 def go_program(source: Path) -> Path:
-    """The program that this file is, built with the go.mod beside it."""
+    """Builds a Go source file with the go.mod beside it, and returns the executable."""
     require("go")
 
     def install(home: Path) -> None:
         argv = ["go", "build", "-gcflags=all=-N -l", "-ldflags=-w", "-o", home / "program", source.name]  # unoptimised
         subprocess.run(argv, cwd=source.parent, env=os.environ | {"CGO_ENABLED": "0"}, check=True, timeout=900)
 
-    return _kept(source, install, source.with_name("go.sum")) / "program"
+    return _cached_install(source, install, source.with_name("go.sum")) / "program"

@@ -22,7 +22,7 @@ MIB = 1 << 20
 
 
 def unavailable() -> str:
-    """Why loop mounts cannot be had here, or an empty string."""
+    """Returns why loop devices cannot be mounted here, or an empty string if they can."""
     if os.geteuid() != 0:
         return "needs root to mount a loop device"
     if not Path("/dev/loop-control").exists():
@@ -31,7 +31,7 @@ def unavailable() -> str:
 
 
 class LoopFilesystem:
-    """Mounted at .path between construction or mount() and unmount()."""
+    """An ext4 file system on a loop device, mounted at `path`."""
 
     def __init__(self, mib: int, sector_bytes: int = 512) -> None:
         self.base = Path(tempfile.mkdtemp(prefix="loopfs-", dir="/tmp"))
@@ -52,7 +52,7 @@ class LoopFilesystem:
         run("mount", self.device, str(self.path))
 
     def unmount(self) -> None:
-        """Waits for killed processes to let go of their files."""
+        """Unmounts the file system, retrying until killed processes have released their files."""
         deadline = time.monotonic() + UMOUNT_SECONDS_MAX
         while os.path.ismount(self.path):
             done = subprocess.run(["umount", str(self.path)], capture_output=True, text=True, check=False)
@@ -60,7 +60,7 @@ class LoopFilesystem:
             time.sleep(0.01 if done.returncode else 0)
 
     def cut(self) -> None:
-        """Power is gone: every later write fails, and what was not synced before is lost at the next mount."""
+        """Simulates a power cut: later writes fail, and unsynced data is lost at the next mount."""
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(descriptor, FS_IOC_SHUTDOWN, struct.pack("I", SHUTDOWN_WITHOUT_LOG_FLUSH))

@@ -17,7 +17,7 @@ def get(one: Node, path: str) -> tuple[int, str]:
 
 
 def values(one: Node) -> dict[tuple[str, str], float]:
-    """Samples by name and the one label's value."""
+    """Returns the node's metrics, by name and the value of the first label."""
     families = text_string_to_metric_families(get(one, "/metrics")[1])
     return {(s.name, next(iter(s.labels.values()), "")): s.value for family in families for s in family.samples}
 

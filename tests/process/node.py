@@ -1,4 +1,4 @@
-"""A real node as a test uses it: start, wait until it serves, look at it, stop or kill it.
+"""Starts, inspects, stops and kills a real node for a test.
 
 Invariant: nothing outlives the `with` block; ports are the same at every start of one Node, so that
 a client finds it after a restart. Waiting is for a condition with a deadline, never for a time.
@@ -18,7 +18,7 @@ from typing import TypeVar
 import redis
 
 from tools.support import starts
-from tools.support.cluster import SHARED_DISK, alive, pause_after
+from tools.support.cluster import SHARED_DISK, alive, poll_interval
 from tools.support.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -31,12 +31,14 @@ BUSY_MACHINE = {
     "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20),
     "NODEDB_SUPERVISE_STALL_MS": "60000",
     "NODEDB_CPU_PIN": "false",
+    "NODEDB_PLACEMENT_SLOW_DISK_MS": "500",
+    "NODEDB_PLACEMENT_SLOW_LINK_MS": "1000",
 }
 PATIENT = {"clients.deadline_ms": 60_000}  # for tests that are not about the commands' deadline
 
 
 def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
-    """The first true value of the condition; AssertionError with what was waited for when there is none in time."""
+    """Polls the condition and returns its first true value. Raises AssertionError with `what` after `seconds`."""
     began = time.monotonic()
     while True:
         value = condition()
@@ -45,7 +47,7 @@ def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
         waited = time.monotonic() - began
         if waited > seconds:
             raise AssertionError(f"not within {seconds} s: {what}")
-        time.sleep(pause_after(waited))
+        time.sleep(poll_interval(waited))
 
 
 def children(pid: int) -> list[int]:
@@ -68,22 +70,22 @@ class Node:
         self.data_dir = directory / "data"
         self.log_file = directory / "node.log"
         self.workers = workers
-        self.settings = {"peers.port": 0, "peers.worker_port": 0} | (settings or {})  # any free ones
+        self.settings = {"peers.port": 0, "peers.worker_port": 0} | (settings or {})  # 0 means any free port
         self.program = program
         self.extra_env = env or {}
         self.process: subprocess.Popen[bytes] | None = None
         self.port = free_ports()
-        self.http_port, self.worker_ports = self.port + 1, [self.port + 2]  # workers go upwards from there
+        self.http_port, self.worker_ports = self.port + 1, [self.port + 2]  # further workers use the next ports
         self._starts_at = 0
 
-    # ---- life ----
+    # ---- starting and stopping ----
 
     def start(self, *arguments: str, wait: bool = True) -> "Node":
         """Start the node; by default return once it serves."""
         assert self.process is None, "it runs already"
         self._starts_at = self.log_file.stat().st_size if self.log_file.exists() else 0
         argv = [sys.executable, *self.program, "start", *self._flags(), *arguments]
-        starts.note()
+        starts.count_node_start()
         with open(self.log_file, "ab") as log:
             self.process = subprocess.Popen(
                 argv, cwd=self.directory, env=self.environment(), stderr=log, stdout=log, stdin=subprocess.DEVNULL
@@ -100,37 +102,39 @@ class Node:
     def environment(self) -> dict[str, str]:
         env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
         env |= SHARED_DISK | BUSY_MACHINE
-        env |= {f"NODEDB_{key.replace('.', '_').upper()}": _spelled(value) for key, value in self.settings.items()}
+        env |= {
+            f"NODEDB_{key.replace('.', '_').upper()}": _format_setting(value) for key, value in self.settings.items()
+        }
         return env | {"PYTHONPATH": str(ROOT)} | self.extra_env
 
     def wait_ready(self, seconds: float = READY_S) -> None:
-        """Until every process serves; fails with the log when the node ends instead."""
+        """Waits until every process serves. Fails with the node's log if the node exits instead."""
 
-        def look() -> str | None:
+        def find_ready_line() -> str | None:
             line = self.find_log(r"process=supervisor msg=ready .*")
             assert line or self.running, f"the node ended with {self.process and self.process.poll()}:\n{self.log()}"
             return line
 
-        line = wait_for(look, "the node to be ready", seconds)
+        line = wait_for(find_ready_line, "the node to be ready", seconds)
         fields = dict(pair.split("=", 1) for pair in line.split() if "=" in pair)
         self.port = int(fields["clients"].rpartition(":")[2])
         self.http_port = int(fields["http"].rpartition(":")[2])
         self.worker_ports = [int(port) for port in fields["workers"].split(",")]
 
     def stop(self, seconds: float = 15.0) -> int:
-        """SIGTERM; the exit code."""
+        """Stops the node with SIGTERM, and returns its exit code."""
         self.signal(signal.SIGTERM)
         return self.wait(seconds)
 
     def kill(self) -> None:
-        """SIGKILL to the supervisor, and wait until its children are gone too."""
+        """Kills the supervisor with SIGKILL, and waits until its children have exited too."""
         pids = list(self.pids().values())
         self.signal(signal.SIGKILL)
         self.wait(10.0)
         wait_for(lambda: not any(alive(pid) for pid in pids), "children to die with their supervisor")
 
     def kill_all(self) -> None:
-        """SIGKILL to every process at once: the nearest thing to power loss that keeps the page cache."""
+        """Kills all processes at once with SIGKILL. Unlike a power cut, this keeps the page cache."""
         pids = [self.pid, *self.pids().values()]
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
@@ -143,7 +147,7 @@ class Node:
         self.process.send_signal(number)
 
     def wait(self, seconds: float) -> int:
-        """Until the supervisor has ended; its exit code."""
+        """Waits until the supervisor has exited, and returns its exit code."""
         assert self.process is not None, "it does not run"
         code = self.process.wait(seconds)
         self.process = None
@@ -156,7 +160,7 @@ class Node:
         if self.process is not None:
             self.kill()
 
-    # ---- a look at it ----
+    # ---- inspection ----
 
     @property
     def running(self) -> bool:
@@ -168,7 +172,7 @@ class Node:
         return self.process.pid
 
     def pids(self) -> dict[str, int]:
-        """Children by name: control, worker-0, ..."""
+        """Returns the ids of the supervisor's children by name: control, worker-0 and so on."""
         found = {}
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             for word in Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split():
@@ -196,7 +200,7 @@ class Node:
         return redis.Redis(host="127.0.0.1", port=port or self.port, **{"socket_timeout": REPLY_S} | options)
 
 
-def _spelled(value: object) -> str:
+def _format_setting(value: object) -> str:
     if isinstance(value, list):
         return ",".join(str(item) for item in value)
     return str(value).lower() if isinstance(value, bool) else str(value)
@@ -204,6 +208,6 @@ def _spelled(value: object) -> str:
 
 @contextlib.contextmanager
 def node(directory: Path, settings: dict[str, object] | None = None, **options: object) -> Iterator[Node]:
-    """A started node that is gone after the block."""
+    """Runs a node for the duration of the block."""
     with Node(directory, settings, **options) as one:  # type: ignore[arg-type]
         yield one.start()

@@ -1,4 +1,4 @@
-"""Certificates for tests: an authority, leaves of it for 127.0.0.1 or for a client, as PEM files."""
+"""Creates PEM files for tests: a CA, and certificates from it for servers and clients."""
 
 import datetime
 import ipaddress
@@ -14,22 +14,23 @@ DAY = datetime.timedelta(days=1)
 
 
 class Authority:
-    """Keeps its files in a directory: ca.pem, and NAME.pem with NAME.key for each leaf."""
+    """A test CA with its files in a directory: ca.pem, and NAME.pem with NAME.key for each certificate."""
 
     def __init__(self, directory: Path, name: str = "test authority") -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory, self.ca = directory, directory / "ca.pem"
         self._revoked: list[int] = []
         self._key, self._name = ec.generate_private_key(ec.SECP256R1()), _name(name)
-        builder = _builder(self._name, self._name, self._key.public_key())
+        builder = _certificate_builder(self._name, self._name, self._key.public_key())
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         self.ca.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def leaf(self, name: str, *, days: int = 30, into: str | None = None) -> tuple[Path, Path]:
-        """A certificate and its key for 127.0.0.1 and localhost; files are replaced at once, the key first."""
+        """Issues a certificate for 127.0.0.1 and localhost. Replaces the key's file and then its own, each
+        atomically."""
         key = ec.generate_private_key(ec.SECP256R1())
         names: list[x509.GeneralName] = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
-        builder = _builder(_name(name), self._name, key.public_key(), days)
+        builder = _certificate_builder(_name(name), self._name, key.public_key(), days)
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         cert = builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
         kinds = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -41,7 +42,7 @@ class Authority:
         return cert_path, key_path
 
     def revoke(self, cert: Path | None = None, *, days: int = 7) -> Path:
-        """The authority's revocation list, crl.pem, anew: with this certificate too."""
+        """Adds the certificate, if any, to the revocation list, and rewrites crl.pem."""
         now = datetime.datetime.now(datetime.UTC)
         if cert is not None:
             self._revoked.append(x509.load_pem_x509_certificate(cert.read_bytes()).serial_number)
@@ -61,7 +62,7 @@ def _name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int = 30
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.now(datetime.UTC)

@@ -82,7 +82,7 @@ class Pods:
         return pod
 
     def delete(self, *ordinals, number=signal.SIGKILL, with_volumes=False):
-        """Returns the exit codes."""
+        """Signals the pods, removes them, and returns their exit codes."""
         pods = [self.running.pop(ordinal) for ordinal in ordinals]
         for pod in pods:
             pod.signal(number)
@@ -116,7 +116,7 @@ class Pod:
             self._env[name] = f"{self._home}{value}" if value.startswith(tuple(mounts.values())) else value
 
     def mount(self, secrets):
-        """Replaces each file at once, as the kubelet does."""
+        """Writes the secrets' files, each atomically, as the kubelet does."""
         for name, text in secrets.items():
             (self._secrets / "new").write_text(f"{text}\n")
             (self._secrets / "new").rename(self._secrets / name)
@@ -142,7 +142,7 @@ class Pod:
         return ["ip", "netns", "exec", self._space, *wrapper, sys.executable, "-P", "-m", "nodedb_node", *command[1:]]
 
     def exec(self, *command):
-        """As kubectl exec: the exit code and the output."""
+        """Runs a command in the pod, like kubectl exec. Returns its exit code and output."""
         done = subprocess.run(self._inside(command), env=self._env, capture_output=True, text=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
@@ -162,7 +162,7 @@ class Pod:
             connection.close()
 
     def signal(self, number):
-        """To the container's first process. The others end with it."""
+        """Signals the container's first process. The others end when it does."""
         if self._process is not None and self._process.poll() is None:
             pid = self._process.pid
             with suppress(ProcessLookupError, FileNotFoundError):

@@ -15,7 +15,7 @@ import pytest
 from tests.process.node import wait_for
 from tools.support.ports import free_ports
 
-VERSION = "15"  # what the node calls itself
+VERSION = "15"  # the PostgreSQL version that the node reports
 
 
 def programs() -> Path:

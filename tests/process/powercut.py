@@ -24,16 +24,16 @@ from tests.process.scene import new_node
 from tests.seeds import run_seed
 
 IMAGE_MIB = 768
-"""Room for a few lives' segments, not for 20: the checkpoint after each restart lets the log of the life before go."""
+"""The image holds the log segments of only a few starts, so the checkpoint after each restart must free old ones."""
 PAUSE_SECONDS_MAX = 4.0
-"""What all clients together may wait for an acknowledgement while nothing fails."""
+"""The longest allowed time without any acknowledged write while nothing fails."""
 CLIENTS = 4
 ACKED_BEFORE_CUT = (300, 3000)
 
 
 def run(cuts: int, seed: int, workers: int = 2, settings: dict[str, object] | None = None) -> tuple[int, int, float]:
-    """(acknowledged, unknown) operations over all rounds, and the longest pause between two acknowledgements of one
-    round, in seconds; AssertionError when a promise was broken."""
+    """Cuts the power `cuts` times. Returns the numbers of acknowledged and unknown operations, and the longest pause
+    between acknowledgements in seconds. Raises AssertionError if a guarantee is violated."""
     rng = random.Random(seed)
     disk = LoopFilesystem(IMAGE_MIB)
     node = new_node(disk.path / "node", workers, wal__segment_bytes=20 << 20, store__dirty_bytes_max=1 << 20)
@@ -43,7 +43,7 @@ def run(cuts: int, seed: int, workers: int = 2, settings: dict[str, object] | No
     try:
         node.start()
         for number in range(cuts):
-            recorder, pause = one_cut(disk, node, number, rng)
+            recorder, pause = cut_power_once(disk, node, number, rng)
             assert pause < PAUSE_SECONDS_MAX, f"seed {seed} cut {number}: no write was acknowledged for {pause:.1f} s"
             past.append(recorder)
             pauses.append(pause)
@@ -56,9 +56,9 @@ def run(cuts: int, seed: int, workers: int = 2, settings: dict[str, object] | No
     return outcomes.count(Outcome.ACKED), outcomes.count(Outcome.UNKNOWN), max(pauses)
 
 
-def one_cut(disk: LoopFilesystem, node: Node, number: int, rng: random.Random) -> tuple[Recorder, float]:
-    """Load, cut, kill, mount, start; the load's longest pause. Keys carry the number of the cut, so that every round is
-    judged to the end."""
+def cut_power_once(disk: LoopFilesystem, node: Node, number: int, rng: random.Random) -> tuple[Recorder, float]:
+    """Cuts the power under load and restarts the node. Returns the history and its longest pause. Each round has its
+    own keys, so that it can be verified again after later rounds."""
     prefix = b"%d:" % number
     targets = shared_targets(node.port, CLIENTS, prefix)
     targets += worker_targets(node.port, 1, prefix) if number % 2 else []

@@ -1,4 +1,4 @@
-"""Records what clients were told under faults, and afterwards judges whether the server kept its word.
+"""Records clients' writes and replies under faults, and checks them against the server's final state.
 
 Clients run INCR, APPEND (unique tokens) and SET; every operation ends acknowledged, refused (the server said it did not
 happen) or unknown (no reply, or one that says so). The check: nothing acknowledged is lost, nothing happens twice,
@@ -64,7 +64,7 @@ class Target:
 
 
 def classify(reply: Reply) -> Outcome:
-    """An error that nobody promised is a test failure, not an outcome."""
+    """Returns the outcome that a reply stands for. An undocumented error fails the test."""
     if not isinstance(reply, ErrorReply):
         return Outcome.ACKED
     if reply.kind in UNKNOWN_KINDS:
@@ -106,7 +106,7 @@ class Recorder:
         return sum(one.outcome is Outcome.ACKED for one in list(self.history))
 
     def wait_acked(self, more: int, seconds: float = 10.0, port: int | None = None) -> None:
-        """Until this many further operations are acknowledged (through one port, if given)."""
+        """Waits until `more` further operations are acknowledged, counting only those on `port` if it is given."""
         seen, have, deadline = len(self.history), 0, time.monotonic() + seconds
         while have < more:
             fresh = self.history[seen:]
@@ -125,7 +125,8 @@ class Recorder:
                 with Connection(target.port, REPLY_SECONDS_MAX) as link:
                     while not self.stopping.is_set():
                         batch = [
-                            self.draw(rng, number, target, serial + i) for i in range(rng.randint(1, PIPELINE_MAX))
+                            self.random_operation(rng, number, target, serial + i)
+                            for i in range(rng.randint(1, PIPELINE_MAX))
                         ]
                         serial += len(batch)
                         self.run(link, batch)
@@ -135,7 +136,7 @@ class Recorder:
                 self.failures.append(f"client {number}: {error}")
                 return
 
-    def draw(self, rng: random.Random, number: int, target: Target, serial: int) -> Operation:
+    def random_operation(self, rng: random.Random, number: int, target: Target, serial: int) -> Operation:
         verb = rng.choice(("INCR", "APPEND", "SET"))
         keys = {"INCR": target.counters, "APPEND": target.lists, "SET": target.registers}[verb]
         token = b"" if verb == "INCR" else b"%d.%d;" % (number, serial)
@@ -157,7 +158,7 @@ class Recorder:
             self.history.extend(batch)
 
     def verify(self, port: int) -> None:
-        """Raise AssertionError with every broken promise; the server must be serving on this port."""
+        """Reads the final state from `port`, and raises AssertionError if it contradicts the history."""
         problems = self.failures + self.hangs + check(self.history, read_state(port, {one.key for one in self.history}))
         assert not problems, f"seed {self.seed}: {len(problems)} broken promises, first: {problems[:5]}"
 
@@ -174,7 +175,7 @@ def read_state(port: int, keys: Iterable[bytes]) -> dict[bytes, bytes | None]:
 
 
 def check(history: list[Operation], state: Mapping[bytes, bytes | None]) -> list[str]:
-    """Every promise of the history that the final state breaks."""
+    """Returns the contradictions between the history and the final state."""
     by_key: dict[tuple[str, bytes], list[Operation]] = defaultdict(list)
     for one in history:
         by_key[one.verb, one.key].append(one)
@@ -218,7 +219,7 @@ def check_list(key: bytes, found: list[Operation], value: bytes | None) -> list[
 
 
 def check_register(key: bytes, found: list[Operation], value: bytes | None) -> list[str]:
-    """The value is the last acknowledged one or an unknown one sent after it; without any, there may be none."""
+    """Checks that a key has its last acknowledged value, or one of a later write with an unknown outcome."""
     allowed: set[bytes | None] = {None}
     for one in found:
         if one.outcome is Outcome.ACKED:

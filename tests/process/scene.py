@@ -1,5 +1,4 @@
-"""What the fault tests share: a node with fixed worker ports, a load with a recorder on it, keys and connections by
-worker."""
+"""Helpers of the fault tests: a node with fixed worker ports, a recorded load, and keys and connections by worker."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ CONNECTS_MAX = 200
 
 
 def new_node(directory: Path, workers: int = 2, **settings: object) -> Node:
-    """Not started yet. Settings are spelled section__key. Worker ports stay the same at every start."""
+    """Creates a node without starting it. Settings are spelled section__key. Its worker ports never change."""
     spelled = {name.replace("__", "."): value for name, value in settings.items()}
     node = Node(directory, spelled, workers=workers)
     node.worker_ports = [node.worker_ports[0] + worker for worker in range(workers)]
@@ -21,21 +20,21 @@ def new_node(directory: Path, workers: int = 2, **settings: object) -> Node:
     return node
 
 
-def load_on(node: Node, seed: int, prefix: bytes = b"") -> Recorder:
-    """A recorder that runs: clients on the shared port with any keys, one on each worker port with its keys."""
+def start_recorded_load(node: Node, seed: int, prefix: bytes = b"") -> Recorder:
+    """Starts a recorded load, with three clients on the shared port and one on each worker's port."""
     recorder = Recorder(shared_targets(node.port, 3, prefix) + worker_targets(node.port, 1, prefix), seed)
     recorder.start()
     recorder.wait_acked(300)
     return recorder
 
 
-def owned_key(node: Node, worker: int) -> bytes:
+def key_of_worker(node: Node, worker: int) -> bytes:
     owners = slot_ports(node.port)
     return next(key for key in (b"key:%d" % i for i in range(10_000)) if owners[slot(key)] == node.worker_ports[worker])
 
 
 def shared_connection(node: Node, worker: int, timeout_s: float) -> Connection:
-    """A connection to the shared port that this worker accepted; the kernel chooses, so ask until it did."""
+    """Connects to the shared port repeatedly, until the kernel gives the connection to this worker."""
     for _ in range(CONNECTS_MAX):
         link = Connection(node.port, timeout_s)
         nodes = link.call("CLUSTER", "NODES")

@@ -18,7 +18,7 @@ SYSCALL_NUMBER_OFFSET = 0
 
 
 def forbid(number: int) -> None:
-    """In this process and everything it starts. The number is the same on all 64-bit Linux for calls > 424."""
+    """Makes a system call fail in this process and its children. Numbers above 424 are equal on all 64-bit Linux."""
     assert platform.machine() in ("x86_64", "aarch64")
     program = b"".join(
         struct.pack("HBBI", *instruction)

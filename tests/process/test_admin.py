@@ -16,7 +16,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from nodedb_node.admin import registry
-from nodedb_node.errors import Exit
+from nodedb_node.errors import ExitCode
 from tests.process.metrics import get, total, values
 from tests.process.node import ROOT, Node, node, wait_for
 
@@ -98,7 +98,7 @@ def test_the_page_in_a_browser(running: Node, tmp_path: Path) -> None:
 def test_status_verb_without_a_node(tmp_path: Path) -> None:
     argv = [sys.executable, "-m", "nodedb_node", "status", "--http", "127.0.0.1:1"]
     ended = subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"PYTHONPATH": str(ROOT)}, timeout=30)
-    assert ended.returncode == Exit.UNAVAILABLE.value
+    assert ended.returncode == ExitCode.UNAVAILABLE.value
     assert len(ended.stderr.splitlines()) == 1 and "no node answers" in ended.stderr
 
 

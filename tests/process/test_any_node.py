@@ -20,7 +20,7 @@ from tests.process.test_tracking import cached, seen, written
 from tests.seeds import run_seed
 from tests.sql import statements
 from tools.drilling import queries
-from tools.support.cluster import Local, run_verb
+from tools.support.cluster import LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -28,22 +28,22 @@ SEEDS = range(110, 122)  # keys of each are in a vShard of their own, which some
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with three_nodes(tmp_path_factory.mktemp("cluster"), workers=2) as running:
-        wait_for(running.is_spread, "each node to lead its share", 30)
+        wait_for(running.leaders_are_balanced, "each node to lead its share", 30)
         yield running
 
 
-def test_random_commands_at_all_nodes_in_turn(cluster: Local) -> None:
+def test_random_commands_at_all_nodes_in_turn(cluster: LocalCluster) -> None:
     """What is written at one is read at the others."""
     with reference.redis_server(*hunt.OPTIONS) as theirs:
-        pair = hunt.Pair([cluster.port(node) for node in cluster.numbers], theirs)
+        pair = hunt.ServerPair([cluster.port(node) for node in cluster.numbers], theirs)
         for seed in SEEDS:
-            found = pair.first_difference(hunt.drawn(seed), b"23"[seed % 2 :][:1])
+            found = pair.first_difference(hunt.random_steps(seed), b"23"[seed % 2 :][:1])
             assert found is None, f"python -m tests.clients.hunt --nodes 3 --seed {seed}: {found[1]}"
 
 
-def test_sort_finds_the_keys_of_its_patterns_at_any_node(cluster: Local) -> None:
+def test_sort_finds_the_keys_of_its_patterns_at_any_node(cluster: LocalCluster) -> None:
     for node in cluster.numbers:
         with redis.Redis(port=cluster.port(node)) as client:
             client.delete("sort:ids")
@@ -61,7 +61,7 @@ def searches(client: redis.Redis, index: str = "idx") -> bool:
         return False
 
 
-def test_a_search_at_any_node_finds_what_was_written_at_others(cluster: Local) -> None:
+def test_a_search_at_any_node_finds_what_was_written_at_others(cluster: LocalCluster) -> None:
     """And all nodes give the same documents the same scores."""
     clients = [redis.Redis(port=cluster.port(node), protocol=2) for node in cluster.numbers]
     schema = ("SCHEMA", "title", "TEXT", "price", "NUMERIC")
@@ -82,7 +82,7 @@ def test_a_search_at_any_node_finds_what_was_written_at_others(cluster: Local) -
     assert clients[0].execute_command("FT._LIST") == []
 
 
-def test_a_fence_tells_listeners_of_any_node_once(cluster: Local) -> None:
+def test_a_fence_tells_listeners_of_any_node_once(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node), protocol=2, decode_responses=True) for node in cluster.numbers]
     clients[0].execute_command("FT.CREATE", "cars", "PREFIX", 1, "car:", "SCHEMA", "at", "GEO")
     wait_for(lambda: all(map(partial(searches, index="cars"), clients)), "all index processes to start", 60)
@@ -101,7 +101,7 @@ def test_a_fence_tells_listeners_of_any_node_once(cluster: Local) -> None:
     assert clients[0].execute_command("FENCE.LIST") == []
 
 
-def test_a_blocked_client_is_woken_by_a_push_on_another_node(cluster: Local) -> None:
+def test_a_blocked_client_is_woken_by_a_push_on_another_node(cluster: LocalCluster) -> None:
     """`python -m tools.bench pauses` checks how soon."""
     clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     with ThreadPoolExecutor(1) as pool:
@@ -113,7 +113,7 @@ def test_a_blocked_client_is_woken_by_a_push_on_another_node(cluster: Local) -> 
             assert popped.result() == (key.encode(), b"job")
 
 
-def test_consumers_of_all_nodes_share_a_stream(cluster: Local) -> None:
+def test_consumers_of_all_nodes_share_a_stream(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     for number in range(6):
         key, got = f"stream:{number}", list[tuple[str, bytes]]()
@@ -145,7 +145,7 @@ def test_consumers_of_all_nodes_share_a_stream(cluster: Local) -> None:
     assert run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))) == EQUAL
 
 
-def test_what_is_about_all_keys_is_about_those_of_all_nodes(cluster: Local) -> None:
+def test_what_is_about_all_keys_is_about_those_of_all_nodes(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node), db=3) for node in cluster.numbers]
     clients[0].flushall()
     names = {b"key:%d" % number for number in range(100)}
@@ -163,7 +163,7 @@ def test_what_is_about_all_keys_is_about_those_of_all_nodes(cluster: Local) -> N
     assert redis.Redis(port=cluster.port(1)).randomkey() is None
 
 
-def test_changes_of_keys_are_told_wherever_somebody_asked_for_it(cluster: Local) -> None:
+def test_changes_of_keys_are_told_wherever_somebody_asked_for_it(cluster: LocalCluster) -> None:
     asking, listening, writing = (redis.Redis(port=cluster.port(node)) for node in cluster.numbers)
     names, heard = {b"key:%d" % number for number in range(40)}, set[bytes]()
     asking.config_set("notify-keyspace-events", "K$")
@@ -186,7 +186,7 @@ def _knows(client: redis.Redis, function: str) -> bool:
     return function.encode() in str(client.function_list()).encode()
 
 
-def test_functions_are_those_of_all_nodes(cluster: Local) -> None:
+def test_functions_are_those_of_all_nodes(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     code = "#!lua name=l\nredis.register_function('count', function(keys) return redis.call('incr', keys[1]) end)"
     for at, one in enumerate(clients):
@@ -209,7 +209,7 @@ def _done(transaction: redis.client.Pipeline) -> bool:
         return False
 
 
-def test_transactions_have_what_python_answers(cluster: Local) -> None:
+def test_transactions_have_what_python_answers(cluster: LocalCluster) -> None:
     for node in cluster.numbers:
         with redis.Redis(port=cluster.port(node)) as client:
             name, value, settings = client.pipeline().client_getname().set("a", node).config_get("timeout").execute()
@@ -220,7 +220,7 @@ def test_transactions_have_what_python_answers(cluster: Local) -> None:
             assert client.keys() == [b"behind"]
 
 
-def test_what_clients_keep_follows_writes_at_all_nodes(cluster: Local) -> None:
+def test_what_clients_keep_follows_writes_at_all_nodes(cluster: LocalCluster) -> None:
     writers = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     readers = [cached(cluster.port(node)) for node in cluster.numbers]
     for value in range(3):
@@ -230,7 +230,7 @@ def test_what_clients_keep_follows_writes_at_all_nodes(cluster: Local) -> None:
                 wait_for(lambda one=one, n=number, value=value: seen(one, f"kept:{n}", value), "the reader to see it")
 
 
-def test_each_node_keeps_to_maxmemory_wherever_it_was_set(cluster: Local) -> None:
+def test_each_node_keeps_to_maxmemory_wherever_it_was_set(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     clients[0].flushall()
     clients[1].config_set("maxmemory-policy", "allkeys-lru")
@@ -247,7 +247,7 @@ def test_each_node_keeps_to_maxmemory_wherever_it_was_set(cluster: Local) -> Non
     clients[0].flushall()
 
 
-def test_subscribers_of_all_nodes_count(cluster: Local) -> None:
+def test_subscribers_of_all_nodes_count(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
     listeners = [one.pubsub() for one in clients for _ in range(2)]
     for number, one in enumerate(listeners):
@@ -261,7 +261,7 @@ def test_subscribers_of_all_nodes_count(cluster: Local) -> None:
         one.close()
 
 
-def test_sql_at_any_node_sees_what_was_written_at_others(cluster: Local) -> None:
+def test_sql_at_any_node_sees_what_was_written_at_others(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node), protocol=2) for node in cluster.numbers]
     sql(clients[0], "CREATE TABLE IF NOT EXISTS goods (kind text, price bigint) WITH (prefix = 'good:')")
     held: dict[bytes, int] = {}
@@ -279,12 +279,12 @@ def test_sql_at_any_node_sees_what_was_written_at_others(cluster: Local) -> None
     assert [b"goods"] not in sql(clients[2], "SHOW TABLES")
 
 
-def test_sql_at_any_node_sees_each_transaction_whole(cluster: Local) -> None:
+def test_sql_at_any_node_sees_each_transaction_whole(cluster: LocalCluster) -> None:
     check_totals_during_transfers([cluster.port(node) for node in cluster.numbers], 21, lambda: None)
 
 
 # Proves: M15
-def test_any_node_lists_the_graphs_of_all(cluster: Local) -> None:
+def test_any_node_lists_the_graphs_of_all(cluster: LocalCluster) -> None:
     clients = [redis.Redis(port=cluster.port(node), protocol=2) for node in cluster.numbers]
     assert clients[0].execute_command("GRAPH.LIST") == []
     clients[0].execute_command("GRAPH.QUERY", "listed", "CREATE ()")
@@ -292,10 +292,10 @@ def test_any_node_lists_the_graphs_of_all(cluster: Local) -> None:
     clients[0].delete("listed")
 
 
-def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Local) -> None:
+def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: LocalCluster) -> None:
     rng, client = random.Random(run_seed()), redis.Redis(port=cluster.port(1), protocol=2)
     whole = statements.tables(rng, queries.USERS)
-    queries.fill(cluster.port(1), queries.filling(whole))
+    queries.send_with_retries(cluster.port(1), queries.fill_commands(whole))
     joins = {
         "users JOIN cities USING (city)": [b"users stays", b"cities is broadcast"],
         "users FULL JOIN orders ON name = buyer": [b"users is shuffled", b"orders is shuffled"],
@@ -304,8 +304,8 @@ def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Loc
     for join, ways in joins.items():
         steps = dict(sql(client, f"EXPLAIN ANALYZE SELECT count(*) FROM {join}"))
         assert [steps[name].split(b" by ")[0] for name in (b"input0", b"input1")] == ways and b"analyzed" in steps
-    asking = queries.Queries([cluster.port(node) for node in cluster.numbers], 2, run_seed())
-    asking.ask_about(whole)
+    asking = queries.QueryClients([cluster.port(node) for node in cluster.numbers], 2, run_seed())
+    asking.start_on_tables(whole)
     try:
         for turn, node in enumerate(cluster.numbers, 1):
             wait_for(lambda turn=turn: asking.done >= 4 * turn or asking.strange, "some more answers", 120)
@@ -319,7 +319,7 @@ def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Loc
     client.flushall()
 
 
-def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(cluster: Local) -> None:
+def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(cluster: LocalCluster) -> None:
     keys = [f"late:{number}" for number in range(12)]
     taken: list[object] = []
 
@@ -340,7 +340,7 @@ def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(clu
     wait_for(lambda: first.pubsub_numsub("news") == [(b"news", 1)], "its subscriber to be counted")
     cluster.signal(3, 9)
     wait_for(lambda: first.pubsub_numsub("news") == [(b"news", 0)], "it to be gone")
-    wait_for(lambda: not {0, 3} & cluster.led(3).keys(), "the others to lead", 20)
+    wait_for(lambda: not {0, 3} & cluster.count_led_groups(3).keys(), "the others to lead", 20)
     with redis.Redis(port=cluster.port(2)) as pusher:
         for key in keys:
             pusher.rpush(key, "job")

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from nodedb_node.cli.ask import Asked
-from nodedb_node.membership.mirrors import Status
+from nodedb_node.cli.ask import AdminClient
+from nodedb_node.membership.mirrors import MirroringStatus
 from nodedb_node.mirror.archive import integrity, replay
-from nodedb_node.mirror.archive.shelf import Shelf
-from nodedb_node.mirror.texts import time_text
-from nodedb_node.rpc.orders import AskStatus
+from nodedb_node.mirror.archive.shelf import ArchiveStorage
+from nodedb_node.mirror.texts import format_iso_time
+from nodedb_node.rpc.orders import GetMirroringStatus
 from tests.mirror.test_integrity import old_archive
 from tests.process.accounts import balance, some_more, transfer, transfers
 from tests.process.cluster import three_nodes
@@ -94,7 +94,7 @@ def archived(tmp_path_factory):
     """A node's archive across a split, a crash and a FLUSHALL, with the contents at some moments."""
     directory, rng = tmp_path_factory.mktemp("archived"), random.Random(run_seed())
     url, moments = f"file://{directory}/archive", {}
-    with Node(directory, workers=2) as node:
+    with Node(directory, {"clients.stage_bytes": 4096}, workers=2) as node:
         client, here = node.start().client(), ("--data-dir", node.data_dir)
         write_some(client, rng, 100)
         client.function_load(LIBRARY)
@@ -120,7 +120,7 @@ def archived(tmp_path_factory):
 def test_a_restore_to_a_moment_has_what_the_node_had_then(archived, tmp_path):
     url, moments = archived
     moment = random.Random(run_seed()).choice(list(moments))
-    with restored(tmp_path / "new", url, "--at", time_text(moment), workers=3) as node:
+    with restored(tmp_path / "new", url, "--at", format_iso_time(moment), workers=3) as node:
         assert contents(node.client()) == moments[moment]
         assert "another cluster" in verb("archive", "start", url, "--data-dir", node.data_dir, fails=True)
 
@@ -165,7 +165,7 @@ def test_an_archive_of_the_first_format_restores(tmp_path):
 
 
 def archive_status(node):
-    return Asked(data_dir=str(node.data_dir)).order(AskStatus(), Status).archive
+    return AdminClient(data_dir=str(node.data_dir)).send_request(GetMirroringStatus(), MirroringStatus).archive
 
 
 def await_archived(node):
@@ -186,8 +186,8 @@ def test_an_emptied_archive_is_reported_and_begins_again_and_a_failing_one_is_no
         request.add_header("Authorization", f"Bearer {(node.data_dir / 'admin.token').read_text().strip()}")
         with urllib.request.urlopen(request) as reply:
             assert b"\nnodedb_archive_damaged 1" in reply.read()
-        shelf = Shelf(url, create=False)
-        assert replay.owner_of(shelf) and integrity.check_head(shelf, shelf.histories()[-1])
+        shelf = ArchiveStorage(url, create=False)
+        assert replay.read_archive_owner(shelf) and integrity.check_newest_objects(shelf, shelf.histories()[-1])
         verb("archive", "start", url, *here)
         assert (archive_status(node).damage, archive_status(node).keep_s) == ("", 30 * 86_400)
 
@@ -256,5 +256,5 @@ def test_the_archive_of_a_cluster_goes_on_without_its_writer_and_has_whole_trans
         wait_for(lambda: cluster.document(other).archive.until_ms > ended, "the archive to go on", 90)
     assert verb("archive", "list", url).count("from") == 1
     moment = random.Random(run_seed()).randint(began, ended)
-    with restored(tmp_path / "new", url, "--at", time_text(moment)) as node:
+    with restored(tmp_path / "new", url, "--at", format_iso_time(moment)) as node:
         assert balance(node.client()) == 0 and node.client().dbsize() > 0

@@ -26,7 +26,7 @@ from nodedb_node.arrays import ArrayError, Conflict, Store, TooOld, client, writ
 from nodedb_node.arrays.dataset import ANY, NEWEST, Dataset
 from tests.process.node import node, wait_for
 from tests.seeds import SEED
-from tools.drilling.array_model import Model
+from tools.drilling.array_model import NumpyModelChecker
 from tools.support.cluster import ROOT, run_verb
 from tools.support.wire import Connection, ErrorReply
 
@@ -106,7 +106,7 @@ class TestZarrsOwnTests(StoreTests):
         return sync(Store.open(**store_kwargs))
 
     async def set(self, store, key, value):
-        await writing.replace(store.dataset, NEWEST, {key: (0, ANY, value.to_bytes())})
+        await writing.replace_keys(store.dataset, NEWEST, {key: (0, ANY, value.to_bytes())})
 
     async def get(self, store, key):
         view, (blob,) = await store.dataset.find(NEWEST, [key])
@@ -124,7 +124,7 @@ class TestZarrsOwnTests(StoreTests):
 
 # Proves: M12
 def test_random_operations_agree_with_numpy(link, store):
-    model = Model(store.name, link.call, store)
+    model = NumpyModelChecker(store.name, link.call, store)
     model.run(SEED, 500)
     model.check()
 
@@ -228,7 +228,7 @@ class Death(BaseException):
 
 # Proves: M12
 def test_a_client_that_dies_at_any_step_leaves_no_partial_version_and_no_garbage(store, link, ask, monkeypatch):
-    tiles, step, outcomes = 120, Dataset.step, []
+    tiles, step, outcomes = 120, Dataset.call_script, []
     array, other = counters(store, tiles), zarr.create_array(store, name="other", shape=(1,), dtype="i4")
     for steps in itertools.count(1):
         left = iter(range(steps))
@@ -239,7 +239,7 @@ def test_a_client_that_dies_at_any_step_leaves_no_partial_version_and_no_garbage
             return await step(dataset, *arguments)
 
         with monkeypatch.context() as patch:
-            patch.setattr(Dataset, "step", mortal)
+            patch.setattr(Dataset, "call_script", mortal)
             try:
                 array[:] = steps
                 break
@@ -395,7 +395,7 @@ def test_a_commit_that_loses_its_changes_fails(store, link, steps, message, stor
     with pytest.raises(ArrayError, match=message), store.transaction() as tx:
         zarr.open_array(tx, path="t")[:] = 1
         for _ in range(steps):
-            assert tx._run(Dataset.step, "commit", tx.view, 0) == b"AGAIN"
+            assert tx._run_sync(Dataset.call_script, "commit", tx.view, 0) == b"AGAIN"
         link.call("DEL", *link.call("KEYS", f"array:{store.name}:*stage*"))
     assert array[:].sum() == stored
 
@@ -554,7 +554,7 @@ def test_a_node_without_zarr_stores_and_prunes_datasets_and_refuses_commands(tmp
         store = Store(f"redis://127.0.0.1:{bare.port}", "w")
         array = counters(store, 1)
         array[0], array[0] = 1, 2
-        on_dataset(store, lambda dataset: dataset.keep(NEWEST, 0))
+        on_dataset(store, lambda dataset: dataset.set_retention(NEWEST, 0))
         wait_for(lambda: len(blob_keys(link, store)) == 3, "the old tile to be pruned", 60)
         assert array[0] == 2
 

@@ -23,7 +23,7 @@ def test_aggregates_count_each_tile_once_through_a_split_a_new_leader_and_the_lo
     ds, wanted = xarray.Dataset({"t": (("time", "y", "x"), cells)}), [[b"1600", b"%d" % day.sum()] for day in cells]
     answers, stopping = [], threading.Event()
     with three_nodes(tmp_path, CLIENTS_DEADLINE_MS="60000") as cluster, ThreadPoolExecutor() as pool:
-        wait_for(cluster.is_spread, "each node to lead its share", 60)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 60)
         store = Store(f"redis://127.0.0.1:{cluster.port(2)}", "weather")
         ds.to_zarr(store, encoding={"t": {"chunks": (1, 10, 10)}})
 

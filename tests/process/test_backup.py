@@ -12,10 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 from nodedb_node.backup.logs import copy_log
-from nodedb_node.backup.restore import check, restore
-from nodedb_node.backup.take import take
+from nodedb_node.backup.restore import restore, verify_backup
+from nodedb_node.backup.take import take_backup
 from nodedb_node.backup.targets import DirectoryTarget, members_of_directory, members_of_stream
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from tests.process.node import Node, node, wait_for
 from tools.support.wire import Connection, slot
 
@@ -87,7 +87,7 @@ def test_a_stream_is_the_same_backup_and_a_cut_one_is_none(taken, tmp_path):
     for cut in (0, 100, len(made.stdout) // 2, len(made.stdout) - 12_000):
         with pytest.raises(StartError) as short:
             restore(members_of_stream(io.BytesIO(made.stdout[:cut])), str(tmp_path / "cut"))
-        assert short.value.code is Exit.DATA and "\n" not in str(short.value)
+        assert short.value.code is ExitCode.DATA and "\n" not in str(short.value)
         assert not list(tmp_path.iterdir())
     restore(members_of_stream(io.BytesIO(made.stdout)), str(tmp_path / "new"))
     assert (tmp_path / "new" / "node.json").exists()
@@ -120,7 +120,7 @@ def test_one_changed_bit_anywhere_is_found_and_nothing_is_restored(taken, tmp_pa
                 restore(members_of_directory(str(copy)), str(tmp_path / "new"))
         finally:
             file.write_bytes(whole)
-        assert found.value.code is Exit.DATA, file
+        assert found.value.code is ExitCode.DATA, file
         assert not list(tmp_path.iterdir())
 
 
@@ -128,9 +128,9 @@ def test_what_cannot_be_done_is_one_line_and_leaves_nothing(taken, tmp_path):
     copy, _, _ = taken
     head = (copy / "backup.json").read_bytes()
     with pytest.raises(StartError, match="format 9"):
-        check(iter([("backup.json", head.replace(b'"format":4', b'"format":9'))]))
+        verify_backup(iter([("backup.json", head.replace(b'"format":4', b'"format":9'))]))
     with pytest.raises(StartError, match="places of 1 vShards"):
-        check(iter([("backup.json", head.replace(b'"places":[]', b'"places":[7]'))]))
+        verify_backup(iter([("backup.json", head.replace(b'"places":[]', b'"places":[7]'))]))
     with pytest.raises(StartError, match="not empty"):
         restore(members_of_directory(str(copy)), str(copy))
     nothing = run("backup", tmp_path / "x", "--data-dir", tmp_path)
@@ -142,7 +142,7 @@ def test_a_log_that_drops_segments_meanwhile_is_read_anew(taken, tmp_path, monke
     """The copied stores lack what only those had: such a backup would never start."""
     copy, _, _ = taken
     (wal,) = (copy.parent / "data").glob("layout-*/worker-0/wal")
-    monkeypatch.setattr("nodedb_node.backup.take.cluster_of", lambda *_: SimpleNamespace(nodes=(), replicas=3))
+    monkeypatch.setattr("nodedb_node.backup.take.read_cluster_file", lambda *_: SimpleNamespace(nodes=(), replicas=3))
     asked = []
 
     def find(cluster):
@@ -154,8 +154,8 @@ def test_a_log_that_drops_segments_meanwhile_is_read_anew(taken, tmp_path, monke
             segment.rename(target / segment.name)
         return ()
 
-    others = SimpleNamespace(find=find, gathered=lambda _: nullcontext())
-    take(str(copy.parent / "data"), DirectoryTarget(str(tmp_path / "x")), 0, lambda *_: None, others)
+    others = SimpleNamespace(find=find, with_all_replicas=lambda _: nullcontext())
+    take_backup(str(copy.parent / "data"), DirectoryTarget(str(tmp_path / "x")), 0, lambda *_: None, others)
     assert len(asked) == 2 and list((tmp_path / "x").glob("layout-*/worker-0/wal/*"))
 
 
@@ -170,7 +170,7 @@ def test_a_log_that_goes_on_while_it_is_copied_has_no_gap(tmp_path, monkeypatch)
         written[:] = [4, 1]
         return memoryview(bytes(4)), found, 0  # nothing follows
 
-    monkeypatch.setattr("nodedb_node.backup.logs._settled", read)
+    monkeypatch.setattr("nodedb_node.backup.logs._read_stable_segment", read)
     first, second = (file.size for file in copy_log(str(tmp_path), 0, None))
     assert first == 4 or not second
 

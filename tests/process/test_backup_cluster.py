@@ -21,7 +21,7 @@ from tests.process.accounts import ACCOUNTS, OPENING, transfer
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
 from tests.seeds import chosen
-from tools.support.cluster import Local
+from tools.support.cluster import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -33,7 +33,7 @@ KEYS = [f"account:{n}" for n in range(ACCOUNTS)]
 def test_a_backup_holds_each_transaction_whole_or_not_at_all(tmp_path: Path) -> None:
     done, stop = [0] * 4, threading.Event()
 
-    def work(cluster: Local, number: int) -> None:
+    def work(cluster: LocalCluster, number: int) -> None:
         rng = random.Random(f"{chosen('run')} {number}")
         with redis.Redis(port=cluster.port(number % 3 + 1)) as one:
             while not stop.is_set():
@@ -42,7 +42,7 @@ def test_a_backup_holds_each_transaction_whole_or_not_at_all(tmp_path: Path) -> 
                     done[number] += 1
 
     with three_nodes(tmp_path, workers=2) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 60)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 60)
         with redis.Redis(port=cluster.port(1)) as one:
             assert one.mset(dict.fromkeys(KEYS, OPENING))
         threads = [threading.Thread(target=work, args=(cluster, number)) for number in range(len(done))]
@@ -82,7 +82,7 @@ def test_a_node_that_has_some_of_the_keys_only_fetches_the_others_for_a_backup(t
     """Of four nodes each has three quarters of the keys. Money moves meanwhile."""
     stop, done = threading.Event(), [0, 0]
 
-    def work(cluster: Local, number: int) -> None:
+    def work(cluster: LocalCluster, number: int) -> None:
         rng = random.Random(f"{chosen('run')} {number}")
         with redis.Redis(port=cluster.port(number + 1)) as one:
             while not stop.is_set():
@@ -120,7 +120,7 @@ def stored(one: "redis.Redis") -> bool:
 
 
 @contextlib.contextmanager
-def held_back(cluster: Local, done: list[int]) -> Iterator[None]:
+def held_back(cluster: LocalCluster, done: list[int]) -> Iterator[None]:
     """Half of node 1's logs lack the newest transfers, and the others have them."""
     (pid,) = (process.pid for process in cluster.document(1).processes if process.name == "worker-1")
     before, end = sum(done), time.monotonic() + 2
@@ -134,7 +134,7 @@ def held_back(cluster: Local, done: list[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def takes_whole(cluster: Local, copy: Path) -> bool:
+def takes_whole(cluster: LocalCluster, copy: Path) -> bool:
     shutil.rmtree(copy)
     return "in part" not in nodedb("backup", copy, "--data-dir", cluster.data_dir(1))
 

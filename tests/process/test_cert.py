@@ -16,11 +16,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.metadata.security import Acknowledge
+from nodedb_node.metadata.security import AcknowledgeGeneration
 from nodedb_node.transport.credentials import authority, spiffe
 from nodedb_node.transport.credentials.authority import SigningKey
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.sealing import authority_purpose
+from nodedb_node.transport.credentials.sealing import ca_key_sealing_context
 from tests.process.node import Node, node, wait_for
 
 
@@ -168,7 +168,7 @@ class Second:
         """That it uses what there is now, as its control process would tell."""
         with Catalog.open(self.one.data_dir / "catalog") as catalog:
             store = catalog.security()
-            store.change(store.generation(), [Acknowledge(self.node_id, store.generation())])
+            store.change(store.generation(), [AcknowledgeGeneration(self.node_id, store.generation())])
 
     def shows(self, der: bytes) -> "Second":
         self.files.install(der, self.key)
@@ -213,19 +213,19 @@ def test_a_certificate_that_the_store_did_not_issue_is_refused(tmp_path: Path) -
         found = lanes(one)
         first = json.loads((one.data_dir / "node.json").read_text())
         now_s = int(time.time())
-        foreign = authority.make_authority(first["cluster_id"], SigningKey.make(), now_s)
+        foreign = authority.create_self_signed_ca(first["cluster_id"], SigningKey.make(), now_s)
         stranger = Second(one, tmp_path / "stranger")
-        name = spiffe.spell(first["cluster_id"], first["node_id"])
+        name = spiffe.make_spiffe_id(first["cluster_id"], first["node_id"])
         der = authority.issue(foreign, stranger.key.public, name, now_s, 86_400)
         stranger.shows(der).refused(found["control"], "refused .*it refused this node, identity: other-authority")
         with Catalog.open(one.data_dir / "catalog") as catalog:
             (row,) = catalog.security().read().authorities.values()
-        purpose = authority_purpose(first["cluster_id"], row.fingerprint, first["node_id"])
+        purpose = ca_key_sealing_context(first["cluster_id"], row.fingerprint, first["node_id"])
         stolen = CredentialFiles(str(one.data_dir)).sealing_key().open(row.wrapped[first["node_id"]], purpose)
         signer = authority.Signer(x509.load_der_x509_certificate(row.certificate), SigningKey.load(stolen))
         clone = authority.issue(signer, stranger.key.public, name, now_s, 86_400)
         stranger.shows(clone).refused(found["control"], "refused .*pin-mismatch")
-        other = spiffe.spell(first["cluster_id"], stranger.node_id)
+        other = spiffe.make_spiffe_id(first["cluster_id"], stranger.node_id)
         unknown = authority.issue(signer, stranger.key.public, other, now_s, 86_400)
         stranger.shows(unknown).refused(found["worker-0"], "refused .*unknown-node")
 

@@ -162,5 +162,5 @@ def test_a_repair_at_one_node_reaches_every_replica(tmp_path: Path) -> None:
         assert_whole(second.client())
 
         flip(second, b"kept")
-        assert len(named(check(second), "damaged on disk: ", 65)) == 1
         assert len(named(verb("hash", "compare", "--data-dir", first.data_dir), "node 2 is DAMAGED", 65)) == 1
+        assert len(named(check(second), "damaged on disk: ", 65)) == 1

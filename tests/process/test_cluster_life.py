@@ -24,7 +24,7 @@ KEYS = [f"key:{number}" for number in range(100)]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with three_nodes(tmp_path_factory.mktemp("cluster"), workers=2) as started:
-        wait_for(started.is_spread, "each node to lead its share", WAIT_S)
+        wait_for(started.leaders_are_balanced, "each node to lead its share", WAIT_S)
         yield started
 
 
@@ -74,7 +74,7 @@ def test_two_nodes_serve_all_keys_when_the_third_is_killed(cluster):
     cluster.spawn(3)
     wait_for(lambda: not cluster.missing(), "the killed node to be back", WAIT_S)
     check_data(cluster, 3, b"after")
-    wait_for(cluster.is_spread, "each node to lead its share again", WAIT_S)
+    wait_for(cluster.leaders_are_balanced, "each node to lead its share again", WAIT_S)
 
 
 def test_a_group_splits_under_transactions(cluster):

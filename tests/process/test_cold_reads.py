@@ -2,6 +2,7 @@
 
 import select
 import socket
+import uuid
 
 import pytest
 
@@ -52,6 +53,10 @@ def node(tmp_path_factory):
                 piped(other if kind == "other" else client, [("SET", name, i) for i, name in enumerate(names(kind))])
             for key in ("{a}hash", "{b}hash"):
                 client.hset(key, mapping={f"field{i}": i for i in range(FIELDS)})
+                other.hset(key, mapping=dict.fromkeys(range(FIELDS), "v" * 200))
+            piped(other, [("HSET", name, "a", 1) for name in names("long")])
+            for _ in range(10):
+                client.rpush("list", *[bytes(800)] * 4000)
             restart_cold(one, client)
         yield one
 
@@ -115,6 +120,49 @@ def test_pages_of_a_collection(client):
     for key in ("{a}hash", "{b}hash"):
         assert client.hincrby(key, "field77", 1) == 78
         assert sum(map(int, client.hgetall(key).values())) == sum(range(FIELDS)) + 1
+
+
+def settled(node, name):
+    """A counter, once both workers have published what has happened so far."""
+    with node.client() as client:
+        piped(client, [("SET", f"{{{tag}}}{uuid.uuid4()}", 1) for tag in "ab"])
+        rows = sum(database["keys"] for database in client.info("keyspace").values())
+    wait_for(lambda: metric(node, "store_rows") == rows, "fresh metrics")
+    return metric(node, name)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("HSET", "{a}hash", i, "new") for i in range(KEYS)],
+        [("HSET", "{b}hash", i, "new") for i in range(KEYS)],
+        [("HDEL", name, *"bcdefghijk") for name in names("long")],
+    ],
+    ids=["pages of one worker", "pages of the other", "long commands"],
+)
+def test_the_commands_of_a_pipeline_wait_together(node, commands):
+    before = settled(node, "commands_parked_total")
+    with node.client(db=3) as client:
+        assert piped(client, commands) == [0] * KEYS
+    assert 0 < settled(node, "commands_parked_total") - before < KEYS / 4
+
+
+def test_a_long_range_does_not_block_the_worker(node, client):
+    before = settled(node, "store_blocking_reads_total")
+    assert len(client.lrange("list", 0, -1)) == 40_000
+    assert settled(node, "store_blocking_reads_total") - before < 100
+
+
+def test_a_pipeline_that_progresses_outlasts_the_deadline(tmp_path):
+    """One thread needs about four seconds for these rows."""
+    with Node(tmp_path, COMMON, workers=2) as one:
+        with one.start().client() as client:
+            piped(client, [("SET", f"{{{tag}}}{i}", i) for tag in "ab" for i in range(2000)])
+            one.settings |= {"store.fetch_delay_us": 2000, "store.fetch_threads": 1, "clients.deadline_ms": 3000}
+            restart_cold(one, client)
+        with one.client(socket_timeout=120) as client:
+            tag = "b" if client.client_id() >> 40 else "a"  # not the client's worker
+            assert piped(client, [("INCR", f"{{{tag}}}{i}") for i in range(2000)]) == [*range(1, 2001)]
 
 
 def test_scan(client):

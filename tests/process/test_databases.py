@@ -74,6 +74,9 @@ def test_all_that_is_about_many_keys_stays_in_its_database(node: Node) -> None:
     assert 900_000 < facts.pop("avg_ttl") <= 1_000_000 and facts == {"keys": 301, "expires": 10}
     assert own.client_info()["db"] == 1
     own.flushdb()
+    assert all(own.set(f"{{far}}{i}", 1, pxat=2**63 - 1) for i in range(2))
+    assert own.info("keyspace")["db1"]["avg_ttl"] > 2**62
+    own.flushdb()
     assert own.dbsize() == 0 and own.keys() == [] and own.randomkey() is None
     assert [clients[number].dbsize() for number in (0, 15)] == [301, 301]
     assert clients[0].get("key:7") == b"0" and clients[15].mget("key:1", "own:15") == [b"15", b"1"]
@@ -160,7 +163,7 @@ def test_all_members_of_a_cluster_apply_databases_alike(tmp_path: Path) -> None:
     """Also where a collection is large, goes with its database, and leaves pages behind."""
     rng = random.Random(chosen("run"))
     with three_nodes(tmp_path) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         for node in cluster.numbers:
             with RawConnection(cluster.port(node)) as one:
                 for _ in range(60):

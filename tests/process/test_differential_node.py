@@ -195,13 +195,13 @@ def test_a_pattern_without_end_is_refused(node: Node) -> None:
 def test_client_info_has_the_fields_of_redis(pair: tuple[RawConnection, RawConnection]) -> None:
     """Client libraries look for each by its name; also in what ACL LOG says about a client."""
     ours, theirs = (fields(one.run(b"CLIENT", b"INFO")) for one in pair)
-    assert list(ours) == [*theirs, b"lib-name", b"lib-ver"]
+    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, b"lib-name", b"lib-ver"]
     same = (b"name", b"flags", b"db", b"multi", b"argv-mem", b"events", b"cmd", b"user", b"redir", b"resp")
     assert [ours[name] for name in same] == [theirs[name] for name in same]
     for one in pair:
         one.run(b"AUTH", b"nosuch", b"x")
     ours, theirs = (fields(one.run(b"ACL", b"LOG", b"1")) for one in pair)
-    assert list(ours) == [*theirs, b"lib-name", b"lib-ver"]
+    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, b"lib-name", b"lib-ver"]
     assert ours[b"cmd"] == theirs[b"cmd"] == b"auth"
 
 

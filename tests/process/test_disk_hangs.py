@@ -19,7 +19,7 @@ import redis
 from tests.process.cluster import three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import Node, wait_for
-from tools.support.cluster import Local
+from tools.support.cluster import LocalCluster
 from tools.support.wire import Connection, ErrorReply
 
 FIFREEZE = 0xC0045877
@@ -60,7 +60,7 @@ def cluster_disk() -> Iterator[LoopFilesystem]:
 
 
 @pytest.fixture(scope="module")
-def cluster(cluster_disk: LoopFilesystem, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+def cluster(cluster_disk: LoopFilesystem, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Node 1 has its data on cluster_disk."""
     with three_nodes(tmp_path_factory.mktemp("cluster"), disk=cluster_disk.path) as running:
         yield running
@@ -183,9 +183,11 @@ def test_a_disk_that_is_slow_but_answers_leaves_no_write_unknown(disk: LoopFiles
         assert len(answers) >= 100 and all(answer is True for answer in answers)
 
 
-def test_clients_of_a_leader_whose_disk_hangs_now_and_then_wait(cluster_disk: LoopFilesystem, cluster: Local) -> None:
+def test_clients_of_a_leader_whose_disk_hangs_now_and_then_wait(
+    cluster_disk: LoopFilesystem, cluster: LocalCluster
+) -> None:
     """For the disk or for the next leader: none is told of a full queue."""
-    wait_for(cluster.is_spread, "each node to lead its share", 30)
+    wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
     wrong, done, stop = list[str](), [0] * 12, threading.Event()
 
     def write(number: int) -> None:
@@ -212,7 +214,7 @@ def test_clients_of_a_leader_whose_disk_hangs_now_and_then_wait(cluster_disk: Lo
     assert not wrong, wrong[:3]
 
 
-def test_a_node_whose_disk_hangs_answers_probes(cluster_disk: LoopFilesystem, cluster: Local) -> None:
+def test_a_node_whose_disk_hangs_answers_probes(cluster_disk: LoopFilesystem, cluster: LocalCluster) -> None:
     """Control needs the disk only to store a change, such as the certificates of a cluster that has just formed."""
 
     def answers_during_a_hang() -> bool:

@@ -14,7 +14,7 @@ from tests.process.cluster import EQUAL, three_nodes
 from tests.process.cluster import client as cluster_client
 from tests.process.node import wait_for
 from tests.seeds import chosen
-from tools.support.cluster import Local, run_verb
+from tools.support.cluster import LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -27,7 +27,7 @@ redis.call('set', ARGV[1], redis.call('get', ARGV[1]) + ARGV[2])
 
 def test_any_keys_at_any_node(tmp_path: Path) -> None:
     with three_nodes(tmp_path, workers=2) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         keys = [f"key{n}" for n in range(16)]
         other = redis.Redis(port=cluster.port(3))
         for node in cluster.numbers:
@@ -39,6 +39,8 @@ def test_any_keys_at_any_node(tmp_path: Path) -> None:
             assert one.lrange("other", 0, -1) == [b"a", b"b"]
             assert one.rpush("b", "near") and one.lmove("b", "f") == b"near", "two vShards of one group"
             assert (one.exists("b"), one.lrange("f", 0, -1)) == (0, [b"near"])
+            assert one.pipeline().lmove("f", "b").eval("return 1", 1, "b").execute() == [b"near", 1]
+            pipelines(one)
             for key in keys[:4]:  # the script names no key, and the transaction's other key may be led anywhere
                 count = "return redis.call('incr', ARGV[1])"
                 assert one.pipeline().eval(count, 0, key).set("beside", 1).execute() == [1, True]
@@ -52,6 +54,15 @@ def test_any_keys_at_any_node(tmp_path: Path) -> None:
                 with redis.Redis(host=leader.host, port=int(leader.port)) as one:
                     transactions(one, other, [first, *(key for key in keys if key != first)])
         assert run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))) == EQUAL
+
+
+def pipelines(one: redis.Redis) -> None:
+    """The operations of a pipeline are merged within one group, and over several."""
+    for target in ("f", "elsewhere"):
+        pipe = one.pipeline(transaction=False)
+        for _ in range(10):
+            pipe.lmove("b", target).lmove(target, "b").eval("return redis.call('llen', KEYS[1])", 1, "b")
+        assert pipe.execute() == [b"near", b"near", 1] * 10
 
 
 def transactions(one: redis.Redis, other: redis.Redis, keys: list[str]) -> None:
@@ -84,7 +95,7 @@ def test_the_sum_of_accounts_stays_whichever_node_is_killed(tmp_path: Path) -> N
     """Clients of all nodes move money, and see the sum at any moment."""
     done, wrong, stop = Counter[int](), list[int](), threading.Event()
 
-    def work(cluster: Local, node: int, number: int) -> None:
+    def work(cluster: LocalCluster, node: int, number: int) -> None:
         rng = random.Random(f"{chosen('run')} {node} {number}")
         while not stop.is_set():
             with (
@@ -102,12 +113,12 @@ def test_the_sum_of_accounts_stays_whichever_node_is_killed(tmp_path: Path) -> N
                     done[node] += 1
             stop.wait(0.05)
 
-    def go_on(cluster: Local, gone: int = 0) -> None:
+    def go_on(cluster: LocalCluster, gone: int = 0) -> None:
         enough = {node: done[node] + 20 for node in cluster.numbers if node != gone}
         wait_for(lambda: all(done[node] >= count for node, count in enough.items()), "transfers at each node", 60)
 
     with three_nodes(tmp_path) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         with redis.Redis(port=cluster.port(1)) as one:
             assert one.mset(dict.fromkeys(KEYS, OPENING))
         threads = [threading.Thread(target=work, args=(cluster, node, n)) for node in cluster.numbers for n in range(2)]

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from nodedb_node.native.rdb import checksum
+from nodedb_node.native.rdb import dump_payload_crc64
 from tests.clients import reference
 from tests.clients.differential import Command
 from tests.process.node import Node
-from tests.process.values import contents, filled
+from tests.process.values import commands_for_all_types, read_all_types
 from tests.seeds import chosen
 from tools.support.raw import RawConnection
 
@@ -39,12 +39,12 @@ def test_each_takes_what_the_other_gives(node: Node, redis_port: int) -> None:
         for i in range(25):
             for one, other in ((ours, theirs), (theirs, ours)):
                 key = b"%d:" % i
-                assert not any(reply.startswith(b"-") for reply in one.pipeline(filled(rng, key)))
+                assert not any(reply.startswith(b"-") for reply in one.pipeline(commands_for_all_types(rng, key)))
                 for name in (b"string", b"list", b"set", b"numbers", b"hash", b"zset", b"stream"):
                     dumped = one.run(b"DUMP", key + name)
                     payload = dumped[dumped.index(b"\n") + 1 : -2]
                     assert other.run(b"RESTORE", key + name, b"0", payload, b"REPLACE") == b"+OK\r\n", name
-                assert contents(one, key) == contents(other, key)
+                assert read_all_types(one, key) == read_all_types(other, key)
                 one.run(b"FLUSHALL")
 
 
@@ -79,7 +79,7 @@ def test_damaged_values_are_refused_whole(node: Node, redis_port: int) -> None:
     """With a good checksum, so that it is the value's own form that is looked at."""
     rng = random.Random(chosen("run"))
     with RawConnection(node.port) as ours, RawConnection(redis_port) as theirs:
-        theirs.pipeline(filled(rng, b"d"))
+        theirs.pipeline(commands_for_all_types(rng, b"d"))
         for name in (b"string", b"list", b"set", b"numbers", b"hash", b"zset", b"stream"):
             dumped = theirs.run(b"DUMP", b"d" + name)
             payload = dumped[dumped.index(b"\n") + 1 : -2]
@@ -91,7 +91,7 @@ def test_damaged_values_are_refused_whole(node: Node, redis_port: int) -> None:
                     b"RESTORE",
                     b"spoiled",
                     b"0",
-                    bytes(spoiled) + checksum(bytes(spoiled)).to_bytes(8, "little"),
+                    bytes(spoiled) + dump_payload_crc64(bytes(spoiled)).to_bytes(8, "little"),
                     b"REPLACE",
                 )
                 assert reply == b"+OK\r\n" or reply.startswith(b"-ERR "), reply

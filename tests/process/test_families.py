@@ -18,7 +18,7 @@ from tests.process.node import wait_for
 from tests.process.test_archive import contents, verb
 from tests.process.test_mirror import at, founded, is_equal, new_node
 from tests.process.test_once import new_token
-from tools.support.cluster import Failed, Local, down, run_verb
+from tools.support.cluster import Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply, slot
 
@@ -121,15 +121,14 @@ def test_slots_list_their_keys_wherever_these_are(node):
     assert sorted(counts) == [0, 0, 1]
 
 
-def test_scripts_use_large_values_of_a_family(node):
+def test_scripts_use_large_values_with_and_without_a_family(node):
     client = node.client(socket_timeout=PATIENCE_S)
     far = next(key for key in KEYS[40:] if abs(slot(key) - slot(b"large")) > 8192)  # on another worker
     for key in ("dramatiq:large", "large"):
         for _ in range(19):
             client.rpush(key, os.urandom(1 << 20))
     assert client.eval(LENGTHS, 2, "dramatiq:large", "dramatiq:small") == 21
-    with pytest.raises(redis.ResponseError, match=r"17 MiB.*key family \(\[keys\] families\)"):
-        client.eval(LENGTHS, 2, "large", far)
+    assert client.eval(LENGTHS, 2, "large", far) == 21
 
 
 def test_a_large_key_of_a_family_is_imported(node, tmp_path):
@@ -188,18 +187,18 @@ def test_old_data_keeps_its_places(node, tmp_path):
 
 @pytest.mark.cluster
 def test_nodes_that_join_take_the_table(tmp_path):
-    cluster = Local(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", {"NODEDB_KEYS_FAMILIES": ",".join(OWN)})
+    cluster = LocalCluster(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", {"NODEDB_KEYS_FAMILIES": ",".join(OWN)})
     try:
         cluster.spawn(1)
-        cluster.wait_serves(1, time.monotonic() + 120)
+        cluster.wait_until_serving(1, time.monotonic() + 120)
         cluster.settings = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off"}
         cluster.spawn(2, *run_verb("token", "create", "--data-dir", str(cluster.data_dir(1))).split()[2:])
         with pytest.raises(Failed, match="this cluster has the built-in key families"):
-            cluster.wait_serves(2, time.monotonic() + 120)
+            cluster.wait_until_serving(2, time.monotonic() + 120)
         cluster.settings = {}
         cluster.signal(1, signal.SIGTERM)
         cluster.up()
-        wait_for(cluster.is_spread, "leaders to spread", 180)
+        wait_for(cluster.leaders_are_balanced, "leaders to spread", 180)
         with redis.Redis(port=cluster.port(3), socket_timeout=PATIENCE_S) as client:
             assert table_of(client) == TABLE
             use_as_cluster_client(cluster.port(3, 10), [cluster.port(node, 10) for node in cluster.numbers])

@@ -19,7 +19,7 @@ import pytest
 
 from tests.process.node import Node, wait_for
 from tests.process.recorder import REPLY_SECONDS_MAX, Recorder
-from tests.process.scene import load_on, new_node, owned_key, shared_connection
+from tests.process.scene import key_of_worker, new_node, shared_connection, start_recorded_load
 from tests.seeds import run_seed
 from tools.support.cluster import alive
 from tools.support.wire import ErrorReply
@@ -54,7 +54,7 @@ def stop_and_kill(pid: int, recorder: Recorder, *serving: int) -> None:
 # Proves: P1
 def test_killed_worker_loses_nothing_and_the_other_serves_on(node: Node, seed: int) -> None:
     node.start()
-    recorder = load_on(node, seed)
+    recorder = start_recorded_load(node, seed)
     for victim in random.Random(seed).choices((0, 1), k=3):
         before = node.pids()
         stop_and_kill(before[f"worker-{victim}"], recorder, node.worker_ports[1 - victim])
@@ -70,7 +70,7 @@ def test_killed_worker_loses_nothing_and_the_other_serves_on(node: Node, seed: i
 # Proves: P2b
 def test_killed_control_does_not_touch_data_traffic(node: Node, seed: int) -> None:
     node.start()
-    recorder = load_on(node, seed)
+    recorder = start_recorded_load(node, seed)
     before = node.pids()
     stop_and_kill(before["control"], recorder, *node.worker_ports)
     wait_for(lambda: node.pids().get("control") not in (None, before["control"]), "control restarted")
@@ -87,7 +87,7 @@ def test_killed_control_does_not_touch_data_traffic(node: Node, seed: int) -> No
 # Proves: P2
 def test_killed_supervisor_takes_its_children_along_and_a_new_one_finds_everything(node: Node, seed: int) -> None:
     node.start()
-    recorder = load_on(node, seed)
+    recorder = start_recorded_load(node, seed)
     for _ in range(2):
         children = list(node.pids().values())
         node.signal(signal.SIGKILL)
@@ -102,7 +102,7 @@ def test_killed_supervisor_takes_its_children_along_and_a_new_one_finds_everythi
 # Proves: P1b
 def test_write_in_flight_to_a_dying_worker_is_unknown_or_retryable_never_silent(node: Node) -> None:
     node.start()
-    key = owned_key(node, 0)
+    key = key_of_worker(node, 0)
     with shared_connection(node, 1, REPLY_SECONDS_MAX) as link:
         assert link.call("SET", key, "before") == b"OK"
         victim = node.pids()["worker-0"]
@@ -128,7 +128,7 @@ def test_write_in_flight_to_a_dying_worker_is_unknown_or_retryable_never_silent(
 def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: Node, seed: int) -> None:
     node.settings["clients.deadline_ms"] = int(DEADLINE_SECONDS * 1000)
     node.start()
-    foreign, own = owned_key(node, 0), owned_key(node, 1)
+    foreign, own = key_of_worker(node, 0), key_of_worker(node, 1)
     with shared_connection(node, 1, REPLY_SECONDS_MAX) as link, shared_connection(node, 1, REPLY_SECONDS_MAX) as other:
         assert link.call("SET", foreign, "before") == b"OK"
         victim = node.pids()["worker-0"]
@@ -151,7 +151,7 @@ def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: 
 def test_hung_worker_is_replaced(node: Node, seed: int) -> None:
     node.settings["supervise.stall_ms"] = 1000
     node.start()
-    recorder = load_on(node, seed)
+    recorder = start_recorded_load(node, seed)
     victim = node.pids()["worker-1"]
     os.kill(victim, signal.SIGSTOP)
     wait_for(lambda: node.pids().get("worker-1") not in (None, victim), "the hung worker was replaced")
@@ -164,7 +164,7 @@ def test_hung_worker_is_replaced(node: Node, seed: int) -> None:
 def test_io_uring_forbidden_still_keeps_what_it_acknowledges(node: Node, seed: int) -> None:
     node.program = ("-m", "tests.process.seccomp", sys.executable, *node.program)
     node.start()
-    recorder = load_on(node, seed)
+    recorder = start_recorded_load(node, seed)
     os.kill(node.pids()["worker-0"], signal.SIGKILL)
     recorder.wait_acked(200, RESTART_SECONDS_MAX, node.worker_ports[0])
     recorder.stop()

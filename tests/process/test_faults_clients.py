@@ -124,7 +124,7 @@ def test_a_storm_within_one_turn_is_counted_whole(node: Node) -> None:
 def told(node: Node) -> int:
     """Errors that the log knows of: a line each, and what the lines count as suppressed."""
     lines = protocol_error_lines(node)
-    counts = [int(line.rpartition("suppressed=")[2]) for line in lines if "suppressed=" in line]
+    counts = [int(line.rpartition("suppressed=")[2].split()[0]) for line in lines if "suppressed=" in line]
     closing = sum("number=" not in line for line in lines)
     return len(lines) - closing + sum(counts)
 

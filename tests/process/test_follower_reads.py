@@ -17,7 +17,7 @@ from redis.retry import Retry
 
 from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
-from tools.support.cluster import Local
+from tools.support.cluster import LocalCluster
 from tools.support.wire import Connection, Reply
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.process, pytest.mark.cluster]
 STALE_MS = 1500
 
 
-def led_by(cluster: Local, node: int) -> bytes:
+def led_by(cluster: LocalCluster, node: int) -> bytes:
     """A key whose group that node leads."""
     with Connection(cluster.port(node, 10)) as link:
         return next(key for key in (b"key%d" % n for n in range(10_000)) if link.call("GET", key) is None)
@@ -34,7 +34,7 @@ def led_by(cluster: Local, node: int) -> bytes:
 # Proves: M1, M6, M20
 def test_the_connected_node_answers_reads_until_they_would_be_too_old(tmp_path: Path) -> None:
     with three_nodes(tmp_path, READS_STALE_MS="60000") as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 60)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 60)
         replicas_answer(cluster)
         key = led_by(cluster, 2)
         with Connection(cluster.port(1, 10)) as link, redis.Redis(port=cluster.port(2)) as other:
@@ -67,7 +67,7 @@ def test_the_connected_node_answers_reads_until_they_would_be_too_old(tmp_path: 
                 plain.get(key)
 
 
-def stand_still(cluster: Local, key: bytes, other: redis.Redis) -> None:
+def stand_still(cluster: LocalCluster, key: bytes, other: redis.Redis) -> None:
     """Node 3 does not know what was written meanwhile, and does not answer as if nothing had been."""
     with Connection(cluster.port(3, 10)) as link:
         link.call("READONLY", str(STALE_MS))
@@ -87,7 +87,7 @@ def wrote(client: redis.Redis, key: bytes) -> bool:
     return False
 
 
-def replicas_answer(cluster: Local) -> None:
+def replicas_answer(cluster: LocalCluster) -> None:
     """Cluster clients that read from replicas say READONLY, and `[reads] stale_ms` says what that means."""
     host, port = cluster.clients[0].split(":")
     patient, any_copy = Retry(ConstantBackoff(0.2), 100), LoadBalancingStrategy.ROUND_ROBIN
@@ -105,7 +105,7 @@ def replicas_answer(cluster: Local) -> None:
         wait_for(all_answer, "all nodes to have the keys, and to answer for others", 30)
 
 
-def served(cluster: Local) -> list[float]:
+def served(cluster: LocalCluster) -> list[float]:
     """By node the reads that it answered for groups led elsewhere."""
     texts = []
     for node in cluster.numbers:

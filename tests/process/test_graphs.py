@@ -18,9 +18,9 @@ from tests.process.metrics import metric
 from tests.process.node import children, node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
-from tools.drilling.graphs import GRAPH, Graphs
+from tools.drilling.graphs import GRAPH, GraphClients
 from tools.support.cluster import run_verb
-from workers.engines.graph.storage.layout import home_of
+from workers.engines.graph.storage.layout import home_vshard
 
 pytestmark = pytest.mark.process
 
@@ -345,7 +345,7 @@ def test_a_node_without_the_extra_says_what_is_missing(tmp_path):
 def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp_path):
     with three_nodes(tmp_path) as cluster:
         at = ("--data-dir", str(cluster.data_dir(1)))
-        clients = Graphs([cluster.port(number) for number in cluster.numbers], 3, run_seed())
+        clients = GraphClients([cluster.port(number) for number in cluster.numbers], 3, run_seed())
 
         def progress():
             goal = clients.done["graph audits"] + 6
@@ -354,7 +354,7 @@ def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp
         def home():
             return next(row for row in cluster.overview(1).groups if row.vshards[0] <= vshard <= row.vshards[1])
 
-        vshard = home_of(GRAPH.encode())
+        vshard = home_vshard(GRAPH.encode())
         wait_for(lambda: cluster.overview(1).status.settled, "placement to settle", 90)
         clients.start()
         try:

@@ -48,7 +48,7 @@ def damage(directory: Path, group: int, kind: str) -> None:
             "quarantine": Record(wal.QUARANTINE, group, data=b"\1"),
         }[kind]
         off = end.off + end.bytes
-        made, _ = wal.append_encode([record], header.segment_id, end.sequence + 1, end.crc, off)
+        made, _ = wal.encode_append([record], header.segment_id, end.sequence + 1, end.crc, off)
     with open(path / f"wal-{end.segment:016d}", "r+b") as file:
         file.seek(off)
         file.write(made)

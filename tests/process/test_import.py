@@ -11,7 +11,7 @@ import pytest
 from tests.clients import reference
 from tests.clients.differential_streams import untimed
 from tests.process.node import ROOT, Node
-from tests.process.values import contents, filled
+from tests.process.values import commands_for_all_types, read_all_types
 from tests.seeds import chosen
 from tools.support.raw import RawConnection
 
@@ -34,7 +34,7 @@ def dump(redis_port: int) -> Path:
         for number in DATABASES:
             theirs.run(b"SELECT", b"%d" % number)
             for i in range(10):
-                theirs.pipeline(filled(rng, b"%d:" % i))
+                theirs.pipeline(commands_for_all_types(rng, b"%d:" % i))
             theirs.run(b"RPUSH", b"large{x", *(b"%d" % i * 30 for i in range(20_000)))
             theirs.run(b"ZADD", b"large}", *(b"%d" % (i // 2) for i in range(40_000)))
             theirs.run(b"PEXPIREAT", b"large}", b"4000000000000")
@@ -58,7 +58,7 @@ def test_all_that_was_saved_is_there(node: Node, redis_port: int, dump: Path) ->
             for one in (ours, theirs):
                 one.run(b"SELECT", b"%d" % number)
             for i in range(10):
-                assert contents(ours, b"%d:" % i) == contents(theirs, b"%d:" % i)
+                assert read_all_types(ours, b"%d:" % i) == read_all_types(theirs, b"%d:" % i)
             for sent in (
                 (b"LRANGE", b"large{x", b"0", b"-1"),
                 (b"ZRANGE", b"large}", b"0", b"-1", b"WITHSCORES"),

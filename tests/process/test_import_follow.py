@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from nodedb_node import client
-from nodedb_node.follow.stream import FIELDS, KEYS, Stream, rewritten
-from nodedb_node.follow.target import Position, Target
+from nodedb_node.follow.stream import FIELDS, KEYS, ReplicationStreamParser, rewrite_command
+from nodedb_node.follow.target import ReplicationPosition, TargetNode
 from tests.clients import reference
 from tests.process.node import ROOT, Node, wait_for
 from tests.seeds import chosen
@@ -243,8 +243,8 @@ def test_a_writer_that_was_not_stopped_is_reported_and_the_follower_can_continue
 
 
 def test_a_run_that_only_completes_the_end_says_so(node, ours):
-    Target(lambda: client.Connection.to("127.0.0.1", node.port), "127.0.0.1:1").store(
-        Position("finishing", "", 0, 0, False)
+    TargetNode(lambda: client.Connection.to("127.0.0.1", node.port), "127.0.0.1:1").store_position(
+        ReplicationPosition("finishing", "", 0, 0, False)
     )
     with Follower(node, 1) as follower:
         follower.ends(0, "does not compare")
@@ -281,10 +281,10 @@ def test_the_times_of_fields_are_postponed_and_restored(node, ours):
     """Redis 7.0 has no such times, so the value comes from the node, and the stream is made here."""
     ours.pipeline([("HSET", "h", "kept", 1), ("HSETEX", "h", "PXAT", 1 << 41, "FIELDS", 1, "late", 1)])
     data = encode("RESTORE", "copy", 0, ours.call("DUMP", "h")) + encode("HPEXPIREAT", "copy", 5, "FIELDS", 1, "kept")
-    target = Target(lambda: client.Connection.to("127.0.0.1", node.port), "r")
-    start = Position("following", "", 0, 0, False)
-    target.store(start)
-    position = target.apply(start, list(Stream(0, 0).feed(data, 0)), "")
+    target = TargetNode(lambda: client.Connection.to("127.0.0.1", node.port), "r")
+    start = ReplicationPosition("following", "", 0, 0, False)
+    target.store_position(start)
+    position = target.apply(start, list(ReplicationStreamParser(0, 0).feed(data, 0)), "")
     times = ("HPEXPIRETIME", "copy", "FIELDS", 2, "kept", "late")
     assert ours.call(*times) == [FIELDS.by_ms + 5, FIELDS.by_ms + (1 << 41)]
     assert target.finish(position) == 2
@@ -310,11 +310,11 @@ def test_the_times_of_fields_are_postponed_and_restored(node, ours):
 def test_each_way_to_give_an_expiry_is_postponed(sent, run):
     words = sent.encode().split()
     wanted = [b"%d" % (KEYS.by_ms + int(word)) if word[:1] == b"+" else word for word in run.encode().split()]
-    assert rewritten(words[0], words, 1000) == wanted
+    assert rewrite_command(words[0], words, 1000) == wanted
 
 
 def test_a_transaction_is_one_unit_however_its_bytes_arrive():
     data = b"".join(encode(*line.split()) for line in ("PING", "MULTI", "SELECT 2", "incr a", "DEL b", "EXEC"))
-    stream = Stream(100, 0)
+    stream = ReplicationStreamParser(100, 0)
     units = [unit for at in range(len(data)) for unit in stream.feed(data[at : at + 1], 0)]
     assert units == [([], 114, 0), ([(2, [b"INCR", b"a"]), (2, [b"DEL", b"b"])], 100 + len(data), 2)]

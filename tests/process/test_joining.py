@@ -10,20 +10,20 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from nodedb_node.admin.status import Document
-from nodedb_node.host.datadir import current_cluster, identity_of, is_removed
+from nodedb_node.admin.status import StatusDocument
+from nodedb_node.host.datadir import is_removed, read_member_list, read_node_identity
 from tests.process.node import BUSY_MACHINE, wait_for
-from tools.support.cluster import Failed, Local, down, run_verb
+from tools.support.cluster import Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
-def numbers(document: Document) -> list[int]:
+def numbers(document: StatusDocument) -> list[int]:
     return [node.number for node in document.nodes]
 
 
-def says_that_it_was_removed(cluster: Local, node: int) -> None:
+def says_that_it_was_removed(cluster: LocalCluster, node: int) -> None:
     cluster.spawn(node)
     line = f"nodedb-node: the node in {cluster.data_dir(node)} was removed from its cluster"
     wait_for(lambda: line in cluster.log_of(node) and not cluster.pid(node), "the removed node to say so and end", 90)
@@ -31,7 +31,7 @@ def says_that_it_was_removed(cluster: Local, node: int) -> None:
 
 # Proves: M3, M4, M5, M11, M24, M41
 def test_a_node_with_data_becomes_three_one_is_replaced_and_one_drained(tmp_path: Path) -> None:
-    cluster = Local(str(tmp_path), 1, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
+    cluster = LocalCluster(str(tmp_path), 1, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
     first = ["--data-dir", str(cluster.data_dir(1))]
 
     def token(uses: int) -> list[str]:
@@ -72,7 +72,7 @@ def test_a_node_with_data_becomes_three_one_is_replaced_and_one_drained(tmp_path
         run_verb("node", "remove", str(lost), *first)
         cluster.spawn(4, *line)
         with pytest.raises(Failed, match="used up"):
-            cluster.wait_serves(4, time.monotonic() + 30)
+            cluster.wait_until_serving(4, time.monotonic() + 30)
         audit = wait_for(audit_of_node_1, "node 2 to fetch the audit records", 60)
         assert audit.count("admitted as node") == 2 and "refused: this token was used up" in audit
         line = token(2)
@@ -104,7 +104,7 @@ def test_a_node_with_data_becomes_three_one_is_replaced_and_one_drained(tmp_path
 
 # Proves: M46, R20
 def test_one_node_is_enough_to_go_on_from_a_backup_or_after_the_loss_of_the_others(tmp_path: Path) -> None:
-    cluster = Local(str(tmp_path), 3, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
+    cluster = LocalCluster(str(tmp_path), 3, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
 
     def holds(node: int) -> None:
         with redis.Redis(port=cluster.port(node), username="reader", password="pw") as one:
@@ -124,16 +124,16 @@ def test_one_node_is_enough_to_go_on_from_a_backup_or_after_the_loss_of_the_othe
             cluster.signal(node, signal.SIGKILL)
         run_verb("restore", str(tmp_path / "backup"), "--data-dir", str(cluster.data_dir(4)))
         cluster.spawn(4)
-        cluster.wait_serves(4, time.monotonic() + 30)
+        cluster.wait_until_serving(4, time.monotonic() + 30)
         holds(4)
 
         copy = str(shutil.copytree(cluster.data_dir(1), cluster.data_dir(6), ignore=shutil.ignore_patterns("*.sock")))
-        before = current_cluster(copy)
-        assert "nothing was changed" in run_verb("clone", "--data-dir", copy) and current_cluster(copy) == before
+        before = read_member_list(copy)
+        assert "nothing was changed" in run_verb("clone", "--data-dir", copy) and read_member_list(copy) == before
         run_verb("clone", "--yes", "--data-dir", copy)
-        after = current_cluster(copy)
+        after = read_member_list(copy)
         assert before and after and len(after.nodes) == 1 and after.lane_epoch == before.lane_epoch + 1
-        assert after.folders[-1] not in before.folders and identity_of(copy).folders == after.folders
+        assert after.folders[-1] not in before.folders and read_node_identity(copy).folders == after.folders
 
         third = str(cluster.data_dir(3))
         assert "nothing was changed" in run_verb("recover", "--data-dir", third)
@@ -142,12 +142,12 @@ def test_one_node_is_enough_to_go_on_from_a_backup_or_after_the_loss_of_the_othe
         run_verb("recover", "--yes", "--data-dir", third, "--also", str(cluster.data_dir(1)))
         assert is_removed(str(cluster.data_dir(1)))
         cluster.spawn(3)
-        cluster.wait_serves(3, time.monotonic() + 30)
+        cluster.wait_until_serving(3, time.monotonic() + 30)
         holds(3)
         with redis.Redis(port=cluster.port(3)) as one:
             assert one.get("after node 3") == b"1"
         cluster.spawn(5, *run_verb("token", "create", "--data-dir", third).split()[2:])
-        cluster.wait_serves(5, time.monotonic() + 30)
+        cluster.wait_until_serving(5, time.monotonic() + 30)
         wait_for(lambda: len(cluster.document(5).nodes) == 2, "the new node to be told of both", 20)
         holds(5)
     finally:

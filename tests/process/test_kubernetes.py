@@ -8,8 +8,8 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from nodedb_node.cli.http import ask
-from nodedb_node.host.datadir import current_cluster, identity_of
+from nodedb_node.cli.http import http_get
+from nodedb_node.host.datadir import read_member_list, read_node_identity
 from tests.process.node import wait_for
 from tests.process.pods import CONTAINER, DOMAIN, PORTS, STATEFUL_SET, Pods
 from tests.transport.test_namespaces import CLONE_NEWNET, absent, lacking, libc, run
@@ -68,11 +68,11 @@ def whole(pods):
     for pod in running:
         for probe in ("startupProbe", "readinessProbe"):
             wait_for(lambda: pod.passes(probe), f"the {probe} of {pod.name}", WAIT_S)  # noqa: B023
-    identities = [identity_of(str(pod.data)) for pod in running]
+    identities = [read_node_identity(str(pod.data)) for pod in running]
     assert len({one.cluster_id for one in identities}) == 1
 
     def listed():
-        return {node.node_id: node for node in current_cluster(str(running[-1].data)).nodes}
+        return {node.node_id: node for node in read_member_list(str(running[-1].data)).nodes}
 
     wait_for(lambda: listed().keys() == {one.node_id for one in identities}, "exactly these nodes", WAIT_S)
     spare = f"any 1 of {len(running)} nodes may fail"
@@ -102,7 +102,7 @@ def test_the_founders_form_a_cluster(pods):
         assert all(one.set(key, value) for key, value in KEYS.items())
     assert pods[0].exec(*PRE_STOP) == (0, "")
     for pod in pods.running.values():
-        assert b"nodedb_commands_total" in ask(
+        assert b"nodedb_commands_total" in http_get(
             pod.address, PORTS["http"], SECRETS["admin-token"].encode(), path="/metrics"
         )
 
@@ -115,7 +115,7 @@ def test_the_founders_form_a_cluster(pods):
 
 
 def test_the_first_pod_loses_its_volume_waits_while_it_is_cut_off_and_takes_its_old_place(pods):
-    before = identity_of(str(pods[0].data))
+    before = read_node_identity(str(pods[0].data))
     pods.delete(0, with_volumes=True)
     first = pods.create(0, SECRETS, plugged=False)
     says(first, "a cluster is founded only when all founders are known to be empty")
@@ -123,7 +123,7 @@ def test_the_first_pod_loses_its_volume_waits_while_it_is_cut_off_and_takes_its_
     assert is_empty(first) and code == 69 and "would have no majority" in text
     first.plug()
     assert whole(pods)["nodedb-0"].number == 4
-    assert identity_of(str(first.data)).cluster_id == before.cluster_id
+    assert read_node_identity(str(first.data)).cluster_id == before.cluster_id
     with client(first) as one:
         assert {key: one.get(key) for key in KEYS} == KEYS
 

@@ -15,15 +15,15 @@ from typing import Any
 import pytest
 import uvloop
 
-from nodedb_node.cli.peer import credentials_of
-from nodedb_node.host.datadir import identity_of
+from nodedb_node.cli.peer import load_node_credentials
+from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.ids import ClusterId, NodeId
-from nodedb_node.native.udp import Udp, bound
+from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import ANY_LANE, ANYONE, Local
+from nodedb_node.rpc.hello import ANY_LANE, ANYONE, LocalIdentity
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import DeadlineExceeded
-from nodedb_node.transport.interface import Accepted, Address, Answer, Arrival, Message, PeerDown, PeerUp
+from nodedb_node.transport.interface import Accepted, Address, Answer, Message, PeerDown, PeerUp, ReceivedMessage
 from nodedb_node.transport.quic import Endpoint
 from tests.process.node import Node, wait_for
 from tests.process.test_lanes import lanes
@@ -45,12 +45,12 @@ class Asker:
     """A tool's lane to one process; asks again and again, each question with its own body. `ends` by number."""
 
     def __init__(self, node: Node, address: str) -> None:
-        ids = identity_of(str(node.data_dir))
+        ids = read_node_identity(str(node.data_dir))
         cluster, self.node_id = ClusterId(ids.cluster_id), NodeId(ids.node_id)
-        local = Local(cluster, self.node_id, time.time_ns() // 1_000_000, secrets.token_bytes(16), ANY_LANE)
-        credentials = credentials_of(str(node.data_dir), False, cluster, self.node_id)
+        local = LocalIdentity(cluster, self.node_id, time.time_ns() // 1_000_000, secrets.token_bytes(16), ANY_LANE)
+        credentials = load_node_credentials(str(node.data_dir), False, cluster, self.node_id)
         loop = asyncio.get_running_loop()
-        self.endpoint = Endpoint(loop, Udp(bound("127.0.0.1", 0), 4 << 20), credentials, local, self)
+        self.endpoint = Endpoint(loop, UdpSocket(bind_socket("127.0.0.1", 0), 4 << 20), credentials, local, self)
         self.ups: list[PeerUp] = []
         self.ends: dict[int, list[Any]] = {}
         self.asking = True
@@ -60,7 +60,7 @@ class Asker:
         self._address = Address(host, int(port))
         self.endpoint.hub.add_peer(ANYONE, ANY_LANE, self._address)
 
-    def on_frame(self, arrival: Arrival) -> None:
+    def on_frame(self, arrival: ReceivedMessage) -> None:
         raise AssertionError("nobody asks a tool")
 
     def on_peer(self, event: PeerUp | PeerDown) -> None:

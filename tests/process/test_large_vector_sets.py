@@ -189,10 +189,10 @@ def test_the_worker_answers_for_a_process_that_dies(node: Node) -> None:
 
 
 def test_a_process_that_leaves_questions_open_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    engine, link, host = Mock(take=lambda: (b"question", False)), Mock(full=False), Mock()
+    engine, link, host = Mock(take_messages=lambda: (b"question", False)), Mock(full=False), Mock()
     monkeypatch.setattr(service, "VectorSetsEngine", lambda *_: engine)
     host.boot.config.clients.deadline_ms = 4000
-    sets = service.VectorSets(host, Mock())
+    sets = service.VectorSetService(host, Mock())
     sets._process.link = link
 
     def wait(seconds: float) -> None:
@@ -201,9 +201,9 @@ def test_a_process_that_leaves_questions_open_is_ended(monkeypatch: pytest.Monke
             seconds -= after_s
             check()
 
-    sets.look()
+    sets.send_if_pending()
     wait(2)
-    sets._answers(b"answer")
+    sets._on_answers(b"answer")
     wait(2)
     assert not link.close.called
     wait(0.5)

@@ -29,6 +29,8 @@ def test_more_than_fits_in_memory_is_served_whole(tmp_path: Path) -> None:
             for number in range(first, first + 500):
                 pipe.set(f"key:{number}", value(number))
             pipe.execute()
+            if first % 2000 == 0:  # the next test has checkpoints that fall behind
+                wait_for(lambda: total(values(one), "nodedb_store_dirty_bytes") < 5 * MIB, "a checkpoint")
         wait_for(lambda: total(values(one), "nodedb_store_resident_rows") < ROWS * 16 // 48, "rows to leave memory", 30)
         assert total(values(one), "nodedb_store_memory_bytes") < 1.25 * 16 * MIB
         check(one)

@@ -10,25 +10,25 @@ from redis.cluster import ClusterNode
 
 from tests.process.cluster import client, three_nodes
 from tests.process.node import wait_for
-from tools.support.cluster import Failed, Local, run_verb
+from tools.support.cluster import Failed, LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with three_nodes(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
-def leaders(cluster: Local, node: int) -> dict[int, int]:
+def leaders(cluster: LocalCluster, node: int) -> dict[int, int]:
     """Group → leader, as the node has it."""
     return {group.group: group.leader for group in cluster.document(node).replicas}
 
 
-def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(cluster: Local) -> None:
+def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(cluster: LocalCluster) -> None:
     with client(cluster) as one:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         first = ["--data-dir", str(cluster.data_dir(1))]
         before = leaders(cluster, 1)
         chosen = next(group for group, leader in before.items() if leader != 1)
@@ -49,9 +49,9 @@ def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(cluster:
         wait_for(lambda: leaders(cluster, 2) == before, "the leaders to be spread as they were", 30)
 
 
-def test_a_replica_takes_over_from_its_master(cluster: Local) -> None:
+def test_a_replica_takes_over_from_its_master(cluster: LocalCluster) -> None:
     with client(cluster) as one:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         first = ["--data-dir", str(cluster.data_dir(1))]
         with redis.Redis(port=cluster.port(1, 10)) as master:
             with pytest.raises(redis.ResponseError, match="You should send CLUSTER FAILOVER to a replica"):

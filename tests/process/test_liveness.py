@@ -12,15 +12,15 @@ from contextlib import contextmanager
 import pytest
 import redis
 
-from nodedb_node.cli.http import ask
-from nodedb_node.host.datadir import identity_of
-from nodedb_node.membership.swim.datagrams import Codec, pair_purpose
-from nodedb_node.membership.swim.messages import Kind, Message, State, Update
+from nodedb_node.cli.http import http_get
+from nodedb_node.host.datadir import read_node_identity
+from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
+from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
 from tests.process.node import wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
-from tools.support.cluster import HOST, Local, down, run_verb
+from tools.support.cluster import HOST, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -53,10 +53,10 @@ def own_network():
 def cluster(tmp_path_factory, own_network):
     directory = tmp_path_factory.mktemp("cluster")
     code = version(directory / "code", "nodedb_node/membership/cluster.py", "AFTER_S = 600", "AFTER_S = 5")
-    found = Local(str(directory), 5, 1, free_ports(700) - 100, "mtls", SETTINGS, str(code))
+    found = LocalCluster(str(directory), 5, 1, free_ports(700) - 100, "mtls", SETTINGS, str(code))
     try:
         found.up()
-        wait_for(found.is_spread, "placement to settle", WAIT_S)
+        wait_for(found.leaders_are_balanced, "placement to settle", WAIT_S)
         wait_for(lambda: all_alive(found), "all nodes to know each other", WAIT_S)
         yield found
     finally:
@@ -64,7 +64,7 @@ def cluster(tmp_path_factory, own_network):
 
 
 def metric(cluster, node, name):
-    lines = ask(HOST, cluster.port(node, 1), path="/metrics").decode().splitlines()
+    lines = http_get(HOST, cluster.port(node, 1), path="/metrics").decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith(f"nodedb_{name}"))
 
 
@@ -101,13 +101,13 @@ def test_control_lanes_close_at_rest_and_open_for_a_status(cluster):
 
 
 def test_bad_datagrams_are_counted_and_change_nothing(cluster):
-    ids = [identity_of(str(cluster.data_dir(node))) for node in (1, 2)]
+    ids = [read_node_identity(str(cluster.data_dir(node))) for node in (1, 2)]
     keys = [CredentialFiles(str(cluster.data_dir(node))).sealing_key() for node in (1, 2)]
-    secret = keys[1].shared_secret(keys[0].public, pair_purpose(ids[0].cluster_id, ids[0].node_id, ids[1].node_id))
-    slander = Message(Kind.PING, 1, 1, 1 << 60, 0, 1 << 60, (Update(3, 1 << 60, 0, State.DEAD),))
+    secret = keys[1].shared_secret(keys[0].public, pair_key_context(ids[0].cluster_id, ids[0].node_id, ids[1].node_id))
+    slander = Message(MessageKind.PING, 1, 1, 1 << 60, 0, 1 << 60, (MemberUpdate(3, 1 << 60, 0, MemberState.DEAD),))
 
     def datagram(sender, life, key):
-        codec = Codec(sender, life)
+        codec = DatagramCodec(sender, life)
         codec.set_secrets({1: key})
         return codec.encode(1, slander)
 
@@ -158,6 +158,8 @@ def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
     wait_for(replaced, "its copies to be rebuilt", WAIT_S)
     assert any("node 5 is lost" in cluster.log_of(node) for node in range(1, 5))
     cluster.spawn(5)
-    wait_for(lambda: not cluster.unready(5).startswith("does not") and all_alive(cluster), "its return", WAIT_S)
+    wait_for(
+        lambda: not cluster.readiness_problem(5).startswith("does not") and all_alive(cluster), "its return", WAIT_S
+    )
     with redis.Redis(port=cluster.port(2)) as one:
         assert one.mget([f"key{n}" for n in range(100)]) == [b"%d" % n for n in range(100)]

@@ -13,7 +13,7 @@ from tests.process.clock import Clock, needs_gcc
 from tests.process.cluster import EQUAL, client, three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import wait_for
-from tools.support.cluster import Local, run_verb
+from tools.support.cluster import LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -49,7 +49,7 @@ def test_a_member_whose_disk_fails_stops_nobody(tmp_path: Path) -> None:
         disk.close()
 
 
-class Clocked(Local):
+class Clocked(LocalCluster):
     """Each node has a clock of its own."""
 
     def clock(self, node: int) -> Clock:
@@ -63,11 +63,11 @@ class Clocked(Local):
 @needs_gcc
 def test_one_wrong_clock_deletes_no_session_and_leads_nothing(tmp_path: Path) -> None:
     with three_nodes(tmp_path, kind=Clocked) as cluster, client(cluster) as one:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         for n in range(200):
             assert one.set(f"session{n}", n, ex=600)
         Clock(Path(cluster.directory) / "clock3", 3600)
-        wait_for(lambda: cluster.led()[3] == 0, "the others to lead what the node led")
+        wait_for(lambda: cluster.count_led_groups()[3] == 0, "the others to lead what the node led")
         found = wait_for(lambda: told_of_clocks(cluster), "the other nodes to know of it")
         number = next(number for number, node in cluster.places(cluster.document(1)).items() if node == 3)
         off = "(1 h 0 min|59 min 59 s)"
@@ -77,18 +77,18 @@ def test_one_wrong_clock_deletes_no_session_and_leads_nothing(tmp_path: Path) ->
         with redis.Redis(port=cluster.port(3)) as plain:
             assert plain.dbsize() == 200 and plain.set("by it", 1, ex=600) and 590 < plain.ttl("by it") <= 600
         Clock(Path(cluster.directory) / "clock3", 0)
-        wait_for(cluster.is_spread, "it to lead its share again", 60)
+        wait_for(cluster.leaders_are_balanced, "it to lead its share again", 60)
         wait_for(lambda: not told_of_clocks(cluster), "its next report")
         assert "clock differs from the other nodes'" in cluster.log_of(3)
         assert run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))) == EQUAL
 
 
-def told_of_clocks(cluster: Local) -> str:
+def told_of_clocks(cluster: LocalCluster) -> str:
     lines = run_verb("node", "list", "--data-dir", str(cluster.data_dir(1))).splitlines()
     return "\n".join(line for line in lines if "clock" in line)
 
 
-class Skewed(Local):
+class Skewed(LocalCluster):
     """Node 1's clock is behind, node 3's ahead."""
 
     def environment(self, node: int) -> dict[str, str]:
@@ -110,7 +110,7 @@ def test_clocks_that_disagree_lose_nothing_and_expire_each_key_once(tmp_path: Pa
         began = time.monotonic()
         for n in range(100):
             assert one.set(f"short{n}", n, px=1500) and one.set(f"long{n}", n, ex=1000)
-        lost = max(cluster.numbers, key=lambda node: cluster.led()[node])
+        lost = max(cluster.numbers, key=lambda node: cluster.count_led_groups()[node])
         cluster.signal(lost, 9)
         for n in range(100):
             assert one.incr(f"long{n}") == n + 1

@@ -10,13 +10,13 @@ from contextlib import suppress
 import pytest
 import redis
 
-from nodedb_node.cli.ask import Asked
+from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
 from nodedb_node.membership import documents
-from nodedb_node.membership.mirrors import Status
+from nodedb_node.membership.mirrors import MirroringStatus
 from nodedb_node.mirror.secure import listening_socket
 from nodedb_node.mirror.stream.records import DATA_DOCUMENTS
-from nodedb_node.rpc.orders import AskStatus
+from nodedb_node.rpc.orders import GetMirroringStatus
 from tests.process.accounts import balance, some_more, transfers
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
@@ -38,7 +38,7 @@ def status(node):
 
 def role(node):
     with suppress(StartError):
-        return Asked(data_dir=str(node.data_dir)).order(AskStatus(), Status).mirror.role
+        return AdminClient(data_dir=str(node.data_dir)).send_request(GetMirroringStatus(), MirroringStatus).mirror.role
 
 
 def new_node(directory, settings=None, workers=1):
@@ -112,6 +112,7 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
         assert "mirror switch" in verb("mirror", "promote", *at(mirror), fails=True)
         assert "1024 of 1024" in verb("mirror", "verify", *at(mirror))
         assert [row["state"] for row in status(source)["mirrors"]] == ["following"]
+        assert status(source)["mirrors"][0]["transport"] == status(mirror)["transport"] != ""
 
         for old, new in ((source, mirror), (mirror, source)):
             verb("mirror", "switch", *at(old))

@@ -189,7 +189,7 @@ def test_keys_that_expire_and_writes_done_once_are_told_once(tmp_path: Path) -> 
 def test_in_a_cluster_each_change_is_told_once_to_subscribers_of_every_node(tmp_path: Path) -> None:
     names = [b"key:%d" % i for i in range(40)]
     with three_nodes(tmp_path, CLIENTS_KEYSPACE_EVENTS="E$") as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         listeners = [Listener(cluster.port(node)) for node in cluster.numbers]
         with redis.Redis(port=cluster.port(1)) as client:
             for name in names:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
+from nodedb_node.native.metrics import CommandRow
 from tests.process.node import Node, wait_for
 from tools.support.raw import RawConnection, encode
 
@@ -40,6 +41,36 @@ def test_lists_the_clients_of_all_workers(clients: list[redis.Redis]) -> None:
         assert [int(rows[name]["id"]) for name in ("one", "two")] == [one.client_id() for one in clients]
         assert client.client_list(client_id=[clients[0].client_id()])[0]["name"] == "one"
     assert clients[0].client_list(_type="pubsub") == [] == clients[0].client_list(_type="replica")
+
+
+def test_counts_watches_and_subscribers(node: Node) -> None:
+    client = node.client()
+    with RawConnection(node.port) as watcher, RawConnection(node.port) as subscriber:
+        watcher.run(b"WATCH", key_of(node, 0), key_of(node, 1), key_of(node, 0))
+        subscriber.run(b"SUBSCRIBE", b"news")
+        assert b" multi=-1 watch=2 " in watcher.run(b"CLIENT", b"INFO")
+        assert [client.info()[name] for name in ("watching_clients", "pubsub_clients")] == [1, 1]
+    wait_for(lambda: not client.info()["watching_clients"] + client.info()["pubsub_clients"], "both to be gone")
+
+
+def test_counts_denials_and_expired_fields(node: Node) -> None:
+    client = node.client()
+    client.config_resetstat()
+    client.execute_command("ACL SETUSER limited on nopass +get +publish")
+    with RawConnection(node.port) as one:
+        for line in (b"AUTH nobody x", b"AUTH limited x", *[b"DEL k"] * 2, *[b"GET k"] * 3, *[b"PUBLISH c m"] * 4):
+            one.run(*line.split())
+    client.acl_deluser("limited")
+    assert [client.info()[f"acl_access_denied_{what}"] for what in ("auth", "cmd", "key", "channel")] == [1, 2, 3, 4]
+    client.execute_command("HSETEX expiring PX 1 FIELDS 2 a 1 b 2")
+    wait_for(lambda: client.info()["expired_subkeys"] == 2, "the fields to expire")
+
+
+def test_wait_has_the_same_replies_in_a_script(node: Node) -> None:
+    lines = b"WAIT 1 0|WAIT x 0|WAIT 0 x|WAIT 0 -1|WAITAOF 1 0 0|WAITAOF 2 0 0|WAITAOF 0 -1 0|WAITAOF 0 0 -1"
+    with RawConnection(node.port) as one:
+        for words in map(bytes.split, lines.split(b"|")):
+            assert one.run(b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0", *words) == one.run(*words)
 
 
 def test_lists_many_clients(node: Node) -> None:
@@ -237,6 +268,21 @@ def test_info_tells_the_hit_rate_and_the_calls_of_each_command(node: Node, clien
         metrics = answer.read().decode()
     assert 'nodedb_command_calls_total{command="mget"' in metrics and "nodedb_keyspace_hits_total" in metrics
     assert "commandstats" not in node.client().execute_command("INFO")
+
+
+def test_copies_between_workers_are_neither_hits_nor_misses(node: Node) -> None:
+    with node.client() as client:
+        client.config_resetstat()
+        client.eval("redis.call('set', KEYS[1], 1) redis.call('set', KEYS[2], 1)", 2, "{a}copied", "{b}copied")
+        client.rename("{a}copied", "{b}copied")
+        assert client.delete("{b}copied") == 1
+        stats = client.info("stats")
+    assert (stats["keyspace_hits"], stats["keyspace_misses"]) == (0, 0)
+
+
+def test_a_slow_run_before_a_reset_does_not_make_the_later_time_negative() -> None:
+    earlier = CommandRow(calls=50, runs=50, timed=1, timed_ns=10**9)
+    assert CommandRow(70, 70, 2, 10**9 + 1000).since(earlier).seconds == pytest.approx(20e-6)
 
 
 def test_the_shared_port_is_no_cluster_to_clients_and_a_workers_port_is(node: Node, clients: list[redis.Redis]) -> None:

@@ -15,9 +15,9 @@ import pytest
 import redis
 from redis.crc import key_slot
 
-from nodedb_node.cli.http import ask
+from nodedb_node.cli.http import http_get
 from tests.process.node import wait_for
-from tools.support.cluster import HOST, Failed, Local, down, run_verb
+from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.raw import RawConnection, encode
 
@@ -37,7 +37,7 @@ WAIT_S = 90
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = str(tmp_path_factory.mktemp("cluster"))
-    found = Local(directory, 5, 1, free_ports(700) - 100, "mtls", SETTINGS, zones=list("abcab"))
+    found = LocalCluster(directory, 5, 1, free_ports(700) - 100, "mtls", SETTINGS, zones=list("abcab"))
     try:
         found.up()
         with redis.Redis(port=found.port(3)) as one:
@@ -218,7 +218,7 @@ def uncounted_bytes(cluster, node):
 
 
 def metric(cluster, node, name):
-    text = ask(HOST, cluster.port(node, 1), path="/metrics").decode()
+    text = http_get(HOST, cluster.port(node, 1), path="/metrics").decode()
     return float(next(line for line in text.splitlines() if line.startswith(f"nodedb_{name}")).split()[-1])
 
 
@@ -237,13 +237,13 @@ def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster)
     with pytest.raises(Failed, match="node 5 does not answer"):
         verb(cluster, f"group move {group} --from 2 --to 5")
     cluster.spawn(5)
-    cluster.wait_serves(5, time.monotonic() + WAIT_S)
+    cluster.wait_until_serving(5, time.monotonic() + WAIT_S)
     assert settled(cluster)[group].voters == before[group].voters
 
     verb(cluster, f"group move {group} --from 2 --to 5 --no-wait")
     cluster.signal(2, signal.SIGKILL)
     cluster.spawn(2)
-    cluster.wait_serves(2, time.monotonic() + WAIT_S)
+    cluster.wait_until_serving(2, time.monotonic() + WAIT_S)
     assert {2, 5} & set(settled(cluster)[group].voters) == {5}
 
 
@@ -270,8 +270,8 @@ def test_a_sixth_node_has_no_replica_of_group_0_and_fetches_the_shared_documents
         one.function_load(library)
         cluster.spawn(6, "--zone", "b", *verb(cluster, "token create").split()[2:])
         cluster.nodes = 6
-        cluster.wait_serves(6, time.monotonic() + WAIT_S)
-        wait_for(lambda: not cluster.unready(6) and knows_user(cluster, 6), "the users to arrive", WAIT_S)
+        cluster.wait_until_serving(6, time.monotonic() + WAIT_S)
+        wait_for(lambda: not cluster.readiness_problem(6) and knows_user(cluster, 6), "the users to arrive", WAIT_S)
         assert can_log_in(cluster, 6)
         one.execute_command("ACL", "DELUSER", "anna")
         wait_for(lambda: not any(knows_user(cluster, node) for node in cluster.numbers), "the user to be gone")

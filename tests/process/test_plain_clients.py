@@ -8,14 +8,14 @@ import redis
 
 from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
-from tools.support.cluster import Local, run_verb
+from tools.support.cluster import LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
 def test_transactions_of_any_node(tmp_path: Path) -> None:
     with three_nodes(tmp_path) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         for node in (1, 2, 3):
             with redis.Redis(port=cluster.port(node)) as one, redis.Redis(port=cluster.port(node % 3 + 1)) as other:
                 for n in range(16):
@@ -41,7 +41,7 @@ def test_nobody_notices_that_leaders_change(tmp_path: Path) -> None:
     done: dict[int, int] = {}
     over = threading.Event()
 
-    def work(cluster: Local, node: int) -> None:
+    def work(cluster: LocalCluster, node: int) -> None:
         with redis.Redis(port=cluster.port(node), retry=None, socket_timeout=20) as one:
             count = 0
             while not over.wait(0.005) and not errors:
@@ -60,7 +60,7 @@ def test_nobody_notices_that_leaders_change(tmp_path: Path) -> None:
             done[node] = count
 
     with three_nodes(tmp_path) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         threads = [threading.Thread(target=work, args=(cluster, node)) for node in (1, 2, 3)]
         for thread in threads:
             thread.start()

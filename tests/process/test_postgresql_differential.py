@@ -3,18 +3,21 @@
 import asyncio
 import datetime
 import os
+import re
 from collections.abc import Iterator
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import asyncpg
 import psycopg
 import pytest
 
-from tests.process.node import Node
+from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
-from tests.sql.random_tables import Script, Statement
+from tests.sql import damaged_texts
+from tests.sql.random_tables import Script, Statement, numeric_script
 
 pytestmark = pytest.mark.process
 
@@ -164,7 +167,7 @@ def listed(text: str) -> list[str]:
     return [one.strip() for one in text.split(";")]
 
 
-def outcome(client: psycopg.Connection[Any], text: str) -> Any:
+def outcome(client: psycopg.Connection[Any], text: str, exactly: bool = False) -> Any:
     """The rows as the server wrote them, or the class of the error."""
     result = client.pgconn.exec_(text.encode())
     if state := result.error_field(psycopg.pq.DiagnosticField.SQLSTATE):
@@ -174,17 +177,20 @@ def outcome(client: psycopg.Connection[Any], text: str) -> Any:
         raw = result.get_value(row, column)
         if raw is None or result.ftype(column) not in NUMBERS:
             return raw
-        return Decimal(raw.decode()) if "::numeric" in text and "/" not in text else f"{float(raw):.14g}"
+        return Decimal(raw.decode()) if exactly or ("::numeric" in text and "/" not in text) else f"{float(raw):.14g}"
 
     return [[value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
 
 
-def differences(servers: list[str], statements: list[str], options: str = "") -> dict[str, Any]:
+def differences(servers: list[str], statements: list[str], options: str = "", exactly: bool = False) -> dict[str, Any]:
     with (
         psycopg.connect(servers[0], autocommit=True, options=options) as real,
         psycopg.connect(servers[1], autocommit=True, options=options) as node,
     ):
-        found = {f"{at}: {text}": (outcome(real, text), outcome(node, text)) for at, text in enumerate(statements)}
+        found = {
+            f"{at}: {text}": (outcome(real, text, exactly), outcome(node, text, exactly))
+            for at, text in enumerate(statements)
+        }
     return {text: pair for text, pair in found.items() if pair[0] != pair[1]}
 
 
@@ -209,12 +215,34 @@ def test_what_would_have_another_meaning_is_refused(servers: list[str]) -> None:
         for text in (
             "regexp_matches(s, 'y') FROM a",
             "regexp_matches('a', 'a')",
-            "n FROM a ORDER BY n::text::jsonb",
-            "n::text::jsonb AS j FROM a ORDER BY j",
-            "n::text::jsonb FROM a ORDER BY 1",
-            "rank() OVER (ORDER BY n::text::jsonb) FROM a",
+            "to_char(d, 'Month') FROM a",
+            "to_json(array_agg(t)) FROM a",
         ):
             assert outcome(node, f"SELECT {text}") == "error 0A", text
+
+
+@pytest.mark.parametrize("path", sorted((ROOT / "tests/sql/scripts").glob("*.sql")), ids=lambda path: path.stem)
+def test_each_line_of_a_script_has_the_same_outcome(servers: list[str], path: Path) -> None:
+    def ordered_outcome(client: psycopg.Connection[Any], text: str) -> tuple[Any, str]:
+        result = client.pgconn.exec_(text.encode())
+        rows = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+        state = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
+        return state or (result.command_status, rows), result.get_error_message() if state else ""
+
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        found = [
+            (line, ordered_outcome(real, line), ordered_outcome(node, line)) for line in path.read_text().splitlines()
+        ]
+    report = [
+        f"{line}\n  PostgreSQL: {wanted}\n  the node: {got}" for line, wanted, got in found if wanted[0] != got[0]
+    ]
+    if report:
+        pytest.fail("\n".join(report), pytrace=False)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+def test_random_numeric_expressions_are_exact(servers: list[str], seed: int) -> None:
+    assert differences(servers, [*numeric_script(seed, 25)], exactly=True) == {}
 
 
 def test_writes_have_the_same_grammar(servers: list[str]) -> None:
@@ -342,6 +370,34 @@ def exact_outcome(client: psycopg.Connection[Any], statement: Statement) -> Any:
         return state.decode() if statement.has_one_row or state[:2] not in (b"21", b"22", b"23") else "of some row"
     rows = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
     return result.command_status, sorted(rows, key=repr)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "1"))))
+def test_damaged_writes_change_nothing_or_the_same(servers: list[str], seed: int) -> None:
+    """duckdb documents trailing commas, ==, queries that begin with FROM, IN without parentheses, and lists."""
+    extension, wrong = re.compile(r", +(\)|FROM|WHERE|LIMIT|$)|==|[()] +FROM|IN +[^ (]|\["), {}
+
+    def rows(client: psycopg.Connection[Any]) -> Any:
+        return outcome(client, f"SELECT * FROM d WHERE id IN {(*range(-1, 11),)} ORDER BY id")
+
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        for client in (real, node):
+            client.execute("DROP TABLE IF EXISTS d").execute(damaged_texts.TABLE).execute(damaged_texts.ROWS)
+        before = rows(real)
+        for text in damaged_texts.damaged(seed, 600):
+            wanted, found = ((exact_outcome(client, Statement(text)), rows(client)) for client in (real, node))
+            if isinstance(found[0], str):
+                is_right = found[1] == before and found[0] != "XX000"
+            elif isinstance(wanted[0], str):
+                is_right = wanted[0] != "42601" or bool(extension.search(text))
+            else:
+                is_right = found == wanted
+            if not is_right:
+                wrong[text] = wanted, found
+            for client, (result, _) in ((real, wanted), (node, found)):
+                if not isinstance(result, str):
+                    client.execute(f"DELETE FROM d; {damaged_texts.ROWS}")
+    assert not wrong, "\n".join(map(repr, wrong.items()))
 
 
 def first_difference(servers: list[str], seed: int) -> str:

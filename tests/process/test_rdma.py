@@ -19,7 +19,7 @@ import redis
 from nodedb_node.errors import StartError
 from tests.process.node import wait_for
 from tests.transport.rdma import twin
-from tools.support.cluster import Local, run_verb
+from tools.support.cluster import LocalCluster, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -37,7 +37,7 @@ SETTINGS = {
 
 
 @dataclass
-class Nodes(Local):
+class Nodes(LocalCluster):
     """Each process runs twin.install() first."""
 
     more: dict = field(default_factory=dict)  # of the environment of nodes that start from now on

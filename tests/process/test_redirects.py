@@ -11,7 +11,7 @@ import redis
 
 from nodedb_node.errors import Kind
 from tests.process.node import Node, node
-from tests.process.scene import owned_key
+from tests.process.scene import key_of_worker
 from tools.support.wire import Connection, ErrorReply, slot, slot_ports
 
 pytestmark = pytest.mark.process
@@ -28,7 +28,7 @@ def moved(key: bytes, port: int) -> str:
 
 
 def test_a_worker_port_serves_its_own_keys_and_says_where_others_are(two: Node) -> None:
-    keys = [owned_key(two, worker) for worker in (0, 1)]
+    keys = [key_of_worker(two, worker) for worker in (0, 1)]
     for worker, port in enumerate(two.worker_ports):
         own, foreign = keys[worker], keys[1 - worker]
         with Connection(port) as link:
@@ -42,7 +42,7 @@ def test_a_worker_port_serves_its_own_keys_and_says_where_others_are(two: Node) 
 
 def test_the_shared_port_forwards_or_says_moved(two: Node, tmp_path: Path) -> None:
     """Over many connections, as the kernel gives each to a worker of its choice."""
-    keys = [owned_key(two, worker) for worker in (0, 1)]
+    keys = [key_of_worker(two, worker) for worker in (0, 1)]
     assert answers(two, keys) == {b"OK"}
     with node(tmp_path, {"clients.mode": "moved"}, workers=2) as other:
         expected = {moved(key, other.worker_ports[worker]) for worker, key in enumerate(keys)}
@@ -53,7 +53,7 @@ def test_an_ipv4_client_is_sent_to_ipv4_addresses_by_a_node_on_all(tmp_path: Pat
     if not socket.has_dualstack_ipv6():
         pytest.skip("this machine has no IPv6")
     with node(tmp_path, {"node.bind": "::"}, workers=2) as one, Connection(one.worker_ports[0]) as link:
-        key = owned_key(one, 1)
+        key = key_of_worker(one, 1)
         assert str(link.call("GET", key)) == moved(key, one.worker_ports[1])
 
 

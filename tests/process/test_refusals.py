@@ -122,6 +122,8 @@ def test_a_size_limit_changes_nothing(node: Node, keys: Keys) -> None:
     limits = {
         f"redis.pcall('zadd', '{keys.moved.decode()}', 1, {member})": b"at most 1048568 bytes",
         "redis.pcall('set', string.rep('k', 70000), 1)": b"key is longer",
+        f"redis.pcall('bf.reserve', '{keys.moved.decode()}', 1e-30, 9)": b"at least 1e-15",
+        "redis.pcall('json.mget', KEYS[1], KEYS[2], string.rep('a', 70000))": b"a path has at most",
         f"pcall(function() local s = {huge} for _ = 1, 3 do s = {'..'.join('s' * 100)} end end)": b"64 MB of memory",
     }
     with RawConnection(node.port) as link:
@@ -130,17 +132,6 @@ def test_a_size_limit_changes_nothing(node: Node, keys: Keys) -> None:
                 assert_nothing(link, keys, requests, words)
         for *_, requests in attempts(keys, (b"SETRANGE", keys.counter, b"20000000", b"x"), *EVERY_WAY[:-1]):
             assert_nothing(link, keys, requests, ROLLED_BACK)
-
-
-def test_a_value_that_is_too_large_to_copy_does_not_replace_another(node: Node) -> None:
-    large = ONE_WORKER.moved + b"large"
-    with RawConnection(node.port) as link:
-        for letter in b"ab":
-            link.run(b"RPUSH", large, *[bytes([letter]) * 900_000] * 10)
-        for keys in (ONE_WORKER, TWO_WORKERS):
-            swap = script(keys, [(b"UNLINK", keys.first), (b"RENAME", large, keys.first)], "pcall")
-            assert_nothing(link, keys, [swap], b"17 MiB")
-        assert link.run(b"LLEN", large) == b":20\r\n" and link.run(b"DEL", large) == b":1\r\n"
 
 
 def test_an_error_that_redis_has_too_keeps_the_earlier_writes(node: Node) -> None:

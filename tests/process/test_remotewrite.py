@@ -12,7 +12,7 @@ import redis
 from starlette.applications import Starlette
 from starlette.routing import Route
 
-from nodedb_node.admin.door import Refused
+from nodedb_node.admin.door import LoginRefused
 from nodedb_node.admin.remotewrite import RemoteWrite
 from tests.clients import remotewrite as made
 from tests.process.node import Node, wait_for
@@ -43,10 +43,10 @@ def read(node: Node, *filters: str) -> list[list[tuple[int, str]]]:
 
 def test_samples_become_series(node: Node) -> None:
     cpus = [({"__name__": "cpu", "host": "a", "cpu": str(cpu)}, [(MINUTE, cpu)]) for cpu in range(50)]
-    assert send(node, made.first(*cpus)).status_code == 204
+    assert send(node, made.request_v1(*cpus)).status_code == 204
     assert sorted(read(node, "__name__=cpu", "host=a")) == sorted([[(MINUTE, str(float(cpu)))] for cpu in range(50)])
-    assert send(node, made.second(({"__name__": "up"}, [(2 * MINUTE, 1), (3 * MINUTE, made.STALE)])), made.SECOND)
-    late = made.first(({"__name__": "up"}, [(MINUTE, 0.5), (2 * MINUTE, 1)]))  # one is there already
+    assert send(node, made.request_v2(({"__name__": "up"}, [(2 * MINUTE, 1), (3 * MINUTE, made.STALE)])), made.SECOND)
+    late = made.request_v1(({"__name__": "up"}, [(MINUTE, 0.5), (2 * MINUTE, 1)]))  # one is there already
     for _ in range(2):
         assert send(node, late).status_code == 204
     assert read(node, "__name__=up") == [[(MINUTE, "0.5"), (2 * MINUTE, "1.0"), (3 * MINUTE, "nan")]]
@@ -54,14 +54,14 @@ def test_samples_become_series(node: Node) -> None:
 
 def test_samples_behind_the_retention_are_refused_and_all_others_kept(node: Node) -> None:
     labels = {"__name__": "old"}
-    answer = send(node, made.first((labels, [(100 * MINUTE, 1), (MINUTE, 2), (101 * MINUTE, 3)])))
+    answer = send(node, made.request_v1((labels, [(100 * MINUTE, 1), (MINUTE, 2), (101 * MINUTE, 3)])))
     assert (answer.status_code, "older than retention" in answer.text) == (400, True)
     assert answer.headers["x-prometheus-remote-write-samples-written"] == "2"
     assert read(node, "__name__=old") == [[(100 * MINUTE, "1.0"), (101 * MINUTE, "3.0")]]
 
 
 def test_what_is_left_out_is_not_answered_with_success(node: Node) -> None:
-    body = made.second(({"__name__": "far"}, [(1, float("inf")), (2, 1)]), ({}, [(1, 1)]))
+    body = made.request_v2(({"__name__": "far"}, [(1, float("inf")), (2, 1)]), ({}, [(1, 1)]))
     answer = send(node, body, made.SECOND)
     assert (answer.status_code, answer.headers["x-prometheus-remote-write-samples-written"]) == (400, "1")
     assert "infinite values cannot be stored: 1" in answer.text and read(node, "__name__=far") == [[(2, "1.0")]]
@@ -70,7 +70,7 @@ def test_what_is_left_out_is_not_answered_with_success(node: Node) -> None:
 @pytest.mark.parametrize(("scheme", "status"), [("http", 403), ("https", 401)])
 def test_with_tls_only_a_password_is_looked_at_only_over_https(scheme: str, status: int) -> None:
     def enter(_):
-        raise Refused("WRONGPASS no such user")
+        raise LoginRefused("WRONGPASS no such user")
 
     async def post() -> int:
         app = Starlette(routes=[Route("/", RemoteWrite(enter, only_tls=True).write, methods=["POST"])])
@@ -84,7 +84,7 @@ def test_users_write_what_they_may(node: Node) -> None:
     with redis.Redis(port=node.port) as link:
         link.execute_command("ACL SETUSER metrics on >geheim ~mine:* +ts.madd +ts.create")
         link.execute_command("ACL SETUSER reader on >geheim ~* +@read")
-    body, other = (made.first(({"__name__": name}, [(1, 1)])) for name in ("mine", "other"))
+    body, other = (made.request_v1(({"__name__": name}, [(1, 1)])) for name in ("mine", "other"))
     assert send(node, body, auth=("metrics", "geheim")).status_code == 204
     for refused in (send(node, other, auth=("metrics", "geheim")), send(node, body, auth=("reader", "geheim"))):
         assert refused.status_code == 400 and "NOPERM" in refused.text
@@ -99,7 +99,7 @@ def test_a_sender_that_tries_again_loses_nothing(node: Node) -> None:
     for at in range(1, 13):
         if at % 4 == 0:
             os.kill(victims.pop(), signal.SIGKILL)
-        body = made.first(*(({"__name__": "kept", "i": str(i)}, [(at, at)]) for i in range(20)))
+        body = made.request_v1(*(({"__name__": "kept", "i": str(i)}, [(at, at)]) for i in range(20)))
 
         def stored(body: bytes = body) -> bool:
             try:

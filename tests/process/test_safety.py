@@ -11,8 +11,8 @@ import redis
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from nodedb_node.cli.peer import credentials_of
-from nodedb_node.host.datadir import identity_of
+from nodedb_node.cli.peer import load_node_credentials
+from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.cluster import lane_number
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.messages import LaneHeartbeat
@@ -22,7 +22,7 @@ from nodedb_node.transport.credentials.authority import SigningKey
 from nodedb_node.transport.interface import Address, Answer, Message
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.transport.kit import QuicStage
-from tools.support.cluster import HOST, Failed, Local, down, run_verb
+from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -31,7 +31,9 @@ WAIT_S = 90
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    found = Local(str(tmp_path_factory.mktemp("cluster")), 3, 1, free_ports(400) - 100, "mtls", dict(BUSY_MACHINE))
+    found = LocalCluster(
+        str(tmp_path_factory.mktemp("cluster")), 3, 1, free_ports(400) - 100, "mtls", dict(BUSY_MACHINE)
+    )
     try:
         found.up()
         wait_for(lambda: probe(found, 1, "/stopz")[0] == 200, "a node to be spare", WAIT_S)
@@ -57,7 +59,7 @@ def verb(cluster, node, *words):
 
 def certificate(cluster, node):
     """The node's id, its pin and the serial."""
-    node_id = identity_of(str(cluster.data_dir(node))).node_id
+    node_id = read_node_identity(str(cluster.data_dir(node))).node_id
     return verb(cluster, 1, "cert", "pins", "--node", node_id).splitlines()[1].split()[:3]
 
 
@@ -99,8 +101,8 @@ def test_a_member_neither_goes_on_alone_nor_cuts_its_log_beside_running_nodes(cl
 # Proves: N25, M30
 def test_a_raft_message_with_a_forged_origin_ends_the_session(cluster):
     """The test takes the place of node 3's worker, with that node's certificate."""
-    own, other = (identity_of(str(cluster.data_dir(node))) for node in (3, 1))
-    credentials = credentials_of(str(cluster.data_dir(3)), False, own.cluster_id, own.node_id)
+    own, other = (read_node_identity(str(cluster.data_dir(node))) for node in (3, 1))
+    credentials = load_node_credentials(str(cluster.data_dir(3)), False, own.cluster_id, own.node_id)
     life = next(one.generation for one in cluster.document(1).lanes[1].peers if one.peer == own.node_id)
     stage, answers = QuicStage(), []
     try:
@@ -111,7 +113,7 @@ def test_a_raft_message_with_a_forged_origin_ends_the_session(cluster):
 
         def claim(node):
             beat = LaneHeartbeat(lane_number(node, 0), life + 1, 1, 1, 0, 1000, 0)
-            for kind, body in wire.frames([beat], None):
+            for kind, body in wire.encode_frames([beat], None):
                 hub.send(other.node_id, 1, kind, Message(Type.RAFT, body))
 
         claim(3)

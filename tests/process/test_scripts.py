@@ -266,7 +266,7 @@ def test_scripts_over_several_workers_move_keys_to_another_database(two_workers:
 
 
 @pytest.mark.parametrize("way", ["script", "transaction"])
-def test_a_value_that_outgrows_its_write_back_is_not_committed(two_workers: Node, way: str) -> None:
+def test_a_value_that_outgrows_restore_is_staged(two_workers: Node, way: str) -> None:
     """A dump names the field once for many entries, so it is small, but RESTORE counts the name for each of them."""
     client, field = two_workers.client(retry=None), "f" * 60_000
     client.delete("a", "b")  # of different workers
@@ -284,10 +284,9 @@ def test_a_value_that_outgrows_its_write_back_is_not_committed(two_workers: Node
         grow.rename("a", "b")
         for number in range(50):
             grow.xadd("b", {field: number})
-    with pytest.raises(redis.ResponseError, match=r"^(?!.*damaged).*larger than 17 MiB"):
-        grow.execute()
-    assert (client.xlen("a"), client.xlen("b")) == (560, 0)
-    assert client.rename("a", "b") and client.xlen("b") == 560 and client.delete("b")
+    grow.execute()
+    assert (client.xlen("a"), client.xlen("b")) == (0, 610)
+    assert client.rename("b", "a") and client.xlen("a") == 610 and client.delete("a")
 
 
 FILL = b"for _, key in ipairs(KEYS) do redis.call('set', key, string.rep(string.rep('x', 10000), ARGV[1])) end"

@@ -18,7 +18,7 @@ from tests.process import installs
 from tests.process.cluster import three_nodes
 from tests.process.node import ROOT, wait_for
 from tests.process.test_archive import verb
-from tools.support.cluster import SENTINEL_PORT_OFFSET, Failed, Local, down, run_verb
+from tools.support.cluster import SENTINEL_PORT_OFFSET, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.raw import RawConnection
 from tools.support.wire import Connection
@@ -212,14 +212,14 @@ def switches(cluster):
 def test_clients_go_on_writing_after_a_kill_a_switch_and_a_promotion(cluster, tmp_path):
     await_whole(cluster)
     here = "--data-dir", cluster.data_dir(2)
-    mirror = Local(str(tmp_path), 1, 2, free_ports(100) - 100, "mtls", cluster.settings)
+    mirror = LocalCluster(str(tmp_path), 1, 2, free_ports(100) - 100, "mtls", cluster.settings)
     of_mirror = sentinel(mirror, 1)
     with ExitStack() as stack:
         mirror.spawn(1, *verb("mirror", "token", *here).split()[2:])
         stack.callback(down, mirror)
         writers = Writers(tmp_path, stack)
         writers.start([*(sentinel(cluster, node) for node in cluster.numbers), of_mirror])
-        mirror.wait_serves(1, time.monotonic() + PATIENCE_S)
+        mirror.wait_until_serving(1, time.monotonic() + PATIENCE_S)
         verb("mirror", "wait", "--timeout", PATIENCE_S, "--data-dir", mirror.data_dir(1))
         for port in (mirror.port(1), mirror.port(1, 10), mirror.port(1, 11)):
             wait_for(lambda: call(port, "ROLE")[::3] == [b"slave", b"connected"], "the link", PATIENCE_S)  # noqa: B023

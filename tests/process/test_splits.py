@@ -14,7 +14,7 @@ import redis
 
 from tests.process.cluster import three_nodes
 from tests.process.node import node, wait_for
-from tools.support.cluster import Failed, Local, run_verb
+from tools.support.cluster import Failed, LocalCluster, run_verb
 
 pytestmark = pytest.mark.process
 
@@ -104,11 +104,11 @@ def test_a_lone_node_splits_and_keeps_its_groups(tmp_path: Path) -> None:
         assert load.client.dbsize() == 0
 
 
-def client_of(cluster: Local, number: int) -> redis.Redis:
+def client_of(cluster: LocalCluster, number: int) -> redis.Redis:
     return redis.Redis(port=cluster.port(number), retry=None, socket_timeout=60)
 
 
-def restart(cluster: Local, *numbers: int) -> None:
+def restart(cluster: LocalCluster, *numbers: int) -> None:
     for number in numbers:
         cluster.signal(number, signal.SIGKILL)
     for number in numbers:

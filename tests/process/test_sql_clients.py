@@ -38,7 +38,7 @@ def two_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with three_nodes(tmp_path_factory.mktemp("nodes"), SQL_PORT="1", CLIENTS_DEADLINE_MS=str(DEADLINE_MS)) as nodes:
-        wait_for(nodes.is_spread, "each node to lead its share", 120)
+        wait_for(nodes.leaders_are_balanced, "each node to lead its share", 120)
         connected(port := nodes.port(2, SQL_PORT_OFFSET)).close()
         yield port
 
@@ -74,19 +74,20 @@ def test_django_migrates_and_serves_its_tutorial(two_workers: int) -> None:
 
 def test_pgbench_keeps_its_balances(two_workers: int) -> None:
     client("pgbench", two_workers, "-i")
-    options = "--client=2", "--transactions=10", "--max-tries=1000", "--random-seed=1"
+    options = "--client=8", "--transactions=5", "--random-seed=1"
     report = client("pgbench", two_workers, *options)
-    assert "actually processed: 20/20" in report
+    assert "actually processed: 40/40" in report
     sums = [f"(SELECT sum({name[0]}balance) FROM pgbench_{name})" for name in ("accounts", "tellers", "branches")]
     with connected(two_workers) as sql:
         query = f"SELECT count(*), sum(delta), {', '.join(sums)}, (SELECT count(*) FROM pgbench_accounts)"
         count, *totals, accounts = sql.execute(f"{query} FROM pgbench_history").fetchone()
-    assert (count, len({*totals}), accounts) == (20, 1, 100_000)
+    assert (count, len({*totals}), accounts) == (40, 1, 100_000)
 
 
 def test_copy_freeze_commits_in_batches_and_says_so(two_workers: int) -> None:
     with connected(two_workers) as sql:
-        sql.execute("CREATE TABLE frozen (n int); BEGIN")
+        sql.execute("CREATE TABLE frozen (n int)")
+        sql.execute("BEGIN")
         with sql.cursor().copy("COPY frozen FROM STDIN WITH (FREEZE on)") as copy:
             copy.write("1\n" * 1_001)
         with pytest.raises(psycopg.errors.InvalidTransactionState):

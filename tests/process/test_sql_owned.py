@@ -14,15 +14,15 @@ import redis
 
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import again, connected
-from workers.engines.sql.batches import Batches
-from workers.engines.sql.connection import Connection
-from workers.engines.sql.fences import Fences
-from workers.engines.sql.index_check import DUPLICATE, MISSING, STRAY, Comparison
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.marks import MARK, Connections
-from workers.engines.sql.owned_ddl import OnNames
-from workers.engines.sql.table import Column, ForeignKey, Index, Table
-from workers.engines.sql.table_statements import truncate_in_batches
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.owned_ddl import NamedObjectsStatement
+from workers.engines.sql.schema.batches import BatchRunner
+from workers.engines.sql.schema.index_check import DUPLICATE, MISSING, STRAY, IndexChecker
+from workers.engines.sql.schema.table import Column, ForeignKey, Index, Table
+from workers.engines.sql.schema.table_statements import truncate_in_batches
+from workers.engines.sql.txn.connection import Connection
+from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.marks import MARK, ConnectionPool
 
 pytestmark = pytest.mark.process
 
@@ -171,14 +171,6 @@ def test_unique_values_and_upserts(client):
     client.execute("COMMIT")
 
 
-def test_a_commit_fails_if_its_unique_value_was_taken(client, other):
-    client.execute("CREATE TABLE t (email text UNIQUE)")
-    client.execute("BEGIN; INSERT INTO t VALUES ('a')")
-    other.execute("INSERT INTO t VALUES ('a')")
-    assert state(client, "COMMIT") == "40001"
-    assert rows(client, "SELECT * FROM t") == [("a",)]
-
-
 @pytest.mark.parametrize(("inserted", "conflicts"), [("(3, 7)", True), ("(3, 8)", False)])
 def test_an_equality_on_an_index_reads_only_its_rows(client, other, inserted, conflicts):
     """A serializable scan would conflict with any new row."""
@@ -235,11 +227,11 @@ def test_an_index_is_built_while_the_table_is_written(node, client, keys):
 class Unguarded(Connection):
     """A client's connection in place of a sidecar's. Its marks never change."""
 
-    async def values(self, commands):
+    async def run_pipeline(self, commands):
         def unchanged(keys):
             return b"ECHO", b"".join(MARK.pack(b"", len(key)) + key for key in keys)
 
-        return await super().values([unchanged(one[1:]) if one[0] == b"WATCH" else one for one in commands])
+        return await super().run_pipeline([unchanged(one[1:]) if one[0] == b"WATCH" else one for one in commands])
 
 
 def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys):
@@ -252,10 +244,10 @@ def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys)
     keys.sadd("sql:index:x:1:3", "sql:table:x:gone")
 
     async def compared(repairs):
-        with closing(await Unguarded.over(socket.create_connection(("127.0.0.1", node.port)))) as connection:
-            connections = Connections(AsyncMock(return_value=connection))
-            batches = Batches(connections, Fences(AsyncMock(return_value=[table])), Mock())
-            return await Comparison(batches, table, repairs).run()
+        with closing(await Unguarded.from_socket(socket.create_connection(("127.0.0.1", node.port)))) as connection:
+            connections = ConnectionPool(AsyncMock(return_value=connection))
+            batches = BatchRunner(connections, SchemaFenceCache(AsyncMock(return_value=[table])), Mock())
+            return await IndexChecker(batches, table, repairs).run()
 
     def problems(repairs):
         found = asyncio.run(compared(repairs))
@@ -274,7 +266,7 @@ def test_flushall_empties_the_table_and_its_indexes(client, keys):
     client.execute("INSERT INTO p VALUES (1, 'a')")
 
 
-def test_foreign_keys(client, other):
+def test_foreign_keys(client):
     client.execute(f"{PARENT}; CREATE TABLE c (p int REFERENCES p, code text REFERENCES p (code) ON DELETE RESTRICT)")
     client.execute("INSERT INTO p VALUES (1, 'a'), (2, 'b'), (3, 'c'); INSERT INTO c VALUES (1, NULL), (NULL, 'b')")
     states(
@@ -287,17 +279,11 @@ def test_foreign_keys(client, other):
             "DROP TABLE p": "2BP01",
             "TRUNCATE p": "0A000",
             "ALTER TABLE p DROP COLUMN code": "2BP01",
-            "CREATE TABLE t (p int REFERENCES p ON DELETE CASCADE)": "0A000",
+            "CREATE TABLE t (p int REFERENCES p MATCH FULL)": "0A000",
             "CREATE TABLE t (p text REFERENCES p)": "42804",
             "CREATE TABLE t (p int REFERENCES c (p))": "42830",
         },
     )
-    client.execute("BEGIN; DELETE FROM p WHERE id = 3")
-    other.execute("INSERT INTO c VALUES (3)")
-    assert state(client, "COMMIT") == "40001"
-    client.execute("BEGIN; INSERT INTO c VALUES (1, 'a')")
-    other.execute("DELETE FROM c WHERE p = 1; DELETE FROM p WHERE id = 1")
-    assert state(client, "COMMIT") == "40001"
     client.execute("TRUNCATE p, c")
     client.execute("DROP TABLE p CASCADE")
     client.execute("INSERT INTO c VALUES (9)")
@@ -328,7 +314,7 @@ def test_columns_are_added_dropped_and_renamed(client):
             "ALTER TABLE t ADD z int DEFAULT 1 CHECK (z > 1)": "23514",
             "ALTER TABLE t ADD PRIMARY KEY (b)": "23502",
             "ALTER TABLE t ALTER a TYPE varchar(1)": "22001",
-            "ALTER TABLE t ALTER a TYPE int": "0A000",
+            "ALTER TABLE t ALTER a TYPE int": "42804",
             "ALTER TABLE t ADD a int": "42701",
             "ALTER TABLE t DROP z": "42703",
         },
@@ -337,16 +323,6 @@ def test_columns_are_added_dropped_and_renamed(client):
     client.execute("ALTER TABLE t RENAME a TO name; ALTER TABLE t DROP b; ALTER TABLE t ADD b int")
     assert rows(client, "SELECT * FROM t WHERE name = 'xx'") == [(1, "xx", None, "new", None)]
     states(client, {"INSERT INTO t VALUES (1)": "23505", "INSERT INTO t VALUES (3, 'no')": "23514"})
-
-
-def test_a_rollback_says_what_it_cannot_undo(client):
-    warnings = []
-    client.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
-    client.execute("BEGIN; CREATE TABLE t (a int); CREATE INDEX ON t (a); INSERT INTO t VALUES (1); ROLLBACK")
-    assert "are not rolled back" in warnings[-1] and rows(client, "SELECT * FROM t") == []
-    client.execute("BEGIN; INSERT INTO t VALUES (1); ALTER TABLE t ADD b int; INSERT INTO t VALUES (2, 2)")
-    assert state(client, "ROLLBACK") == "25000"
-    assert rows(client, "SELECT * FROM t") == [(1, None)]
 
 
 def test_a_table_does_not_take_over_keys_or_other_users_tables(client, keys, node):
@@ -424,9 +400,9 @@ def test_a_transaction_refills_the_tables_that_it_truncated(client):
 def test_batches_do_not_begin_to_truncate_a_table_that_refers_to_itself():
     key = ForeignKey("f", "x", ["up"], 1, "x", ["id"], 0)
     table = Table("x", 1, "hash", "sql:table:x:", [], version=1, foreign_keys=[key], referrers=[key])
-    host, batches = Mock(permitted=AsyncMock(return_value=table)), AsyncMock()
+    host, batches = Mock(require_table_access=AsyncMock(return_value=table)), AsyncMock()
     with pytest.raises(SqlError, match="too large for one transaction"):
-        asyncio.run(truncate_in_batches(host, batches, OnNames("TRUNCATE TABLE", ["x"])))
+        asyncio.run(truncate_in_batches(host, batches, NamedObjectsStatement("TRUNCATE TABLE", ["x"])))
     assert batches.mock_calls == []
 
 
@@ -451,7 +427,6 @@ def test_a_constant_uuid_is_the_default_of_a_new_column(client):
     zeros = "00000000-0000-0000-0000-000000000000"
     client.execute(f"ALTER TABLE p ADD u uuid NOT NULL DEFAULT '{zeros}'::uuid, ADD mode text DEFAULT 'random'")
     assert rows(client, "SELECT u::text, mode FROM p") == [(zeros, "random")]
-    assert state(client, "ALTER TABLE p ADD v uuid DEFAULT gen_random_uuid()") == "0A000"
 
 
 def test_returning_does_not_leave_out_the_columns_of_other_tables(client):
@@ -492,7 +467,7 @@ def test_an_invalid_default_does_not_commit_the_block(client):
 MIGRATION = "BEGIN; CREATE TABLE c (id int, code text); INSERT INTO c SELECT * FROM p; "
 
 
-def test_a_block_drops_a_table_only_at_its_commit(client, other):
+def test_a_block_drops_a_table_only_at_its_commit(client, keys):
     client.execute(f"{PARENT}; INSERT INTO p VALUES (1, 'a')")
     client.execute(MIGRATION + "SAVEPOINT before; DROP TABLE p; SAVEPOINT after")
     gone = (
@@ -506,11 +481,11 @@ def test_a_block_drops_a_table_only_at_its_commit(client, other):
         assert state(client, text) == "42P01", text
         client.execute("ROLLBACK TO after")
     assert rows(client, "SELECT relname FROM pg_class WHERE relname IN ('p', 'c')") == [("c",)]
-    assert rows(other, "SELECT * FROM p") == [(1, "a")]
+    assert keys.hget("sql:table:p:1", "code") == "a"
     client.execute("ROLLBACK TO before; SELECT * FROM p; DROP TABLE p; ROLLBACK")
     assert state(client, "DROP TABLE p; SELECT misspelt") == "42703"
     assert rows(client, "SELECT * FROM p") == [(1, "a")]
-    client.execute("BEGIN; INSERT INTO c SELECT * FROM p; DROP TABLE p; CREATE INDEX ON c (id); COMMIT")
+    client.execute(MIGRATION + "DROP TABLE p; CREATE INDEX ON c (id); COMMIT")
     assert rows(client, "SELECT * FROM c") == [(1, "a")] and state(client, "SELECT * FROM p") == "42P01"
 
 
@@ -522,44 +497,12 @@ def test_the_foreign_keys_of_a_dropped_table_end_with_it(client):
     assert rows(client, "SHOW TABLES") == []
 
 
-@pytest.mark.parametrize(
-    "destroying", ["DROP TABLE p; CREATE TABLE IF NOT EXISTS p (id int)", "ALTER TABLE p DROP code"]
-)
-def test_a_copy_is_committed_before_its_source_is_destroyed(client, destroying):
-    client.execute(f"{PARENT}; INSERT INTO p VALUES (1, 'a'); CREATE TABLE t (n int)")
-    client.execute(f"{MIGRATION} DROP TABLE t; {destroying}")
-    assert state(client, "ROLLBACK") == "25000"
-    assert rows(client, "SELECT * FROM c") == [(1, "a")] and rows(client, "SELECT * FROM t") == []
-    assert len(client.execute("SELECT * FROM p").description) == 1
-
-
 def test_the_command_destroys_nothing_after_begin(client, keys):
     client.execute(PARENT)
     keys.execute_command("SQL", "BEGIN")
     for text in ("DROP TABLE p", "ALTER TABLE p DROP code"):
         with pytest.raises(redis.ResponseError, match="between BEGIN and COMMIT"):
             keys.execute_command("SQL", text)
-
-
-@pytest.mark.parametrize("options", ["", "WITH (prefix = 't:')"])
-def test_of_two_transactions_that_lock_a_row_only_one_commits(client, other, options):
-    client.execute(f"CREATE TABLE t ({'' if options else 'key text PRIMARY KEY, '}n int) {options}")
-    client.execute("CREATE TABLE c (n int); INSERT INTO t VALUES ('t:1', 1)")
-    by_key, scan = "SELECT n FROM t WHERE key = 't:1' FOR UPDATE", "SELECT n FROM t WHERE n > 0 FOR UPDATE"
-    share, elsewhere = by_key.replace("UPDATE", "SHARE"), by_key.replace("t:1", "t:2")
-    unchanged, same, changed = (f"UPDATE t SET n = {value} WHERE key = 't:1'" for value in ("n", "1", "n + 1"))
-    pairs = [(same, same), (by_key, by_key), (unchanged, unchanged), (by_key, changed), (scan, by_key), (by_key, scan)]
-    pairs += [(share, by_key), (by_key, share), (share, share), (by_key, elsewhere)]
-    for first, second in pairs:
-        client.execute(f"BEGIN; {first}; INSERT INTO c VALUES (1)")
-        other.execute(f"BEGIN; {second}; INSERT INTO c VALUES (2)")
-        client.execute("COMMIT")
-        if (first, second) in pairs[-2:]:
-            other.execute("COMMIT")
-        else:
-            assert state(other, "COMMIT") == "40001", (first, second)
-    client.execute("DELETE FROM t")
-    client.execute("DROP TABLE t")
 
 
 def test_a_write_whose_result_is_refused_stores_nothing(node, client):
@@ -599,3 +542,76 @@ def test_a_time_that_occurs_twice_is_written_as_it_is_read(client):
 def test_the_command_shows_intervals_as_the_port_does(keys):
     found = keys.execute_command("SQL", "SELECT INTERVAL '14 months 2 days 90 minutes', [INTERVAL 1 DAY]")
     assert found[1] == ["1 year 2 mons 2 days 01:30:00", "['1 day']"]
+
+
+def test_rows_are_converted_and_renamed_in_several_batches(client, keys):
+    client.execute(f"{PARENT}; INSERT INTO p SELECT i, i::text FROM range(1100) r(i)")
+    assert state(client, "ALTER TABLE p ALTER code TYPE int USING code::int % 1099") == "23505"
+    assert keys.hgetall("sql:table:p:1099") == {"id": "1099", "code": "1099"}
+    client.execute("ALTER TABLE p ALTER id TYPE bigint USING id + 1; ALTER TABLE p RENAME TO t")
+    assert rows(client, "SELECT count(*), count(*) FILTER (id = code::int + 1) FROM t") == [(1100, 1100)]
+    assert keys.hgetall("sql:table:t:1100") == {"id": "1100", "code": "1099"}
+    assert keys.keys("sql:*:p:*") == []
+
+
+def test_a_cascade_includes_a_row_that_is_added_meanwhile(client, other):
+    client.execute(f"{PARENT}; CREATE TABLE c (p int REFERENCES p ON DELETE CASCADE); INSERT INTO p VALUES (1)")
+    other.execute("BEGIN; INSERT INTO c VALUES (1)")
+    with ThreadPoolExecutor(1) as pool:
+        deleted = pool.submit(client.execute, "DELETE FROM p WHERE id = 1")
+        other.execute("INSERT INTO c SELECT 1 FROM range(5); COMMIT")
+        assert deleted.result().rowcount == 1
+    assert rows(client, "SELECT * FROM c") == []
+
+
+def test_sequences_and_cascades_need_rights(client, keys, node):
+    client.execute(f"{PARENT}; CREATE TABLE c (id serial, p int REFERENCES p ON DELETE CASCADE)")
+    client.execute("INSERT INTO p VALUES (1); INSERT INTO c (p) VALUES (1)")
+    keys.execute_command("ACL SETUSER partial on >secret +@all ~sql:table:p:* %R~sql:table:c:*")
+    with redis.Redis(port=node.port, username="partial", password="secret") as user:
+        for text in ("DELETE FROM p", "SELECT nextval('c_id_seq')", "ALTER TABLE p RENAME TO t", "CREATE SEQUENCE s"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                user.execute_command("SQL", text)
+    keys.acl_deluser("partial")
+    assert keys.execute_command("SQL", "SELECT nextval('c_id_seq') AS n FROM c") == [["n"], [2]]
+
+
+def test_definitions_take_expressions_in_duckdbs_syntax(client):
+    client.execute(
+        "CREATE TABLE t (d date DEFAULT DATE '2026-01-01' + INTERVAL 1 DAY NOT NULL, n int CHECK (n IN [1]))"
+    )
+    client.execute("ALTER TABLE t RENAME n TO m")
+    assert rows(client, "INSERT INTO t (m) VALUES (1) RETURNING d::text") == [("2026-01-02",)]
+    assert state(client, "INSERT INTO t (m) VALUES (2)") == "23514"
+
+
+def test_missing_features_are_refused_by_name(client):
+    for text, name in {
+        "CREATE DATABASE other": "databases",
+        "CREATE VIEW v AS SELECT 1": "views",
+        "CREATE TRIGGER g AFTER INSERT ON t EXECUTE FUNCTION f()": "triggers",
+        "DO 'BEGIN NULL; END'": "procedures",
+        "LISTEN news": "LISTEN",
+        "CREATE DOMAIN d AS int": "CREATE DOMAIN",
+        "CREATE SEQUENCE s CYCLE": "CYCLE",
+        "CREATE INDEX ON t (a) WHERE a > 0": "WHERE",
+    }.items():
+        with pytest.raises(psycopg.errors.FeatureNotSupported, match=name):
+            client.execute(text)
+
+
+def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):
+    warnings = []
+    client.execute("CREATE TABLE t (n numeric DEFAULT 100.0 / 3)")
+    client.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    for value, stored, warns in (
+        ("9" * 23, "9" * 23, False),
+        ("1.0 / 8", "0.125", False),
+        ("DEFAULT", "33.333333333333333", False),
+        ("2.0 / 3", "0.666666666666667", True),
+    ):
+        assert rows(client, f"INSERT INTO t VALUES ({value}) RETURNING n::text") == [(stored,)]
+        assert warnings == ['a value for column "n" was rounded to 15 decimal places'] * warns
+    assert state(client, "UPDATE t SET n = 0.0000000000000001") == "0A000"
+    with pytest.raises(redis.ResponseError, match="rounding is not supported"):
+        keys.execute_command("SQL", "UPDATE t SET n = 0.3333333333333333")

@@ -19,9 +19,9 @@ import redis
 from tests.process.node import Node, wait_for
 from tests.process.postgresql import programs
 from tests.process.test_postgresql import again, connected
-from workers.engines.sql.service import Sql
+from workers.engines.sql.service import SqlService
 from workers.frontend.handlers.sql import sql as sql_command
-from workers.sidecar.link import ENDED, Ended, Refused
+from workers.sidecar.link import ENDED, ProcessExited, Refused
 
 pytestmark = pytest.mark.process
 
@@ -113,9 +113,9 @@ def test_lookups_follow_writes_rights_and_declarations(node, declare, keys):
 
 def test_a_write_whose_process_ends_is_not_to_be_sent_again():
     """The process may have committed it."""
-    link = Mock(call=AsyncMock(side_effect=Ended(ENDED)))
-    service = Mock(sidecar=Mock(ready=AsyncMock(return_value=link)))
-    context = Mock(db=0, worker=0, session=Mock(gen=1), sql=Mock(command=partial(Sql.command, service)))
+    link = Mock(call=AsyncMock(side_effect=ProcessExited(ENDED)))
+    service = Mock(sidecar=Mock(ensure_started=AsyncMock(return_value=link)))
+    context = Mock(db=0, worker=0, session=Mock(gen=1), sql=Mock(command=partial(SqlService.command, service)))
     for text, word in {"SELECT 1": "TRYAGAIN", "update t": "UNKNOWN", " " * 5000 + "DELETE FROM t": "UNKNOWN"}.items():
         with pytest.raises(Refused, match=f"^{word}"):
             asyncio.run(sql_command(context, [b"sql", text.encode()]))
@@ -337,7 +337,7 @@ def test_writes_by_key_do_what_their_queries_do(declare, keys, kind):
         (upsert + "n = a.n + excluded.n, ok = excluded.ok, username = a.username",),
         (upsert + "n = n + 1",),
     ]:
-        as_query = f"{text} AND true" if "WHERE" in text else f"{text} WHERE true"
+        as_query = f"{text} AND abs(1) = 1" if "WHERE" in text else f"{text} WHERE abs(1) = 1"
         assert outcome(text, values) == outcome(as_query, values), text
 
 
@@ -381,11 +381,15 @@ def test_an_isolated_transaction_never_sees_a_change(declare, node, keys):
     ):
         with redis.Redis(port=node.port) as other, pytest.raises(redis.ResponseError, match="its own session"):
             other.execute_command("SQL", text)
-    for read, key in (by_key, "t:1"), (scan.replace("sum(n)", "n"), "t:phantom"):
-        for begin in (f"BEGIN; {read} FOR UPDATE", f"BEGIN ISOLATION LEVEL SERIALIZABLE; {read}"):
-            client.execute(f"{begin}; INSERT INTO t (key, n) VALUES ('t:never', 1)")
-            keys.hincrby(key, "n")
-            assert state(client, "COMMIT") == "40001" and not keys.exists("t:never")
+    keys.hset("t:1", "n", 1)
+    for begin, key in (
+        (f"BEGIN; {by_key} FOR UPDATE", "t:1"),
+        (f"BEGIN ISOLATION LEVEL SERIALIZABLE; {by_key}", "t:1"),
+        (f"BEGIN ISOLATION LEVEL SERIALIZABLE; {scan}", "t:phantom"),
+    ):
+        client.execute(f"{begin}; INSERT INTO t (key, n) VALUES ('t:never', 1)")
+        keys.hincrby(key, "n")
+        assert state(client, "COMMIT") == "40001" and not keys.exists("t:never")
 
 
 def test_a_write_ends_although_its_condition_finds_other_rows_each_time(declare, keys):

@@ -3,6 +3,7 @@
 # Proves: M19, M34, M39, M45
 
 import ctypes
+import json
 import os
 import signal
 import socket
@@ -261,7 +262,7 @@ def test_a_newer_format(toy: Node) -> None:
     toy.start()
     assert toy.stop() == 0
     file = toy.data_dir / "node.json"
-    file.write_text(file.read_text().replace('"format":2', '"format":3'))
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"format": 3}))
     before = file.read_bytes()
     refused(toy, 65, "has format 3, newer than 2")
     assert file.read_bytes() == before
@@ -339,5 +340,5 @@ def test_identity_stays_and_starts_are_counted(toy: Node) -> None:
     for _ in range(2):
         toy.start()
         assert toy.stop() == 0
-        seen.append((toy.data_dir / "node.json").read_text())
+        seen.append((toy.data_dir / "node.json").read_text().partition(',"crc32"')[0])
     assert seen[0].replace('"generation":1', '"generation":2') == seen[1]

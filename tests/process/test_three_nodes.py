@@ -29,7 +29,7 @@ FLOOR_MIB = 64
 # Proves: R18, M4, M21, M29, M31, M42
 def test_a_cluster_client_keeps_its_keys_through_the_loss_of_a_node(tmp_path: Path) -> None:
     with three_nodes(tmp_path, workers=2) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         keys = [f"key{n}" for n in range(60)]
         with client(cluster) as one:
             for key in keys:
@@ -68,7 +68,7 @@ def test_a_cluster_client_keeps_its_keys_through_the_loss_of_a_node(tmp_path: Pa
                 check=False,
             )
             assert checked.returncode == 0 and "All 16384 slots covered" in checked.stdout, checked.stdout
-            lost = max(cluster.numbers, key=cluster.led().__getitem__)
+            lost = max(cluster.numbers, key=cluster.count_led_groups().__getitem__)
             cluster.signal(lost, 9)
             for key in keys:
                 assert one.get(key) == f"{key}123".encode()
@@ -102,7 +102,7 @@ def test_a_node_says_whom_it_lacks_and_all_find_each_other_at_other_places(tmp_p
 
         wait_for(lambda: "needs 2 of 3 nodes, and node 2 and node 3 cannot be reached" in refusal(), "a refusal", 20)
         wait_for(
-            lambda: "groups have no leader" in cluster.unready(1),
+            lambda: "groups have no leader" in cluster.readiness_problem(1),
             "unready",
             5,
         )
@@ -125,7 +125,7 @@ def test_a_full_disk_of_one_member_stops_nobody(tmp_path: Path) -> None:
             ballast = disk.path / "ballast"
             with ballast.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, disk.free_bytes() - FLOOR_MIB * MIB // 2)
-            wait_for(lambda: (led := cluster.led(1)) and not {0, 1} & led.keys(), "the others to lead", 20)
+            wait_for(lambda: (led := cluster.count_led_groups(1)) and not {0, 1} & led.keys(), "the others to lead", 20)
             for n in range(100):
                 assert one.set(f"key{n}", n)
             ballast.unlink()

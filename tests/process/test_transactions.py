@@ -302,22 +302,15 @@ def test_a_key_moves_to_another_database_beside_keys_that_lie_apart(any_node: No
         assert client.mget("a", "b", "c") == [b"1", None, b"3"] and other.get("c") == b"2"
 
 
-def test_a_result_that_is_too_large_to_travel_is_refused(any_node: Node) -> None:
-    """The command is refused by itself and in a script, and leaves nothing where it does not belong."""
+def test_a_result_may_be_larger_than_a_log_entry(any_node: Node) -> None:
     script = "return redis.call('sunionstore', KEYS[1], KEYS[2], KEYS[3])"
     with any_node.client() as client:
         client.flushall()
         for key in ("a", "b"):
             client.sadd(key, *(os.urandom(65536) for _ in range(150)))
-        client.sadd("small", 1)
-        with pytest.raises(redis.ResponseError, match="17 MiB"):
-            client.sunionstore("new", "a", "b")
-        with pytest.raises(redis.ResponseError, match=r"17 MiB|was rolled back"):
-            client.eval(script, 3, "new", "a", "b")
-        client.sadd("a", *(os.urandom(65536) for _ in range(150)))
-        with pytest.raises(redis.ResponseError, match=r"17 MiB|was rolled back"):
-            client.eval(script, 3, "new", "small", "a")
-        assert sorted(client.scan_iter()) == [b"a", b"b", b"small"]
+        assert client.sunionstore("new", "a", "b") == client.eval(script, 3, "other", "a", "b") == 300
+        assert client.sintercard(2, ["new", "other"]) == 300
+        assert sorted(client.scan_iter()) == [b"a", b"b", b"new", b"other"]
         client.flushall()
 
 

@@ -7,7 +7,7 @@ import pytest
 import redis
 
 from tests.process.node import wait_for
-from tools.support.cluster import HOST, Failed, Local, down, run_verb
+from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, slot, slot_ports
 
@@ -22,7 +22,7 @@ PATIENT = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_WAL_SEGMENT_BYTES": st
 def cluster(tmp_path_factory):
     """The founder's two workers are one member to the second node, and the third's bounds match neither's."""
     directory = str(tmp_path_factory.mktemp("cluster"))
-    found = Local(directory, 3, 2, free_ports(500) - 100, "mtls", PATIENT, sizes=[2, 1, 3])
+    found = LocalCluster(directory, 3, 2, free_ports(500) - 100, "mtls", PATIENT, sizes=[2, 1, 3])
     try:
         found.up()
         with redis.Redis(port=found.port(2)) as one:
@@ -39,7 +39,7 @@ def verb(cluster, line, node=1):
 
 
 def settle(cluster):
-    wait_for(lambda: cluster.is_spread() and not cluster.missing(), "placement to settle", WAIT_S)
+    wait_for(lambda: cluster.leaders_are_balanced() and not cluster.missing(), "placement to settle", WAIT_S)
 
 
 def use_all_keys(cluster):
@@ -125,7 +125,7 @@ def test_a_node_gets_more_workers_than_the_cluster_was_founded_with_groups(clust
     assert {cluster.port(1, 10 + n) for n in range(9)} <= set(slot_ports(cluster.port(3)).values())
     assert "DIFFERS" not in verb(cluster, "hash compare --timeout 60", 2)
     verb(cluster, f"backup {tmp_path / 'backup'}")
-    restored = Local(str(tmp_path), 1, 9, cluster.base_port + 300, "mtls", PATIENT)
+    restored = LocalCluster(str(tmp_path), 1, 9, cluster.base_port + 300, "mtls", PATIENT)
     run_verb("restore", str(tmp_path / "backup"), "--data-dir", str(restored.data_dir(1)))
     try:
         restored.up()

@@ -96,7 +96,7 @@ def test_who_waits_for_a_key_that_an_older_version_leads_gets_its_elements(tmp_p
     cluster = Mixed(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", programs=dict.fromkeys((1, 2, 3), deaf))
     try:
         cluster.up()
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)
         with redis.Redis(port=cluster.port(1)) as one:
             for n in range(8):
                 one.rpush(f"there{n}", "a")

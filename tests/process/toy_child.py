@@ -13,7 +13,7 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.host import child
 from nodedb_node.ids import Process, process_name
 
-boot = child.enter(sys.argv)
+boot = child.init_process(sys.argv)
 does = os.environ.get("TOY_" + process_name(Process(boot.process)).upper().replace("-", "_"), "ready")
 if does.startswith("exit:"):
     sys.exit(int(does.removeprefix("exit:")))
@@ -21,7 +21,7 @@ signal.signal(signal.SIGTERM, signal.SIG_IGN if does == "deaf" else lambda *_: s
 handle = ffi.new("nd_shm **")
 assert lib.nd_shm_map(boot.shm_fd, handle) == 0
 metrics = lib.nd_shm_metrics(handle[0], boot.process)
-child.ready(boot)
+child.report_ready(boot)
 while True:
     if does != "hang":
         metrics.heartbeat_us = time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000

@@ -8,7 +8,7 @@ from tools.support.raw import RawConnection, elements
 
 
 def element(rng: random.Random) -> bytes:
-    """Numbers of every width, texts of every length of header, and what compresses well."""
+    """Returns a random element: an integer of any width, a text near a length boundary, or a compressible text."""
     number = rng.choice((0, 12, 13, 127, 128, 4095, 4096, 32767, 1 << 23, 1 << 31, (1 << 63) - 1)) * rng.choice((1, -1))
     text = rng.randbytes(rng.choice((0, 1, 20, 63, 64, 100, 253, 254, 300)))
     return rng.choice(
@@ -16,7 +16,7 @@ def element(rng: random.Random) -> bytes:
     )
 
 
-def filled(rng: random.Random, key: bytes) -> list[Command]:
+def commands_for_all_types(rng: random.Random, key: bytes) -> list[Command]:
     """Commands that make a value of each kind."""
     many = [element(rng) for _ in range(rng.choice((1, 3, 40, 600)))]
     scores = [b"%r" % rng.choice((0.0, -1.5, 1e300, float("inf"), 3.0, rng.random())) for _ in many]
@@ -32,7 +32,7 @@ def filled(rng: random.Random, key: bytes) -> list[Command]:
 
 
 def stream(rng: random.Random, key: bytes, many: list[bytes]) -> list[Command]:
-    """With entries that were deleted, trimmed, given to consumers and acknowledged."""
+    """Returns the commands that build a stream with deleted, trimmed, delivered and acknowledged entries."""
     names = [[b"a"], [b"a", b"b"], many[:3]]
     entries = [(i, rng.choice(names), value) for i, value in enumerate(many, 1)]
     added = [(b"XADD", key, b"%d" % i, *(part for name in own for part in (name, value))) for i, own, value in entries]
@@ -48,7 +48,7 @@ def stream(rng: random.Random, key: bytes, many: list[bytes]) -> list[Command]:
     ]
 
 
-def contents(one: RawConnection, key: bytes) -> list[object]:
+def read_all_types(one: RawConnection, key: bytes) -> list[object]:
     read = {b"string": (b"GET",), b"list": (b"LRANGE", b"0", b"-1"), b"zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES")}
     read |= {b"set": (b"SMEMBERS",), b"numbers": (b"SMEMBERS",), b"hash": (b"HGETALL",)}
     found: list[object] = []

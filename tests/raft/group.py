@@ -149,7 +149,7 @@ class Group:
         self.trace = trace or (lambda line: None)
         self.leaders: dict[int, int] = {}  # term → node
         self.committed: dict[int, tuple[int, Any]] = {}  # index → (term, data) as first delivered
-        founding = configurations.founding([NodeNumber(node) for node in nodes])
+        founding = configurations.initial_configuration([NodeNumber(node) for node in nodes])
         for node in nodes:
             self.add(node, configuration=founding)
 

@@ -89,7 +89,7 @@ class Script(Commands):
         if not replica.disk_stopped:
             self.group.persist(int(node))
 
-    # ---- wishes ----
+    # ---- requests ----
 
     def do_campaign(self, node: str) -> None:
         """campaign NODE"""
@@ -212,7 +212,7 @@ class Script(Commands):
             replica.lanes.promised, replica.lanes.heard, replica.lanes.acked = 0, {}, {}
         self.group.now_us += 3_000_000
 
-    # ---- looking ----
+    # ---- inspection ----
 
     def do_log(self) -> None:
         """log: the replicas' logs under each other."""
@@ -254,7 +254,7 @@ class Script(Commands):
             self.say(f"{node} entry {index} {state}: {short(configuration)}")
 
     def do_drops(self, node: str) -> None:
-        """drops NODE: how many messages it did not believe."""
+        """drops NODE: prints the number of messages that the replica has dropped as invalid."""
         self.say(f"{self.group[int(node)].drops} dropped")
 
     # ---- helpers ----
@@ -303,7 +303,7 @@ def blocks(script: str) -> list[tuple[list[str], list[str], list[str]]]:
 
 
 def rewritten(script: str, machine: Commands) -> str:
-    """The script with the outputs of now."""
+    """Runs a script, and returns its text with the actual outputs in place of the expected ones."""
     parts = []
     for comments, commands, _ in blocks(script):
         output = machine.run(commands) if commands else []
@@ -316,14 +316,14 @@ def scripts(directory: Path) -> list[Path]:
 
 
 def check(path: Path, machine: Commands) -> None:
-    """Run a script: what it prints is what stands in it."""
+    """Runs a script, and checks that its output is the expected one."""
     for _, commands, expected in blocks(path.read_text()):
         if commands:
             assert machine.run(commands) == expected, f"{path.name}: {commands}"
 
 
 def main(directory: Path, machine: Callable[[], Commands], usage: str | None) -> None:
-    """--rewrite: put the outputs of now into the directory's scripts."""
+    """With --rewrite, updates the expected outputs in the directory's scripts."""
     assert sys.argv[1:] == ["--rewrite"], usage
     for path in scripts(directory):
         path.write_text(rewritten(path.read_text(), machine()))

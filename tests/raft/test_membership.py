@@ -261,7 +261,7 @@ def test_removal_is_reported_again_after_a_restart_without_a_tombstone(quarantin
 
 
 def test_a_founder_and_a_replica_that_is_being_added_are_not_removed_at_their_start() -> None:
-    founders = configurations.founding([NodeNumber(node) for node in (1, 2, 3)])
+    founders = configurations.initial_configuration([NodeNumber(node) for node in (1, 2, 3)])
     group = Group(3)
     group.add(4, 7)
     group.add(5, 7, founders)

@@ -61,12 +61,12 @@ def test_a_change_is_refused_or_gives_a_valid_configuration(
     before: Configuration, learners: tuple, observers: tuple, promote: tuple, demote: tuple, remove: tuple
 ) -> None:
     """Whatever is asked: refused, or a configuration in which any two quorums of old and new intersect."""
-    assert configurations.defect(before) == ""
+    assert configurations.validation_error(before) == ""
     after = configurations.apply_change(before, ConfigChange(learners, observers, promote, demote, remove), 100)
     if isinstance(after, str):
         assert after
         return
-    assert configurations.defect(after) == "" and configurations.decode(configurations.encode(after)) == after
+    assert configurations.validation_error(after) == "" and configurations.decode(configurations.encode(after)) == after
     if after.voters != before.voters:
         assert after.outgoing == before.voters
         after = configurations.leave_joint(after)
@@ -80,7 +80,7 @@ def test_a_change_is_refused_or_gives_a_valid_configuration(
 
 
 def test_invalid_changes_are_refused() -> None:
-    three = configurations.founding([NodeNumber(1), NodeNumber(2), NodeNumber(3)])
+    three = configurations.initial_configuration([NodeNumber(1), NodeNumber(2), NodeNumber(3)])
     ask = {
         "nothing": ConfigChange(),
         "twice": ConfigChange(add_learners=(4,), remove=(4,)),
@@ -96,7 +96,7 @@ def test_invalid_changes_are_refused() -> None:
 
 
 def test_invalid_bytes_do_not_decode_as_a_configuration() -> None:
-    good = configurations.encode(configurations.founding([NodeNumber(1), NodeNumber(2)]))
+    good = configurations.encode(configurations.initial_configuration([NodeNumber(1), NodeNumber(2)]))
     twice = Configuration(voters=(Member(NodeNumber(1)), Member(NodeNumber(1), ReplicaId(5))))
     for data in (b"", b"\xc1", good[:-1], b"\x93\x01\x02\x03", configurations.encode(twice)):
         assert configurations.decode(data) is None

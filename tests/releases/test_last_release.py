@@ -16,6 +16,7 @@ from tests.process.cluster import EQUAL, Mixed
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.recorder import Recorder, shared_targets
 from tests.seeds import run_seed
+from tools.drilling.transfers import Transfers
 from tools.support import trial
 from tools.support.cluster import ROOT, down, run_verb
 from tools.support.ports import free_ports
@@ -71,16 +72,32 @@ def recording(ports):
         recorder.stop()
 
 
+@contextlib.contextmanager
+def competing(ports, groups):
+    """Transactions and scripts compete for a few vShards while the block runs, and must be strictly serializable."""
+    clients = Transfers(ports, groups, len(ports), run_seed(), hot=True)
+    clients.shares = clients.shares._replace(renewals=0)  # the release gives each vShard its own time
+    clients.start()
+    try:
+        yield
+    finally:
+        clients.stop()
+    clients.judge()
+    assert not clients.strange and clients.done["done"] > 100
+
+
 def test_a_cluster_is_upgraded_under_load(release, tmp_path):
     programs = dict.fromkeys((1, 2, 3), release)
-    cluster = Mixed(str(tmp_path), 3, 2, free_ports(400) - 100, "mtls", BUSY_MACHINE, str(release), programs)
+    declared = (release / "nodedb_node/config.py").read_text()  # it refuses settings that are newer
+    settings = {name: value for name, value in BUSY_MACHINE.items() if name.split("_", 2)[2].lower() in declared}
+    cluster = Mixed(str(tmp_path), 3, 2, free_ports(400) - 100, "mtls", settings, str(release), programs)
     ports, first = [cluster.port(node) for node in cluster.numbers], ("--data-dir", str(cluster.data_dir(1)))
     try:
         cluster.up()
-        wait_for(cluster.is_spread, "each node to lead its share", WAIT_S)
+        wait_for(cluster.leaders_are_balanced, "each node to lead its share", WAIT_S)
         assert cluster.document(1).level == RELEASE_LEVEL
         trial.write_with_every_engine(user_of(cluster, 1))
-        with recording(ports) as recorder, transfers(ports) as done:
+        with recording(ports) as recorder, transfers(ports) as done, competing(ports, cluster.document(1).groups):
             for node, program in ((1, ROOT), (2, ROOT), (2, release), (2, ROOT), (3, ROOT)):
                 cluster.restart(node, program)
                 check_every_node(cluster, recorder, done)

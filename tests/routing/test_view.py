@@ -8,11 +8,11 @@ import pytest
 from redis._parsers.helpers import pairs_to_dict, parse_cluster_info, parse_cluster_nodes, str_if_bytes
 from redis.cluster import ClusterNode
 
-from nodedb_node.host.datadir import groups_for
+from nodedb_node.host.datadir import initial_group_count
 from nodedb_node.membership.cluster import WORKERS_MAX
 from nodedb_node.partition import bounds
 from nodedb_node.routing import view
-from nodedb_node.routing.table import ALONE, SLOTS, Leader, led, one_node, unled
+from nodedb_node.routing.table import ALONE, SLOTS, Leader, leaderless_routes, routes_with_leaders, single_node_routes
 
 NODE_ID = "0123456789abcdef0123456789abcdef01234567"
 
@@ -22,16 +22,16 @@ def member(node: int, worker: int) -> int:
 
 
 def members(workers: int, host: str = "10.0.0.7", down: int = -1) -> list[view.Member]:
-    groups, ports = groups_for(workers), range(7000, 7000 + workers)
-    routes = one_node(groups, workers)
+    groups, ports = initial_group_count(workers), range(7000, 7000 + workers)
+    routes = single_node_routes(groups, workers)
     up = [worker != down for worker in range(workers)]
-    return view.members([view.Place(ALONE, NODE_ID, host, ports, up, bounds(groups, workers))], routes)
+    return view.members([view.NodeEndpoints(ALONE, NODE_ID, host, ports, up, bounds(groups, workers))], routes)
 
 
 def by_slots(workers: int) -> dict[str, Any]:
     """As redis-py's NodesManager reads the reply: port -> slots."""
     story: dict[str, Any] = {}
-    for first, last, primary, *replicas in view.slots(members(workers)):  # type: ignore[union-attr, misc]
+    for first, last, primary, *replicas in view.cluster_slots_reply(members(workers)):  # type: ignore[union-attr, misc]
         assert replicas == []
         node = ClusterNode(str_if_bytes(primary[0]), int(primary[1]), "primary")
         story.setdefault(node.name, set()).update(range(first, last + 1))
@@ -41,7 +41,7 @@ def by_slots(workers: int) -> dict[str, Any]:
 
 
 def by_nodes(workers: int, myself: int) -> dict[str, Any]:
-    parsed = parse_cluster_nodes(view.nodes(members(workers), members(workers)[myself].id))
+    parsed = parse_cluster_nodes(view.cluster_nodes_reply(members(workers), members(workers)[myself].id))
     assert [name for name, row in parsed.items() if "myself" in row["flags"]] == [f"10.0.0.7:{7000 + myself}"]
     assert all(row["master_id"] == "-" and row["connected"] for row in parsed.values())
     return {
@@ -61,7 +61,7 @@ def as_resp2(value: Any) -> Any:
 
 def by_shards(workers: int) -> dict[str, Any]:
     story = {}
-    for flat in as_resp2(view.shards(members(workers))):
+    for flat in as_resp2(view.cluster_shards_reply(members(workers))):
         shard = pairs_to_dict(flat, decode_keys=True)
         (node,) = shard["nodes"]
         fields = pairs_to_dict(node, decode_keys=True, decode_string_values=True)
@@ -83,7 +83,7 @@ def test_slots_shards_and_nodes_agree(workers: int) -> None:
 
 
 def test_info_counts() -> None:
-    info = parse_cluster_info(view.info(members(3), members(3)[0].id).encode())
+    info = parse_cluster_info(view.cluster_info_reply(members(3), members(3)[0].id).encode())
     assert info["cluster_enabled"] == "1"
     assert info["cluster_state"] == "ok"
     assert info["cluster_slots_assigned"] == info["cluster_slots_ok"] == str(SLOTS)
@@ -92,12 +92,12 @@ def test_info_counts() -> None:
 
 def test_a_worker_that_is_down_is_listed_and_told_so() -> None:
     rows = members(3, down=1)
-    parsed = parse_cluster_nodes(view.nodes(rows, rows[0].id))
+    parsed = parse_cluster_nodes(view.cluster_nodes_reply(rows, rows[0].id))
     assert [row["connected"] for row in parsed.values()] == [True, False, True]
-    info = parse_cluster_info(view.info(rows, rows[0].id).encode())
+    info = parse_cluster_info(view.cluster_info_reply(rows, rows[0].id).encode())
     assert int(info["cluster_slots_ok"]) + int(info["cluster_slots_pfail"]) == SLOTS
     assert len({tuple(m.slots) for m in rows}) == 3
-    assert [shard["nodes"][0]["health"] for shard in view.shards(rows)] == ["online", "fail", "online"]
+    assert [shard["nodes"][0]["health"] for shard in view.cluster_shards_reply(rows)] == ["online", "fail", "online"]
 
 
 def test_ids_are_stable_and_distinct() -> None:
@@ -108,18 +108,22 @@ def test_ids_are_stable_and_distinct() -> None:
 
 
 def test_a_worker_without_slots_is_in_nodes_and_shards_only() -> None:
-    rows = view.members([view.Place(ALONE, NODE_ID, "h", range(1, 17), [True] * 16, bounds(8, 16))], one_node(8, 8))
+    rows = view.members(
+        [view.NodeEndpoints(ALONE, NODE_ID, "h", range(1, 17), [True] * 16, bounds(8, 16))], single_node_routes(8, 8)
+    )
     idle = [m for m in rows if not m.slots]
     assert len(idle) == 8
-    assert len(parse_cluster_nodes(view.nodes(rows, idle[0].id))) == 16
-    assert {row[2][1] for row in view.slots(rows)} == set(range(1, 9))
-    assert sum(len(shard["nodes"]) for shard in view.shards(rows)) == 16
+    assert len(parse_cluster_nodes(view.cluster_nodes_reply(rows, idle[0].id))) == 16
+    assert {row[2][1] for row in view.cluster_slots_reply(rows)} == set(range(1, 9))
+    assert sum(len(shard["nodes"]) for shard in view.cluster_shards_reply(rows)) == 16
 
 
 def three_nodes(leaders: dict[int, Leader], down: int = 0) -> list[view.Member]:
     """Three nodes of two workers; each worker has four groups."""
-    places = [view.Place(n, f"{n:040x}", f"10.0.0.{n}", [7000, 7001], [n != down] * 2, (0, 512)) for n in (1, 2, 3)]
-    return view.members(places, led(unled(8, 2), leaders))
+    places = [
+        view.NodeEndpoints(n, f"{n:040x}", f"10.0.0.{n}", [7000, 7001], [n != down] * 2, (0, 512)) for n in (1, 2, 3)
+    ]
+    return view.members(places, routes_with_leaders(leaderless_routes(8, 2), leaders))
 
 
 def test_who_leads_is_a_master_and_who_leads_nothing_its_replica() -> None:
@@ -127,7 +131,7 @@ def test_who_leads_is_a_master_and_who_leads_nothing_its_replica() -> None:
     leaders = {group: Leader(1, member(1 if group != 5 else 3, group // 4)) for group in range(8)}
     rows = three_nodes(leaders, down=2)
     ids = {f"{m.host}:{m.port}": m.id for m in rows}
-    parsed = parse_cluster_nodes(view.nodes(rows, rows[0].id))
+    parsed = parse_cluster_nodes(view.cluster_nodes_reply(rows, rows[0].id))
     masters = {name: row["master_id"] for name, row in parsed.items()}
     first, second = ids["10.0.0.1:7000"], ids["10.0.0.1:7001"]
     assert masters == {
@@ -138,22 +142,24 @@ def test_who_leads_is_a_master_and_who_leads_nothing_its_replica() -> None:
         "10.0.0.3:7000": first,
         "10.0.0.2:7001": second,
     }
-    story = {first: [node[0] for node in nodes] for first, _, *nodes in view.slots(rows)}  # type: ignore
+    story = {first: [node[0] for node in nodes] for first, _, *nodes in view.cluster_slots_reply(rows)}  # type: ignore
     assert story.pop(0) == ["10.0.0.1", "10.0.0.3"], "a client knows every node that serves"
     assert story == {1: ["10.0.0.1"], 8192: ["10.0.0.1"], 10240: ["10.0.0.3"], 12288: ["10.0.0.1"]}
-    shards = [[(node["ip"], node["role"], node["health"]) for node in row["nodes"]] for row in view.shards(rows)]  # type: ignore
+    shards = [
+        [(node["ip"], node["role"], node["health"]) for node in row["nodes"]] for row in view.cluster_shards_reply(rows)
+    ]  # type: ignore
     assert shards == [
         [("10.0.0.1", "master", "online"), ("10.0.0.2", "replica", "fail"), ("10.0.0.3", "replica", "online")],
         [("10.0.0.1", "master", "online"), ("10.0.0.2", "replica", "fail")],
         [("10.0.0.3", "master", "online")],
     ]
-    assert view.role(rows, first) == ["master", 0, [["10.0.0.3", "7000", "0"]]]
-    assert view.role(rows, ids["10.0.0.2:7001"]) == ["slave", "10.0.0.1", 7001, "connected", 0]
+    assert view.role_command_reply(rows, first) == ["master", 0, [["10.0.0.3", "7000", "0"]]]
+    assert view.role_command_reply(rows, ids["10.0.0.2:7001"]) == ["slave", "10.0.0.1", 7001, "connected", 0]
 
 
 def test_where_followers_are_read_each_slot_has_all_copies_and_each_master_comes_first_as_one() -> None:
     leaders = {group: Leader(1, member(group % 3 + 1, group // 4)) for group in range(8)}
-    told = view.slots_read_anywhere(three_nodes(leaders, down=3))
+    told = view.slots_for_follower_reads(three_nodes(leaders, down=3))
     slots, first_seen = dict[int, list[str]](), dict[tuple[str, int], int]()
     for first, last, *nodes in told:
         for place, (host, port, *_) in enumerate(nodes):
@@ -165,10 +171,10 @@ def test_where_followers_are_read_each_slot_has_all_copies_and_each_master_comes
 
 def test_a_name_that_is_announced_stands_wherever_clients_look_for_where_to_connect() -> None:
     rows = members(2, "db-0.example")
-    assert {node[0] for _, _, *nodes in view.slots(rows) for node in nodes} == {"db-0.example"}  # type: ignore
-    found = [node for shard in view.shards(rows) for node in shard["nodes"]]  # type: ignore
+    assert {node[0] for _, _, *nodes in view.cluster_slots_reply(rows) for node in nodes} == {"db-0.example"}  # type: ignore
+    found = [node for shard in view.cluster_shards_reply(rows) for node in shard["nodes"]]  # type: ignore
     assert {(node["endpoint"], node["hostname"]) for node in found} == {("db-0.example", "db-0.example")}  # type: ignore
-    parsed = parse_cluster_nodes(view.nodes(rows, rows[0].id))
+    parsed = parse_cluster_nodes(view.cluster_nodes_reply(rows, rows[0].id))
     assert {name: row["hostname"] for name, row in parsed.items()} == {
         "db-0.example:7000": "db-0.example",
         "db-0.example:7001": "db-0.example",
@@ -177,14 +183,15 @@ def test_a_name_that_is_announced_stands_wherever_clients_look_for_where_to_conn
 
 def test_a_group_without_a_leader_keeps_its_place_and_the_cluster_is_not_ok() -> None:
     leaders = {group: Leader(1, member(1, group // 4)) for group in range(8)}
-    assert "cluster_state:ok" in view.info(three_nodes(leaders), "")
+    assert "cluster_state:ok" in view.cluster_info_reply(three_nodes(leaders), "")
     rows = view.members(
-        [view.Place(1, NODE_ID, "h", [1, 2], [True, True], (0, 512))], led(led(unled(8, 2), leaders), {3: Leader(1, 0)})
+        [view.NodeEndpoints(1, NODE_ID, "h", [1, 2], [True, True], (0, 512))],
+        routes_with_leaders(routes_with_leaders(leaderless_routes(8, 2), leaders), {3: Leader(1, 0)}),
     )
-    info = parse_cluster_info(view.info(rows, rows[0].id).encode())
+    info = parse_cluster_info(view.cluster_info_reply(rows, rows[0].id).encode())
     assert (info["cluster_state"], info["cluster_slots_assigned"]) == ("fail", str(SLOTS))
     assert (info["cluster_slots_ok"], info["cluster_slots_fail"]) == (str(SLOTS * 7 // 8), str(SLOTS // 8))
-    assert "cluster_state:fail" in view.info(three_nodes({}), "")
+    assert "cluster_state:fail" in view.cluster_info_reply(three_nodes({}), "")
 
 
 @pytest.mark.parametrize(
@@ -198,4 +205,4 @@ def test_a_group_without_a_leader_keeps_its_place_and_the_cluster_is_not_ok() ->
     ],
 )
 def test_the_host_a_client_is_told(announce: str, local: str, host: str) -> None:
-    assert view.host_for(announce, local) == host
+    assert view.advertised_host(announce, local) == host

@@ -20,7 +20,7 @@ from nodedb_node.rpc.frame import (
     FrameReader,
     Kind,
     encode,
-    encoded_bytes,
+    encoded_size,
 )
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "lane-v1.txt"
@@ -62,7 +62,7 @@ def test_a_large_message_travels_in_parts() -> None:
     large = frame(b"v" * (FRAME_BYTES_MAX[Kind.LOG] * 2 + 5), Flag.ONEWAY, Kind.LOG, 0)
     pieces = encode(large)
     assert len(pieces) == 6
-    assert sum(map(len, pieces)) == encoded_bytes(large)
+    assert sum(map(len, pieces)) == encoded_size(large)
     reader = FrameReader(Kind.LOG)
     got: list[Frame] = []
     for piece in pieces:
@@ -83,7 +83,7 @@ def test_frames_are_limited_to_a_small_size_before_the_greeting() -> None:
     with pytest.raises(FrameError):
         FrameReader(Kind.CONTROL, GREETING_LIMITS).feed(struct.pack("<IHBBQI", 4097, 1, Flag.REQUEST, 0, 1, 0))
     reader = FrameReader(Kind.CONTROL, GREETING_LIMITS)
-    reader.greeted()
+    reader.lift_greeting_limit()
     large = Frame(9, Flag.ONEWAY, Kind.CONTROL, 0, 0, b"x" * 5000)
     assert reader.feed(b"".join(encode(large))) == [large]
 
@@ -161,7 +161,7 @@ frames_st = st.builds(
 def test_round_trip(frames: list[Frame]) -> None:
     raw = b"".join(piece for one in frames for piece in encode(one))
     assert FrameReader(Kind.LOG).feed(raw) == frames
-    assert len(raw) == sum(map(encoded_bytes, frames))
+    assert len(raw) == sum(map(encoded_size, frames))
 
 
 def test_limits_are_those_of_the_classes() -> None:

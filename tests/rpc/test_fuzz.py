@@ -55,14 +55,14 @@ def framed() -> bytes:
     return b"".join(piece for one in made for piece in encode(one))
 
 
-MEMBERS = configuration.encode(configuration.founding([1, 2, 3]))  # type: ignore[list-item]
+MEMBERS = configuration.encode(configuration.initial_configuration([1, 2, 3]))  # type: ignore[list-item]
 
 DECODERS = {
     "frame": Decoder(frames, (FrameError,), (framed(),)),
     "greeting": Decoder(hello.decode_hello, (), (hello.encode(bobs(software="0.1")),)),
     "status": Decoder(status.decode, (), tuple(status.encode(one) for one in STATUSES)),
     "bulk chunk": Decoder(
-        lambda raw: legacy_bulk.reply_to(Frame(Type.BULK_CHUNK, Flag.ONEWAY, Kind.BULK, 0, 0, raw)),
+        lambda raw: legacy_bulk.reply_to_bulk_frame(Frame(Type.BULK_CHUNK, Flag.ONEWAY, Kind.BULK, 0, 0, raw)),
         (BadBytes,),
         (golden("bulk.chunk"),),
     ),
@@ -121,6 +121,6 @@ def test_a_field_of_a_later_version_that_cannot_be_skipped(tail: bytes) -> None:
     fields = msgspec.to_builtins(bobs(), builtin_types=(bytes,))
     raw = b"\xdc" + (len(fields) + 1).to_bytes(2, "big") + b"".join(map(msgspec.msgpack.encode, fields)) + tail
     found = hello.decode_hello(raw)
-    assert isinstance(found, hello.Hello) or found.why is hello.Why.GARBLED
+    assert isinstance(found, hello.Hello) or found.why is hello.CloseReason.GARBLED
     told = b"\x92\x07" + b"\xa1\xff"
     assert isinstance(status.decode(told), status.Internal)

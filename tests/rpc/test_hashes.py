@@ -2,7 +2,7 @@
 
 # Proves: M46
 
-from nodedb_node.cli.hash import lines
+from nodedb_node.cli.hash import format_replica_comparison
 from nodedb_node.rpc import hashes
 
 
@@ -14,10 +14,10 @@ def test_replicas_are_compared_at_their_newest_common_index() -> None:
     }
     assert {node: hashes.decode(hashes.encode(row)) for node, row in told.items()} == told
     found = hashes.compare(told, range(3))
-    assert found[0] == hashes.Verdict(2048, {6: (1, 2, 3)}) and found[0].equal
+    assert found[0] == hashes.ReplicaComparison(2048, {6: (1, 2, 3)}) and found[0].equal
     assert 1 not in found, "replicas that never met are not called different"
     assert found[2].nodes == {1: (1, 3), 2: (2,)} and not found[2].equal
-    assert list(lines(found, {}, 3, {})) == [
+    assert list(format_replica_comparison(found, {}, 3, {})) == [
         "group 2 DIFFERS at entry 3: 0000000000000001 on node 1 and 3, 0000000000000002 on node 2",
         "group 1: a replica is too far behind to be compared; try again later",
         "1 of 3 groups are equal on all replicas",
@@ -26,5 +26,5 @@ def test_replicas_are_compared_at_their_newest_common_index() -> None:
 
 def test_there_is_no_verdict_without_hashes() -> None:
     assert hashes.compare({}, range(2)) == {}
-    text = list(lines({}, {2: "nobody listens there", 3: ""}, 2, {}))
+    text = list(format_replica_comparison({}, {2: "nobody listens there", 3: ""}, 2, {}))
     assert text[:2] == ["node 2 does not answer: nobody listens there", "node 3 does not answer: no session"]

@@ -12,15 +12,23 @@ from hypothesis import strategies as st
 
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.rpc import hello, messages, status
-from nodedb_node.rpc.hello import Hello, Local, Refusal, Why, decode_hello, negotiate, validate
+from nodedb_node.rpc.hello import (
+    CloseReason,
+    Hello,
+    LocalIdentity,
+    Refusal,
+    decode_hello,
+    negotiate_protocol_version,
+    validate,
+)
 from tests.rpc.test_frame import golden
 
 CLUSTER, ALICE, BOB = ClusterId("c" * 32), NodeId("a" * 40), NodeId("b" * 40)
 
 
-def local(**other: object) -> Local:
+def local(**other: object) -> LocalIdentity:
     fields = {"cluster_id": CLUSTER, "node_id": ALICE, "generation": 3, "nonce": b"n" * 16, "lane": Process(1)}
-    return Local(**{**fields, **other})  # type: ignore[arg-type]
+    return LocalIdentity(**{**fields, **other})  # type: ignore[arg-type]
 
 
 def bobs(**other: object) -> Hello:
@@ -75,19 +83,19 @@ def test_fields_added_by_a_newer_version_are_skipped() -> None:
     [((1, 1), (1, 1), 1), ((1, 3), (2, 5), 3), ((2, 4), (1, 2), 2), ((1, 1), (2, 3), None), ((4, 5), (1, 3), None)],
 )
 def test_the_highest_common_version(ours: tuple[int, int], theirs: tuple[int, int], version: int | None) -> None:
-    found = negotiate(
+    found = negotiate_protocol_version(
         local(version_min=ours[0], version_max=ours[1]), bobs(version_min=theirs[0], version_max=theirs[1])
     )
-    assert found == version if version else isinstance(found, Refusal) and found.why is Why.VERSION
+    assert found == version if version else isinstance(found, Refusal) and found.why is CloseReason.VERSION
 
 
 def test_a_greeting_must_match_the_cluster_and_the_certificate() -> None:
     assert validate(local(), bobs(), BOB, BOB) == 1
     assert validate(local(), bobs(), None, None) == 1
     cases = [
-        (bobs(cluster_id=ClusterId("d" * 32)), BOB, None, Why.CLUSTER_MISMATCH),
-        (bobs(), ALICE, None, Why.IDENTITY),
-        (bobs(), BOB, NodeId("e" * 40), Why.IDENTITY),
+        (bobs(cluster_id=ClusterId("d" * 32)), BOB, None, CloseReason.CLUSTER_MISMATCH),
+        (bobs(), ALICE, None, CloseReason.IDENTITY),
+        (bobs(), BOB, NodeId("e" * 40), CloseReason.IDENTITY),
     ]
     for peer, certified, dialled, why in cases:
         found = validate(local(), peer, certified, dialled)
@@ -108,7 +116,7 @@ def test_a_greeting_must_match_the_cluster_and_the_certificate() -> None:
 def test_malformed_greetings_are_refused(change: dict[str, object]) -> None:
     found = decode_hello(hello.encode(msgspec.structs.replace(bobs(), **change)))
     assert isinstance(found, Refusal)
-    assert found.why is Why.GARBLED
+    assert found.why is CloseReason.GARBLED
 
 
 @given(st.binary(max_size=200))

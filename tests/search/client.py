@@ -12,14 +12,14 @@ from workers import resp
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.process import Process
 from workers.engines.search.schema import Schema, parse_create
-from workers.engines.search.wire import Ask, Fetch, Part, Question, Scatter
+from workers.engines.search.wire import FetchDocuments, PeerQuery, Question, RunCommand, Scatter
 from workers.sidecar.wire import Begin, Share
 
 NOBODY, EVERYBODY = bytes(128), b"\xff" * 128
 
 
 class Client:
-    """Answers what the processes ask their workers."""
+    """Runs search commands on several index processes, and stands in for their workers."""
 
     def __init__(
         self,
@@ -29,12 +29,12 @@ class Client:
         legacy: bool = False,
         level: int = levels.OWN,
     ) -> None:
-        """declaration: the words of FT.CREATE behind the name."""
+        """`declaration` has the arguments of FT.CREATE after the index's name."""
         self.schema: Schema = msgspec.structs.replace(
             parse_create([b"", b"idx", *declaration.encode().split()]), number=1, legacy=legacy
         )
         self.level = level
-        self.questions, self.answers = list[Any](), list[Any]()  # of the first process to the others, and to its worker
+        self.questions, self.answers = list[Any](), list[Any]()  # the first process's requests, and the replies to them
         self.documents = dict[bytes, dict[str, bytes]]()
         self.processes = [Process(Begin("index", 1, n, 60_000, "info", "text", 1 << 40, [])) for n in range(processes)]
         for process in self.processes:
@@ -43,7 +43,7 @@ class Client:
             process.link = self
 
     def put(self, key: str, /, **row: str | bytes) -> None:
-        """A hash as it is now."""
+        """Stores or replaces a hash, and feeds it to its index process."""
         raw = {name: value.encode() if isinstance(value, str) else value for name, value in row.items()}
         self.documents[key.encode()] = raw
         body = b"".join(
@@ -53,17 +53,17 @@ class Client:
         )
         vshard = sum(key.encode()) % 1024
         head = struct.pack("<IHHqI", 20 + len(key.encode()) + len(body), 0, vshard, 0, len(key.encode()))
-        self.processes[vshard % len(self.processes)].indexes.take(head + key.encode() + body)
+        self.processes[vshard % len(self.processes)].indexes.apply_changes(head + key.encode() + body)
 
     async def call(self, asked: Any, answer: Any) -> Any:
         if isinstance(asked, Scatter):
             self.questions.append(msgspec.msgpack.decode(asked.question, type=Question))
-            body = msgspec.msgpack.encode(Part(asked.question, EVERYBODY))
-            parts = [self.processes[share.worker]._answer(body) for share in asked.shares]
+            body = msgspec.msgpack.encode(PeerQuery(asked.question, EVERYBODY))
+            parts = [self.processes[share.worker]._handle_request(body) for share in asked.shares]
             parts = [await part if inspect.isawaitable(part) else part for part in parts]
             self.answers += parts
             return [msgspec.msgpack.encode(part) for part in parts]
-        assert isinstance(asked, Fetch)
+        assert isinstance(asked, FetchDocuments)
         self.questions.append(asked)
         return [([*range(len(asked.keys))], [self.content(key, asked.names) for key in asked.keys])]
 
@@ -74,11 +74,11 @@ class Client:
         return [row.get(name.decode()) for name in names]
 
     def ask(self, *words: str | bytes, version: int = 2) -> Any:
-        """The reply to a command, which leaves the index's name out."""
+        """Runs a search command, given without the index's name, and returns its reply."""
         argv = [word.encode() if isinstance(word, str) else word for word in words]
         others = [Share(1, number, EVERYBODY) for number in range(1, len(self.processes))]
-        asked = Ask(1, [argv[0], b"idx", *argv[1:]], version, 60_000, self.level, 0, EVERYBODY, others)
-        reply = asyncio.run(self.processes[0]._command(asked))
+        asked = RunCommand(1, [argv[0], b"idx", *argv[1:]], version, 60_000, self.level, 0, EVERYBODY, others)
+        reply = asyncio.run(self.processes[0]._run_command(asked))
         return resp.decode(reply) if version == 2 else reply
 
     def keys(self, query: str, *options: str) -> list[str]:

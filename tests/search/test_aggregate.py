@@ -4,18 +4,18 @@ import pytest
 
 from workers.engines.search import steps as all_steps
 from workers.engines.search.aggregation import Parser
-from workers.engines.search.cursors import Cursors
+from workers.engines.search.cursors import CursorRegistry
 from workers.engines.search.evaluation import evaluate
 from workers.engines.search.expression import Value, parse
 from workers.engines.search.query import QueryError
 from workers.engines.search.schema import SchemaError
-from workers.engines.search.table import Table, column_of
+from workers.engines.search.table import Table, column_from_values
 
 ROW = {"n": 3.0, "s": "Hello", "t": "4", "list": ["a", "b"], "place": "13.4,52.5"}
 
 
 def table_of(rows: list[dict[str, Value]]) -> Table:
-    return Table(len(rows), {name: column_of([row[name] for row in rows]) for name in rows[0]})
+    return Table(len(rows), {name: column_from_values([row[name] for row in rows]) for name in rows[0]})
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_expressions_that_are_none(text: str) -> None:
 
 def run(rows: list[dict[str, Value]], *steps: str) -> list[dict[str, Value]]:
     wanted = Parser([b"*", *(word.encode() for word in steps)]).found
-    table = all_steps.run(wanted.steps, table_of(rows), lambda: None)
+    table = all_steps.run_steps(wanted.steps, table_of(rows), lambda: None)
     values = zip(*(column.tolist() for column in table.columns.values()), strict=True)
     return [dict(zip(table.columns, row, strict=True)) for row in values]
 
@@ -97,16 +97,16 @@ def test_steps_come_in_their_order() -> None:
 
 
 def test_cursors_end_and_are_forgotten() -> None:
-    cursors, rows = Cursors(5), [{"n": float(n)} for n in range(5)]
-    first, number = cursors.keep(1, rows, 2, 100, now_ms=0)
+    cursors, rows = CursorRegistry(5), [{"n": float(n)} for n in range(5)]
+    first, number = cursors.open(1, rows, 2, 100, now_ms=0)
     assert first == rows[:2] and number % 1024 == 5
     assert cursors.read(1, number, 0, 50) == (rows[2:4], number)
     assert cursors.read(1, number, 0, 149) == (rows[4:], 0)
-    _, number = cursors.keep(1, rows, 2, 100, now_ms=0)
+    _, number = cursors.open(1, rows, 2, 100, now_ms=0)
     for index, late, now_ms in ((1, number, 100), (1, 7, 0), (2, number, 0)):
         with pytest.raises(SchemaError, match="Cursor not found"):
             cursors.read(index, late, 0, now_ms)
-    cursors.keep(1, rows * 300_000, 2, 100, now_ms=100)
+    cursors.open(1, rows * 300_000, 2, 100, now_ms=100)
     with pytest.raises(SchemaError, match="2000000 rows"):
-        cursors.keep(1, rows * 200_000, 2, 100, now_ms=150)
-    assert cursors.keep(1, rows * 200_000, 2, 100, now_ms=200)[1]
+        cursors.open(1, rows * 200_000, 2, 100, now_ms=150)
+    assert cursors.open(1, rows * 200_000, 2, 100, now_ms=200)[1]

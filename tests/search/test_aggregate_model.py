@@ -10,7 +10,7 @@ import pytest
 from nodedb_node.membership import levels
 from tests.search.client import Client
 from tests.seeds import run_seed
-from workers.engines.search.wire import Aggregate, Aggregated, Fetch, List
+from workers.engines.search.wire import Aggregate, FetchDocuments, ListMatches, PartialAggregate
 
 IDS = [*(str(1234567890123456700 + n) for n in range(6)), "007", "7", "1.10", "1.1", "12e3", "12000", "é", "\udcff"]
 TIMES = [1760000000 + n / 1000 for n in range(12)] + [1760000000.123456, -0.5, 0.0]
@@ -170,8 +170,8 @@ def test_aggregations_agree_with_the_model(count, processes, level, queries):
             assert found.keys() == {name for name, value in row.items() if value is not None}, words
             for name, value in found.items():
                 assert_same(value, row[name], name in ("made", "r0", "r1"))
-    asked = {type(question) for question in client.questions} - {Fetch}
-    assert asked == (set() if processes == 1 else {List if level < levels.SEARCH_COLUMNS else Aggregate})
+    asked = {type(question) for question in client.questions} - {FetchDocuments}
+    assert asked == (set() if processes == 1 else {ListMatches if level < levels.SEARCH_COLUMNS else Aggregate})
 
 
 def test_only_results_travel_and_only_their_documents_are_read():
@@ -183,9 +183,11 @@ def test_only_results_travel_and_only_their_documents_are_read():
         client.questions.clear()
         client.answers.clear()
         assert len(client.ask("ft.aggregate", "*", *steps.split())) == 1 + most
-        sizes = [answer.table.size for answer in client.answers if isinstance(answer, Aggregated)]
+        sizes = [answer.table.size for answer in client.answers if isinstance(answer, PartialAggregate)]
         assert len(sizes) == 2 and max(sizes) <= most
-        assert sum(len(asked.keys) for asked in client.questions if isinstance(asked, Fetch)) == 10 * ("LOAD" in steps)
+        assert sum(len(asked.keys) for asked in client.questions if isinstance(asked, FetchDocuments)) == 10 * (
+            "LOAD" in steps
+        )
 
 
 def test_sums_do_not_depend_on_where_the_rows_are():

@@ -3,16 +3,16 @@
 import pytest
 
 from workers.engines.registry import EngineCatalog
-from workers.engines.search.highlight import Highlight, Meant, Summary, meant_by
+from workers.engines.search.highlight import Highlight, Meant, Summary, word_matcher
 from workers.engines.search.query import parse
 from workers.engines.search.request import parse_search
-from workers.engines.search.schema import Field, Schema, SchemaError, parse_create, raw
+from workers.engines.search.schema import Field, Schema, SchemaError, parse_create, to_bytes
 
 SCHEMA = Schema("idx", 1, "HASH", [""], [Field("title", "title", "TEXT")], [])
 
 
 def meant(query: str, verbatim: bool = False) -> Meant:
-    return meant_by(SCHEMA, parse(query, {})[0], verbatim)
+    return word_matcher(SCHEMA, parse(query, {})[0], verbatim)
 
 
 @pytest.mark.parametrize(
@@ -51,15 +51,18 @@ def test_what_declarations_refuse_by_name() -> None:
         ([*fields, "\udcff", "TAG"], "UTF-8"),
     ):
         with pytest.raises(SchemaError, match=named):
-            parse_create([b"ft.create", b"idx", *map(raw, words)])
+            parse_create([b"ft.create", b"idx", *map(to_bytes, words)])
     for option in ("EXPLAINSCORE", "EXPANDER none", "NOSUCH"):
         with pytest.raises(SchemaError, match=f"(?i){option.split()[0]}"):
-            parse_search([b"a b", *option.encode().split()]).parsed(SCHEMA)
+            parse_search([b"a b", *option.encode().split()]).parse_query(SCHEMA)
 
 
 def test_names_of_indexes() -> None:
-    schemas = EngineCatalog().added(SCHEMA, 50).named("also", "idx")
+    schemas = EngineCatalog().with_index(SCHEMA, 50).with_alias("also", "idx")
     assert schemas.find("also") == schemas.find("idx") is not None
-    altered = schemas.altered(schemas.indexes[0], [Field("tag", "tag", "TAG")])
+    altered = schemas.with_added_fields(schemas.indexes[0], [Field("tag", "tag", "TAG")])
     assert [index.number for index in altered.indexes] == [2] and altered.find("also") == altered.indexes[0]
-    assert altered.named("also", None).find("also") is None and altered.without(altered.indexes[0]).aliases == {}
+    assert (
+        altered.with_alias("also", None).find("also") is None
+        and altered.without_index(altered.indexes[0]).aliases == {}
+    )

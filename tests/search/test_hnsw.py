@@ -7,15 +7,15 @@ import numpy as np
 import pytest
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import Condition, FieldSpec, Index, Places, Wanted
+from nodedb_node.native.index import FieldSpec, IndexSlots, QueryCondition, ResultOptions, SearchIndex
 from tests.seeds import run_seed
 
 MANY = 12_000  # more than are compared one by one
 EVER = 1 << 40
 L2, IP = lib.ND_METRIC_L2, lib.ND_METRIC_IP
 Near = list[tuple[bytes, float]]  # keys and distances
-ALL = Condition(lib.ND_NODE_ALL)
-GROUP = Condition(lib.ND_NODE_RANGE, field=1, low=0, high=0)
+ALL = QueryCondition(lib.ND_NODE_ALL)
+GROUP = QueryCondition(lib.ND_NODE_RANGE, field=1, low=0, high=0)
 
 
 class Vectors:
@@ -24,7 +24,7 @@ class Vectors:
     def __init__(self, dimension: int, metric: int = 0, seed: int | None = None) -> None:
         self.rng, self.dimension, self.metric = random.Random(seed or run_seed()), dimension, metric
         spec = FieldSpec(5, dimension=dimension, metric=metric, links=8, tries=40)
-        self.index, self.places = Index([spec, FieldSpec(3)], []), Places()
+        self.index, self.places = SearchIndex([spec, FieldSpec(3)], []), IndexSlots()
         self.places.put(0, self.index)
 
     def drawn(self) -> list[float]:
@@ -42,18 +42,18 @@ class Vectors:
         self.places.take(head + key + body, bytes_max)
 
     def tend(self, bytes_max: int = EVER) -> None:
-        while self.places.tend(bytes_max):
+        while self.places.maintain_graphs(bytes_max):
             pass
 
     def near(
-        self, vector: list[float], tries: int, count: int = 10, tree: Condition = ALL
+        self, vector: list[float], tries: int, count: int = 10, tree: QueryCondition = ALL
     ) -> list[tuple[bytes, float]]:
         raw = struct.pack(f"{self.dimension}f", *vector)
-        wanted = Wanted(lib.ND_BY_DISTANCE, 0, False, count, raw)
+        wanted = ResultOptions(lib.ND_BY_DISTANCE, 0, False, count, raw)
         _, hits = self.index.search([tree], wanted, lambda: True, tries)
         return [(self.index.key(hit.document), hit.order) for hit in hits]
 
-    def recall(self, tree: Condition = ALL, tries: int = 100) -> float:
+    def recall(self, tree: QueryCondition = ALL, tries: int = 100) -> float:
         found = 0
         for _ in range(20):
             vector = self.drawn()
@@ -144,17 +144,19 @@ def record(number: int, *vectors: np.ndarray) -> bytes:
     return struct.pack("<IHHqI", 20 + len(key) + len(body), 0, 0, 0, len(key)) + key + body
 
 
-def filled(spec: FieldSpec, documents: np.ndarray) -> tuple[Index, Places]:
-    index, places = Index([spec], []), Places()
+def filled(spec: FieldSpec, documents: np.ndarray) -> tuple[SearchIndex, IndexSlots]:
+    index, places = SearchIndex([spec], []), IndexSlots()
     places.put(0, index)
     places.take(b"".join(record(number, *vectors) for number, vectors in enumerate(documents)), EVER)
-    while places.tend(EVER):
+    while places.maintain_graphs(EVER):
         pass
     return index, places
 
 
-def nearest(index: Index, vector: np.ndarray, tries: int) -> list[int]:
-    _, hits = index.search([ALL], Wanted(lib.ND_BY_DISTANCE, 0, False, 10, vector.tobytes()), lambda: True, tries)
+def nearest(index: SearchIndex, vector: np.ndarray, tries: int) -> list[int]:
+    _, hits = index.search(
+        [ALL], ResultOptions(lib.ND_BY_DISTANCE, 0, False, 10, vector.tobytes()), lambda: True, tries
+    )
     return [int(index.key(hit.document)) for hit in hits]
 
 
@@ -175,7 +177,7 @@ def test_a_document_is_as_near_as_its_nearest_vector() -> None:
     assert index.stats().drawn == 3 * MANY
     vectors[:5, 1:] += 1  # their first vectors stay
     places.take(b"".join(record(number, *vectors[number]) for number in range(5)), EVER)
-    while places.tend(EVER):
+    while places.maintain_graphs(EVER):
         pass
     for vector in vectors[:8].reshape(-1, 4):
         distances = ((vectors - vector) ** 2).sum(axis=2).min(axis=1)
@@ -183,8 +185,8 @@ def test_a_document_is_as_near_as_its_nearest_vector() -> None:
         assert nearest(index, vector, 0) == right
         assert len({*nearest(index, vector, 100)} & {*right}) > 7 and nearest(index, vector, 100)[0] == right[0]
         assert len({*nearest(index, vector, 10)}) == 10
-        near = Condition(lib.ND_NODE_NEAR, radius=0.1, vector=vector.tobytes())
-        assert index.search([near], Wanted(), lambda: True)[0] == (distances <= 0.1).sum()
+        near = QueryCondition(lib.ND_NODE_NEAR, radius=0.1, vector=vector.tobytes())
+        assert index.search([near], ResultOptions(), lambda: True)[0] == (distances <= 0.1).sum()
 
 
 def test_documents_take_the_memory_of_a_graph() -> None:

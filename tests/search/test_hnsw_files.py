@@ -13,7 +13,7 @@ from nodedb_node.native.index import FieldGraph
 from tests.search.test_hnsw import EVER, MANY, Vectors
 from tests.seeds import run_seed
 from workers.sidecar import hnsw_files
-from workers.sidecar.hnsw_files import GraphFiles, is_due
+from workers.sidecar.hnsw_files import GraphFiles, should_save
 from workers.sidecar.wire import Begin
 
 LABEL = b"index\0field"
@@ -25,7 +25,7 @@ def files_in(directory: Path, room: int = EVER, floor_bytes: int = 0) -> GraphFi
     return GraphFiles(begin, "", lambda: room, lambda: None)
 
 
-def stats(vectors: Vectors) -> hnsw.Stats | None:
+def stats(vectors: Vectors) -> hnsw.GraphStats | None:
     return hnsw.stats(FieldGraph(vectors.index, 0).graph())
 
 
@@ -34,9 +34,9 @@ def keep(vectors: Vectors, directory: Path, until: Callable[[], object] = lambda
 
     async def run() -> None:
         files = files_in(directory, **limits)
-        files.follow({LABEL: FieldGraph(vectors.index, 0)})
+        files.set_graphs({LABEL: FieldGraph(vectors.index, 0)})
         async with asyncio.timeout(30):
-            while await files.idle() and not until():
+            while await files.wait_idle() and not until():
                 await asyncio.sleep(0)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -61,7 +61,7 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> tuple[Held, bytes]:
     held |= {MANY - 1 - number: held[number] for number in range(100)}
     path = directory / hnsw_files.file_name(LABEL)
     keep(fill(vectors, held), directory, path.exists)
-    assert stats(vectors).unsaved == 0 and hnsw_files.labels(str(directory)) == [LABEL]
+    assert stats(vectors).unsaved == 0 and hnsw_files.saved_labels(str(directory)) == [LABEL]
     return held, path.read_bytes()
 
 
@@ -115,14 +115,14 @@ def test_links_are_checked_although_the_checksums_agree() -> None:
     """Two nodes of one dimension, of which the first is in level 1."""
 
     def read(entry: int = 0, lowest: tuple[int, ...] = (1,), upper: tuple[int, ...] = (), nodes: int = 2) -> None:
-        reader = hnsw.Reader(struct.pack("<8If", 0, 1, 8, 40, 1, nodes, entry, 1, 0), EVER)
+        reader = hnsw.GraphDeserializer(struct.pack("<8If", 0, 1, 8, 40, 1, nodes, entry, 1, 0), EVER)
         links = len(lowest), *lowest, len(upper), *upper
         reader.add(struct.pack(f"<Bf{len(links)}IBfII", 1, 1, *links, 0, 2, 1, 0))
         reader.hand_over(FieldGraph(Vectors(1).index, 0))
 
     read()
     for wrong in ({"entry": 1}, {"lowest": (2,)}, {"lowest": (1,) * 17}, {"upper": (1,)}, {"nodes": 1}, {"nodes": 3}):
-        with pytest.raises(hnsw.Unusable, match="damaged"):
+        with pytest.raises(hnsw.UnusableGraph, match="damaged"):
             read(**wrong)
 
 
@@ -135,7 +135,9 @@ def test_nothing_is_saved_on_a_disk_that_is_nearly_full(tmp_path: Path, monkeypa
 
 
 def test_small_changes_are_saved_seldom() -> None:
-    little, much = hnsw.Stats(0, 1, 1000, 0), hnsw.Stats(0, 100, 1000, 0)
-    assert is_due(much, True, 1) and is_due(much, False, 61) and is_due(little, True, 61)
-    assert not (is_due(much, False, 1) or is_due(little, True, 1) or is_due(little, False, 61))
-    assert not is_due(little._replace(unsaved=0), True, 61) and not is_due(little._replace(size=10**6), True, 61)
+    little, much = hnsw.GraphStats(0, 1, 1000, 0), hnsw.GraphStats(0, 100, 1000, 0)
+    assert should_save(much, True, 1) and should_save(much, False, 61) and should_save(little, True, 61)
+    assert not (should_save(much, False, 1) or should_save(little, True, 1) or should_save(little, False, 61))
+    assert not should_save(little._replace(unsaved=0), True, 61) and not should_save(
+        little._replace(size=10**6), True, 61
+    )

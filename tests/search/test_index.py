@@ -9,13 +9,13 @@ import pytest
 from msgspec import structs
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import Condition, Hit, Wanted
+from nodedb_node.native.index import QueryCondition, ResultOptions, SearchHit
 from tests.seeds import run_seed
-from workers.engines.search.indexes import Indexes
-from workers.engines.search.plan import Plan, joined
+from workers.engines.search.indexes import IndexManager
+from workers.engines.search.plan import QueryPlan, merge_term_stats
 from workers.engines.search.query import parse
 from workers.engines.search.schema import Field, Schema
-from workers.engines.search.wire import Count, Known, Pattern
+from workers.engines.search.wire import CountTerms, Pattern, TermStats
 from workers.sidecar.link import Refused
 
 FIELDS = [
@@ -47,25 +47,27 @@ class Group:
     """One process's index."""
 
     def __init__(self) -> None:
-        self.indexes = Indexes(EVER, lambda: 0)
+        self.indexes = IndexManager(EVER, lambda: 0)
         self.indexes.open({0: SCHEMA})
         self.index = self.indexes.find(1).index
 
     def put(self, key: bytes, row: Row, **more: int) -> None:
-        self.indexes.take(record(key, row, **more))
+        self.indexes.apply_changes(record(key, row, **more))
 
-    def known(self, patterns: list[Pattern]) -> Known:
-        found: Known = self.indexes.answer(Count(1, patterns), 0, ALL)
+    def known(self, patterns: list[Pattern]) -> TermStats:
+        found: TermStats = self.indexes.answer(CountTerms(1, patterns), 0, ALL)
         return found
 
 
-def find(groups: list[Group], query: str, wanted: Wanted | None = None, verbatim: bool = False) -> dict[bytes, float]:
+def find(
+    groups: list[Group], query: str, wanted: ResultOptions | None = None, verbatim: bool = False
+) -> dict[bytes, float]:
     """Keys and scores of all that match."""
     tree, _ = parse(query, {})
-    plan = Plan(SCHEMA, tree, verbatim=verbatim)
-    known = joined([group.known(plan.patterns) for group in groups])
+    plan = QueryPlan(SCHEMA, tree, verbatim=verbatim)
+    known = merge_term_stats([group.known(plan.patterns) for group in groups])
     conditions = plan.conditions(known)
-    wanted = wanted or Wanted(hits_max=EVER, average=known.average)
+    wanted = wanted or ResultOptions(hits_max=EVER, average=known.average_length)
     found = dict[bytes, float]()
     for group in groups:
         total, hits = group.index.search(conditions, wanted, lambda: True)
@@ -149,10 +151,10 @@ def test_any_number_of_groups_finds_what_a_model_does_with_the_same_scores() -> 
 
 
 def test_an_index_without_any_word_leaves_dead_documents_out() -> None:
-    indexes = Indexes(EVER, lambda: 0)
+    indexes = IndexManager(EVER, lambda: 0)
     indexes.open({0: structs.replace(SCHEMA, stopwords=[])})
     for number in range(10_000):
-        indexes.take(record(b"a", {"price": b"%d" % number}))
+        indexes.apply_changes(record(b"a", {"price": b"%d" % number}))
     stats = indexes.find(1).index.stats()
     assert (stats.held, stats.compactions) == (1, 1)
 
@@ -163,10 +165,10 @@ def test_the_first_ones_are_sorted_and_ties_go_by_key() -> None:
         group.put(
             b"%04d" % number, {"price": b"%d" % (number * 7 % 100), "title": b"a"} if number % 9 else {"title": b"a"}
         )
-    tree = Plan(SCHEMA, parse("*", {})[0]).conditions(Known())
+    tree = QueryPlan(SCHEMA, parse("*", {})[0]).conditions(TermStats())
 
     def first(down: bool) -> list[bytes]:
-        wanted = Wanted(lib.ND_BY_NUMBER, 3, down, 7)
+        wanted = ResultOptions(lib.ND_BY_NUMBER, 3, down, 7)
         return [group.index.key(hit.document) for hit in group.index.search(tree, wanted, lambda: True)[1]]
 
     numbers = [number for number in range(5000) if number % 9]
@@ -178,7 +180,7 @@ def test_documents_have_their_scores_when_they_are_sorted_by_a_field() -> None:
     group = Group()
     group.put(b"a", {"title": b"word", "price": b"1"})
     group.put(b"b", {"title": b"word and more", "price": b"2"})
-    by_price = Wanted(lib.ND_BY_NUMBER, 3, hits_max=EVER, average=group.known([]).average)
+    by_price = ResultOptions(lib.ND_BY_NUMBER, 3, hits_max=EVER, average=group.known([]).average_length)
     scores = find([group], "word")
     assert find([group], "word", by_price) == scores and scores[b"a"] > scores[b"b"] > 0
 
@@ -197,30 +199,30 @@ def test_the_best_documents_of_a_word_are_known_through_all_changes() -> None:
                 b"%d" % rng.randrange(900), {name.decode(): value for name, value in row.items()}, expire_ms=expire_ms
             )
         if turn == 40:
-            group.index.serve(b"\xff" * 127 + b"\0")
+            group.index.restrict_to_vshards(b"\xff" * 127 + b"\0")
         for query in ("cat", "@title:cat", "owl", "cat|cow", "cow|cat|@body:emu"):
-            plan = Plan(SCHEMA, parse(query, {})[0], verbatim=True)
-            known = joined([group.known(plan.patterns)])
+            plan = QueryPlan(SCHEMA, parse(query, {})[0], verbatim=True)
+            known = merge_term_stats([group.known(plan.patterns)])
             conditions, now_ms, count = plan.conditions(known), rng.choice((1, 99)), rng.choice((0, 1, 10, 128))
             whole, hits = group.index.search(
-                conditions, Wanted(hits_max=EVER, average=known.average, now_ms=now_ms), lambda: True
+                conditions, ResultOptions(hits_max=EVER, average=known.average_length, now_ms=now_ms), lambda: True
             )
-            wanted = Wanted(hits_max=count, average=known.average, now_ms=now_ms)
+            wanted = ResultOptions(hits_max=count, average=known.average_length, now_ms=now_ms)
             assert group.index.search(conditions, wanted, lambda: True) == (whole, hits[:count])
 
 
 def test_documents_whose_word_counts_nothing_come_by_their_keys() -> None:
-    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    rng, indexes = random.Random(run_seed()), IndexManager(EVER, lambda: 0)
     indexes.open(
         {0: Schema("text", 1, "HASH", [""], [Field("title", "", "TEXT", weight=0), Field("body", "", "TEXT")], [])}
     )
     for number in range(1000):
         text, key = b"w " + b"x " * rng.randrange(50) + b"rare" * (number % 100 == 0), b"%d" % number
         parts = b"".join(struct.pack("<BBHI", at, 1, 0, len(text)) + text for at in (0, 1))
-        indexes.take(struct.pack("<IHHqI", 20 + len(key) + len(parts), 0, 0, 0, len(key)) + key + parts)
-    index, wanted = indexes.find(1).index, Wanted(hits_max=EVER, average=50.0)
-    word, rare = (Condition(lib.ND_NODE_TERM, text=text, fields=2, weight=1.0) for text in (b"w", b"rare"))
-    any_ = Condition(lib.ND_NODE_OR, 3)
+        indexes.apply_changes(struct.pack("<IHHqI", 20 + len(key) + len(parts), 0, 0, 0, len(key)) + key + parts)
+    index, wanted = indexes.find(1).index, ResultOptions(hits_max=EVER, average=50.0)
+    word, rare = (QueryCondition(lib.ND_NODE_TERM, text=text, fields=2, weight=1.0) for text in (b"w", b"rare"))
+    any_ = QueryCondition(lib.ND_NODE_OR, 3)
     for tree in ([word._replace(fields=1)], [any_, word._replace(weight=0.0), rare]):
         total, hits = index.search(tree, wanted, lambda: True)
         assert index.search(tree, wanted._replace(hits_max=20), lambda: True) == (total, hits[:20])
@@ -231,9 +233,9 @@ def test_neighbours_are_exact() -> None:
     for number in range(500):
         vectors[key] = vector = [rng.gauss(0, 1) for _ in range(4)] if (key := b"%d" % number) else []
         group.put(key, {"v": struct.pack("4f", *vector), "tag": b"red" if number % 2 else b"green"})
-    wanted = Wanted(lib.ND_BY_DISTANCE, 5, False, 10, struct.pack("4f", 1, 0, 0, 0))
-    tree = Plan(SCHEMA, parse("@tag:{red}", {})[0]).conditions(Known())
-    hits: list[Hit] = group.index.search(tree, wanted, lambda: True)[1]
+    wanted = ResultOptions(lib.ND_BY_DISTANCE, 5, False, 10, struct.pack("4f", 1, 0, 0, 0))
+    tree = QueryPlan(SCHEMA, parse("@tag:{red}", {})[0]).conditions(TermStats())
+    hits: list[SearchHit] = group.index.search(tree, wanted, lambda: True)[1]
 
     def cosine(vector: list[float]) -> float:
         return vector[0] / sum(number * number for number in vector) ** 0.5
@@ -267,11 +269,11 @@ def test_what_has_expired_or_belongs_to_others_is_not_found() -> None:
     group.put(b"a", {"title": b"word"}, expire_ms=1000)
     group.put(b"b", {"title": b"word"}, vshard=9)
     assert set(find([group], "word")) == {b"a", b"b"}
-    assert set(find([group], "word", Wanted(hits_max=EVER, now_ms=1000))) == {b"b"}
-    group.index.serve(bytes([1, *bytes(127)]))
-    plan = Plan(SCHEMA, parse("*", {})[0]).conditions(Known())
-    assert group.index.search(plan, Wanted(hits_max=EVER), lambda: True)[0] == group.index.stats().documents == 1
-    group.indexes.take(struct.pack("<IHHqI", 20, 0xFFFF, 0, 0, 0))
+    assert set(find([group], "word", ResultOptions(hits_max=EVER, now_ms=1000))) == {b"b"}
+    group.index.restrict_to_vshards(bytes([1, *bytes(127)]))
+    plan = QueryPlan(SCHEMA, parse("*", {})[0]).conditions(TermStats())
+    assert group.index.search(plan, ResultOptions(hits_max=EVER), lambda: True)[0] == group.index.stats().documents == 1
+    group.indexes.apply_changes(struct.pack("<IHHqI", 20, 0xFFFF, 0, 0, 0))
     assert set(find([group], "word")) == {b"b"}
 
 
@@ -299,22 +301,22 @@ def test_bytes_that_are_no_text_are_found_as_they_are() -> None:
 
 
 def test_a_question_ends_when_its_time_has_passed() -> None:
-    indexes = Indexes(EVER, lambda: 2)
+    indexes = IndexManager(EVER, lambda: 2)
     indexes.open({0: SCHEMA})
     with pytest.raises(Refused, match="DEADLINE"):
-        indexes.answer(Count(1, [Pattern(lib.ND_EXPAND_FUZZY + 1, b"word")]), 1, ALL)
+        indexes.answer(CountTerms(1, [Pattern(lib.ND_EXPAND_FUZZY + 1, b"word")]), 1, ALL)
 
 
 def test_records_that_are_none_are_refused() -> None:
     group, whole = Group(), record(b"key", {"title": b"word"})
     for bad in (whole[:-1], whole + b"x", b"\xff" * 40, whole[:4] + b"\0\0\xff\xff" + whole[8:]):
         with pytest.raises(ValueError, match="bad records"):
-            group.indexes.take(bad)
+            group.indexes.apply_changes(bad)
 
 
 def test_an_index_without_memory_says_so() -> None:
     group = Group()
-    group.indexes = Indexes(100_000, lambda: 0)
+    group.indexes = IndexManager(100_000, lambda: 0)
     group.indexes.open({0: SCHEMA})
     for number in range(3000):
         group.put(b"%d" % number, {"title": b"word%d" % number})
@@ -323,7 +325,7 @@ def test_an_index_without_memory_says_so() -> None:
 
 
 def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
-    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    rng, indexes = random.Random(run_seed()), IndexManager(EVER, lambda: 0)
     fields = [Field("title", "title", "TEXT", weight=2), Field("body", "body", "TEXT"), Field("tag", "tag", "TAG")]
     text, tags = Schema("text", 1, "HASH", [""], fields, []), Schema("tags", 2, "HASH", [""], fields[2:], [])
     indexes.open({0: text, 1: tags})
@@ -335,9 +337,9 @@ def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
         for place, of in enumerate((values, values[2:])):
             parts = b"".join(struct.pack("<BBHI", at, 1, 0, len(value)) + value for at, value in enumerate(of))
             head = struct.pack("<IHHqI", 20 + len(key) + len(parts), place, 0, 0, len(key))
-            indexes.take(head + key + parts)
-    word = [Condition(lib.ND_NODE_TERM, text=b"w", fields=3, weight=0.7)]
-    wanted = Wanted(hits_max=EVER, average=20.0)
+            indexes.apply_changes(head + key + parts)
+    word = [QueryCondition(lib.ND_NODE_TERM, text=b"w", fields=3, weight=0.7)]
+    wanted = ResultOptions(hits_max=EVER, average=20.0)
     index = indexes.find(1).index
     total, hits = index.search(word, wanted, lambda: True)
     found = {index.key(hit.document): hit.score for hit in hits}
@@ -347,40 +349,40 @@ def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
         assert score == pytest.approx(0.7 * often * 2.2 / (often + 0.3 + 0.9 * rows[key][2] / 20))
     few = index.search(word, wanted._replace(hits_max=50), lambda: True)
     assert few == (total, sorted(hits, key=lambda hit: (-hit.score, index.key(hit.document)))[:50])
-    only_title = [Condition(lib.ND_NODE_TERM, text=b"w", fields=1)]
+    only_title = [QueryCondition(lib.ND_NODE_TERM, text=b"w", fields=1)]
     assert index.search(only_title, wanted, lambda: True)[0] == sum(title > 0 for title, _, _ in rows.values())
-    tag = [Condition(lib.ND_NODE_TERM, text=b"\x01\x01t", fields=(1 << 64) - 1)]
+    tag = [QueryCondition(lib.ND_NODE_TERM, text=b"\x01\x01t", fields=(1 << 64) - 1)]
     assert indexes.find(2).index.search(tag, wanted, lambda: True)[0] == 20_000
 
 
 def test_rewritten_documents_do_not_fill_an_index() -> None:
     """Their 400 KB are written thirty times, into an index that may take 1 MB."""
-    indexes = Indexes(1 << 20, lambda: 0)
+    indexes = IndexManager(1 << 20, lambda: 0)
     indexes.open({0: Schema("idx", 1, "HASH", [""], [Field("v", "v", "VECTOR", dimension=1000)], [])})
     for number in range(3000):
         key, value = b"%02d" % (number % 100), struct.pack("<BBHI", 0, 1, 0, 4000) + bytes(4000)
-        indexes.take(struct.pack("<IHHqI", 22 + len(value), 0, 0, 0, 2) + key + value)
-    assert indexes.answer(Count(1, []), 0, ALL).documents == 100
+        indexes.apply_changes(struct.pack("<IHHqI", 22 + len(value), 0, 0, 0, 2) + key + value)
+    assert indexes.answer(CountTerms(1, []), 0, ALL).documents == 100
 
 
 def test_a_full_index_asks_for_its_rows_once_there_is_room() -> None:
-    indexes = Indexes(100_000, lambda: 0)
+    indexes = IndexManager(100_000, lambda: 0)
     indexes.open({0: SCHEMA})
     rows = [record(b"%d" % number, {"title": b"word%d" % number}) for number in range(3000)]
-    indexes.take(b"".join(rows))
-    assert indexes.refillable() == []
-    indexes.take(b"".join(record(b"%d" % number, {}) for number in range(2990)))
-    assert indexes.refillable() == [1] and indexes.refillable() == []
-    indexes.rescan(1, done=False)
+    indexes.apply_changes(b"".join(rows))
+    assert indexes.take_indexes_to_rebuild() == []
+    indexes.apply_changes(b"".join(record(b"%d" % number, {}) for number in range(2990)))
+    assert indexes.take_indexes_to_rebuild() == [1] and indexes.take_indexes_to_rebuild() == []
+    indexes.track_rescan(1, done=False)
     with pytest.raises(Refused, match="TRYAGAIN"):
-        indexes.answer(Count(1, []), 0, ALL)
-    indexes.take(b"".join(rows[2990:]))
-    indexes.rescan(1, done=True)
-    assert indexes.answer(Count(1, []), 0, ALL).documents == 10
+        indexes.answer(CountTerms(1, []), 0, ALL)
+    indexes.apply_changes(b"".join(rows[2990:]))
+    indexes.track_rescan(1, done=True)
+    assert indexes.answer(CountTerms(1, []), 0, ALL).documents == 10
 
 
 def test_a_conjunction_scores_its_matches_as_a_disjunction_does():
-    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    rng, indexes = random.Random(run_seed()), IndexManager(EVER, lambda: 0)
     indexes.open({0: Schema("text", 1, "HASH", [""], [Field("body", "body", "TEXT")], [])})
     shares, having = {b"usual": 0.9, b"some": 0.1, b"other": 0.05, b"rare": 0.0004}, defaultdict(set)
     for number in range(20_000):
@@ -389,18 +391,25 @@ def test_a_conjunction_scores_its_matches_as_a_disjunction_does():
         for word in words:
             having[word].add(key)
         part = struct.pack("<BBHI", 0, 1, 0, len(body)) + body
-        indexes.take(struct.pack("<IHHqI", 20 + len(key) + len(part), 0, 0, 0, len(key)) + key + part)
+        indexes.apply_changes(struct.pack("<IHHqI", 20 + len(key) + len(part), 0, 0, 0, len(key)) + key + part)
     index = indexes.find(1).index
 
     def search(tree, most=EVER):
-        total, hits = index.search(tree, Wanted(hits_max=most, average=6.0), lambda: True)
+        total, hits = index.search(tree, ResultOptions(hits_max=most, average=6.0), lambda: True)
         return total, [(index.key(hit.document), hit.score) for hit in hits]
 
     for first, *others in ([b"usual", b"some"], [b"rare", b"usual"], [b"some", b"other", b"rare"]):
-        head, *rest = (Condition(lib.ND_NODE_TERM, text=word, fields=1, weight=len(word)) for word in (first, *others))
-        scores = dict(search([Condition(lib.ND_NODE_OR, 2 + len(rest)), head, *rest])[1])
+        head, *rest = (
+            QueryCondition(lib.ND_NODE_TERM, text=word, fields=1, weight=len(word)) for word in (first, *others)
+        )
+        scores = dict(search([QueryCondition(lib.ND_NODE_OR, 2 + len(rest)), head, *rest])[1])
         matches = having[first] & set().union(*map(having.__getitem__, others))
         expected = sorted(((key, scores[key]) for key in matches), key=lambda hit: (-hit[1], hit[0]))
-        tree = [Condition(lib.ND_NODE_AND, 3 + len(rest)), head, Condition(lib.ND_NODE_OR, 1 + len(rest)), *rest]
+        tree = [
+            QueryCondition(lib.ND_NODE_AND, 3 + len(rest)),
+            head,
+            QueryCondition(lib.ND_NODE_OR, 1 + len(rest)),
+            *rest,
+        ]
         assert search(tree) == (len(matches), expected)
         assert search(tree, 10) == (len(matches), expected[:10])

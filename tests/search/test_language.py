@@ -9,9 +9,9 @@ from nodedb_node.membership import levels
 from tests.search.client import EVERYBODY, Client
 from workers import resp
 from workers.engines.registry import EngineCatalog
-from workers.engines.search.lexicon import Lexicon, groups_of
+from workers.engines.search.lexicon import Lexicon, synonym_groups_by_word
 from workers.engines.search.schema import SchemaError
-from workers.engines.search.wire import Ask
+from workers.engines.search.wire import RunCommand
 
 
 def told(reply: object) -> list[str]:
@@ -19,8 +19,8 @@ def told(reply: object) -> list[str]:
 
 
 def test_words_that_mean_the_same_are_found_together() -> None:
-    lexicon = Lexicon().grouped("idx", "a", ["Boy", "child"]).grouped("idx", "b", ["child", "baby"])
-    assert groups_of(lexicon.synonyms["idx"]) == {"boy": ["a"], "child": ["a", "b"], "baby": ["b"]}
+    lexicon = Lexicon().with_synonyms("idx", "a", ["Boy", "child"]).with_synonyms("idx", "b", ["child", "baby"])
+    assert synonym_groups_by_word(lexicon.synonyms["idx"]) == {"boy": ["a"], "child": ["a", "b"], "baby": ["b"]}
     client = Client("SCHEMA title TEXT", lexicon=lexicon)
     client.put("1", title="two boys")
     client.put("2", title="a baby")
@@ -31,12 +31,12 @@ def test_words_that_mean_the_same_are_found_together() -> None:
 
 
 def test_all_words_that_are_taught_have_a_limit() -> None:
-    many = Lexicon().taught("d", [str(number) for number in range(100_000)])
-    schemas = EngineCatalog().knowing(many)
+    many = Lexicon().with_dictionary_words("d", [str(number) for number in range(100_000)])
+    schemas = EngineCatalog().with_lexicon(many)
     with pytest.raises(SchemaError, match="at most"):
-        schemas.knowing(many.grouped("idx", "a", ["one"]))
-    assert schemas.knowing(many.forgot("d", ["1"])).lexicon.size == 99_999
-    assert Lexicon().taught("d", ["a", "b"]).forgot("d", ["a", "b", "c"]) == Lexicon()
+        schemas.with_lexicon(many.with_synonyms("idx", "a", ["one"]))
+    assert schemas.with_lexicon(many.without_dictionary_words("d", ["1"])).lexicon.size == 99_999
+    assert Lexicon().with_dictionary_words("d", ["a", "b"]).without_dictionary_words("d", ["a", "b", "c"]) == Lexicon()
 
 
 def test_the_language_of_a_query_gives_its_words_their_stems() -> None:
@@ -52,7 +52,7 @@ def test_the_language_of_a_query_gives_its_words_their_stems() -> None:
 
 
 def test_what_may_have_been_meant() -> None:
-    lexicon = Lexicon().taught("more", ["lore", "lorem", "lorm"])
+    lexicon = Lexicon().with_dictionary_words("more", ["lore", "lorem", "lorm"])
     client = Client("SCHEMA f TEXT", lexicon=lexicon)
     client.put("1", f="some valid content")
     client.put("2", f="very important lorem ipsum")
@@ -67,7 +67,7 @@ def test_what_may_have_been_meant() -> None:
 
 
 def test_others_are_served_while_many_words_are_checked() -> None:
-    client, turns = Client("SCHEMA f TEXT", 1, Lexicon().taught("d", ["word"])), [0]
+    client, turns = Client("SCHEMA f TEXT", 1, Lexicon().with_dictionary_words("d", ["word"])), [0]
     words = " ".join(f"wort{number}" for number in range(200)).encode()
     argv = [b"ft.spellcheck", b"idx", words, b"TERMS", b"INCLUDE", b"d"]
 
@@ -79,7 +79,7 @@ def test_others_are_served_while_many_words_are_checked() -> None:
     async def check() -> bytes:
         beside = asyncio.create_task(others())
         try:
-            return await client.processes[0]._command(Ask(1, argv, 2, 60_000, levels.OWN, 0, EVERYBODY, []))
+            return await client.processes[0]._run_command(RunCommand(1, argv, 2, 60_000, levels.OWN, 0, EVERYBODY, []))
         finally:
             beside.cancel()
 

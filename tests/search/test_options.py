@@ -6,10 +6,10 @@ import pytest
 
 from tests.search.client import Client
 from workers import resp
-from workers.engines.search.info import Progress, described
+from workers.engines.search.info import Progress, describe_index
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.schema import SchemaError, parse_create
-from workers.engines.search.wire import Figure
+from workers.engines.search.wire import IndexStats
 
 VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
 ZERO = "PARAMS", "2", "q", struct.pack("<f", 0)
@@ -111,7 +111,7 @@ def test_a_declaration_without_effect_is_refused(declaration: str) -> None:
 def test_info_reports_the_whole_declaration() -> None:
     vector = "VECTOR HNSW 8 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 EF_RUNTIME 7 INDEXMISSING"
     client = Client(f"NOHL LANGUAGE german STOPWORDS 1 der SCHEMA t TEXT WITHSUFFIXTRIE SORTABLE UNF v {vector}")
-    told = described(client.schema, [Progress(0, 1, Figure(0, 0, 0, 0, False, 0))])
+    told = describe_index(client.schema, [Progress(0, 1, IndexStats(0, 0, 0, 0, False, 0))])
     assert (told["index_options"], told["stopwords_list"]) == (["NOHL"], ["der"])
     assert told["index_definition"][-2:] == ["default_language", "german"]
     assert told["attributes"][0][8:] == ["SORTABLE", "UNF", "WITHSUFFIXTRIE"]
@@ -130,7 +130,7 @@ def test_sortby_takes_every_text_and_ignores_case_unless_unf() -> None:
 
 
 def test_expanders_and_stop_words() -> None:
-    client = Client("SCHEMA t TEXT", lexicon=Lexicon().grouped("idx", "a", ["boy", "lad"]))
+    client = Client("SCHEMA t TEXT", lexicon=Lexicon().with_synonyms("idx", "a", ["boy", "lad"]))
     client.put("stem", t="the boys")
     client.put("synonym", t="lad")
     assert client.keys("boy", "EXPANDER", "SBSTEM") == ["stem"]

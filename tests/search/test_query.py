@@ -59,7 +59,7 @@ def test_shortcuts_change_no_query(text: str, monkeypatch: pytest.MonkeyPatch) -
         found = outcome(partial(parse, text, parameters))
         with monkeypatch.context() as plain:
             plain.setattr("workers.engines.search.query.PLAIN_WORD", re.compile("(?!)"))
-            assert found == outcome(Parser(text, parameters, 0).query)
+            assert found == outcome(Parser(text, parameters, 0).parse_query)
 
 
 def test_neighbours() -> None:

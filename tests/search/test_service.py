@@ -13,24 +13,24 @@ import pytest
 import uvloop
 
 from nodedb_node.config import MIB, StoreSection
-from nodedb_node.host.budget import budget
-from nodedb_node.native.feed import Records
+from nodedb_node.host.budget import compute_worker_limits
+from nodedb_node.native.feed import ChangedRows
 from workers.engines.search.service import INDEXES
-from workers.sidecar.dependencies import SQL, lacking
-from workers.sidecar.link import Ended, Link, Refused
+from workers.sidecar.dependencies import SQL, missing_package_error
+from workers.sidecar.link import Link, ProcessExited, Refused
 from workers.sidecar.manager import Sidecar
 from workers.sidecar.memory import SidecarMemory
 
 
 def test_a_package_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert lacking() == lacking(always=SQL) == ""
+    assert missing_package_error() == missing_package_error(always=SQL) == ""
     monkeypatch.delitem(sys.modules, "Stemmer", raising=False)
     monkeypatch.setattr(sys, "path", [])
-    assert "PyStemmer" in lacking()
+    assert "PyStemmer" in missing_package_error()
 
 
 def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
-    feed = Mock(noted=lambda: 0, left=lambda place: 0, take=lambda rows, now_ms: Records(0, b""))
+    feed = Mock(latest_change_number=lambda: 0, left=lambda place: 0, take=lambda rows, now_ms: ChangedRows(0, b""))
     feed.leads.side_effect = [True, False]
     config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=60_000))
 
@@ -38,7 +38,7 @@ def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
         host = Mock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
         beside = Sidecar(host, feed, INDEXES, Mock(), Mock())
         beside._places, beside._link, beside._opened = {1: 0}, Mock(full=False), True
-        await beside.fresh([1], bytes(128))
+        await beside.wait_caught_up([1], bytes(128))
 
     with pytest.raises(Refused, match="another leader"):
         asyncio.run(ask())
@@ -61,7 +61,7 @@ def test_a_process_that_dies_leaves_no_exception_for_the_loop() -> None:
         link.send_records(b"to a stream that is closing")
         await ended.wait()
         for call in (unanswered, link.call("later", None)):
-            with pytest.raises(Ended):
+            with pytest.raises(ProcessExited):
                 await call
         del unanswered, call
         gc.collect()
@@ -71,22 +71,22 @@ def test_a_process_that_dies_leaves_no_exception_for_the_loop() -> None:
 
 
 def test_sidecars_borrow_from_the_rows_and_never_exceed_the_budget() -> None:
-    share = budget(256 * MIB, None, 1, StoreSection())._replace(spare=10 * MIB, sidecars=60 * MIB)
+    share = compute_worker_limits(256 * MIB, None, 1, StoreSection())._replace(spare=10 * MIB, sidecars=60 * MIB)
     limits, reasons = list[int](), list[str]()
     memory = SidecarMemory(share, limits.append)
     grow = "import sys; kept = []\nfor line in sys.stdin: kept.append(b'x' * (35 << 20)); print(flush=True)"
     with subprocess.Popen(
         [sys.executable, "-c", grow], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
     ) as child:
-        memory.add("index", child.pid, 0, reasons.append)
+        memory.add_sidecar("index", child.pid, 0, reasons.append)
         for _ in range(2):
             assert not reasons
             child.stdin.write(b"\n")
             child.stdout.readline()
             with pytest.raises(Refused, match="OOM the sql process needs"):
-                memory.grant("sql", 30 * MIB)
-            memory.look()
+                memory.data_allowance("sql", 30 * MIB)
+            memory.enforce_budget()
             assert share.rows - 50 * MIB <= limits[-1] <= share.rows - 25 * MIB
         assert child.wait(30) == -signal.SIGKILL and reasons[0].startswith("OOM")
-    memory.look()
-    assert limits[-1] == share.rows and memory.grant("sql", 30 * MIB) == share.sidecar_data
+    memory.enforce_budget()
+    assert limits[-1] == share.rows and memory.data_allowance("sql", 30 * MIB) == share.sidecar_data

@@ -3,7 +3,7 @@
 import pytest
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import fold, tokenize
+from nodedb_node.native.index import normalize_term, tokenize
 from tests.search.client import Client
 
 
@@ -25,8 +25,8 @@ def test_where_words_end(text: str, words: str) -> None:
 def test_folding_agrees_with_python_for_every_letter() -> None:
     for letter in map(chr, range(0x1E944)):
         if len(letter.casefold()) == 1 and not 0xD800 <= ord(letter) < 0xE000:
-            assert fold(letter).decode() == letter.casefold(), hex(ord(letter))
-    assert fold("İ\u1e9eß").decode() == "ißß"
+            assert normalize_term(letter).decode() == letter.casefold(), hex(ord(letter))
+    assert normalize_term("İ\u1e9eß").decode() == "ißß"
 
 
 @pytest.mark.parametrize("word", ["NGUYỄN", "Ștefan", "ΟΔΟΣ", "Ґанок", "Երևան", "İzmir"])

@@ -6,7 +6,7 @@ import pytest
 
 from tests.search.client import Client
 from workers import resp
-from workers.engines.search.info import attribute
+from workers.engines.search.info import describe_field
 
 
 def pack(kind: str, *numbers: float) -> bytes:
@@ -24,7 +24,7 @@ def put_array(client: Client, key: bytes, *numbers: float) -> None:
     """The record of a JSON document."""
     body = key + struct.pack(f"<BBHI{len(numbers)}d", 0, 2, 0, 8 * len(numbers), *numbers)
     client.documents[key] = {}
-    client.processes[0].indexes.take(struct.pack("<IHHqI", 20 + len(body), 0, 0, 0, len(key)) + body)
+    client.processes[0].indexes.apply_changes(struct.pack("<IHHqI", 20 + len(body), 0, 0, 0, len(key)) + body)
 
 
 def distances(client: Client, vector: bytes) -> dict[bytes, float]:
@@ -42,7 +42,7 @@ def test_distances_are_those_of_the_numbers(kind: str, metric: str) -> None:
     inner = 3 * x + 4 * 50
     far = {"L2": (x - 3) ** 2 + 46**2, "IP": 1 - inner, "COSINE": 1 - inner / 5 / (x * x + 2500) ** 0.5}[metric]
     assert distances(client, pack(kind, 3, 4)) == pytest.approx({b"hash": far, b"json": far}, rel=1e-5)
-    assert kind in attribute(client.schema.fields[0])
+    assert kind in describe_field(client.schema.fields[0])
     wrong = client.ask("ft.search", "*=>[KNN 1 @v $q]", "PARAMS", "2", "q", pack(kind, 1, 2, 3))
     assert isinstance(wrong, resp.Error) and f"expected size ({len(pack(kind, 1, 2))})" in str(wrong)
 

@@ -1,4 +1,4 @@
-"""Where a process's background threads run: a pure property of the Boot, and its use on this machine."""
+"""Where a process's background threads run: a pure property of the BootParams, and its use on this machine."""
 
 import os
 import threading
@@ -7,13 +7,13 @@ import pytest
 
 from nodedb_node.config_sources import resolve
 from nodedb_node.host import child
-from nodedb_node.host.boot import Boot, Ports
+from nodedb_node.host.boot import BootParams, NodePorts
 
 WAIT_S = 10
 
 
-def boot(pins: list[list[int]], spares: list[int] | None = None) -> Boot:
-    return Boot(
+def boot(pins: list[list[int]], spares: list[int] | None = None) -> BootParams:
+    return BootParams(
         role="worker",
         process=1,
         generation=1,
@@ -26,7 +26,7 @@ def boot(pins: list[list[int]], spares: list[int] | None = None) -> Boot:
         groups=16,
         data_dir="/nowhere",
         layout_dir="/nowhere/layout-1",
-        ports=Ports("127.0.0.1", 1, [2] * (len(pins) - 1), "127.0.0.1", 3),
+        ports=NodePorts("127.0.0.1", 1, [2] * (len(pins) - 1), "127.0.0.1", 3),
         pins=pins,
         spares=[spares or [] for _ in pins],
         memory_nodes=[-1] * len(pins),
@@ -69,9 +69,9 @@ def test_a_thread_leaves_its_process_core_and_comes_back() -> None:
     thread.start()
     try:
         assert told.wait(WAIT_S) and thread.native_id is not None
-        child.Place(boot([[other], [own]])).put_thread(thread.native_id, own_core=False)
+        child.CpuAffinity(boot([[other], [own]])).pin_background_thread(thread.native_id, own_core=False)
         assert os.sched_getaffinity(thread.native_id) == {other}
-        child.Place(boot([[other], [own]])).put_thread(thread.native_id, own_core=True)
+        child.CpuAffinity(boot([[other], [own]])).pin_background_thread(thread.native_id, own_core=True)
         assert os.sched_getaffinity(thread.native_id) == {own, other}
         assert os.sched_getaffinity(0) == allowed
     finally:
@@ -82,7 +82,7 @@ def test_a_thread_leaves_its_process_core_and_comes_back() -> None:
 @pytest.mark.parametrize("pins", [[[], []], [[1 << 14], [0]]], ids=["unpinned", "a core that is gone"])
 def test_what_cannot_be_placed_stays(pins: list[list[int]]) -> None:
     before = os.sched_getaffinity(0)
-    child.Place(boot(pins)).put_thread(threading.get_native_id(), own_core=False)
+    child.CpuAffinity(boot(pins)).pin_background_thread(threading.get_native_id(), own_core=False)
     assert os.sched_getaffinity(0) == before
 
 
@@ -90,9 +90,9 @@ def test_a_hurried_thread_has_the_usual_priority_where_that_is_allowed() -> None
     told, end, found = threading.Event(), threading.Event(), list[int]()
 
     def live() -> None:
-        child.hurry_thread(threading.get_native_id(), False)
+        child.set_thread_priority(threading.get_native_id(), False)
         found.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
-        child.hurry_thread(threading.get_native_id(), True)
+        child.set_thread_priority(threading.get_native_id(), True)
         found.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
         told.set()
         end.wait(WAIT_S)

@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from nodedb_node.errors import PERMANENT, Exit
-from nodedb_node.supervisor.watch import Watch
+from nodedb_node.errors import PERMANENT, ExitCode
+from nodedb_node.supervisor.watch import RestartPolicy
 from tests.supervisor.test_watch import LIMITS
 
 UNIT = (Path(__file__).parents[2] / "docs/nodedb-node.service").read_text()
@@ -24,8 +24,8 @@ def test_the_unit_gives_up_on_lasting_faults_only() -> None:
 
 
 def test_a_full_disk_at_the_start_is_no_lasting_fault() -> None:
-    watch = Watch(2, LIMITS)
-    for process in watch.due(0):
-        watch.started(process, 0)
-    assert watch.on_exit(1, Exit.TEMPORARY.value, 10) is None
-    assert watch.give_up == Exit.TEMPORARY.value and Exit.TEMPORARY not in PERMANENT
+    watch = RestartPolicy(2, LIMITS)
+    for process in watch.children_to_start(0):
+        watch.on_start(process, 0)
+    assert watch.on_exit(1, ExitCode.TEMPORARY.value, 10) is None
+    assert watch.give_up == ExitCode.TEMPORARY.value and ExitCode.TEMPORARY not in PERMANENT

@@ -3,12 +3,12 @@
 import pytest
 
 from nodedb_node import client
-from nodedb_node.client import Busy, Refused, command, retried
-from nodedb_node.tabular.loading import _hsets
+from nodedb_node.client import Busy, Refused, command, retry_while_busy
+from nodedb_node.tabular.loading import _encode_hsets
 
 
 def test_rows_are_encoded_as_single_commands_are():
-    encoded = _hsets([b"a", b"bb"], ["größe", "n", ""], [["ü", None, ""], ["x\r\n", "5", "y"]])
+    encoded = _encode_hsets([b"a", b"bb"], ["größe", "n", ""], [["ü", None, ""], ["x\r\n", "5", "y"]])
     assert encoded == [
         command(b"HSET", b"a", "größe".encode(), "ü".encode(), b"", b""),
         command(b"HSET", b"bb", "größe".encode(), b"x\r\n", b"n", b"5", b"", b"y"),
@@ -25,8 +25,8 @@ def test_only_a_busy_node_is_asked_again(monkeypatch):
         return "done"
 
     with pytest.raises(Refused, match="final"):
-        retried(work)
+        retry_while_busy(work)
     with pytest.raises(Refused, match="late"):
-        retried(work, patience_s=-1)
+        retry_while_busy(work, patience_s=-1)
     errors.append(Busy("once more"))
-    assert retried(work) == "done"
+    assert retry_while_busy(work) == "done"

@@ -12,14 +12,14 @@ from cryptography import x509
 
 from nodedb_node._quic import lib
 from nodedb_node.ids import ClusterId, NodeId, Process
-from nodedb_node.native.udp import ALL, Udp, bound
-from nodedb_node.rpc.hello import Local
+from nodedb_node.native.udp import ALL, UdpSocket, bind_socket
+from nodedb_node.rpc.hello import LocalIdentity
 from nodedb_node.transport.credentials import authority, spiffe, trust, verify
 from nodedb_node.transport.credentials.authority import SigningKey
-from nodedb_node.transport.credentials.live import Own
+from nodedb_node.transport.credentials.live import OwnCertificate
 from nodedb_node.transport.credentials.reasons import Refusal
 from nodedb_node.transport.credentials.trust import Membership
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity
 from nodedb_node.transport.interface import Address
 from nodedb_node.transport.ngtcp2 import NativeQuic
 from nodedb_node.transport.pyquic import PyQuic
@@ -43,7 +43,7 @@ class Authority:
 
     def __init__(self, cluster: str = CLUSTER, nodes: Sequence[NodeId] = tuple(NODES)) -> None:
         self.cluster = ClusterId(cluster)
-        self.signer = authority.make_authority(cluster, SigningKey.make(), int(time.time()))
+        self.signer = authority.create_self_signed_ca(cluster, SigningKey.make(), int(time.time()))
         self.keys = {node: SigningKey.make() for node in nodes}
         self.revoked: list[int] = []
         self.removed: set[NodeId] = set()
@@ -58,15 +58,15 @@ class Authority:
             issuer=self.signer.certificate.subject,
             begins_s=now + begins_s,
             ends_s=now + ends_s,
-            **{"key": self.keys[node].public, "uris": (str(spiffe.spell(self.cluster, node)),), **other},
+            **{"key": self.keys[node].public, "uris": (str(spiffe.make_spiffe_id(self.cluster, node)),), **other},
         )
         return x509.load_der_x509_certificate(der)
 
     def trust(self) -> trust.Trust:
         now = int(time.time())
-        crl = authority.make_list(self.signer, 1, [(serial, now) for serial in self.revoked], now)
+        crl = authority.make_crl(self.signer, 1, [(serial, now) for serial in self.revoked], now)
         pins = {node: frozenset({key.spki_sha256}) for node, key in self.keys.items() if node not in self.unknown}
-        return trust.trust(self.cluster, 1, [(self.signer.der, crl)], Membership(pins, frozenset(self.removed)))
+        return trust.build_trust(self.cluster, 1, [(self.signer.der, crl)], Membership(pins, frozenset(self.removed)))
 
 
 class TestCredentials:
@@ -82,10 +82,10 @@ class TestCredentials:
         self.key = issuer.keys[node]
         self.trust = issuer.trust()
 
-    def own(self) -> Own:
-        return Own(self.certificate, [], self.key._key)
+    def own(self) -> OwnCertificate:
+        return OwnCertificate(self.certificate, [], self.key._key)
 
-    def judge(self, chain_der: Sequence[bytes], expected: Expected) -> PeerIdentity | Refusal:
+    def verify_peer_chain(self, chain_der: Sequence[bytes], expected: ExpectedPeer) -> PeerIdentity | Refusal:
         return verify.verify_peer(chain_der, self.trust, int(time.time()), expected)
 
     def reload(self) -> bool:
@@ -120,8 +120,8 @@ class QuicPlayer:
             "nonce": stage.nonce(),
             "lane": Process(lane),
         }
-        udp = Udp(bound(host, port), 4 << 20, stage.features)
-        own, make = Local(**{**fields, **local}), make or next(stage.carriers)
+        udp = UdpSocket(bind_socket(host, port), 4 << 20, stage.features)
+        own, make = LocalIdentity(**{**fields, **local}), make or next(stage.carriers)
         self.endpoint = Endpoint(stage.loop, udp, self.credentials, own, self.handlers, make)
         self.transport = self.endpoint.hub
         self.handlers.transport = self.transport

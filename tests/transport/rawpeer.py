@@ -9,10 +9,10 @@ from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 
 from nodedb_node.ids import NodeId, Process
-from nodedb_node.native.udp import Udp, bound
+from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc import hello
 from nodedb_node.rpc.frame import Flag, Frame, FrameReader, Kind, encode
-from nodedb_node.rpc.hello import ALPN, Hello, Local, Why
+from nodedb_node.rpc.hello import ALPN, CloseReason, Hello, LocalIdentity
 from nodedb_node.rpc.messages import Type
 from tests.transport.kit import CLUSTER, QuicPlayer, QuicStage
 
@@ -39,7 +39,7 @@ class RawPeer:
         self.data = bytearray()
         self.tickets: list[Any] = []
         self._reader = FrameReader(Kind.CONTROL)
-        self._udp = Udp(bound("127.0.0.1", port), 1 << 20)
+        self._udp = UdpSocket(bind_socket("127.0.0.1", port), 1 << 20)
         self.port = self._udp.address[1]
         configuration = QuicConfiguration(
             **{
@@ -75,7 +75,7 @@ class RawPeer:
         assert self.closed is not None
         return self.closed
 
-    def refused(self, why: Why, within_s: float = 30.0) -> str:
+    def refused(self, why: CloseReason, within_s: float = 30.0) -> str:
         code, application, reason = self.wait(within_s)
         assert application and code == why.value, (hex(code), application, reason)
         return reason
@@ -135,4 +135,4 @@ def member(stage: QuicStage, server: QuicPlayer, node: NodeId, port: int = 0, **
 
 def greeting(node: NodeId, **other: Any) -> Hello:
     fields = {"cluster_id": CLUSTER, "node_id": node, "generation": 1, "nonce": b"x" * 16, "lane": Process(0)}
-    return Local(**{**fields, **other}).hello(Process(0), bulk=False)
+    return LocalIdentity(**{**fields, **other}).hello(Process(0), bulk=False)

@@ -3,7 +3,7 @@
 import asyncio
 from random import Random
 
-from nodedb_node.native.udp import Udp, bound
+from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.transport.interface import Address
 
 
@@ -21,9 +21,9 @@ class Relay:
         self._random = Random(seed)
         self._loop = loop
         self._target = (target.host, target.port)
-        self._front = Udp(bound("127.0.0.1", 0), 4 << 20, 0)
+        self._front = UdpSocket(bind_socket("127.0.0.1", 0), 4 << 20, 0)
         self._back_host = "127.0.0.1"
-        self._backs: dict[tuple[str, int], Udp] = {}
+        self._backs: dict[tuple[str, int], UdpSocket] = {}
         self.address = Address(*self._front.address)
         loop.add_reader(self._front.fileno(), self._from_dialler)
 
@@ -44,15 +44,15 @@ class Relay:
         for data, addr in self._front.receive():
             back = self._backs.get(addr)
             if back is None:
-                back = self._backs[addr] = Udp(bound(self._back_host, 0), 4 << 20, 0)
+                back = self._backs[addr] = UdpSocket(bind_socket(self._back_host, 0), 4 << 20, 0)
                 self._loop.add_reader(back.fileno(), self._from_server, back, addr)
             self._pass(back, self._target, data)
 
-    def _from_server(self, back: Udp, addr: tuple[str, int]) -> None:
+    def _from_server(self, back: UdpSocket, addr: tuple[str, int]) -> None:
         for data, _ in back.receive():
             self._pass(self._front, addr, data)
 
-    def _pass(self, out: Udp, to: tuple[str, int], data: bytes) -> None:
+    def _pass(self, out: UdpSocket, to: tuple[str, int], data: bytes) -> None:
         roll = self._random.random
         if self.blocked or len(data) > self.mtu or roll() < self.loss:
             self.dropped += 1
@@ -65,6 +65,6 @@ class Relay:
             else:
                 self._send(out, to, data)
 
-    def _send(self, out: Udp, to: tuple[str, int], data: bytes) -> None:
+    def _send(self, out: UdpSocket, to: tuple[str, int], data: bytes) -> None:
         if out._handle is not None:
             out.send(to, data, len(data))

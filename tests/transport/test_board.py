@@ -9,7 +9,7 @@ import pytest
 from nodedb_node.host import syscalls
 from nodedb_node.transport import board
 
-SHOWN = board.LaneBoard(
+SHOWN = board.TransportStatus(
     pid=7, generation=3, host="::", port=6500, insecure=False, carrier="ngtcp2", datagram_bytes=1200, lanes=()
 )
 
@@ -22,15 +22,17 @@ def descriptor() -> Iterator[int]:
 
 
 def test_the_board_shows_the_latest_write(descriptor: int) -> None:
-    assert board.read(descriptor) is None
-    board.write(descriptor, msgspec.structs.replace(SHOWN, host="a much longer name than the next one has"))
-    board.write(descriptor, SHOWN)
-    assert board.read(descriptor) == SHOWN
+    assert board.read_transport_status(descriptor) is None
+    board.publish_transport_status(
+        descriptor, msgspec.structs.replace(SHOWN, host="a much longer name than the next one has")
+    )
+    board.publish_transport_status(descriptor, SHOWN)
+    assert board.read_transport_status(descriptor) == SHOWN
 
 
 @pytest.mark.parametrize("at", [0, 4, 8, 20])
 def test_a_torn_write_is_not_shown(descriptor: int, at: int) -> None:
-    board.write(descriptor, SHOWN)
+    board.publish_transport_status(descriptor, SHOWN)
     byte = os.pread(descriptor, 1, at)[0]
     os.pwrite(descriptor, bytes((byte ^ 1,)), at)
-    assert board.read(descriptor) is None
+    assert board.read_transport_status(descriptor) is None

@@ -6,37 +6,37 @@ from hypothesis import strategies as st
 
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc.frame import Flag, Frame, Kind
-from nodedb_node.rpc.hello import Refusal, Why
-from nodedb_node.transport.answers import ANSWER_BYTES_MAX, ANSWERS_MAX, AnswerCache
+from nodedb_node.rpc.hello import CloseReason, Refusal
+from nodedb_node.transport.answers import ANSWER_BYTES_MAX, ANSWERS_MAX, RequestDeduplicator
 from nodedb_node.transport.backoff import (
     BACKOFF_FIRST_US,
     BACKOFF_MAX_US,
     OPEN_US,
     QUICK_DIALS,
     STABLE_US,
-    Backoff,
-    Breaker,
     BreakerState,
+    CircuitBreaker,
+    ReconnectBackoff,
 )
-from nodedb_node.transport.pyquic import missing
-from nodedb_node.transport.queues import QUEUE_BYTES_MAX, Call, Calls, ClassQueue, QueuedFrame
-from nodedb_node.transport.registry import Admission, Key, Registry, Start
-from nodedb_node.transport.session import TABLE, Event, Session, State
+from nodedb_node.transport.pyquic import missing_aioquic_attributes
+from nodedb_node.transport.queues import QUEUE_BYTES_MAX, PendingCall, PendingCalls, QueuedFrame, TrafficClassQueue
+from nodedb_node.transport.registry import Admission, ConnectionRegistry, PeerProcessKey, ProcessStart
+from nodedb_node.transport.session import TABLE, Session, SessionEvent, SessionState
 
 ALICE, BOB = NodeId("a" * 40), NodeId("b" * 40)
 
 
 def test_aioquic_has_the_private_attributes_that_we_use() -> None:
     """Fails when another version is installed, or lacks what pyquic.py uses without a promise."""
-    assert missing() == []
+    assert missing_aioquic_attributes() == []
 
 
 def test_the_wait_between_dials_doubles_to_its_bound() -> None:
-    backoff, now = Backoff(lambda: 1.0), 0
+    backoff, now = ReconnectBackoff(lambda: 1.0), 0
     waits = []
     for _ in range(QUICK_DIALS + 10):
         assert backoff.due_us() == now
-        backoff.dialling()
+        backoff.on_dial_started()
         assert backoff.due_us() is None
         backoff.failed(now, "no")
         due = backoff.due_us()
@@ -51,12 +51,12 @@ def test_the_wait_between_dials_doubles_to_its_bound() -> None:
 
 
 def test_only_a_long_lived_session_is_redialled_without_backoff() -> None:
-    backoff = Backoff(lambda: 1.0)
-    backoff.dialling()
+    backoff = ReconnectBackoff(lambda: 1.0)
+    backoff.on_dial_started()
     backoff.up(0)
     backoff.lost(STABLE_US, "gone")
     assert backoff.due_us() == STABLE_US
-    backoff.dialling()
+    backoff.on_dial_started()
     backoff.up(STABLE_US)
     backoff.lost(STABLE_US + 1, "gone")
     assert backoff.due_us() == STABLE_US + 1 + BACKOFF_FIRST_US
@@ -64,7 +64,7 @@ def test_only_a_long_lived_session_is_redialled_without_backoff() -> None:
 
 # Proves: M33
 def test_the_breaker_lets_one_probe_through() -> None:
-    breaker = Breaker()
+    breaker = CircuitBreaker()
     for _ in range(3):
         assert breaker.admit(0) == 0
         breaker.unreachable(0)
@@ -82,21 +82,21 @@ def test_the_breaker_lets_one_probe_through() -> None:
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 3), st.sampled_from([b"x", b"y"])), max_size=12))
 def test_both_sides_keep_the_same_connection(dials: list[tuple[bool, int, bytes]]) -> None:
     """In any order of greetings, the generation only grows, a clone is refused, and the newest start is active."""
-    registry = Registry(ALICE)
-    key = Key(BOB, Process(0))
+    registry = ConnectionRegistry(ALICE)
+    key = PeerProcessKey(BOB, Process(0))
     newest, nonces = 0, {}
     for link, (dialled, generation, nonce) in enumerate(dials):
         before = registry.active(key)
-        found = registry.admit(key, Start(generation, nonce), link, dialled)
+        found = registry.admit(key, ProcessStart(generation, nonce), link, dialled)
         clone = generation == newest and nonces.get(generation, nonce) != nonce
         if generation < newest:
-            assert isinstance(found, Refusal) and found.why is Why.STALE_GENERATION
+            assert isinstance(found, Refusal) and found.why is CloseReason.STALE_GENERATION
         elif clone:
-            assert isinstance(found, Refusal) and found.why is Why.CLONE
+            assert isinstance(found, Refusal) and found.why is CloseReason.CLONE
             assert registry.active(key) == before
         else:
             assert isinstance(found, Admission)
-            assert all(why is Why.REPLACED for _, why in found.close)
+            assert all(why is CloseReason.REPLACED for _, why in found.close)
             assert bool(found.active) == (registry.active(key) == link)
             if generation > newest:
                 assert found.active
@@ -106,14 +106,14 @@ def test_both_sides_keep_the_same_connection(dials: list[tuple[bool, int, bytes]
 
 def test_simultaneous_dials_keep_the_smaller_node_s_connection() -> None:
     for first in (True, False):
-        ours, theirs = Registry(ALICE), Registry(BOB)
+        ours, theirs = ConnectionRegistry(ALICE), ConnectionRegistry(BOB)
         kept = []
         for registry, peer in ((ours, BOB), (theirs, ALICE)):
-            key = Key(peer, Process(0))
+            key = PeerProcessKey(peer, Process(0))
             mine = registry is ours
             order = [("alice's", mine), ("bob's", not mine)]
             for number, (_, dialled) in enumerate(order if first else order[::-1], 1):
-                registry.admit(key, Start(1, b"n"), number, dialled)
+                registry.admit(key, ProcessStart(1, b"n"), number, dialled)
             active = registry.active(key)
             assert active is not None
             kept.append((order if first else order[::-1])[active - 1][0])
@@ -125,7 +125,7 @@ def waiting(size: int, number: int = 0) -> QueuedFrame:
 
 
 def test_a_queue_is_bounded_and_in_order() -> None:
-    queue, taken = ClassQueue(Kind.LOG), 0
+    queue, taken = TrafficClassQueue(Kind.LOG), 0
     while queue.offer(waiting(1 << 20, taken)):
         taken += 1
     assert queue.bytes <= QUEUE_BYTES_MAX[Kind.LOG] and queue.refused == 1
@@ -139,11 +139,11 @@ def test_a_queue_is_bounded_and_in_order() -> None:
 
 
 def test_a_call_ends_once() -> None:
-    calls = Calls()
+    calls = PendingCalls()
     frame = Frame(40, Flag.REQUEST, Kind.QUERY, 1, 0, b"")
     for i in range(200):
         number = calls.next_number()
-        calls.add(Call(number, BOB, Process(0), frame, 1000 + i, lambda end: None, False))
+        calls.add(PendingCall(number, BOB, Process(0), frame, 1000 + i, lambda end: None, False))
     assert calls.end(1) is not None and calls.end(1) is None
     assert [call.number for call in calls.expired(1001)] == [2]
     assert calls.next_deadline_us() == 1002
@@ -155,7 +155,7 @@ def test_a_call_ends_once() -> None:
 
 # Proves: N7
 def test_the_reply_cache_is_bounded() -> None:
-    cache, asker = AnswerCache(), (ALICE, Process(0), 5)
+    cache, asker = RequestDeduplicator(), (ALICE, Process(0), 5)
     assert cache.begin(asker, 1) is True
     assert cache.begin(asker, 1) is False
     cache.end(asker, 1, (40, 2, b"answer"))
@@ -166,7 +166,7 @@ def test_the_reply_cache_is_bounded() -> None:
     for number in range(2, ANSWERS_MAX + 10):
         cache.begin(asker, number)
     assert cache.begin(asker, 1) is True, "the oldest fell out"
-    large = AnswerCache()
+    large = RequestDeduplicator()
     for number in range(1, 8):
         large.begin(asker, number)
         large.end(asker, number, (40, 2, bytes(ANSWER_BYTES_MAX // 4)))
@@ -175,12 +175,12 @@ def test_the_reply_cache_is_bounded() -> None:
 
 
 def test_every_session_state_can_close_and_only_a_greeting_opens_one() -> None:
-    for state in State:
-        assert TABLE[(state, Event.LOST)] is State.CLOSED
-    assert {pair for pair, state in TABLE.items() if state is State.UP and pair[0] is not State.UP} == {
-        (State.GREETING, Event.WELCOME),
-        (State.AWAITING, Event.HELLO),
+    for state in SessionState:
+        assert TABLE[(state, SessionEvent.LOST)] is SessionState.CLOSED
+    assert {pair for pair, state in TABLE.items() if state is SessionState.UP and pair[0] is not SessionState.UP} == {
+        (SessionState.GREETING, SessionEvent.WELCOME),
+        (SessionState.AWAITING, SessionEvent.HELLO),
     }
-    assert all(state is State.CLOSED for (before, _), state in TABLE.items() if before is State.CLOSED)
+    assert all(state is SessionState.CLOSED for (before, _), state in TABLE.items() if before is SessionState.CLOSED)
     session = Session(1, True, None, 0)
-    assert not session.move(Event.HELLO, 0) and session.state is State.GREETING
+    assert not session.apply_state_event(SessionEvent.HELLO, 0) and session.state is SessionState.GREETING

@@ -17,8 +17,8 @@ from nodedb_node.rpc import hello
 from nodedb_node.rpc.frame import Flag, Frame, Kind, encode
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Answer, Message
-from nodedb_node.transport.services import Services
-from tests.conformance.transport import CONTROL, up
+from nodedb_node.transport.services import RequestDispatcher
+from tests.conformance.transport import CONTROL, is_connected
 from tests.rpc.test_frame import golden
 from tests.rpc.test_fuzz import mutated
 from tests.seeds import rounds
@@ -88,11 +88,11 @@ def fuzz(random_: random.Random, stage: QuicStage, server: Any, number: int, por
 # Proves: N23
 def test_mutated_frames_affect_only_their_own_session(stage: QuicStage) -> None:
     alice, server = stage.start(ALICE), stage.start(BOB)
-    services = Services()
+    services = RequestDispatcher()
     services.transport = server.transport
     server.endpoint.hub.receiver._handlers = services
     alice.transport.add_peer(BOB, CONTROL, server.address)
-    stage.run(lambda: up(alice, BOB))
+    stage.run(lambda: is_connected(alice, BOB))
     escaped: list[dict[str, Any]] = []
     stage.loop.set_exception_handler(lambda loop, context: escaped.append(context))
     port = 0  # every peer takes its predecessor's, as a restarted process does
@@ -103,4 +103,4 @@ def test_mutated_frames_affect_only_their_own_session(stage: QuicStage) -> None:
             alice.transport.call(BOB, CONTROL, Kind.QUERY, Message(Type.ECHO, b"%d" % number), 30_000, ends.append)
             stage.run(lambda ends=ends: len(ends) == 1)
             assert ends == [Answer(b"%d" % number)] and not escaped
-    assert server.transport.stats.lost > PEERS // 4 and up(alice, BOB)
+    assert server.transport.stats.lost > PEERS // 4 and is_connected(alice, BOB)

@@ -10,9 +10,19 @@ from nodedb_node.rpc.frame import FRAME_BYTES_MAX, Kind
 from nodedb_node.rpc.status import DeadlineExceeded, OutcomeUnknown
 from nodedb_node.transport import hub
 from nodedb_node.transport.interface import Accepted, Address, Answer, Full, PeerUp
-from nodedb_node.transport.queues import Call
+from nodedb_node.transport.queues import PendingCall
 from tests.conformance.test_transport import SimStage
-from tests.conformance.transport import ALICE, BOB, CAROL, CONTROL, bodies, call, pair, send, up
+from tests.conformance.transport import (
+    ALICE,
+    BOB,
+    CAROL,
+    CONTROL,
+    call,
+    connected_pair,
+    is_connected,
+    received_bodies,
+    send,
+)
 from tests.sim.transport import Recorder, address_of, start
 
 
@@ -20,11 +30,11 @@ from tests.sim.transport import Recorder, address_of, start
 def test_an_unanswered_call_that_was_sent_has_an_unknown_outcome(forgotten: bool) -> None:
     """It may be asked again, but the session died and there is no other one."""
     stage, ends, unsent = SimStage(), list[Any](), list[Any]()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     call(alice, BOB, b"x", ends, 5000, again=True)
-    stage.run(lambda: bodies(bob) == [b"x"])
+    stage.run(lambda: received_bodies(bob) == [b"x"])
     stage.crash(bob)
-    stage.run(lambda: not up(alice, BOB))
+    stage.run(lambda: not is_connected(alice, BOB))
     call(alice, BOB, b"y", unsent, 3000, again=True)
     if forgotten:
         alice.transport.forget(BOB)
@@ -36,13 +46,13 @@ def test_an_unanswered_call_that_was_sent_has_an_unknown_outcome(forgotten: bool
 def test_a_small_message_does_not_overtake_a_large_one() -> None:
     """They may be commands of one client, for one key."""
     stage, large = SimStage(), bytes(FRAME_BYTES_MAX[Kind.QUERY] + 1)
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     send(alice, BOB, b"before", Kind.QUERY)
-    stage.run(lambda: bodies(bob) == [b"before"])
+    stage.run(lambda: received_bodies(bob) == [b"before"])
     for body in (large, b"after"):
         assert send(alice, BOB, body, Kind.QUERY) == Accepted()
-    stage.run(lambda: len(bodies(bob)) == 3)
-    assert bodies(bob) == [b"before", large, b"after"]
+    stage.run(lambda: len(received_bodies(bob)) == 3)
+    assert received_bodies(bob) == [b"before", large, b"after"]
 
 
 def test_a_peer_that_connected_and_left_during_a_dial_is_redialled() -> None:
@@ -50,10 +60,10 @@ def test_a_peer_that_connected_and_left_during_a_dial_is_redialled() -> None:
     alice, bob = stage.start(ALICE), stage.start(BOB)
     alice.transport.add_peer(BOB, CONTROL, Address("nobody is there", 1))
     bob.transport.add_peer(ALICE, CONTROL, alice.address)
-    stage.run(lambda: up(alice, BOB))
+    stage.run(lambda: is_connected(alice, BOB))
     bob.links.call(lambda hub: hub.close())
     stage.crash(bob)
-    stage.run(lambda: not up(alice, BOB))
+    stage.run(lambda: not is_connected(alice, BOB))
     assert alice.transport.lanes()[0].dials == 1
     stage.run(lambda: alice.transport.lanes()[0].dials > 1)
 
@@ -62,7 +72,7 @@ def test_a_peer_that_connected_and_left_during_a_dial_is_redialled() -> None:
 @pytest.mark.parametrize("generation", [1, 2])
 def test_a_copy_never_displaces_a_live_original_and_is_told_why(generation: int) -> None:
     stage = SimStage()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     copy, _ = start(stage.sim, ALICE, Recorder(), generation, address=Address("staging", 1))
     copy.add_peer(BOB, CONTROL, bob.address)
     stage.run(lambda: bool(copy.sessions.in_use))
@@ -93,7 +103,7 @@ def test_the_cluster_epoch_rises_with_each_recovery_once_all_nodes_keep_it() -> 
 
 def test_a_restart_at_a_new_address_is_admitted_when_the_old_connection_has_died() -> None:
     stage = SimStage()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     stage.crash(alice)
     moved, _ = start(stage.sim, ALICE, Recorder(), 2, address=Address("elsewhere", 1))
     moved.add_peer(BOB, CONTROL, bob.address)
@@ -104,9 +114,9 @@ def test_a_restart_at_a_new_address_is_admitted_when_the_old_connection_has_died
 def test_a_call_to_a_lost_peer_without_an_address_has_an_unknown_outcome() -> None:
     """Bob has no address of alice's: with her session the lane is gone too."""
     stage, ends = SimStage(), list[Any]()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     call(bob, ALICE, b"x", ends, again=True)
-    stage.run(lambda: bodies(alice) == [b"x"])
+    stage.run(lambda: received_bodies(alice) == [b"x"])
     stage.crash(alice)
     stage.run(lambda: len(ends) == 1)
     assert isinstance(ends[0], OutcomeUnknown)
@@ -114,9 +124,9 @@ def test_a_call_to_a_lost_peer_without_an_address_has_an_unknown_outcome() -> No
 
 def test_a_reply_that_does_not_fit_in_the_queue_becomes_outcome_unknown() -> None:
     stage, ends = SimStage(), list[Any]()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     call(alice, BOB, b"x", ends, kind=Kind.LOG)
-    stage.run(lambda: bodies(bob) == [b"x"])
+    stage.run(lambda: received_bodies(bob) == [b"x"])
     while not isinstance(send(bob, ALICE, bytes(FRAME_BYTES_MAX[Kind.LOG] // 2)), Full):
         pass
     bob.transport.reply(bob.handlers.arrivals[0], Answer(bytes(FRAME_BYTES_MAX[Kind.LOG])))
@@ -124,7 +134,7 @@ def test_a_reply_that_does_not_fit_in_the_queue_becomes_outcome_unknown() -> Non
     assert isinstance(ends[0], OutcomeUnknown)
 
 
-class Looked(Call):
+class Looked(PendingCall):
     """Counts how often any call is asked for its connection."""
 
     looks = 0
@@ -135,14 +145,14 @@ class Looked(Call):
 
 
 def test_a_drain_does_not_scan_all_calls_for_each_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hub, "Call", Looked)
+    monkeypatch.setattr(hub, "PendingCall", Looked)
     stage, ends, count = SimStage(), list[Any](), 500
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     for _ in range(count):
         call(alice, BOB, b"x", ends)
-    stage.run(lambda: len(bodies(bob)) == count)
+    stage.run(lambda: len(received_bodies(bob)) == count)
     bob.transport.drain()
-    stage.run(lambda: not up(alice, BOB))
+    stage.run(lambda: not is_connected(alice, BOB))
     Looked.looks = 0
     for arrival in bob.handlers.arrivals:
         bob.transport.reply(arrival, Answer(b""))

@@ -10,7 +10,7 @@ import pytest
 
 from nodedb_node.transport import names
 from nodedb_node.transport.interface import Address
-from tests.conformance.transport import CONTROL, up
+from tests.conformance.transport import CONTROL, is_connected
 from tests.transport.kit import NODES, QuicStage
 
 ALICE, BOB = NODES[:2]
@@ -58,7 +58,7 @@ def told(loop: Loop, found: list[Any], count: int) -> list[Any]:
 
 def test_concurrent_lookups_are_shared_and_results_expire(loop: Loop) -> None:
     found: list[Any] = []
-    cache = names.Names(loop, "10.0.0.1")
+    cache = names.HostResolver(loop, "10.0.0.1")
     loop.known["db-1.example"] = ["10.0.0.2"]
     for _ in range(3):
         cache.find("db-1.example", lambda *one: found.append(one))
@@ -73,7 +73,7 @@ def test_concurrent_lookups_are_shared_and_results_expire(loop: Loop) -> None:
 
 def test_several_addresses_of_a_name_are_tried_in_turn(loop: Loop) -> None:
     found: list[Any] = []
-    cache = names.Names(loop, "10.0.0.1")
+    cache = names.HostResolver(loop, "10.0.0.1")
     loop.known["db"] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
     for _ in range(4):
         cache.find("db", lambda address, _: found.append(address))
@@ -83,7 +83,7 @@ def test_several_addresses_of_a_name_are_tried_in_turn(loop: Loop) -> None:
 def test_an_unknown_name_is_logged_once(loop: Loop, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "nodedb")
     found: list[Any] = []
-    cache = names.Names(loop, "10.0.0.1")
+    cache = names.HostResolver(loop, "10.0.0.1")
     for count in (1, 2):
         cache.find("db-1.example", lambda *one: found.append(one))
         why = "the name db-1.example cannot be looked up: Name or service not known"
@@ -97,7 +97,7 @@ def test_an_unknown_name_is_logged_once(loop: Loop, caplog: pytest.LogCaptureFix
 def test_a_hanging_lookup_fails_its_callers_and_is_not_repeated(loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(names, "LATE_S", 0.01)
     found: list[Any] = []
-    cache = names.Names(loop, "10.0.0.1")
+    cache = names.HostResolver(loop, "10.0.0.1")
     loop.hangs, loop.known["db"] = True, ["10.0.0.2"]
     for count in (1, 2):
         cache.find("db", lambda *one: found.append(one))
@@ -112,6 +112,6 @@ def test_a_lane_to_a_name_comes_up() -> None:
     try:
         alice, bob = stage.start(ALICE), stage.start(BOB)
         alice.transport.add_peer(BOB, CONTROL, Address("localhost", bob.address.port))
-        stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+        stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
     finally:
         stage.close()

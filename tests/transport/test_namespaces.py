@@ -21,7 +21,15 @@ import pytest
 from nodedb_node.native.udp import ALL, ERRQUEUE
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.transport.interface import Accepted, Answer, Message, PeerUp
-from tests.conformance.transport import CONTROL, bodies, chunks, echo, pattern, send_chunks, up
+from tests.conformance.transport import (
+    CONTROL,
+    echo,
+    is_connected,
+    pattern,
+    received_bodies,
+    received_chunks,
+    send_chunks,
+)
 from tests.transport.kit import DATAGRAM_MIN, NODES, Authority, QuicStage
 
 pytestmark = pytest.mark.slow
@@ -145,7 +153,7 @@ class Way:
         enter(f"/run/netns/{spaces[0]}")
         echo(self.bob)
         self.alice.transport.add_peer(BOB, CONTROL, self.bob.address)
-        self.stage.run(lambda: up(self.alice, BOB) and up(self.bob, ALICE))
+        self.stage.run(lambda: is_connected(self.alice, BOB) and is_connected(self.bob, ALICE))
 
     def drop(self, *rule: str, sides: tuple[int, ...] = (0, 1)) -> None:
         for side in sides:
@@ -170,10 +178,10 @@ class Way:
         send_chunks(self.alice, BOB, size)
         self.calls(count)
         stats = self.alice.transport.stats
-        self.stage.run(lambda: sum(map(len, chunks(self.bob))) >= size or stats.lost > 0, 40)
+        self.stage.run(lambda: sum(map(len, received_chunks(self.bob))) >= size or stats.lost > 0, 40)
         if not stats.lost:  # chunks end with their session, and the snapshot's sender repeats them
-            assert b"".join(chunks(self.bob)) == pattern(0, size)
-        assert len(bodies(self.bob)) - len(chunks(self.bob)) == count, "each was done once"
+            assert b"".join(received_chunks(self.bob)) == pattern(0, size)
+        assert len(received_bodies(self.bob)) - len(received_chunks(self.bob)) == count, "each was done once"
 
     def sizes(self) -> list[int]:
         return [way.datagram_bytes for one in (self.alice, self.bob) for way in one.endpoint.paths()]
@@ -229,11 +237,11 @@ def test_a_one_way_partition_is_detected_and_heals(filtered: list[str], side: in
     with filtered_way(filtered) as made:
         made.calls(5)
         made.drop(sides=(side,))
-        ups = [lambda: up(made.alice, BOB), lambda: up(made.bob, ALICE)]
+        ups = [lambda: is_connected(made.alice, BOB), lambda: is_connected(made.bob, ALICE)]
         made.stage.run(lambda: not ups[side]())
         made.stage.run(lambda: not ups[1 - side]())
         made.pass_all()
-        made.stage.run(lambda: up(made.alice, BOB) and up(made.bob, ALICE))
+        made.stage.run(lambda: is_connected(made.alice, BOB) and is_connected(made.bob, ALICE))
         made.calls(5)
 
 
@@ -246,9 +254,9 @@ def test_no_icmp_message_ends_an_endpoint(filtered: list[str]) -> None:
         refuse = ("-p", "udp", "-j", "REJECT", "--reject-with", "icmp-proto-unreachable")
         inside(made.spaces[1], "iptables", "-I", "INPUT", *refuse)
         made.alice.transport.send(BOB, CONTROL, Kind.LOG, Message(40, bytes(100_000)))
-        made.stage.run(lambda: not up(made.alice, BOB))
+        made.stage.run(lambda: not is_connected(made.alice, BOB))
         made.pass_all()
-        made.stage.run(lambda: up(made.alice, BOB) and up(made.bob, ALICE))
+        made.stage.run(lambda: is_connected(made.alice, BOB) and is_connected(made.bob, ALICE))
         made.calls(5)
         assert failed == []
 

@@ -11,12 +11,12 @@ import uvloop
 from msgspec.structs import replace
 
 from nodedb_node._native import lib
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.native.udp import bound
+from nodedb_node.native.udp import bind_socket
 from nodedb_node.transport import nodelane
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.renewal import Renewal
+from nodedb_node.transport.credentials.renewal import CertificateRenewer
 from tests.control.stage import Stage
 
 
@@ -24,7 +24,7 @@ def test_an_import_leaves_the_interpreter_as_it_was() -> None:
     before = sys.getswitchinterval()
     frozen = gc.get_freeze_count()
     try:
-        nodelane._imported()
+        nodelane._import_libraries()
         assert sys.getswitchinterval() == before and gc.isenabled()
         assert gc.get_freeze_count() > frozen, "collections look at what was imported"
     finally:
@@ -44,15 +44,15 @@ class Unreadable:
 
     def reload(self) -> bool:
         if reason := self.reasons.pop(0):
-            raise StartError(Exit.DATA, reason)
+            raise StartError(ExitCode.DATA, reason)
         return False
 
 
 def test_a_failed_certificate_reload_is_logged_once_per_reason(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(nodelane.NodeLane, "_copy_metrics", lambda self, endpoint: None)
-    lane: Any = nodelane.NodeLane(*[None] * 3)  # type: ignore[arg-type]
+    monkeypatch.setattr(nodelane.ProcessTransport, "_copy_metrics", lambda self, endpoint: None)
+    lane: Any = nodelane.ProcessTransport(*[None] * 3)  # type: ignore[arg-type]
     lane._stale, lane.credentials = False, Unreadable("a", "a", "b", "b", "", "b")
     for lines in (1, 1, 2, 2, 2, 3):
         lane._maintain(None)
@@ -62,14 +62,14 @@ def test_a_failed_certificate_reload_is_logged_once_per_reason(
 def test_a_lane_that_could_not_be_opened_is_opened_with_the_same_certificates(tmp_path, monkeypatch, caplog) -> None:
     """The first attempt has read the credentials, which would tell a second one that nothing has changed."""
     monkeypatch.setattr(nodelane, "RETRY_S", 0)
-    monkeypatch.setattr(nodelane, "_imported", lambda: None)  # it would freeze this process's objects
+    monkeypatch.setattr(nodelane, "_import_libraries", lambda: None)  # it would freeze this process's objects
     loop = uvloop.new_event_loop()
-    with Stage(tmp_path) as stage, Catalog.open(tmp_path / "catalog") as catalog, bound("127.0.0.1", 0) as sock:
+    with Stage(tmp_path) as stage, Catalog.open(tmp_path / "catalog") as catalog, bind_socket("127.0.0.1", 0) as sock:
         ids = stage.boot.cluster_id, stage.boot.node_id
-        Renewal(catalog.security(), CredentialFiles(str(tmp_path)), *ids, 86_400).open(nodelane.wall_s())
+        CertificateRenewer(catalog.security(), CredentialFiles(str(tmp_path)), *ids, 86_400).open(nodelane.wall_s())
         closed = 1000  # a descriptor that is not open yet
         metrics = lib.nd_shm_metrics(stage.shared.memory.handle, 0)
-        lane = nodelane.NodeLane(replace(stage.boot, lane_fd=closed), loop, metrics)
+        lane = nodelane.ProcessTransport(replace(stage.boot, lane_fd=closed), loop, metrics)
 
         def attempt() -> None:
             lane.tick()

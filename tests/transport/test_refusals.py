@@ -15,16 +15,16 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
-from nodedb_node.native.udp import Udp, bound
+from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.rpc.frame import Flag, Frame, FrameReader, Kind
-from nodedb_node.rpc.hello import Why
+from nodedb_node.rpc.hello import CloseReason
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import Unsupported
 from nodedb_node.transport import ping, quic
 from nodedb_node.transport.interface import Answer, Message, PeerDown, PeerUp
 from nodedb_node.transport.pyquic import HANDSHAKES_MAX, HANDSHAKES_TURN
-from nodedb_node.transport.services import Services
-from tests.conformance.transport import CONTROL, echo, pair, up
+from nodedb_node.transport.services import RequestDispatcher
+from tests.conformance.transport import CONTROL, connected_pair, echo, is_connected
 from tests.rpc.test_frame import golden
 from tests.transport.kit import CARRIERS, NODES, Authority, QuicPlayer, QuicStage
 from tests.transport.rawpeer import RawPeer, greeting, member
@@ -56,25 +56,25 @@ def nothing_was_read(server: QuicPlayer) -> None:
 def certificates() -> dict[str, Any]:
     other, stranger = Authority(), Authority(nodes=[CAROL])
     return {
-        "none": (None, None, Why.NO_CERTIFICATE),
-        "another authority": (other.certificate(ALICE), other.keys[ALICE], Why.IDENTITY),
-        "its own authority of the same name": (stranger.certificate(CAROL), stranger.keys[CAROL], Why.IDENTITY),
-        "expired": (AUTHORITY.certificate(ALICE, -7200, -10), AUTHORITY.keys[ALICE], Why.IDENTITY),
-        "not yet valid": (AUTHORITY.certificate(ALICE, 3600, 7200), AUTHORITY.keys[ALICE], Why.IDENTITY),
+        "none": (None, None, CloseReason.NO_CERTIFICATE),
+        "another authority": (other.certificate(ALICE), other.keys[ALICE], CloseReason.IDENTITY),
+        "its own authority of the same name": (stranger.certificate(CAROL), stranger.keys[CAROL], CloseReason.IDENTITY),
+        "expired": (AUTHORITY.certificate(ALICE, -7200, -10), AUTHORITY.keys[ALICE], CloseReason.IDENTITY),
+        "not yet valid": (AUTHORITY.certificate(ALICE, 3600, 7200), AUTHORITY.keys[ALICE], CloseReason.IDENTITY),
         "of a client alone": (
             AUTHORITY.certificate(ALICE, extended=(ExtendedKeyUsageOID.CLIENT_AUTH,)),
             AUTHORITY.keys[ALICE],
-            Why.IDENTITY,
+            CloseReason.IDENTITY,
         ),
         "another node's key": (
             AUTHORITY.certificate(ALICE, key=AUTHORITY.keys[CAROL].public),
             AUTHORITY.keys[CAROL],
-            Why.IDENTITY,
+            CloseReason.IDENTITY,
         ),
         "another cluster's name": (
             AUTHORITY.certificate(ALICE, uris=(f"spiffe://{'d' * 32}/node/{ALICE}",)),
             AUTHORITY.keys[ALICE],
-            Why.CLUSTER_MISMATCH,
+            CloseReason.CLUSTER_MISMATCH,
         ),
     }
 
@@ -100,18 +100,18 @@ def test_revocation_ends_a_session_and_prevents_new_ones(stage: QuicStage, serve
     issuer.__dict__ = {**AUTHORITY.__dict__, "revoked": [certificate.serial_number]}
     server.credentials.trust = issuer.trust()
     assert server.endpoint.reverify_peers() == 1
-    assert "revoked" in peer.refused(Why.CERTIFICATE_CHANGED)
+    assert "revoked" in peer.refused(CloseReason.CERTIFICATE_CHANGED)
     stage.run(lambda: isinstance(server.handlers.events[-1], PeerDown))
     again = RawPeer(stage, server, certificate, AUTHORITY.keys[ALICE]._key)
-    assert "revoked" in again.refused(Why.IDENTITY)
+    assert "revoked" in again.refused(CloseReason.IDENTITY)
 
 
 def test_removed_and_unknown_nodes_are_refused(stage: QuicStage, server: QuicPlayer) -> None:
     issuer = Authority(nodes=[])
     issuer.__dict__ = {**AUTHORITY.__dict__, "removed": {ALICE}, "unknown": {CAROL}}
     server.credentials.trust = issuer.trust()
-    member(stage, server, ALICE).refused(Why.REMOVED)
-    member(stage, server, CAROL).refused(Why.NOT_MEMBER)
+    member(stage, server, ALICE).refused(CloseReason.REMOVED)
+    member(stage, server, CAROL).refused(CloseReason.NOT_MEMBER)
     nothing_was_read(server)
 
 
@@ -123,10 +123,10 @@ def test_an_unknown_member_is_a_warning_only_if_it_stays_unknown(
     issuer.__dict__ = {**AUTHORITY.__dict__, "unknown": {CAROL}}
     server.credentials.trust = issuer.trust()
     monkeypatch.setattr(quic.log, "warning", lambda line, **_: warnings.append(line))
-    member(stage, server, CAROL).refused(Why.NOT_MEMBER)
+    member(stage, server, CAROL).refused(CloseReason.NOT_MEMBER)
     assert warnings == []
     monkeypatch.setattr(quic, "JOIN_S", 0)
-    member(stage, server, CAROL).refused(Why.NOT_MEMBER)
+    member(stage, server, CAROL).refused(CloseReason.NOT_MEMBER)
     assert warnings == ["peer refused"]
 
 
@@ -145,7 +145,7 @@ def test_a_session_ends_with_its_certificate(stage: QuicStage, server: QuicPlaye
     peer = member(stage, server, ALICE, ends_s=2)
     peer.greet(greeting(ALICE))
     peer.welcomed()
-    peer.refused(Why.CERTIFICATE_CHANGED)
+    peer.refused(CloseReason.CERTIFICATE_CHANGED)
 
 
 def test_the_dialling_side_also_verifies_its_peer(stage: QuicStage) -> None:
@@ -169,16 +169,16 @@ def test_the_dialling_side_also_verifies_its_peer(stage: QuicStage) -> None:
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        ({"cluster_id": ClusterId("d" * 32)}, Why.CLUSTER_MISMATCH),
-        ({"node_id": CAROL}, Why.IDENTITY),
-        ({"version_min": 7, "version_max": 9}, Why.VERSION),
-        ({"magic": b"something"}, Why.GARBLED),
-        ({"nonce": b""}, Why.GARBLED),
-        ({"to_lane": Process(5)}, Why.IDENTITY),
+        ({"cluster_id": ClusterId("d" * 32)}, CloseReason.CLUSTER_MISMATCH),
+        ({"node_id": CAROL}, CloseReason.IDENTITY),
+        ({"version_min": 7, "version_max": 9}, CloseReason.VERSION),
+        ({"magic": b"something"}, CloseReason.GARBLED),
+        ({"nonce": b""}, CloseReason.GARBLED),
+        ({"to_lane": Process(5)}, CloseReason.IDENTITY),
     ],
     ids=lambda value: str(value),
 )
-def test_a_mismatched_greeting_is_refused(stage: QuicStage, server: QuicPlayer, change: Any, why: Why) -> None:
+def test_a_mismatched_greeting_is_refused(stage: QuicStage, server: QuicPlayer, change: Any, why: CloseReason) -> None:
     peer = member(stage, server, ALICE)
     peer.greet(msgspec.structs.replace(greeting(ALICE), **change))
     peer.refused(why)
@@ -192,7 +192,7 @@ def test_a_downgraded_version_is_the_highest_common_one(stage: QuicStage, server
     assert peer.welcomed().version_max == 1
     low = member(stage, server, CAROL)
     low.greet(msgspec.structs.replace(greeting(CAROL), version_min=0, version_max=0))
-    low.refused(Why.GARBLED)
+    low.refused(CloseReason.GARBLED)
     quic2 = RawPeer(
         stage,
         server,
@@ -209,7 +209,7 @@ def test_an_older_generation_is_refused_and_a_restart_is_admitted(stage: QuicSta
     first.welcomed()
     older = member(stage, server, ALICE)
     older.greet(greeting(ALICE, generation=4, nonce=b"y" * 16))
-    older.refused(Why.STALE_GENERATION)
+    older.refused(CloseReason.STALE_GENERATION)
     assert first.closed is None
     first.close()
     newer = member(stage, server, ALICE, first.port)
@@ -222,10 +222,10 @@ def test_an_older_generation_is_refused_and_a_restart_is_admitted(stage: QuicSta
 def test_a_second_holder_of_an_identity_is_refused_and_the_first_stays(stage: QuicStage, generation: int) -> None:
     server, first = stage.start(BOB), stage.start(ALICE, generation=5)
     first.transport.add_peer(BOB, CONTROL, server.address)
-    stage.run(lambda: up(server, ALICE))
+    stage.run(lambda: is_connected(server, ALICE))
     second = member(stage, server, ALICE)
     second.greet(greeting(ALICE, generation=generation, nonce=b"y" * 16))
-    assert str(first.address) in second.refused(Why.BUSY)
+    assert str(first.address) in second.refused(CloseReason.BUSY)
     assert server.handlers.events == [PeerUp(ALICE, CONTROL, 5)]
 
 
@@ -233,18 +233,18 @@ def test_a_second_holder_of_an_identity_is_refused_and_the_first_stays(stage: Qu
 def test_a_garbled_greeting_is_refused(stage: QuicStage, server: QuicPlayer, body: bytes) -> None:
     peer = member(stage, server, ALICE)
     peer.greet(body)
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 def test_an_oversized_greeting_is_refused(stage: QuicStage, server: QuicPlayer) -> None:
     peer = member(stage, server, ALICE)
     peer.say(2, struct.pack("<IHBBQI", 4097, Type.HELLO, Flag.REQUEST, 0, 1, 0))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 # Proves: N20
 def test_a_stalled_greeting_delays_nobody(stage: QuicStage, monkeypatch: pytest.MonkeyPatch) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     echo(bob)
     with monkeypatch.context() as patched:
         patched.setattr("nodedb_node.transport.session.GREETING_US", 600_000_000)
@@ -260,12 +260,12 @@ def test_a_stalled_greeting_delays_nobody(stage: QuicStage, monkeypatch: pytest.
     assert all(peer.closed is None for peer in stalled), "the replies came while the greetings were stalled"
     late = member(stage, bob, CAROL)
     late.say(2, b"\x10\x00")
-    late.refused(Why.GARBLED)
-    assert up(alice, BOB)
+    late.refused(CloseReason.GARBLED)
+    assert is_connected(alice, BOB)
 
 
 def test_bad_greetings_of_every_kind_delay_nobody(stage: QuicStage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     echo(bob)
     too_long = struct.pack("<IHBBQI", 4097, Type.HELLO, Flag.REQUEST, 0, 1, 0)
     bad: list[RawPeer] = []
@@ -284,14 +284,18 @@ def test_bad_greetings_of_every_kind_delay_nobody(stage: QuicStage) -> None:
     stage.run(lambda: len(ends) == len(bad))
     assert ends == [Answer(b"x")] * len(bad)
     stage.run(lambda: all(peer.closed is not None for peer in bad))
-    assert {peer.closed[0] for peer in bad if peer.closed} == {Why.GARBLED, Why.IDENTITY, Why.NO_CERTIFICATE}
-    assert up(alice, BOB) and up(bob, ALICE)
+    assert {peer.closed[0] for peer in bad if peer.closed} == {
+        CloseReason.GARBLED,
+        CloseReason.IDENTITY,
+        CloseReason.NO_CERTIFICATE,
+    }
+    assert is_connected(alice, BOB) and is_connected(bob, ALICE)
 
 
 def test_the_first_frame_must_be_a_greeting(stage: QuicStage, server: QuicPlayer) -> None:
     peer = member(stage, server, ALICE)
     peer.frame(Frame(40, Flag.REQUEST, Kind.CONTROL, 1, 0, b"x"))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
     nothing_was_read(server)
 
 
@@ -303,7 +307,7 @@ def test_concurrent_greetings_are_limited(
     stage.run(lambda: any(peer.closed is not None for peer in peers))
     refused = [peer for peer in peers if peer.closed is not None]
     assert len(refused) == 1
-    refused[0].refused(Why.BUSY)
+    refused[0].refused(CloseReason.BUSY)
 
 
 # ---- after the greeting ----
@@ -320,12 +324,12 @@ def greeted(stage: QuicStage, server: QuicPlayer) -> RawPeer:
 def test_an_oversized_frame_ends_the_session(stage: QuicStage, server: QuicPlayer) -> None:
     peer = greeted(stage, server)
     peer.say(6, struct.pack("<IHBBQI", (4 << 20) + 1, 40, Flag.ONEWAY, Kind.LOG, 0, 0))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 # Proves: N9
 def test_an_unknown_type_is_unsupported_or_dropped(stage: QuicStage, server: QuicPlayer) -> None:
-    services = Services()
+    services = RequestDispatcher()
     services.transport = server.transport
     server.handlers.on_frame = services.on_frame  # type: ignore[method-assign]
     peer = greeted(stage, server)
@@ -348,14 +352,14 @@ def test_an_older_version_s_bulk_connection_is_served_beside_its_session(stage: 
     assert (opened.id, opened.flags, msgspec.msgpack.decode(opened.body)) == (7, Flag.REPLY, [0, 2 << 20])
     assert struct.unpack("<16sQQ", credit.body) == (bytes(range(16)), 4100, 4100 + (2 << 20))
     bulk.frame(Frame(40, Flag.ONEWAY, Kind.CONTROL, 0, 0, b"not for this connection"))
-    bulk.refused(Why.GARBLED)
+    bulk.refused(CloseReason.GARBLED)
     assert main.closed is None and server.handlers.events == [PeerUp(ALICE, CONTROL, 1)]
 
 
 def test_throughput_is_measured_also_against_a_version_without_discard(stage: QuicStage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     bob.handlers.on_request = lambda arrival: bob.transport.reply(arrival, Unsupported(arrival.type))
-    stage.loop.run_until_complete(ping.send_zeros(alice.transport, BOB, CONTROL, 300_000))
+    stage.loop.run_until_complete(ping.send_throughput_test_data(alice.transport, BOB, CONTROL, 300_000))
     assert bob.transport.stats.bulk_bytes_in == 300_000
     limits = SnapshotLimits()
     assert (limits.chunk_bytes, limits.window_chunks) == (ping.CHUNK_BYTES, ping.WINDOW_CHUNKS)
@@ -365,25 +369,25 @@ def test_throughput_is_measured_also_against_a_version_without_discard(stage: Qu
 def test_invalid_flags_end_the_session(stage: QuicStage, server: QuicPlayer, flags: int) -> None:
     peer = greeted(stage, server)
     peer.say(2, struct.pack("<IHBBQI", 0, 40, flags, Kind.CONTROL, 1, 0))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 def test_a_frame_on_the_wrong_stream_ends_the_session(stage: QuicStage, server: QuicPlayer) -> None:
     peer = greeted(stage, server)
     peer.say(6, struct.pack("<IHBBQI", 0, 40, Flag.ONEWAY, Kind.QUERY, 0, 0))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 def test_farewell_before_goaway_ends_the_session(stage: QuicStage, server: QuicPlayer) -> None:
     peer = greeted(stage, server)
     peer.frame(Frame(Type.FAREWELL, Flag.ONEWAY, Kind.CONTROL, 0, 0, b""))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 def test_a_second_greeting_ends_the_session(stage: QuicStage, server: QuicPlayer) -> None:
     peer = greeted(stage, server)
     peer.greet(greeting(ALICE, generation=2))
-    peer.refused(Why.GARBLED)
+    peer.refused(CloseReason.GARBLED)
 
 
 def test_extra_streams_end_the_connection(stage: QuicStage, server: QuicPlayer) -> None:
@@ -392,7 +396,7 @@ def test_extra_streams_end_the_connection(stage: QuicStage, server: QuicPlayer) 
     for number in range(20):
         peer.say(2 + 4 * number, b"x")
     code, application, _ = peer.wait()
-    assert (application and code == Why.GARBLED.value) or (not application and code == 4)  # STREAM_LIMIT_ERROR
+    assert (application and code == CloseReason.GARBLED.value) or (not application and code == 4)  # STREAM_LIMIT_ERROR
     two_way = greeted(stage, stage.start(CAROL))
     two_way.quic._remote_max_streams_bidi = two_way.quic._remote_max_stream_data_bidi_remote = 1000
     two_way.say(0, b"x")
@@ -402,14 +406,14 @@ def test_extra_streams_end_the_connection(stage: QuicStage, server: QuicPlayer) 
 def test_a_finished_or_reset_stream_ends_the_connection(stage: QuicStage, server: QuicPlayer) -> None:
     peer = greeted(stage, server)
     peer.say(6, b"", end=True)
-    peer.refused(Why.FLOOD)
+    peer.refused(CloseReason.FLOOD)
     other = member(stage, server, CAROL)
     other.greet(greeting(CAROL))
     other.welcomed()
     other.say(6, b"\0")
     other.quic.reset_stream(6, 1)
     other._transmit()
-    other.refused(Why.FLOOD)
+    other.refused(CloseReason.FLOOD)
 
 
 def test_a_message_s_origin_comes_from_its_session(stage: QuicStage, server: QuicPlayer) -> None:
@@ -429,7 +433,7 @@ def test_no_session_ticket_is_given_or_taken(stage: QuicStage, server: QuicPlaye
     assert not resumed.quic.tls.session_resumed and not resumed.quic.tls.early_data_accepted
     without = RawPeer(stage, server, session_ticket=ticket)
     without.greet(greeting(ALICE))  # as 0-RTT: with the keys of the ticket, before anything was judged
-    without.refused(Why.NO_CERTIFICATE)
+    without.refused(CloseReason.NO_CERTIFICATE)
     assert not without.quic.tls.early_data_accepted
     assert server.handlers.arrivals == []
 
@@ -457,8 +461,8 @@ def test_unauthenticated_datagrams_have_a_bounded_cost(stage: QuicStage, server:
     """Noise, cut handshakes and unknown connections: bounded, answered with less than was sent, sessions go on."""
     alice = stage.start(ALICE)
     alice.transport.add_peer(BOB, CONTROL, server.address)
-    stage.run(lambda: up(alice, BOB))
-    noise = Udp(bound("127.0.0.1", 0), 1 << 20)
+    stage.run(lambda: is_connected(alice, BOB))
+    noise = UdpSocket(bind_socket("127.0.0.1", 0), 1 << 20)
     to = (server.address.host, server.address.port)
     sent = 0
     for size in (1, 8, 21, 42, 43, 100, 1200, 1472):
@@ -489,7 +493,7 @@ def test_handshakes_per_turn_are_limited(stage: QuicStage, server: QuicPlayer) -
         server.endpoint.turn()
         assert server.endpoint.carrier.stats().handshaking == turn * HANDSHAKES_TURN
     for caller in callers:
-        caller.refused(Why.NO_CERTIFICATE)
+        caller.refused(CloseReason.NO_CERTIFICATE)
 
 
 def initial() -> bytes:
@@ -500,7 +504,7 @@ def initial() -> bytes:
 # Proves: N19
 def test_a_forgotten_connection_is_reset(stage: QuicStage) -> None:
     """A peer that restarted at the same address sends a stateless reset, so no timeout is needed."""
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     bob.handlers.on_request = None
     stage.crash(bob)
     bob = stage.start(BOB, generation=2)
@@ -524,7 +528,7 @@ def test_insecure_mode_still_knows_clusters_and_generations(carrier: str) -> Non
         peer.welcomed()
         other = RawPeer(stage, server)
         other.greet(greeting(ALICE, cluster_id=ClusterId("d" * 32)))
-        other.refused(Why.CLUSTER_MISMATCH)
+        other.refused(CloseReason.CLUSTER_MISMATCH)
         stale = RawPeer(stage, server)
         stale.greet(greeting(NodeId("9" * 40), generation=4, nonce=b"y" * 16))
-        stale.refused(Why.STALE_GENERATION)
+        stale.refused(CloseReason.STALE_GENERATION)

@@ -19,7 +19,16 @@ from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.live import LiveCredentials
 from nodedb_node.transport.interface import Accepted, Address, Answer, Full, Message, PeerDown, PeerUp
 from nodedb_node.transport.pyquic import PyQuic
-from tests.conformance.transport import CONTROL, bodies, chunks, echo, pair, pattern, send_chunks, up
+from tests.conformance.transport import (
+    CONTROL,
+    connected_pair,
+    echo,
+    is_connected,
+    pattern,
+    received_bodies,
+    received_chunks,
+    send_chunks,
+)
 from tests.transport.credentials.kit import CLUSTER as CREDENTIALS_CLUSTER
 from tests.transport.credentials.kit import NODE, OTHER_NODE
 from tests.transport.credentials.stage import MemoryStore, renewal
@@ -42,7 +51,7 @@ class Way:
             setattr(self.relay, name, value)
         self.alice = stage.start(ALICE)
         self.alice.transport.add_peer(BOB, CONTROL, self.relay.address)
-        stage.run(lambda: up(self.alice, BOB) and up(self.bob, ALICE))
+        stage.run(lambda: is_connected(self.alice, BOB) and is_connected(self.bob, ALICE))
 
     def calls(self, count: int, within_s: float = 30.0, size: int = 200) -> list[Any]:
         """Sends retryable requests, and checks that each gets its own reply exactly once."""
@@ -51,7 +60,7 @@ class Way:
         for i in range(count):
             body = b"%d " % i + bytes(size)
             while isinstance(self._call(i, body, ends), Full):
-                self.stage.run(lambda: up(self.alice, BOB))
+                self.stage.run(lambda: is_connected(self.alice, BOB))
         self.stage.run(lambda: len(ends) == count, within_s)
         assert all(ends[i].body == b"%d " % i + bytes(size) for i in range(count))
         return list(ends.values())
@@ -99,9 +108,9 @@ def test_calls_and_bulk_through_a_bad_network(stage: QuicStage, trouble: dict[st
     size, calls = (1 << 16, 20) if plain(stage) else (1 << 20, 100)
     send_chunks(way.alice, BOB, size)
     way.calls(calls)
-    stage.run(lambda: sum(map(len, chunks(way.bob))) >= size or way.alice.transport.stats.lost > 0, 40)
+    stage.run(lambda: sum(map(len, received_chunks(way.bob))) >= size or way.alice.transport.stats.lost > 0, 40)
     if not way.alice.transport.stats.lost:  # chunks end with their session, and the snapshot's sender repeats them
-        assert b"".join(chunks(way.bob)) == pattern(0, size)
+        assert b"".join(received_chunks(way.bob)) == pattern(0, size)
     received = [arrival.id for arrival in way.bob.handlers.arrivals if arrival.id]
     assert len(received) == len(set(received)), "a request was done twice"
 
@@ -138,31 +147,33 @@ def test_a_dead_network_is_noticed_and_comes_back(stage: QuicStage) -> None:
     ends: list[Any] = []
     way.relay.blocked = True
     way.alice.transport.call(BOB, CONTROL, Kind.LOG, Message(40, b"x"), 20_000, ends.append, True)
-    stage.run(lambda: not up(way.alice, BOB) and not up(way.bob, ALICE))
+    stage.run(lambda: not is_connected(way.alice, BOB) and not is_connected(way.bob, ALICE))
     way.relay.blocked = False
-    stage.run(lambda: up(way.alice, BOB) and len(ends) == 1)
+    stage.run(lambda: is_connected(way.alice, BOB) and len(ends) == 1)
     assert ends == [Answer(b"x")]
-    assert len(bodies(way.bob)) == 1
+    assert len(received_bodies(way.bob)) == 1
 
 
 @pytest.mark.parametrize("stage", ["ngtcp2", "ngtcp2 and aioquic"], indirect=True)
 def test_a_quiet_lane_sends_no_pings_but_notices_an_unanswered_call(stage: QuicStage) -> None:
     """The aioquic carrier has the short idle limit of older versions, so its peer goes on pinging."""
     way = Way(stage)
-    way.alice.transport.quiet(BOB, CONTROL, True)
-    way.bob.transport.quiet(ALICE, CONTROL, True)
+    way.alice.transport.set_slow_keepalive(BOB, CONTROL, True)
+    way.bob.transport.set_slow_keepalive(ALICE, CONTROL, True)
     began = stage.loop.time()
     stage.run(lambda: stage.loop.time() > began + 0.3)  # the greeting is acknowledged, and the path is measured
     before, began = way.relay.passed, stage.loop.time()
     stage.run(lambda: stage.loop.time() > began + 1.5)
-    assert up(way.alice, BOB) and way.alice.transport.stats.lost == 0
+    assert is_connected(way.alice, BOB) and way.alice.transport.stats.lost == 0
     if not plain(stage):
         assert way.relay.passed <= before + 2
         way.relay.blocked = True
         ends: list[Any] = []
         way.alice.transport.call(BOB, CONTROL, Kind.QUERY, Message(40, b"x"), 3_000, ends.append)
         stage.run(lambda: bool(ends))
-        assert not up(way.alice, BOB), "the session ends before the call's deadline, and before the next quiet ping"
+        assert not is_connected(way.alice, BOB), (
+            "the session ends before the call's deadline, and before the next quiet ping"
+        )
 
 
 @native
@@ -179,9 +190,9 @@ def test_pacing_on_a_new_path_ignores_the_bytes_sent_on_the_old_one(stage: QuicS
 
 def test_an_unreachable_port_does_not_make_the_endpoint_deaf(stage: QuicStage) -> None:
     """ICMP errors are reported on the socket; a loop that stops watching it then would never hear anything again."""
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     stage.crash(bob)
-    stage.run(lambda: not up(alice, BOB) and alice.endpoint.udp.stats().refused > 3)
+    stage.run(lambda: not is_connected(alice, BOB) and alice.endpoint.udp.stats().refused > 3)
     bob = stage.start(BOB, generation=2)
     echo(bob)
     ends: list[Any] = []
@@ -213,14 +224,14 @@ def test_an_endpoint_on_all_addresses_has_ipv4_peers(stage: QuicStage, dials: bo
         alice.transport.add_peer(BOB, CONTROL, bob.address)
     else:
         bob.transport.add_peer(ALICE, CONTROL, Address("127.0.0.1", alice.address.port))
-    stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+    stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
     assert [way.address for way in alice.endpoint.paths()] == [("127.0.0.1", bob.address.port)]
 
 
 # Proves: N16
 @mixed
 def test_certificates_are_replaced_under_load(stage: QuicStage) -> None:
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     echo(bob)
     ends: list[Any] = []
     for i in range(200):
@@ -242,7 +253,7 @@ def certificate_shown(player: QuicPlayer) -> list[int]:
 # Proves: N16
 def test_sessions_change_to_a_renewed_certificate_without_losing_an_answer(stage: QuicStage) -> None:
     """What was opened with the old one would be cut off when peers stop accepting it."""
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     echo(bob)
     ends: list[Any] = []
     for renewed in (alice, bob):
@@ -255,7 +266,7 @@ def test_sessions_change_to_a_renewed_certificate_without_losing_an_answer(stage
                 stage.run(lambda asked=asked: len(ends) > asked)
                 assert renewed.endpoint.renew_sessions() == 1
         stage.run(lambda asked=asked: len(ends) == asked + 300)
-        stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+        stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
         stage.run(lambda: all(len(one.endpoint.connections()) == 1 for one in (alice, bob)))
         assert renewed.endpoint.renew_sessions() == 0
     wanted = [Answer(b"%d" % number + bytes(500)) for number in range(600)]
@@ -276,8 +287,8 @@ class Real:
         row = authority.issue(key.request("b"), OTHER_NODE, self.now_s)
         files = CredentialFiles(str(path / "b"))
         files.install(row.certificate, key)
-        self.renewals[1].authority.register()
-        authority.rewrap([NODE, OTHER_NODE])
+        self.renewals[1].authority.publish_sealing_key()
+        authority.reseal_ca_keys([NODE, OTHER_NODE])
         live = [LiveCredentials(CredentialFiles(str(path / name)), lambda: self.now_s) for name in "ab"]
         self.players: list[QuicPlayer] = []
         self.credentials = live
@@ -302,7 +313,7 @@ def test_an_authority_is_rotated_under_load(stage: QuicStage, tmp_path: Path) ->
     alice, bob = real.players
     echo(bob)
     alice.transport.add_peer(bob.node_id, CONTROL, bob.address)
-    stage.run(lambda: up(alice, bob.node_id))
+    stage.run(lambda: is_connected(alice, bob.node_id))
     ends: list[Any] = []
     asked = 0
 
@@ -361,7 +372,9 @@ def test_rolling_restart_of_three_under_load(stage: QuicStage) -> None:
                     assert isinstance(taken, Accepted)
 
     introduce()
-    stage.run(lambda: all(up(one, other) for one in players.values() for other in nodes if other != one.node_id))
+    stage.run(
+        lambda: all(is_connected(one, other) for one in players.values() for other in nodes if other != one.node_id)
+    )
     rounds = 0
     for generation, victim in ((2, nodes[0]), (2, nodes[1]), (2, nodes[2])):
         others = [node for node in nodes if node != victim]
@@ -406,17 +419,17 @@ def test_a_peer_that_stands_still_for_ten_seconds(stage: QuicStage) -> None:
         port = int(os.read(reader, 16))
         alice = stage.start(ALICE)
         alice.transport.add_peer(BOB, CONTROL, Address("127.0.0.1", port))
-        stage.run(lambda: up(alice, BOB))
+        stage.run(lambda: is_connected(alice, BOB))
         os.kill(pid, signal.SIGSTOP)
         began = stage.loop.time()
         ends: list[Any] = []
         alice.transport.call(BOB, CONTROL, Kind.LOG, Message(40, b"once"), 1000, ends.append)
-        stage.run(lambda: not up(alice, BOB))
+        stage.run(lambda: not is_connected(alice, BOB))
         assert len(ends) == 1
         stage.run(lambda: stage.loop.time() - began > 10.0)
         assert isinstance(alice.handlers.events[-1], PeerDown)
         os.kill(pid, signal.SIGCONT)
-        stage.run(lambda: up(alice, BOB))
+        stage.run(lambda: is_connected(alice, BOB))
         again: list[Any] = []
         alice.transport.call(BOB, CONTROL, Kind.LOG, Message(40, b"after"), 30_000, again.append)
         stage.run(lambda: again == [Answer(b"after")])
@@ -432,7 +445,7 @@ def test_a_drain_waits_for_a_request_that_goaway_has_overtaken(stage: QuicStage)
     alice, bob = stage.start(ALICE), stage.start(BOB)
     echo(bob)
     alice.transport.add_peer(BOB, CONTROL, bob.address)
-    stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+    stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
     ends: list[Any] = []
     body = pattern(0, 1 << 20 if plain(stage) else 6 << 20)
     taken = alice.transport.call(BOB, CONTROL, Kind.QUERY, Message(40, body), 20_000, ends.append)

@@ -14,7 +14,7 @@ from nodedb_node.rpc.status import OutcomeUnknown
 from nodedb_node.transport import pyquic
 from nodedb_node.transport.backoff import BACKOFF_MAX_US
 from tests.conformance.test_transport import SimStage
-from tests.conformance.transport import ALICE, BOB, bodies, call, pair, up
+from tests.conformance.transport import ALICE, BOB, call, connected_pair, is_connected, received_bodies
 from tests.transport.kit import Authority, TestCredentials
 
 STEP_S = 0.01
@@ -29,7 +29,7 @@ class Host:
         self.deaf = self.open = False
         this: Any = self
         self.carrier = pyquic.PyQuic(this, bytes(32), this)
-        self.carrier.show(TestCredentials(authority, ALICE).own(), True)
+        self.carrier.set_certificate(TestCredentials(authority, ALICE).own(), True)
         hosts[port] = self
 
     def send(self, to: tuple[str, int], data: bytes, size: int) -> None:
@@ -82,12 +82,12 @@ def test_a_cut_is_detected_within_two_seconds(both_ways: bool, monkeypatch: pyte
 
 def test_a_peer_that_returns_after_a_long_outage_is_reached_within_the_longest_backoff() -> None:
     stage, ends = SimStage(), list[Any]()
-    alice, bob = pair(stage)
+    alice, bob = connected_pair(stage)
     call(alice, BOB, b"x", ends, deadline_ms=600_000)
-    stage.run(lambda: bodies(bob) == [b"x"])
+    stage.run(lambda: received_bodies(bob) == [b"x"])
     stage.crash(bob)
-    stage.run(lambda: not up(alice, BOB))
+    stage.run(lambda: not is_connected(alice, BOB))
     assert isinstance(ends[0], OutcomeUnknown), "a call ends with its session, not at its deadline"
     stage.run(lambda: alice.transport.lanes()[0].dials > 100, within_s=600)
     stage.start(BOB, generation=2)
-    stage.run(lambda: up(alice, BOB), within_s=BACKOFF_MAX_US / 1e6 + 0.6)  # a failing dial may be under way
+    stage.run(lambda: is_connected(alice, BOB), within_s=BACKOFF_MAX_US / 1e6 + 0.6)  # a failing dial may be under way

@@ -11,7 +11,7 @@ import pytest
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.transport import quic
 from nodedb_node.transport.interface import Accepted, Answer, Message
-from tests.conformance.transport import CONTROL, bodies, chunks, send, send_chunks, up
+from tests.conformance.transport import CONTROL, is_connected, received_bodies, received_chunks, send, send_chunks
 from tests.transport.kit import CARRIERS, DATAGRAM_MAX, NODES, Authority, QuicPlayer, QuicStage
 
 ALICE, BOB = NODES[:2]
@@ -32,7 +32,7 @@ native = pytest.mark.parametrize("stage", ["ngtcp2"], indirect=True)
 def pair(stage: QuicStage) -> tuple[QuicPlayer, QuicPlayer]:
     alice, bob = stage.start(ALICE), stage.start(BOB)
     alice.transport.add_peer(BOB, CONTROL, bob.address)
-    stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
+    stage.run(lambda: is_connected(alice, BOB) and is_connected(bob, ALICE))
     return alice, bob
 
 
@@ -44,9 +44,9 @@ def test_a_message_leaves_in_the_turn_that_follows_it(stage: QuicStage) -> None:
     alice, bob = pair(stage)
     sent = datagrams(alice)
     assert alice.transport.send(BOB, CONTROL, Kind.CONTROL, Message(40, b"beat")) == Accepted()
-    alice.endpoint._queued()
+    alice.endpoint._run_queued_turn()
     assert datagrams(alice) == sent + 1
-    stage.run(lambda: bodies(bob) == [b"beat"])
+    stage.run(lambda: received_bodies(bob) == [b"beat"])
 
 
 @native
@@ -78,9 +78,9 @@ def test_a_heartbeat_is_handled_before_a_chunk_that_arrived_earlier_in_its_turn(
     alice, bob = pair(stage)
     for kind, body in ((Kind.QUERY, b"chunk"), (Kind.CONTROL, b"beat")):
         send(alice, BOB, body, kind)
-        alice.endpoint._queued()
-    stage.run(lambda: len(bodies(bob)) == 2)
-    assert bodies(bob) == [b"beat", b"chunk"]
+        alice.endpoint._run_queued_turn()
+    stage.run(lambda: len(received_bodies(bob)) == 2)
+    assert received_bodies(bob) == [b"beat", b"chunk"]
 
 
 @native
@@ -88,8 +88,8 @@ def test_a_heartbeat_overtakes_chunks_that_wait_to_be_sent(stage: QuicStage) -> 
     alice, bob = pair(stage)
     send_chunks(alice, BOB, 4 * MIB)
     send(alice, BOB, b"beat", Kind.CONTROL)
-    stage.run(lambda: len(chunks(bob)) == 16, 30)
-    assert bodies(bob)[0] == b"beat"
+    stage.run(lambda: len(received_chunks(bob)) == 16, 30)
+    assert received_bodies(bob)[0] == b"beat"
 
 
 def test_the_timer_is_moved_up_for_an_earlier_deadline_of_the_hub(
@@ -110,9 +110,9 @@ def test_a_loss_detected_while_sending_is_reported(stage: QuicStage) -> None:
     alice, bob = pair(stage)
     stage.crash(bob)
     alice.transport.send(BOB, CONTROL, Kind.LOG, Message(40, b"x"))
-    alice.endpoint._queued()
+    alice.endpoint._run_queued_turn()
     end = time.monotonic() + 60
     while alice.endpoint.carrier.send() > 0:  # what has ended wants to be read at once
         assert time.monotonic() < end
         time.sleep(0.01)
-    stage.run(lambda: not up(alice, BOB))
+    stage.run(lambda: not is_connected(alice, BOB))

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from nodedb_node._native import lib
-from nodedb_node.clocks.hlc import Hlc
+from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.config import MIB, Config, WalSection
-from nodedb_node.host.boot import Boot, Ports
+from nodedb_node.host.boot import BootParams, NodePorts
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.multiraft import wire
 from nodedb_node.native import engine as native
@@ -19,11 +19,11 @@ from nodedb_node.native import page, shm
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.raft.messages import LEADER, ConfigChange
-from nodedb_node.routing.table import one_node, vshard_of_slot
+from nodedb_node.routing.table import single_node_routes, vshard_of_slot
 from tests.sim.engines import table
 from tools.support.wire import slot
 from workers.shard import recovery
-from workers.shard.turn import Turns
+from workers.shard.turn import TurnRunner
 
 GROUPS = 2
 STEP_US = 20_000
@@ -36,7 +36,7 @@ def vshard_of(key: bytes) -> int:
 
 
 class Shard:
-    """One life of a node's worker. It is its log's lanes and its turns' hooks."""
+    """A node's worker from one start to its crash. It also implements the log's lanes and the turns' hooks."""
 
     awaits_commits = False
 
@@ -46,35 +46,40 @@ class Shard:
         self.answers: dict[int, bytes] = {}
         shards.lives += 1
         directory = str(shards.path / str(number))
-        boot = Boot(
+        boot = BootParams(
             role="worker", process=1, generation=shards.lives, workers=1, supervisor_pid=0, started_us=0,
             node_id=NODES[number - 1].node_id, cluster_id=CLUSTER.cluster_id, node_generation=1, groups=GROUPS,
-            data_dir=directory, layout_dir=directory, ports=Ports("", 0, [], "", 0), pins=[[], []], spares=[[], []],
+            data_dir=directory, layout_dir=directory, ports=NodePorts("", 0, [], "", 0), pins=[[], []], spares=[[], []],
             memory_nodes=[-1, -1], shm_fd=-1, bell_fds=[], status_fd=-1, cluster=None if alone else CLUSTER,
             config=Config(wal=WalSection(segment_bytes=20 * MIB, floor_bytes=MIB)),
         )  # fmt: skip
         self.life = boot.life
         self.descriptors = [shm.create(2, lib.ND_RING_BYTES_MIN), *(os.eventfd(0, os.EFD_NONBLOCK) for _ in range(2))]
         self.shm = shm.SharedMemory(self.descriptors[0])
-        page.write(self.shm, one_node(GROUPS, 1))
-        self.rings, self.page = NativeRingSet(self.shm, 1, self.descriptors[1:], 1 << 24), page.Page(self.shm)
+        page.publish_routing_table(self.shm, single_node_routes(GROUPS, 1))
+        self.rings, self.page = (
+            NativeRingSet(self.shm, 1, self.descriptors[1:], 1 << 24),
+            page.RoutingTableReader(self.shm),
+        )
         self.store = recovery.open_store(boot)
         sizes = dict.fromkeys(("output_bytes_max", "query_bytes_max", "forward_bytes_max", "gather_bytes_max"), 1 << 26)
         config = EngineConfig(0, 1, GROUPS, boot.life, 64, 60_000, **sizes, moved=False)
         self.engine = Engine(config, self.store, table(), self.shm.metrics(1))
-        for kind, text in native.texts(60_000).items():
-            self.engine.text(kind, text)
-        self.engine.rings(self.rings.handle, self.page.handle)
-        self.engine.member(self.member)
+        for kind, text in native.error_reply_texts(60_000).items():
+            self.engine.set_error_text(kind, text)
+        self.engine.attach_rings(self.rings.handle, self.page.handle)
+        self.engine.set_member_number(self.member)
         self.log = recovery.open_log(boot, self.store, self.engine, shards.now, None)
         self.log.follow(CLUSTER)
         self.log.connect(self)
         self.children = self.log.children
-        self.turns = Turns(self.engine, self.log, Hlc(), self, shards.now, lambda: shards.now() // 1000, lambda: 1)
-        self.checkpointer = recovery.checkpointer(boot, self.store, self.log, self.engine)
+        self.turns = TurnRunner(
+            self.engine, self.log, HybridLogicalClock(), self, shards.now, lambda: shards.now() // 1000, lambda: 1
+        )
+        self.checkpointer = recovery.build_checkpointer(boot, self.store, self.log, self.engine)
 
     def close(self) -> None:
-        """As a crash does: nothing is marked, and no checkpoint follows."""
+        """Stops like a crash, without a shutdown mark or a checkpoint."""
         self.log.close(mark=False)
         for part in (self.engine, self.rings, self.page, self.store):
             part.close()
@@ -99,17 +104,17 @@ class Shard:
         if self.checkpoints and self.checkpointer.maybe_begin(self.shards.now()):
             while self.checkpointer.running:
                 select.select([self.store.checkpoint_fd()], [], [], 30)
-                self.checkpointer.on_thread(self.shards.now())
+                self.checkpointer.on_thread_wakeup(self.shards.now())
         while self.store.housekeep(1000):
             pass
-        splits, led = sorted(self.children.known.items()), self.log.led()
+        splits, led = sorted(self.children.known.items()), self.log.led_replicated_groups()
         for other in self.shards.running.values():
             if self.shards.tells_splits:
-                self._post(other.member, lambda to: to.log.hear_splits(splits))
-            self._post(other.member, lambda to: to.log.hear_led(self.member, led))
+                self._post(other.member, lambda to: to.log.on_reported_splits(splits))
+            self._post(other.member, lambda to: to.log.on_leader_report(self.member, led))
 
     def ask(self, *argv: bytes, vshard: int | None = None) -> int:
-        """Returns the token under which `answers` gets the reply."""
+        """Submits a command, and returns the token under which its reply will appear in `answers`."""
         self.shards.tokens += 1
         at = vshard_of(argv[1]) if vshard is None else vshard
         self.engine.call(self.shards.tokens, 0, at, list(argv), 2, self.shards.now())
@@ -127,7 +132,7 @@ class Shard:
             self.shards.mail.append((member, take))
 
     def send(self, member: int, kind: Any, body: bytes) -> None:
-        self._post(member, lambda to, body=bytes(body): to.log.step(self.member, wire.messages_of(body)))
+        self._post(member, lambda to, body=bytes(body): to.log.step(self.member, wire.decode_messages(body)))
 
     def send_bundle(self, member: int, kind: Any, body: bytes) -> None:
         self._post(member, lambda to, body=bytes(body): to.log.take(self.member, body))
@@ -136,32 +141,32 @@ class Shard:
         self._post(member, lambda to: to.log.step_bulk(self.member, messages))
 
     def forward(self) -> None:
-        for member, kind, body in self.engine.remotes():
+        for member, kind, body in self.engine.pending_remote_messages():
             self._post(member, lambda to, row=(kind, body): to.take_remote(self.member, *row))
 
     def take_remote(self, member: int, kind: int, body: bytes) -> None:
-        found = self.engine.take_remote(member, kind, body, self.shards.now(), self.turns.read_stamp())
+        found = self.engine.take_remote(member, kind, body, self.shards.now(), self.turns.read_timestamp())
         assert found >= 0
         self.turns.on_remote(found > 0)
 
     # ---- hooks ----
 
     def run_commands(self) -> None:
-        while answer := self.engine.next_answer():
+        while answer := self.engine.next_call_reply():
             self.answers[answer[0]] = answer[1]
 
     def log_events(self) -> None:
         assert self.engine.next_event() is None
 
-    def again(self) -> None:
-        """The next tick is a turn."""
+    def schedule_turn(self) -> None:
+        """Does nothing, because every tick runs a turn."""
 
-    def committed(self) -> None:
-        """The next tick looks at checkpoints."""
+    def on_committed(self) -> None:
+        """Does nothing, because every tick checks whether a checkpoint is due."""
 
 
 class Shards:
-    """Node 1 begins alone with both groups."""
+    """A cluster of in-process workers. Node 1 begins alone with both groups."""
 
     def __init__(self, path: Path) -> None:
         self.path, self.now_us, self.lives, self.tokens = path, 1 << 40, 0, 0
@@ -234,5 +239,5 @@ class Shards:
         self.step()
 
     def split(self, parent: int, child: int, first: int) -> None:
-        """Proposes it, and no more."""
+        """Proposes a split, without waiting for it to commit."""
         self.until(lambda: self.leader(parent).log.split(child, first), "a split begins")

@@ -60,7 +60,7 @@ class FakeLog:
     def wants_checkpoint(self) -> bool:
         return self.waited_for
 
-    def carried(self, group: int, applied: int) -> bytes:
+    def raft_state_for_checkpoint(self, group: int, applied: int) -> bytes:
         return b"of %d" % group
 
     def compact(self, applied: dict[int, int]) -> None:
@@ -84,15 +84,15 @@ def test_changed_rows_begin_one_at_a_time_and_the_log_learns_of_it_when_it_is_du
     assert one.maybe_begin(5_000) and one.running and not one.maybe_begin(6_000)
     assert [(cut.group, cut.applied_index) for cut in rows.cuts] == [(3, 30), (4, 40)]
     rows.end = False
-    assert one.on_thread(7_000) is None and one.running and kept.compacted == []
+    assert one.on_thread_wakeup(7_000) is None and one.running and kept.compacted == []
     rows.end = True
-    assert one.on_thread(9_000) == 4 and not one.running and kept.compacted == [{3: 30, 4: 40}]
+    assert one.on_thread_wakeup(9_000) == 4 and not one.running and kept.compacted == [{3: 30, 4: 40}]
 
 
 def test_a_start_that_applied_entries_is_followed_by_one_checkpoint() -> None:
     one = checkpointer(FakeRows(), FakeLog(replayed=1))
     assert one.maybe_begin(0)
-    assert one.on_thread(1) is not None
+    assert one.on_thread_wakeup(1) is not None
     assert not one.maybe_begin(2)
 
 
@@ -102,11 +102,11 @@ def test_a_member_that_starts_with_too_much_log_writes_another_one_when_it_has_a
     kept.unapplied = 5
     limits = Limits(LOG_BYTES_MAX, FLOOR, 2)
     one = Checkpointer(FakeRows(), kept, [3, 4], lambda group: (applied[group], 1), limits, kept.make_room)
-    assert one.maybe_begin(0) and one.on_thread(1) is not None
+    assert one.maybe_begin(0) and one.on_thread_wakeup(1) is not None
     applied[3] = 36
     assert not one.maybe_begin(2)
     applied[4] = 45
-    assert one.maybe_begin(3) and one.on_thread(4) is not None
+    assert one.maybe_begin(3) and one.on_thread_wakeup(4) is not None
     assert kept.compacted[-1] == applied and not one.maybe_begin(5)
 
 
@@ -117,7 +117,7 @@ def test_a_log_above_its_bound_begins_one_and_then_needs_as_much_again() -> None
     kept.closed += 1
     assert one.maybe_begin(1)
     kept.closed += 10  # closed while it ran: not covered
-    assert one.on_thread(2) is not None
+    assert one.on_thread_wakeup(2) is not None
     assert not one.maybe_begin(3), "the compaction of what it covers may take a while"
     kept.closed += LOG_BYTES_MAX - 10
     assert not one.maybe_begin(4)
@@ -132,7 +132,7 @@ def test_when_disk_space_is_short_any_closed_segment_begins_one() -> None:
     assert not one.maybe_begin(0)
     kept.full = True
     assert one.maybe_begin(1)
-    assert one.on_thread(2) is not None
+    assert one.on_thread_wakeup(2) is not None
     assert not one.maybe_begin(3), "there is nothing more that it could let go"
 
 
@@ -143,10 +143,10 @@ def test_when_disk_space_is_short_deletes_begin_one_now_and_then() -> None:
     assert not one.maybe_begin(RETRY_US)
     kept.full = True
     assert one.maybe_begin(RETRY_US)
-    assert one.on_thread(RETRY_US + 1) is not None
+    assert one.on_thread_wakeup(RETRY_US + 1) is not None
     assert not one.maybe_begin(2 * RETRY_US - 1)
     assert one.maybe_begin(2 * RETRY_US)
-    assert one.on_thread(2 * RETRY_US + 1) is not None
+    assert one.on_thread_wakeup(2 * RETRY_US + 1) is not None
     rows.deleted = False
     assert not one.maybe_begin(3 * RETRY_US), "an idle worker writes nothing"
 
@@ -168,7 +168,7 @@ def test_a_full_disk_is_tried_again_later_and_what_asked_still_asks() -> None:
     one = checkpointer(rows, kept)
     assert one.maybe_begin(0)
     rows.end = None
-    assert one.on_thread(10) is None and kept.compacted == [] and kept.asked_for_room == 1
+    assert one.on_thread_wakeup(10) is None and kept.compacted == [] and kept.asked_for_room == 1
     assert not one.maybe_begin(9 + RETRY_US)
     assert one.maybe_begin(10 + RETRY_US)
 

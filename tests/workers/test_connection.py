@@ -13,7 +13,7 @@ def test_reset_keeps_what_the_library_said_of_itself() -> None:
         session=session,
         set_resp=lambda _: None,
         set_readonly=lambda _: None,
-        forget_user=lambda: None,
+        reset_authentication=lambda: None,
         select=lambda _: None,
     )
     assert reset(ctx, [b"RESET"]) == b"+RESET\r\n"

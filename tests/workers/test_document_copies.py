@@ -14,11 +14,11 @@ from nodedb_node.membership import documents, levels
 from nodedb_node.membership.cluster import Cluster, Node
 from workers import resp
 from workers.engines.registry import EngineCatalog
-from workers.engines.search.wire import LookAtIndex
+from workers.engines.search.wire import GetIndexProgress
 from workers.frontend.requests import DECODER
 from workers.frontend.shared_documents import SharedDocument
-from workers.frontend.versioned_requests import VersionedCalls, answered
-from workers.shard.cluster_documents import Documents
+from workers.frontend.versioned_requests import VersionedCalls, serve_versioned
+from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.document_copies import Copy, DocumentCopies, read_copies, write_copy
 from workers.sidecar.wire import Share
 
@@ -40,18 +40,20 @@ def test_an_announced_document_is_fetched_from_a_node_that_answers_and_outlives_
             if node == 2:
                 raise resp.ReplyError("TRYAGAIN node 2 did not answer")
             rows = Mock(document=lambda number: (4, b"users\r\n") if number == documents.USERS else None)
-            return Documents(rows, Mock(), Mock(), Mock(), Mock()).answer(body)
+            return SharedDocumentSync(rows, Mock(), Mock(), Mock(), Mock()).handle_fetch_request(body)
 
         copies = DocumentCopies(NO_ROWS, str(tmp_path), CLUSTER)
-        shared = Documents(copies, lambda: CLUSTER, lambda *row: told.put_nowait(row[2]) is None, Mock(), Mock())
+        shared = SharedDocumentSync(
+            copies, lambda: CLUSTER, lambda *row: told.put_nowait(row[2]) is None, Mock(), Mock()
+        )
         shared.ask = ask
         for node in (2, 3):
-            shared.hear(node, [0, 4, 0, 0, 0, 0])
+            shared.record_versions(node, [0, 4, 0, 0, 0, 0])
         assert not shared.is_current([2])
         while msgspec.msgpack.decode(await told.get()) != [documents.USERS, 4, b"users\r\n"]:
             pass
         assert shared.is_current([2]) and not shared.is_current([1])
-        copies.keep(CLUSTER, documents.USERS, 3, b"older")
+        copies.store_if_newer(CLUSTER, documents.USERS, 3, b"older")
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     asyncio.run(run())
@@ -88,12 +90,14 @@ class Worker:
         return "found"
 
     async def ask(self, workers, question, kind):
-        reply = await answered(DECODER.decode(msgspec.msgpack.encode(question)), self.other.indexes, self.other.answer)
+        reply = await serve_versioned(
+            DECODER.decode(msgspec.msgpack.encode(question)), self.other.indexes, self.other.answer
+        )
         return [msgspec.msgpack.decode(msgspec.msgpack.encode(reply), type=kind)]
 
     def query(self, other, index):
         self.other = other
-        return asyncio.run(VersionedCalls(self, self).ask([0], LookAtIndex(index, Share(2, 0, b"")), str))
+        return asyncio.run(VersionedCalls(self, self).ask([0], GetIndexProgress(index, Share(2, 0, b"")), str))
 
 
 def test_a_worker_that_is_behind_a_request_fetches_the_catalog_first():

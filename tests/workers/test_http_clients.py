@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from nodedb_node.acl.messages import Visit, encode
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.wire import Enter
+from nodedb_node.acl.messages import HttpLoginRequest, encode
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.wire import Authenticate
 from workers.frontend.http_clients import HttpClients
 
 
@@ -24,7 +24,7 @@ def test_one_that_gave_up_before_the_worker_served_harms_nobody(refused: bool) -
         assert not os.get_inheritable(fd)
         return 1, 1
 
-    async def enter(client: Enter) -> str:
+    async def enter(client: Authenticate) -> str:
         seen.set()
         if refused:
             raise SqlError("28P01", "password authentication failed")
@@ -37,9 +37,11 @@ def test_one_that_gave_up_before_the_worker_served_harms_nobody(refused: bool) -
         here, there = socket.socketpair()
         with outside, inside:
             with here, there:
-                socket.send_fds(outside, [encode(Visit("default", None, "127.0.0.1", True))], [there.fileno()])
+                socket.send_fds(
+                    outside, [encode(HttpLoginRequest("default", None, "127.0.0.1", True))], [there.fileno()]
+                )
             boot, engine = SimpleNamespace(door_fds=[-1, inside.fileno()]), SimpleNamespace(adopt=adopt)
-            access = SimpleNamespace(admit=lambda *_: None)
+            access = SimpleNamespace(mark_authenticated=lambda *_: None)
             http_clients = HttpClients(boot, engine, access, enter, loop)
             await asyncio.wait_for(seen.wait(), 60)
             while http_clients._tasks:

@@ -22,8 +22,10 @@ async def call(worker: int, vshard: int, argv: list[bytes]) -> bytes:
     return resp.encode([b"%d" % cursor, keys], 2)
 
 
-CTX = SimpleNamespace(db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered=lambda: GROUPS, call=call)
-CTX.families = ()
+CTX = SimpleNamespace(
+    db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered_groups=lambda: GROUPS, call=call
+)
+CTX.key_families = ()
 
 
 def answer(handler, *argv: bytes) -> resp.Reply:
@@ -82,4 +84,4 @@ def test_a_group_that_has_split_is_asked_in_parts() -> None:
         return b":%d\r\n" % (end - first) if end == ends[first] else b"-SPLIT %d\r\n" % ends[first]
 
     ctx = SimpleNamespace(**vars(CTX) | {"call": splitting})
-    assert asyncio.run(keyspace.each_group(ctx, GROUPS, [b"count"])) == [100, 200, 212, 512]
+    assert asyncio.run(keyspace.call_each_group(ctx, GROUPS, [b"count"])) == [100, 200, 212, 512]

@@ -4,13 +4,13 @@ import socket
 
 import pytest
 
-from nodedb_node.host.ports import keep_alive
+from nodedb_node.host.ports import enable_tcp_keepalive
 
 
 @pytest.mark.parametrize(("idle_s", "options"), [(300, (1, 300, 100)), (1, (1, 1, 1)), (0, (0, None, None))])
 def test_accepted_connections_have_the_keepalive_of_their_port(idle_s, options) -> None:
     with socket.socket() as listening:
-        keep_alive(listening, idle_s)
+        enable_tcp_keepalive(listening, idle_s)
         listening.bind(("127.0.0.1", 0))
         listening.listen()
         with socket.create_connection(listening.getsockname()), listening.accept()[0] as accepted:

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from nodedb_node._native import lib
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cluster, Node, Place
+from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
-from nodedb_node.transport.interface import Arrival, PeerUp
+from nodedb_node.transport.interface import PeerUp, ReceivedMessage
 from workers.shard.member_lanes import MemberLanes
 
 OTHER = Node(2, "b" * 40, "127.0.0.1", 1, 2, 3, 4)
@@ -56,7 +56,7 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
     lanes.opened(stage, stage.defer)
     peer, lane = NodeId(OTHER.node_id), Process(1)
     lanes.on_peer(PeerUp(peer, lane, 7))
-    assert lanes.on_frame(Arrival(peer, lane, 7, Kind.QUERY, Type.COMMANDS, b"get", 0, 0, 0))
+    assert lanes.on_frame(ReceivedMessage(peer, lane, 7, Kind.QUERY, Type.COMMANDS, b"get", 0, 0, 0))
     while stage.later:
         stage.later.pop(0)()
     member = OTHER.member(0)
@@ -66,7 +66,9 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
 
 def test_clusterdown_counts_the_voters_of_a_group() -> None:
     nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4) for n in range(1, 8))
-    cluster = Cluster("c" * 32, 8, 1, nodes, places=(Place((1, 2, 3), 1),) * 7 + (Place((4, 5, 6), 4),))
+    cluster = Cluster(
+        "c" * 32, 8, 1, nodes, places=(GroupPlacement((1, 2, 3), 1),) * 7 + (GroupPlacement((4, 5, 6), 4),)
+    )
     stage: Any = Stage()
     said: list[str] = []
     lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, said.append, *[stage] * 4)
@@ -84,12 +86,12 @@ def test_clusterdown_counts_the_voters_of_a_group() -> None:
 
 def test_only_lanes_without_a_shared_group_in_a_large_cluster_are_quiet() -> None:
     nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4) for n in range(1, 7))
-    places = (Place((2, 3, 4, 5, 6), 2),) + (Place((1, 2, 3), 1),) * 7
+    places = (GroupPlacement((2, 3, 4, 5, 6), 2),) + (GroupPlacement((1, 2, 3), 1),) * 7
     cluster = Cluster("c" * 32, 8, 1, nodes, level=levels.OWN, places=places)
     stage: Any = Stage()
     lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     for change, quiet in (({}, [4, 5, 6]), ({"gathering": (5,)}, [4, 6]), ({"nodes": nodes[:4]}, [])):
         stage.done.clear()
-        lanes.follow(replace(cluster, **change))
-        assert [int(row[1], 16) for row in stage.done if row[0] == "quiet" and row[3]] == quiet
+        lanes.update_cluster(replace(cluster, **change))
+        assert [int(row[1], 16) for row in stage.done if row[0] == "set_slow_keepalive" and row[3]] == quiet

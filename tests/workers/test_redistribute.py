@@ -6,15 +6,15 @@ import pytest
 
 from nodedb_node.errors import StartError
 from nodedb_node.native.store import GroupHeader
-from workers.redistribute import Copy, best_copies
+from workers.redistribute import GroupCopy, best_copy_per_group
 
 
-def copy(source: str, vshards: range, term: int, index: int, halt: str = "") -> Copy:
-    return Copy(SimpleNamespace(data_dir=source), vshards, GroupHeader(index, term, b""), halt)
+def copy(source: str, vshards: range, term: int, index: int, halt: str = "") -> GroupCopy:
+    return GroupCopy(SimpleNamespace(data_dir=source), vshards, GroupHeader(index, term, b""), halt)
 
 
-def chosen(groups: dict[int, range], *copies: Copy) -> list[tuple[str, range]]:
-    return [(one.source.data_dir, one.vshards) for one in best_copies(groups, copies).values()]
+def chosen(groups: dict[int, range], *copies: GroupCopy) -> list[tuple[str, range]]:
+    return [(one.source.data_dir, one.vshards) for one in best_copy_per_group(groups, copies).values()]
 
 
 def test_a_later_term_beats_a_longer_log_and_the_first_of_equals_wins() -> None:

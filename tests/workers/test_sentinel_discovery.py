@@ -6,12 +6,20 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from nodedb_node.config import ClientsSection, Config, NodeSection, relations
-from nodedb_node.host.boot import Ports
+from nodedb_node.config import ClientsSection, Config, NodeSection, cross_setting_errors
+from nodedb_node.host.boot import NodePorts
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.mirrors import SourceLink
 from nodedb_node.routing.table import Route
-from workers.sentinel.discovery import Announcer, Condition, Offer, View, has_one_master, is_cut_off, own_offer
+from workers.sentinel.discovery import (
+    Announcer,
+    NodeCondition,
+    Offer,
+    TopologyView,
+    has_one_master,
+    is_cut_off,
+    local_master_offer,
+)
 
 A, B, C = (Offer(name, name, 6379, 0, 26379, True) for name in "abc")
 
@@ -21,23 +29,33 @@ def down(node):
 
 
 def test_a_node_prefers_itself_and_then_the_next_that_serves():
-    assert View(Condition.SERVING, B, [A, C]).master == B and View(Condition.SERVING, B, [A, C]).replicas == [C, A]
-    assert View(Condition.DRAINING, down(B), [A, C]).master == C
-    assert View(Condition.DRAINING, down(B), [A, down(C)]).master == A
-    assert View(Condition.CUT_OFF, down(B), [down(C)]).master is None
-    assert View(Condition.MIRROR, down(B), [A]).master is None, "a peer has not yet heard of the switch"
-    assert View(Condition.STOPPING, replace(down(B), tls_port=6380), [A]).master is None, "it has no TLS yet"
+    assert TopologyView(NodeCondition.SERVING, B, [A, C]).master == B and TopologyView(
+        NodeCondition.SERVING, B, [A, C]
+    ).replicas == [C, A]
+    assert TopologyView(NodeCondition.DRAINING, down(B), [A, C]).master == C
+    assert TopologyView(NodeCondition.DRAINING, down(B), [A, down(C)]).master == A
+    assert TopologyView(NodeCondition.CUT_OFF, down(B), [down(C)]).master is None
+    assert TopologyView(NodeCondition.MIRROR, down(B), [A]).master is None, "a peer has not yet heard of the switch"
+    assert TopologyView(NodeCondition.STOPPING, replace(down(B), tls_port=6380), [A]).master is None, (
+        "it has no TLS yet"
+    )
 
 
 def test_one_master_is_the_node_that_has_served_longest_and_a_port_without_one_closes():
     a, b, c = replace(A, since_ms=9), replace(B, since_ms=5), replace(C, since_ms=5)
-    views = [View(Condition.SERVING, own, peers, True) for own, *peers in permutations([a, b, c])]
-    assert {(view.master, len(view.replicas), view.listens) for view in views} == {(b, 0, True)}
-    assert View(Condition.DRAINING, down(b), [a, c], True).master == c
-    for condition in (Condition.CUT_OFF, Condition.MIRROR):
-        assert not View(condition, down(a), [], True).listens and View(condition, down(a), []).listens
+    views = [TopologyView(NodeCondition.SERVING, own, peers, True) for own, *peers in permutations([a, b, c])]
+    assert {(view.master, len(view.replicas), view.should_listen) for view in views} == {(b, 0, True)}
+    assert TopologyView(NodeCondition.DRAINING, down(b), [a, c], True).master == c
+    for condition in (NodeCondition.CUT_OFF, NodeCondition.MIRROR):
+        assert (
+            not TopologyView(condition, down(a), [], True).should_listen
+            and TopologyView(condition, down(a), []).should_listen
+        )
     announcer = Announcer()
-    told = [announcer.switches(View(Condition.SERVING, a, peers, True), None) for peers in ([b, c], [b], [c])]
+    told = [
+        announcer.master_changes(TopologyView(NodeCondition.SERVING, a, peers, True), None)
+        for peers in ([b, c], [b], [c])
+    ]
     assert told == [[], [], [(b, c)]]
 
 
@@ -65,16 +83,16 @@ def test_each_change_is_announced_once():
     announcer = Announcer()
 
     def told(condition, *peers, source=None):
-        view = View(condition, A if condition is Condition.SERVING else down(A), peers)
-        return [old.host + new.host for old, new in announcer.switches(view, source)]
+        view = TopologyView(condition, A if condition is NodeCondition.SERVING else down(A), peers)
+        return [old.host + new.host for old, new in announcer.master_changes(view, source)]
 
-    assert told(Condition.SERVING) == told(Condition.SERVING, B, C) == []
-    assert told(Condition.SERVING, C) == ["ba"] and told(Condition.SERVING, C) == []
-    assert told(Condition.DRAINING, B, C) == ["ab"] and told(Condition.DRAINING, down(B), C) == ["bc"]
-    assert told(Condition.CUT_OFF) == [] and told(Condition.SERVING) == ["ca"]
-    assert told(Condition.CUT_OFF) == told(Condition.SERVING) == []
-    assert told(Condition.MIRROR, source=SourceLink("s", 6492, "connected")) == []
-    assert told(Condition.SERVING) == ["sa"]
+    assert told(NodeCondition.SERVING) == told(NodeCondition.SERVING, B, C) == []
+    assert told(NodeCondition.SERVING, C) == ["ba"] and told(NodeCondition.SERVING, C) == []
+    assert told(NodeCondition.DRAINING, B, C) == ["ab"] and told(NodeCondition.DRAINING, down(B), C) == ["bc"]
+    assert told(NodeCondition.CUT_OFF) == [] and told(NodeCondition.SERVING) == ["ca"]
+    assert told(NodeCondition.CUT_OFF) == told(NodeCondition.SERVING) == []
+    assert told(NodeCondition.MIRROR, source=SourceLink("s", 6492, "connected")) == []
+    assert told(NodeCondition.SERVING) == ["sa"]
 
 
 @pytest.mark.parametrize(
@@ -84,9 +102,9 @@ def test_each_change_is_announced_once():
 def test_the_most_specific_address_is_announced(bind, announce, own, host):
     clients = ClientsSection(sentinel_port=26379, sentinel_announce=own, sentinel_announce_ports=["1:6380", "2:26379"])
     config = Config(node=NodeSection(announce=announce), clients=clients)
-    ports = Ports(bind, 6379, [], "", 0, tls=6380, sentinel=26379)
-    boot = SimpleNamespace(config=config, ports=ports, node_id="a", announced="peer")
-    assert own_offer(boot, Condition.SERVING) == Offer("a", host, 6379, 1, 2, True)
+    ports = NodePorts(bind, 6379, [], "", 0, tls=6380, sentinel=26379)
+    boot = SimpleNamespace(config=config, ports=ports, node_id="a", announced_host="peer")
+    assert local_master_offer(boot, NodeCondition.SERVING) == Offer("a", host, 6379, 1, 2, True)
 
 
 @pytest.mark.parametrize(
@@ -102,5 +120,5 @@ def test_the_most_specific_address_is_announced(bind, announce, own, host):
     ],
 )
 def test_wrong_settings_are_refused(wrong, why):
-    (line,) = relations(Config(clients=ClientsSection(**wrong)))
+    (line,) = cross_setting_errors(Config(clients=ClientsSection(**wrong)))
     assert why in line

@@ -10,7 +10,7 @@ import pytest
 from nodedb_node.membership import levels
 from workers import resp
 from workers.engines.registry import EngineCatalog
-from workers.frontend.requests import Shared
+from workers.frontend.requests import GetSharedDocument
 from workers.frontend.shared_documents import SharedDocument
 
 
@@ -30,7 +30,7 @@ class Joiner:
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
         return b"*1\r\n:40\r\n"
 
-    async def ask(self, workers: Any, request: Shared, answer: Any) -> list[Any]:
+    async def ask(self, workers: Any, request: GetSharedDocument, answer: Any) -> list[Any]:
         if request.applied > self.applied:
             self.behind.set()
         return [self.shared.document(request.applied)]
@@ -39,8 +39,8 @@ class Joiner:
 def test_a_new_node_waits_for_the_declarations() -> None:
     async def join() -> None:
         node = Joiner(60_000)
-        await node.shared.begin()
-        waiting = asyncio.ensure_future(node.shared.current())
+        await node.shared.load_at_start()
+        waiting = asyncio.ensure_future(node.shared.wait_until_loaded())
         await node.behind.wait()
         assert not waiting.done()
         node.applied, node.stored = 40, (3, b"indexes")
@@ -53,8 +53,8 @@ def test_a_new_node_waits_for_the_declarations() -> None:
 def test_a_node_that_stays_behind_answers_tryagain() -> None:
     async def join() -> None:
         node = Joiner(20)
-        await node.shared.begin()
-        await node.shared.current()
+        await node.shared.load_at_start()
+        await node.shared.wait_until_loaded()
 
     with pytest.raises(resp.ReplyError, match="TRYAGAIN"):
         asyncio.run(join())

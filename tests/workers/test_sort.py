@@ -25,7 +25,7 @@ def test_fields_are_fetched_until_a_client_may_not_be_owed_more() -> None:
 
 def test_weights_are_read_as_within_one_vshard() -> None:
     texts = (None, b"", b" 1.5\0x", b"0e9999", b"-inf", b"0x1p4", b"0x.8", b"1e300")
-    assert [sort.weight(text) for text in texts] == [0, 0, 1.5, 0, float("-inf"), 16, 0.5, 1e300]
+    assert [sort.parse_weight(text) for text in texts] == [0, 0, 1.5, 0, float("-inf"), 16, 0.5, 1e300]
     for text in (b" ", b"1 ", b"nan", b"1e", b"1e5000", b"1e-4951", b"1e-310", b"0x1p9999", b"0x"):
         with pytest.raises(resp.ReplyError, match="converted into double"):
-            sort.weight(text)
+            sort.parse_weight(text)

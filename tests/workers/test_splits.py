@@ -36,7 +36,7 @@ def increment(shards: Shards, at: Shard, to: int) -> None:
 
 def wait_equal(shards: Shards, group: int, *numbers: int) -> None:
     def state(shard: Shard) -> object:
-        rows = shard.children.engine.rows(group)
+        rows = shard.children.engine.stored_vshards(group)
         return shard.engine.applied(group), rows, [shard.store.hash(vshard) for vshard in rows]
 
     shards.until(lambda: all(state(shards[n]) == state(shards.leader(group)) for n in numbers), f"group {group} equal")
@@ -149,7 +149,7 @@ def test_a_sender_waits_for_what_it_sent_before_a_split(three: Shards) -> None:
     new, key = outsider(three), next(key for key in KEYS if vshard_of(key) < FIRST)
     first = new.ask(b"incr", key)
     new.tick()
-    new.log.hear_splits([(CHILD, FIRST)])
+    new.log.on_reported_splits([(CHILD, FIRST)])
     assert three.replies(new, [first, new.ask(b"incr", key)]) == [b":2\r\n", b":3\r\n"]
 
 

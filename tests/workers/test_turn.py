@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from nodedb_node.clocks.hlc import Hlc
+from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.native import engine as native
-from workers.shard.turn import Turns
+from workers.shard.turn import TurnRunner
 
 
 class Stage:
@@ -54,8 +54,8 @@ class Stage:
         return note
 
 
-def turns(stage: Any) -> Turns:
-    return Turns(stage, stage, Hlc(0), stage, lambda: 1, lambda: 1, lambda: 1)
+def turns(stage: Any) -> TurnRunner:
+    return TurnRunner(stage, stage, HybridLogicalClock(0), stage, lambda: 1, lambda: 1, lambda: 1)
 
 
 def test_a_group_is_refused_between_two_appends_and_after_its_last_commit() -> None:
@@ -63,8 +63,8 @@ def test_a_group_is_refused_between_two_appends_and_after_its_last_commit() -> N
     stage.reaped = 1
     stage.halts = [(3, "a reason")]
     turns(stage).on_log()
-    calls = [name for name in stage.done if name in ("commit", "halt", "proposed")]
-    assert calls == ["commit", "halt", "proposed"]
+    calls = [name for name in stage.done if name in ("commit", "halt", "report_proposed")]
+    assert calls == ["commit", "halt", "report_proposed"]
 
 
 def test_what_is_done_is_taken_in_before_a_deadline_is_judged() -> None:
@@ -72,11 +72,11 @@ def test_what_is_done_is_taken_in_before_a_deadline_is_judged() -> None:
         stage = Stage(takes=True)
         stage.busy, stage.bits = True, 0
         turns(stage).on_deadlines(late)
-        calls = [name for name in stage.done if name in ("reap", "poll", "expire")]
-        assert calls == (["reap", "poll", "expire"] if late else ["reap", "expire"])
+        calls = [name for name in stage.done if name in ("reap", "poll", "check_timeouts")]
+        assert calls == (["reap", "poll", "check_timeouts"] if late else ["reap", "check_timeouts"])
 
 
 def test_a_refused_append_is_answered_and_what_did_not_fit_into_it_follows() -> None:
     stage = Stage(takes=False)
     turns(stage).on_clients()
-    assert stage.done.index("refuse_sealed") < stage.done.index("again")
+    assert stage.done.index("refuse_sealed") < stage.done.index("schedule_turn")

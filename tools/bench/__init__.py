@@ -1,4 +1,4 @@
-"""Benches of a running node against redis-server in the same run: ratios, checkpoints, memory, start.
+"""Benchmarks of real nodes, most of them against another server in the same run.
 
-A bench reports what it measured with the machine's state beside it; it never passes or fails a test.
+Each benchmark reports its results together with the machine's load. A "cell" is one command at one pipeline depth.
 """

@@ -1,4 +1,4 @@
-"""python -m tools.bench VERB: the benches, one verb each."""
+"""The command line of the benchmarks: python -m tools.bench NAME."""
 
 from __future__ import annotations
 
@@ -36,8 +36,9 @@ from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
-from tools.bench.cells import Cell, Load, Measurement
+from tools.bench.cells import BenchCommand, LoadSettings, Measurement
 from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys
+from tools.support.cluster import ROOT
 
 Command = Callable[..., Any]
 
@@ -59,17 +60,17 @@ directory_option = click.option(
     help="Where both servers' data directories are made: one file system for both.",
 )
 json_option = click.option(
-    "--json", "json_path", type=click.Path(path_type=Path), help="Also write every figure here, of rounds as they end."
+    "--json", "json_path", type=click.Path(path_type=Path), help="Also write the results to this file."
 )
 CELL_NAMES = [cell.name for cell in ratio_run.PLAIN_CELLS]
 
 
-def cell_options(command: Command) -> Command:
-    """The options of every verb that runs cells in rounds: what is measured, how often and how long."""
+def add_measurement_options(command: Command) -> Command:
+    """Adds the options that choose the commands to measure, the number of rounds and their length."""
     names = click.Choice(CELL_NAMES, case_sensitive=False)
     for option in (
         click.option("--keys", default=1_000_000, show_default=True),
-        click.option("--seconds", default=4.0, show_default=True, help="Length of one cell."),
+        click.option("--seconds", default=4.0, show_default=True, help="Per measurement."),
         click.option("--rounds", default=7, show_default=True),
         click.option("--cell", "names", multiple=True, type=names, default=CELL_NAMES, help="Repeat; default: all."),
     ):
@@ -77,22 +78,22 @@ def cell_options(command: Command) -> Command:
     return command
 
 
-def cells_named(names: tuple[str, ...]) -> tuple[Cell, ...]:
+def bench_commands_named(names: tuple[str, ...]) -> tuple[BenchCommand, ...]:
     return tuple(cell for cell in ratio_run.PLAIN_CELLS if cell.name in names)
 
 
 @click.group()
 def main() -> None:
-    """Benches against redis-server in the same run. Nothing else should use the machine meanwhile."""
+    """Runs benchmarks. Nothing else should use the machine meanwhile."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the servers end with the bench
 
 
-def progress(one: Measurement) -> None:
-    report.progress(console, one)
+def print_progress(one: Measurement) -> None:
+    report.print_progress(console, one)
 
 
 @contextlib.contextmanager
-def running(*servers: Server) -> Iterator[None]:
+def running_servers(*servers: Server) -> Iterator[None]:
     """Start the servers, and leave neither processes nor data behind."""
     try:
         for server in servers:
@@ -106,7 +107,7 @@ def running(*servers: Server) -> Iterator[None]:
 @main.command()
 @directory_option
 @json_option
-@cell_options
+@add_measurement_options
 @click.option("--workers", default=1, show_default=True, help="Workers of the node.")
 @click.option("--connections", default=50, show_default=True)
 @click.option("--value-bytes", default=64, show_default=True)
@@ -131,12 +132,12 @@ def ratios(
     options: tuple[str, ...],
     plot: Path | None,
 ) -> None:
-    """SET and GET at pipeline 1 and 32: node against redis-server, interleaved, medians."""
-    load = Load(connections, value_bytes, keys, seconds, threads)
-    cells = cells_named(names) + (ratio_run.CLUSTER_CELLS if cluster else ())
+    """Compares the median rates of SET and GET with redis-server's, at pipeline depths 1 and 32."""
+    load = LoadSettings(connections, value_bytes, keys, seconds, threads)
+    cells = bench_commands_named(names) + (ratio_run.CLUSTER_CELLS if cluster else ())
     redis = RedisServer("redis", base / "redis")
     node = node_under_test(base, workers, list(options), self_test)
-    with running(redis, node):
+    with running_servers(redis, node):
         for server in (redis, node):
             fill_keys(server.port, keys, value_bytes)
         facts: dict[str, Any] = report.machine_facts() | {
@@ -146,14 +147,14 @@ def ratios(
             "load": f"{connections} connections, {value_bytes} B values, {keys:,} keys",
         }
 
-        def keep(so_far: list[Measurement]) -> None:
+        def save_results(so_far: list[Measurement]) -> None:
             facts["rounds"] = f"{so_far[-1].round} of {seconds} s a cell"
             if json_path:
-                made = ratio_run.table(so_far, node.name, redis.name, ratio_run.marks_for(workers))
+                made = ratio_run.compare_commands(so_far, node.name, redis.name, ratio_run.targets_for_workers(workers))
                 report.write_json(json_path, ratio_run.as_json(made, so_far, facts, workers))
 
-        found = ratio_run.measure(node, redis, cells, load, rounds, progress, keep)
-    rows = ratio_run.table(found, node.name, redis.name, ratio_run.marks_for(workers))
+        found = ratio_run.measure(node, redis, cells, load, rounds, print_progress, save_results)
+    rows = ratio_run.compare_commands(found, node.name, redis.name, ratio_run.targets_for_workers(workers))
     report.print_facts(console, facts)
     report.print_rows(console, rows, node.name, redis.name)
     if plot:
@@ -164,20 +165,22 @@ def ratios(
 @directory_option
 @json_option
 @click.option("--rounds", default=3, show_default=True)
-@click.option("--seconds", default=2.0, show_default=True, help="Length of one cell.")
+@click.option("--seconds", default=2.0, show_default=True, help="Per measurement.")
 @click.option("--large", default=1_000_000, show_default=True, help="Elements of the large collections.")
-@click.option("--tries", default=4, show_default=True, help="How often a cell is measured while others are loud.")
+@click.option("--tries", default=4, show_default=True, help="Attempts at a measurement that other load disturbs.")
 def families(base: Path, json_path: Path | None, rounds: int, seconds: float, large: int, tries: int) -> None:
-    """Hashes, sets, sorted sets and lists: node against redis-server, interleaved, medians."""
-    load = Load(keys=1000, seconds=seconds, tries=tries)
+    """Compares the median rates of hash, set, sorted set and list commands with redis-server's."""
+    load = LoadSettings(keys=1000, seconds=seconds, tries=tries)
     redis = RedisServer("redis", base / "redis")
     node = node_under_test(base, 1, [], False)
-    with running(redis, node):
+    with running_servers(redis, node):
         for server in (redis, node):
-            family_run.fill(server, large)
+            family_run.fill_collections(server, large)
         facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
-        found = ratio_run.measure(node, redis, family_run.cells(large), load, rounds, progress, lambda _: None)
-    rows = ratio_run.table(found, node.name, redis.name)
+        found = ratio_run.measure(
+            node, redis, family_run.bench_commands(large), load, rounds, print_progress, lambda _: None
+        )
+    rows = ratio_run.compare_commands(found, node.name, redis.name)
     report.print_facts(console, facts)
     report.print_rows(console, rows, node.name, redis.name)
     if json_path:
@@ -191,7 +194,7 @@ def families(base: Path, json_path: Path | None, rounds: int, seconds: float, la
 @click.option("--runs", default=3, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=2.0, show_default=True, type=click.FloatRange(0.1), help="Of one measurement.")
 def applications(base: Path, json_path: Path | None, names: tuple[str, ...], runs: int, seconds: float) -> None:
-    """Unmodified RQ, Celery, Dramatiq and BullMQ, and commands on random keys, against redis-server."""
+    """Compares unmodified RQ, Celery, Dramatiq and BullMQ, and commands on random keys, with redis-server."""
     rows = [row for name, row in application_run.ROWS.items() if name in names or not names]
     facts, samples = report.machine_facts(), []
     with contextlib.closing(application_run.measure(base, rows, runs, seconds)) as measured:
@@ -201,8 +204,8 @@ def applications(base: Path, json_path: Path | None, names: tuple[str, ...], run
             if json_path:
                 report.write_json(json_path, {"facts": facts, "samples": [*map(dataclasses.asdict, samples)]})
     report.print_facts(console, facts)
-    console.print(application_run.details(rows, samples))
-    console.print(application_run.summary(rows, samples))
+    console.print(application_run.details_table(rows, samples))
+    console.print(application_run.summary_table(rows, samples))
 
 
 @main.command()
@@ -216,11 +219,11 @@ def applications(base: Path, json_path: Path | None, names: tuple[str, ...], run
     help="Repeat; default: 1, 2, 4 … up to the number of cores.",
 )
 @click.option("--rounds", default=3, show_default=True, type=click.IntRange(1))
-@click.option("--seconds", default=2.0, show_default=True, type=click.FloatRange(0.1), help="Length of one cell.")
+@click.option("--seconds", default=2.0, show_default=True, type=click.FloatRange(0.1), help="Per measurement.")
 @click.option("--keys", default=100_000, show_default=True, type=click.IntRange(1))
 @click.option("--connections", default=50, show_default=True, type=click.IntRange(1))
 @click.option("--threads", default=0, help="Threads of redis-benchmark (0: its plain single-threaded mode).")
-@click.option("--tries", default=4, show_default=True, help="How often a cell is measured while others are loud.")
+@click.option("--tries", default=4, show_default=True, help="Attempts at a measurement that other load disturbs.")
 def scaling(
     base: Path,
     json_path: Path | None,
@@ -232,36 +235,36 @@ def scaling(
     threads: int,
     tries: int,
 ) -> None:
-    """Throughput and CPU time per command by the number of workers, to choose that number for a host."""
+    """Measures throughput and CPU time per command by the number of workers, to choose that number for a host."""
     counts = sorted({*worker_counts}) or scaling_run.worker_counts(len(os.sched_getaffinity(0)))
-    load = Load(connections=connections, keys=keys, seconds=seconds, threads=threads, tries=tries)
+    load = LoadSettings(connections=connections, keys=keys, seconds=seconds, threads=threads, tries=tries)
     facts, found = report.machine_facts(), []
     nodes = [NodeServer(str(count), base / str(count), workers=count) for count in counts]
-    with running(*nodes):
+    with running_servers(*nodes):
         for node in nodes:
             fill_keys(node.port, keys, load.value_bytes)
         for one in scaling_run.measure(nodes, load, rounds):
-            progress(one)
+            print_progress(one)
             found.append(one)
             if json_path:
                 report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, found)]})
     report.print_facts(console, facts)
-    console.print(scaling_run.table(found))
+    console.print(scaling_run.results_table(found))
 
 
 @main.command()
 @json_option
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
 def merge(json_path: Path | None, paths: tuple[Path, ...]) -> None:
-    """One table from the --json files of several ratio runs with as many workers: a cell or some rounds at a time."""
+    """Combines the --json files of several `ratios` runs into one table. The runs need equal numbers of workers."""
     runs = [json.loads(path.read_text()) for path in paths]
     if len({run["workers"] for run in runs}) != 1:
         raise click.UsageError("the runs differ in their number of workers")
-    found = ratio_run.merged([Measurement(**one) for one in run["measurements"]] for run in runs)
-    ours, base = dict.fromkeys(one.server for one in found)  # the first round begins with ours
+    found = ratio_run.merge_runs([Measurement(**one) for one in run["measurements"]] for run in runs)
+    ours, base = dict.fromkeys(one.server for one in found)  # the node is measured first
     facts = runs[0]["facts"] | {"rounds": "; ".join(run["facts"]["rounds"] for run in runs)}
     workers = runs[0]["workers"]
-    rows = ratio_run.table(found, ours, base, ratio_run.marks_for(workers))
+    rows = ratio_run.compare_commands(found, ours, base, ratio_run.targets_for_workers(workers))
     report.print_facts(console, facts)
     report.print_rows(console, rows, ours, base)
     if json_path:
@@ -271,7 +274,7 @@ def merge(json_path: Path | None, paths: tuple[Path, ...]) -> None:
 @main.command()
 @directory_option
 @json_option
-@cell_options
+@add_measurement_options
 @click.option("--workers", "worker_counts", multiple=True, default=(1, 2), show_default=True, help="Repeat for more.")
 @click.argument("a", type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True))
 @click.argument("b", type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True))
@@ -286,25 +289,25 @@ def ab(
     a: Path,
     b: Path,
 ) -> None:
-    """Two trees of the node, each with its own build: B ÷ A of rates and CPU time per command, interleaved, medians."""
-    load, runs = Load(keys=keys, seconds=seconds), []
+    """Compares two built checkouts: B's median rates and CPU time per command, divided by A's."""
+    load, runs = LoadSettings(keys=keys, seconds=seconds), []
     for workers in worker_counts:
         trees = {"A": a, "B": b}
         pair = [NodeServer(name, base / name, workers=workers, tree=tree) for name, tree in trees.items()]
-        with running(*pair):
+        with running_servers(*pair):
             for server in pair:
                 fill_keys(server.port, keys, load.value_bytes)
             described = {server.name: f"{server.tree}: {server.describe()}" for server in pair}
             facts: dict[str, Any] = report.machine_facts() | described
-            cells = cells_named(names)
+            cells = bench_commands_named(names)
 
-            def keep(so_far: list[Measurement], facts: dict[str, Any] = facts, workers: int = workers) -> None:
+            def save_results(so_far: list[Measurement], facts: dict[str, Any] = facts, workers: int = workers) -> None:
                 if json_path:
-                    made = ratio_run.as_json(ratio_run.table(so_far, "B", "A"), so_far, facts, workers)
+                    made = ratio_run.as_json(ratio_run.compare_commands(so_far, "B", "A"), so_far, facts, workers)
                     report.write_json(json_path, {"runs": [*runs, made]})
 
-            found = ratio_run.measure(pair[1], pair[0], cells, load, rounds, progress, keep)
-        rows = ratio_run.table(found, "B", "A")
+            found = ratio_run.measure(pair[1], pair[0], cells, load, rounds, print_progress, save_results)
+        rows = ratio_run.compare_commands(found, "B", "A")
         report.print_facts(console, facts)
         report.print_rows(console, rows, "B", "A")
         runs.append(ratio_run.as_json(rows, found, facts, workers))
@@ -314,42 +317,44 @@ def ab(
 @directory_option
 @json_option
 @click.option("--workers", default=1, show_default=True)
-@click.option("--fraction", default=0.5, show_default=True, help="Of the most SETs per second the node can do.")
+@click.option("--fraction", default=0.5, show_default=True, help="Share of the node's peak SET rate.")
 @click.option("--seconds", default=40.0, show_default=True)
 @click.option("--dirty-mib", default=16, show_default=True, help="Changed rows that start a checkpoint.")
 @click.option("--keys", default=1_000_000, show_default=True)
 def checkpoint(
     base: Path, json_path: Path | None, workers: int, fraction: float, seconds: float, dirty_mib: int, keys: int
 ) -> None:
-    """Foreground SET p99 and timer lateness while checkpoints run."""
-    load = Load(keys=keys)
+    """Measures the p99 of SET and the event loop's delay while checkpoints run."""
+    load = LoadSettings(keys=keys)
     node = NodeServer("node", base / "node", workers=workers)
     node.environment["NODEDB_STORE_DIRTY_BYTES_MAX"] = str(dirty_mib << 20)
-    with running(node):
+    with running_servers(node):
         fill_keys(node.port, keys, load.value_bytes)
         facts = report.machine_facts() | {"node": node.describe(), "dirty_mib": dirty_mib}
-        finish(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
+        report_results(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
 
 
 @main.command()
 @directory_option
 @json_option
 @click.option("--rounds", default=3, show_default=True)
-@click.option("--seconds", default=4.0, show_default=True, help="Length of one cell.")
+@click.option("--seconds", default=4.0, show_default=True, help="Per measurement.")
 @click.option("--keys", default=1_000_000, show_default=True)
 def cluster(base: Path, json_path: Path | None, rounds: int, seconds: float, keys: int) -> None:
-    """Three nodes on this machine, one worker each, beside three members of etcd."""
+    """Compares three local nodes of one worker each with three etcd members."""
     with contextlib.ExitStack() as stack:
         other = None
         try:
-            other = stack.enter_context(cluster_run.etcd(base / "etcd", cluster_run.driver()))
+            other = stack.enter_context(
+                cluster_run.running_etcd(base / "etcd", cluster_run.build_etcd_load_generator())
+            )
         except FileNotFoundError as error:
             console.print(str(error), highlight=False)
-        nodes = stack.enter_context(cluster_run.nodes(base / "nodes"))
-        load = Load(connections=cluster_run.CLIENTS, seconds=seconds, keys=keys)
-        found = cluster_run.measure(nodes, other, load, rounds, lambda row: report.cluster_row(console, row))
+        nodes = stack.enter_context(cluster_run.running_nodes(base / "nodes"))
+        load = LoadSettings(connections=cluster_run.CLIENTS, seconds=seconds, keys=keys)
+        found = cluster_run.measure(nodes, other, load, rounds, lambda row: report.print_cluster_round(console, row))
     report.print_facts(console, report.machine_facts())
-    report.cluster_table(console, found)
+    report.print_cluster_table(console, found)
     if json_path:
         facts = report.machine_facts()
         report.write_json(json_path, {"facts": facts, "figures": [dataclasses.asdict(figure) for figure in found]})
@@ -360,9 +365,9 @@ def cluster(base: Path, json_path: Path | None, rounds: int, seconds: float, key
 @json_option
 @click.option("--mib", default=1024, show_default=True, help="Written while the member is away, in values of 1 KiB.")
 def catchup(base: Path, json_path: Path | None, mib: int) -> None:
-    """How fast a member of three that was away catches up."""
+    """Measures how fast one of three nodes catches up after it was down."""
     found = catchup_run.measure(base / "nodes", mib)
-    finish(report.machine_facts() | {"MB/s": round(found.rate)}, found, json_path)
+    report_results(report.machine_facts() | {"MB/s": round(found.rate)}, found, json_path)
 
 
 @main.command()
@@ -373,8 +378,8 @@ def catchup(base: Path, json_path: Path | None, mib: int) -> None:
 @click.option("--seconds", default=4.0, show_default=True, type=click.FloatRange(0.1), help="Of each source's load.")
 @click.option("--switches", default=6, show_default=True, type=click.IntRange(0))
 def mirror(base: Path, json_path: Path | None, rate: int, rounds: int, seconds: float, switches: int) -> None:
-    """The CPU that a mirror costs its source's worker, its lag, and the pause of writes in a switch."""
-    finish(report.machine_facts(), mirror_run.measure(base, rate, rounds, seconds, switches), json_path)
+    """Measures a mirror's CPU cost at the source, its lag, and the pause of writes during a switch."""
+    report_results(report.machine_facts(), mirror_run.measure(base, rate, rounds, seconds, switches), json_path)
 
 
 @main.command()
@@ -386,8 +391,8 @@ def mirror(base: Path, json_path: Path | None, rate: int, rounds: int, seconds: 
 @click.option("--round-ms", default=30, show_default=True, type=click.IntRange(1, 60), help="More on a busy machine.")
 @click.option("--rounds", "count", default=60, show_default=True, type=click.IntRange(1), help="Of each workload.")
 def rounds(base: Path, setups: tuple[str, ...], clients: int, round_ms: int, count: int) -> None:
-    """Transactions on slow disks and links: operations per round of the log, and rounds per pipeline."""
-    from tools.bench import rounds as round_run  # it needs hiredis
+    """Measures transactions on slow disks and links: operations per round of the log, and rounds per pipeline."""
+    from tools.bench import rounds as round_run  # imported late, because it needs hiredis
 
     for setup in setups or round_run.SETUPS:
         for line in round_run.measure(base, setup, clients, round_ms, count):
@@ -397,15 +402,19 @@ def rounds(base: Path, setups: tuple[str, ...], clients: int, round_ms: int, cou
 @main.command()
 @click.argument("what", type=click.Choice(["pauses", "relief", "groups", "sequencer", "plan"]))
 @directory_option
-@click.option("--busy-percent", default=30, show_default=True, help="Of a core; above it the planner relieves.")
+@click.option("--busy-percent", default=30, show_default=True, help="Sets [placement] busy_percent.")
 def placement(what: str, base: Path, busy_percent: int) -> None:
-    """The pause of writes in splits and moves, the relief of a busy vShard, the cost of more groups, the sequencer's
-    cost with more nodes, or the time of a plan for 1,000 nodes."""
-    from tools.bench import placement as run  # it needs tests/
+    """Measures write pauses in splits and moves, the rebalancing of a busy vShard, the cost of more groups, the
+    sequencer's cost with more nodes, or the time to plan for 1,000 nodes."""
+    from tools.bench import placement as run  # imported late, because it needs tests/
 
     nodes = base / "nodes"
-    runs = {"pauses": run.pauses(nodes), "relief": run.relief(nodes, busy_percent), "plan": run.plan_time(1000)}
-    runs |= {"groups": run.many_groups(nodes), "sequencer": run.sequencer(nodes)}
+    runs = {
+        "pauses": run.measure_write_pauses(nodes),
+        "relief": run.measure_rebalancing(nodes, busy_percent),
+        "plan": run.measure_plan_time(1000),
+    }
+    runs |= {"groups": run.measure_many_groups(nodes), "sequencer": run.measure_sequencer_cpu(nodes)}
     for line in runs[what]:
         console.print(line, highlight=False)
 
@@ -416,10 +425,11 @@ def placement(what: str, base: Path, busy_percent: int) -> None:
 @click.option("--mib", default=1024, show_default=True, type=click.IntRange(64), help="Size of the group.")
 @click.option("--vshard-mib", default=16.0, show_default=True, type=click.FloatRange(0.01), help="Of 128 at most.")
 @click.option("--value-bytes", default=1024, show_default=True, type=click.IntRange(0))
-def snapshot(base: Path, json_path: Path | None, mib: int, vshard_mib: float, value_bytes: int) -> None:
-    """How fast a joining node gets the snapshot of one group, and how much it writes."""
-    found = snapshot_run.measure(base / "nodes", mib, vshard_mib, value_bytes)
-    finish(report.machine_facts() | found.facts, found, json_path)
+@click.option("--checkout", default=ROOT, type=click.Path(exists=True, path_type=Path), help="The build to measure.")
+def snapshot(base: Path, json_path: Path | None, mib: int, vshard_mib: float, value_bytes: int, checkout: Path) -> None:
+    """Measures how fast a joining node receives one group's snapshot, and how much it writes."""
+    found = snapshot_run.measure(base / "nodes", mib, vshard_mib, value_bytes, checkout.resolve())
+    report_results(report.machine_facts() | found.facts, found, json_path)
 
 
 @main.command()
@@ -428,13 +438,13 @@ def snapshot(base: Path, json_path: Path | None, mib: int, vshard_mib: float, va
 @click.option("--workers", default=1, show_default=True)
 @click.option("--keys", default=1_000_000, show_default=True)
 def memory(base: Path, json_path: Path | None, workers: int, keys: int) -> None:
-    """Memory of the keys, steady and at the checkpoint's peak, against redis-server."""
+    """Compares the memory used for keys, at rest and during checkpoints, with redis-server's."""
     redis = RedisServer("redis", base / "redis")
     node = NodeServer("node", base / "node", workers=workers)
-    with running(redis, node):
+    with running_servers(redis, node):
         facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
-        found = memory_run.measure(node, redis, Load(keys=keys))
-        finish(facts | {"steady ratio": found.steady_ratio, "peak ratio": found.peak_ratio}, found, json_path)
+        found = memory_run.measure(node, redis, LoadSettings(keys=keys))
+        report_results(facts | {"steady ratio": found.steady_ratio, "peak ratio": found.peak_ratio}, found, json_path)
 
 
 @main.command()
@@ -447,11 +457,11 @@ def memory(base: Path, json_path: Path | None, workers: int, keys: int) -> None:
 def large(
     base: Path, budget_mib: int, seconds: float, delay_us: int, only: tuple[str, ...], steady: float | None
 ) -> None:
-    """Data of ten times the memory: cold reads, absent keys, expiry and bytes written. --steady exits with 1 if memory
-    or disk grow under constant live data."""
-    plan = large_run.Plan(budget_mib, seconds, delay_us)
+    """Measures cold reads, absent keys, expiry and bytes written, with ten times as much data as memory. --steady exits
+    with 1 if memory or disk use grows while the live data stays constant."""
+    plan = large_run.RunSize(budget_mib, seconds, delay_us)
     if steady:
-        sys.exit(not large_run.steady(base, plan, steady, click.echo))
+        sys.exit(not large_run.run_steady_load(base, plan, steady, click.echo))
     for line in large_run.measure(base, plan, only or large_run.PARTS):
         click.echo(line)
 
@@ -459,12 +469,12 @@ def large(
 @main.command()
 @directory_option
 @click.option("--nodes", default=1, show_default=True)
-@click.option("--workers", default=2, show_default=True, help="Of each node.")
-@click.option("--rows", default=1_000_000, show_default=True, help="Of each of the two large tables.")
-@click.option("--samples", default=10_000_000, show_default=True, help="Of a thousand series together.")
+@click.option("--workers", default=2, show_default=True, help="Workers of each node.")
+@click.option("--rows", default=1_000_000, show_default=True, help="Rows of each of the two large tables.")
+@click.option("--samples", default=10_000_000, show_default=True, help="Samples of all 1,000 series.")
 @click.option("--rounds", default=9, show_default=True)
 def sql(base: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> None:
-    """Aggregates and joins of hashes and time series, and the p99 of GET beside them."""
+    """Measures aggregates and joins over hashes and time series, and the p99 of concurrent GETs."""
     for one in sql_run.measure(base, nodes, workers, rows, samples, rounds):
         told = f"{one.ms:6.0f} ms {one.cpu_ms:6.0f} ms of CPU, p99 of GET {one.p99:4.1f} ×"
         console.print(f"{one.name:12} {one.error or told}  {sql_run.STATEMENTS[one.name]}", highlight=False)
@@ -473,13 +483,13 @@ def sql(base: Path, nodes: int, workers: int, rows: int, samples: int, rounds: i
 @main.command()
 @directory_option
 @click.option("--nodes", default=1, show_default=True)
-@click.option("--workers", default=2, show_default=True, help="Of each node.")
-@click.option("--mib", default=256, show_default=True, help="Of the array that is written, read and aggregated.")
-@click.option("--tiles", default=100_000, show_default=True, help="Of the large commit.")
-@click.option("--operations", default=10_000, show_default=True, help="Random ones, compared with numpy.")
+@click.option("--workers", default=2, show_default=True, help="Workers of each node.")
+@click.option("--mib", default=256, show_default=True, help="Size of the array.")
+@click.option("--tiles", default=100_000, show_default=True, help="Tiles of the large commit.")
+@click.option("--operations", default=10_000, show_default=True, help="Random operations, compared with numpy.")
 @click.option("--rounds", default=3, show_default=True)
 def arrays(base: Path, nodes: int, workers: int, mib: int, tiles: int, operations: int, rounds: int) -> None:
-    """Arrays beside zarr on local files, aggregates, and the p99 of GET beside them."""
+    """Compares arrays with zarr on local files, and measures aggregates and the p99 of concurrent GETs."""
     from tools.bench import arrays as array_run  # zarr is slow to import
 
     for line in array_run.measure(base, nodes, workers, mib, tiles, operations, rounds):
@@ -499,7 +509,7 @@ def arrays(base: Path, nodes: int, workers: int, mib: int, tiles: int, operation
 @click.option("--dimension", default=384, show_default=True)
 @click.option("--queries", default=1000, show_default=True)
 def vectors(base: Path, program: Path, members: int, dimension: int, queries: int) -> None:
-    """VSIM on a large vector set beside Redis 8, with the recall of both: one worker, one client."""
+    """Compares the latency and recall of VSIM on a large vector set with Redis 8's, on one worker with one client."""
     from tools.bench import vectors as vector_run  # numpy is slow to import
 
     for line in vector_run.measure(base, program, members, dimension, queries):
@@ -508,8 +518,8 @@ def vectors(base: Path, program: Path, members: int, dimension: int, queries: in
 
 @main.command()
 @directory_option
-@click.option("--nodes", default=1, show_default=True, help="Of the cluster.")
-@click.option("--workers", default=2, show_default=True, help="Of each node.")
+@click.option("--nodes", default=1, show_default=True, help="Nodes of the cluster.")
+@click.option("--workers", default=2, show_default=True, help="Workers of each node.")
 @click.option("--people", default=100_000, show_default=True, help="Nodes of the graph; each has ten edges.")
 @click.option(
     "--falkordb",
@@ -517,7 +527,7 @@ def vectors(base: Path, program: Path, members: int, dimension: int, queries: in
     help="A directory with redis-server and falkordb.so. Default: that of the package falkordblite or falkordb-bin.",
 )
 def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | None) -> None:
-    """Loading, queries, merges and algorithms on one graph: CPU time against FalkorDB's."""
+    """Compares the CPU time of graph loading, queries, merges and algorithms with FalkorDB's."""
     if not (programs := falkordb or graph_run.installed_falkordb()):
         raise click.UsageError("install falkordblite or falkordb-bin, or give --falkordb")
     console.print(f"{'':32} {'nodedb-node':>12} {'FalkorDB':>12} {'ratio':>7}")
@@ -531,13 +541,15 @@ def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | No
     "--postgresql",
     required=True,
     type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
-    help="The directory with initdb and postgres, of a PostgreSQL that has pgvector.",
+    help="The directory with initdb and postgres. For neighbours it must have pgvector.",
 )
-@click.option("--only", multiple=True, type=click.Choice(["words", "neighbours", "rows"]), help="Default: all.")
+@click.option(
+    "--only", multiple=True, type=click.Choice(["words", "neighbours", "rows", "django"]), help="Default: all."
+)
 @click.option("--scale", default=1.0, show_default=True, help="Of 200,000 documents, 40,000 vectors and 500,000 rows.")
-@click.option("--rounds", default=5, show_default=True, help="Of 200 queries to each server.")
+@click.option("--rounds", default=5, show_default=True, help="Each sends 200 queries to each server.")
 def queries(base: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int) -> None:
-    """Two words, ten neighbours, and reads and writes of a row by key: the median latency against PostgreSQL's."""
+    """Compares the median latency of text search, vector search and SQL statements with PostgreSQL's."""
     from tools.bench import queries as query_run  # psycopg is slow to import
 
     for line in query_run.measure(base, postgresql, only or [*query_run.KINDS], scale, rounds):
@@ -547,10 +559,10 @@ def queries(base: Path, postgresql: Path, only: tuple[str, ...], scale: float, r
 @main.command()
 @directory_option
 @click.option("--documents", default=100_000, show_default=True)
-@click.option("--workers", default=2, show_default=True, help="Of the node. DuckDB gets as many threads.")
+@click.option("--workers", default=2, show_default=True, help="The node's workers, and DuckDB's threads.")
 @click.option("--rounds", default=50, show_default=True)
 def aggregate(base: Path, documents: int, workers: int, rounds: int) -> None:
-    """FT.AGGREGATE's top ten and its count by a tag: the median time against DuckDB's on the same columns."""
+    """Compares the median time of two FT.AGGREGATE queries with DuckDB's on the same columns."""
     from tools.bench import aggregate as aggregate_run  # DuckDB is slow to import
 
     for line in aggregate_run.measure(base, documents, workers, rounds):
@@ -561,11 +573,11 @@ def aggregate(base: Path, documents: int, workers: int, rounds: int) -> None:
 @click.option("--busy", default=64, show_default=True, help="Groups that all propose 1 KiB in every turn.")
 @click.option("--turns", default=500, show_default=True)
 @click.option("--idle", default=1000, show_default=True, help="Groups in which nothing happens.")
-@click.option("--seconds", default=20, show_default=True, help="Of virtual time.")
+@click.option("--seconds", default=20, show_default=True, help="Simulated time.")
 def groups(busy: int, turns: int, idle: int, seconds: int) -> None:
-    """Raft alone, three processes without disk and network: CPU of one of them."""
-    turn = groups_run.busy(busy, turns)
-    rest = groups_run.idle(idle, seconds)
+    """Measures the CPU time of many Raft groups in one of three simulated processes, without disk and network."""
+    turn = groups_run.measure_busy_groups(busy, turns)
+    rest = groups_run.measure_idle_groups(idle, seconds)
     console.print(f"{turn.groups} busy groups, 3 nodes, 1 KiB each: {turn.leader_us_per_turn / 1000:.2f} ms per turn")
     console.print(
         f"{rest.groups} idle groups, {rest.led} of them led here: {rest.core_percent:.3f} % of a core, "
@@ -581,11 +593,11 @@ def groups(busy: int, turns: int, idle: int, seconds: int) -> None:
 @click.option("--starts", default=5, show_default=True)
 @click.option("--idle-seconds", default=10.0, show_default=True)
 def start(base: Path, json_path: Path | None, workers: int, keys: int, starts: int, idle_seconds: float) -> None:
-    """Start on an empty directory, restart with every key, idle CPU."""
+    """Measures the time of a first start and of restarts, and the CPU use of an idle node."""
     node = NodeServer("node", base / "node", workers=workers)
     try:
-        found = start_run.measure(node, Load(keys=keys), starts, idle_seconds)
-        finish(report.machine_facts() | {"node": node.describe()}, found, json_path)
+        found = start_run.measure(node, LoadSettings(keys=keys), starts, idle_seconds)
+        report_results(report.machine_facts() | {"node": node.describe()}, found, json_path)
     finally:
         node.erase()
 
@@ -609,19 +621,19 @@ def profile(
     of_redis: bool,
     names: tuple[str, ...],
 ) -> None:
-    """Where a worker's time goes in each cell, by perf."""
-    load = Load(keys=keys, seconds=seconds)
+    """Profiles the workers with perf while each command is benchmarked."""
+    load = LoadSettings(keys=keys, seconds=seconds)
     node = NodeServer("node", base / "node", workers=workers)
     server = RedisServer("redis", base / "redis") if of_redis else node
-    with running(server):
+    with running_servers(server):
         fill_keys(server.port, keys, load.value_bytes)
-        for cell in cells_named(names):
+        for cell in bench_commands_named(names):
             pids = [server.pid] if of_redis else node.worker_pids()
-            finish({}, profile_run.measure(server, pids, cell, load, top), json_path)
+            report_results({}, profile_run.measure(server, pids, cell, load, top), json_path)
 
 
-def finish(facts: dict[str, Any], found: Any, json_path: Path | None) -> None:
-    """Print facts and figures, and write them when asked."""
+def report_results(facts: dict[str, Any], found: Any, json_path: Path | None) -> None:
+    """Prints the run's conditions and results, and writes them to `json_path` if one is given."""
     figures = dataclasses.asdict(found)
     report.print_facts(console, facts | figures)
     if json_path:
@@ -636,7 +648,7 @@ def node_under_test(base: Path, workers: int, options: list[str], self_test: boo
 
 @main.command()
 @click.option("--rounds", default=3, show_default=True)
-@click.option("--seconds", default=3.0, show_default=True, help="Length of one cell.")
+@click.option("--seconds", default=3.0, show_default=True, help="Per measurement.")
 @click.option("--case", "cases", multiple=True, default=(*lane_run.CASES, "reconnect"), help="Repeat; default: all.")
 @click.option("--veth", is_flag=True, help="Also between two network namespaces, 1500 B; needs root.")
 @click.option(
@@ -646,7 +658,7 @@ def node_under_test(base: Path, workers: int, options: list[str], self_test: boo
 def lanes(
     rounds: int, seconds: float, cases: tuple[str, ...], veth: bool, others_max: float, json_path: Path | None
 ) -> None:
-    """Lanes against TCP with TLS: bulk, round trips, messages, heartbeats, reconnects."""
+    """Compares QUIC lanes with TLS over TCP: throughput, round trips, messages, heartbeats and reconnects."""
     found = lane_run.run(rounds, seconds, cases, veth, others_max, console.print)
     for place, by_case in found.items():
         for case, by_kind in by_case.items():
@@ -663,7 +675,7 @@ def lanes(
 @directory_option
 @json_option
 def rest(nodes: int, seconds: float, base: Path, json_path: Path | None) -> None:
-    """CPU and memory of each node of a cluster on this machine that has nothing to do."""
+    """Measures the CPU and memory use of each node of an idle local cluster."""
     found = rest_run.run(str(base), nodes, seconds, console.print)
     for name, figures in found.items():
         console.print(f"{name:20} median {figures['median']:7.2f}  largest {figures['largest']:7.2f}")
@@ -674,7 +686,7 @@ def rest(nodes: int, seconds: float, base: Path, json_path: Path | None) -> None
 @main.command()
 @directory_option
 def pauses(base: Path) -> None:
-    """How long clients wait beside failures, against fixed bounds. Exits with 1 if one is missed."""
+    """Measures how long clients wait during failures. Exits with 1 if a wait exceeds its bound."""
     missed = False
     for pause in pause_run.run(base):
         missed |= pause.seconds > pause.bound_s

@@ -1,5 +1,5 @@
-"""FT.AGGREGATE beside DuckDB on the same columns: the top ten by two fields, and a count by a tag. Does I/O: processes
-and sockets."""
+"""Compares FT.AGGREGATE with DuckDB on the same columns: the top ten by two fields, and a count by a tag. Does I/O:
+processes and sockets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pyarrow as pa
 from tools.bench.servers import NodeServer
 from tools.support.wire import Connection, ErrorReply
 
-AT_ONCE, TAGS, LATE_S = 1000, 50, 120.0
+AT_ONCE, TAGS, TIMEOUT_S = 1000, 50, 120.0
 QUERIES = {
     "top ten": (
         "SORTBY 4 @price DESC @moment DESC LIMIT 0 10",
@@ -27,12 +27,12 @@ QUERIES = {
 }
 
 
-def orders(count: int) -> list[dict[str, Any]]:
+def random_orders(count: int) -> list[dict[str, Any]]:
     rng = random.Random(1)
     return [{"price": rng.randrange(1000), "moment": at, "kind": f"kind{rng.randrange(TAGS)}"} for at in range(count)]
 
 
-def fill(link: Connection, rows: list[dict[str, Any]]) -> None:
+def load_orders(link: Connection, rows: list[dict[str, Any]]) -> None:
     fields = "price NUMERIC SORTABLE moment NUMERIC SORTABLE kind TAG SORTABLE"
     link.call(*f"FT.CREATE orders PREFIX 1 order: SCHEMA {fields}".split())
     for first in range(0, len(rows), AT_ONCE):
@@ -42,34 +42,36 @@ def fill(link: Connection, rows: list[dict[str, Any]]) -> None:
             raise RuntimeError(f"the node refused HSET: {refused[0]}")
 
 
-def seconds(ask: Callable[[], object]) -> float:
+def time_call(ask: Callable[[], object]) -> float:
     begun = time.perf_counter()
     ask()
     return time.perf_counter() - begun
 
 
-def compared(link: Connection, duck: duckdb.DuckDBPyConnection, steps: str, sql: str, rounds: int) -> str:
-    """Checks that both give the same rows, and then lets them take turns."""
+def compare_query(link: Connection, duck: duckdb.DuckDBPyConnection, steps: str, sql: str, rounds: int) -> str:
+    """Checks that the node and DuckDB return the same rows, and then times them alternately."""
     ours: Callable[[], Any] = partial(link.call, "FT.AGGREGATE", "orders", "*", *steps.split())
 
-    def theirs() -> list[Any]:
+    def query_duckdb() -> list[Any]:
         return duck.execute(sql).fetchall()
 
-    if sorted(row[1::2] for row in ours()[1:]) != sorted([str(value).encode() for value in row] for row in theirs()):
+    if sorted(row[1::2] for row in ours()[1:]) != sorted(
+        [str(value).encode() for value in row] for row in query_duckdb()
+    ):
         raise RuntimeError(f"the node and DuckDB disagree about {sql}")
-    times = [(seconds(ours), seconds(theirs)) for _ in range(rounds)]
+    times = [(time_call(ours), time_call(query_duckdb)) for _ in range(rounds)]
     node_ms, duck_ms = (1000 * statistics.median(column) for column in zip(*times, strict=True))
     return f"node {node_ms:7.2f} ms  DuckDB {duck_ms:7.2f} ms  ratio {node_ms / duck_ms:5.2f}"
 
 
 def measure(directory: Path, count: int, workers: int, rounds: int) -> Iterator[str]:
-    rows, node = orders(count), NodeServer("node", directory / "node", workers=workers)
+    rows, node = random_orders(count), NodeServer("node", directory / "node", workers=workers)
     node.start()
     try:
-        with Connection(node.port, LATE_S) as link, duckdb.connect(config={"threads": workers}) as duck:
-            fill(link, rows)
+        with Connection(node.port, TIMEOUT_S) as link, duckdb.connect(config={"threads": workers}) as duck:
+            load_orders(link, rows)
             duck.from_arrow(pa.Table.from_pylist(rows)).create("orders")
             for name, (steps, sql) in QUERIES.items():
-                yield f"{name:15} {compared(link, duck, steps, sql, rounds)}"
+                yield f"{name:15} {compare_query(link, duck, steps, sql, rounds)}"
     finally:
         node.stop()

@@ -34,7 +34,7 @@ WORKLOADS = ("SET", "MGET", "MSET", "MULTI", "BLMOVE", *QUEUES)
 
 
 @dataclass(frozen=True)
-class Row:
+class SummaryRow:
     """A row of the summary: the geometric mean of the workloads' ratios of `figure`, on `setup` against `base`."""
 
     title: str
@@ -47,24 +47,26 @@ class Row:
 
 
 ROWS = {
-    "one-worker": Row(
+    "one-worker": SummaryRow(
         "one worker: SET, MSET, MULTI, a BLMOVE queue, the four job queues",
         ONE_WORKER,
         ("SET", "MSET", "MULTI", "BLMOVE", *QUEUES),
         1.2,
         1.5,
     ),
-    "queues": Row("four workers: the four job queues", FOUR_WORKERS, QUEUES, 0.7, 0.9),
-    "random-keys": Row(
+    "queues": SummaryRow("four workers: the four job queues", FOUR_WORKERS, QUEUES, 0.7, 0.9),
+    "random-keys": SummaryRow(
         "four workers: MGET, MSET, MULTI on random keys", FOUR_WORKERS, ("MGET", "MSET", "MULTI"), 0.55, 0.7
     ),
-    "three-nodes": Row("three nodes: the four job queues", THREE_NODES, QUEUES, 0.5, 0.7),
-    "syncs": Row("syncs per BullMQ job, four workers ÷ one", FOUR_WORKERS, ("BullMQ",), 1.3, 1, ONE_WORKER, "syncs"),
+    "three-nodes": SummaryRow("three nodes: the four job queues", THREE_NODES, QUEUES, 0.5, 0.7),
+    "syncs": SummaryRow(
+        "syncs per BullMQ job, four workers ÷ one", FOUR_WORKERS, ("BullMQ",), 1.3, 1, ONE_WORKER, "syncs"
+    ),
 }
 
 
 @dataclass(frozen=True)
-class Setup:
+class RunningSetup:
     """Running servers: the clients' port, the first process of each server, and the nodes' HTTP ports."""
 
     name: str
@@ -74,13 +76,13 @@ class Setup:
 
     def cpu_seconds(self) -> float:
         stats = proc.all_stats()
-        return sum(proc.thread_seconds(pid) for root in self.pids for pid in proc.tree_of(root, stats))
+        return sum(proc.process_cpu_seconds(pid) for root in self.pids for pid in proc.process_tree(root, stats))
 
     def syncs(self) -> float:
         return sum(scrape(port).total("wal_appends_total") for port in self.http_ports)
 
     def has_metrics(self) -> bool:
-        """A node serves its clients before its HTTP port is open."""
+        """Returns whether all HTTP ports answer. A node serves clients before it opens that port."""
         try:
             self.syncs()
         except OSError:
@@ -90,7 +92,7 @@ class Setup:
 
 @dataclass(frozen=True)
 class Sample:
-    """One workload on one setup in one run. An operation of a queue is a job, from adding it to its completion."""
+    """The measurement of one workload on one setup in one run. For a queue, an operation is one completed job."""
 
     run: int
     setup: str
@@ -110,18 +112,22 @@ class Sample:
 
 
 @contextlib.contextmanager
-def running(name: str, directory: Path) -> Iterator[Setup]:
+def running_setup(name: str, directory: Path) -> Iterator[RunningSetup]:
     """Starts the setup with default settings."""
     if name == THREE_NODES:
-        with cluster.nodes(directory) as nodes:
+        with cluster.running_nodes(directory) as nodes:
             numbers = nodes.numbers
-            yield Setup(name, nodes.port(1), [nodes.pid(n) for n in numbers], [nodes.port(n, 1) for n in numbers])
+            yield RunningSetup(
+                name, nodes.port(1), [nodes.pid(n) for n in numbers], [nodes.port(n, 1) for n in numbers]
+            )
         return
     workers = 1 if name == ONE_WORKER else 4
     server: Server = RedisServer(name, directory) if name == REDIS else NodeServer(name, directory, workers=workers)
     try:
         server.start()
-        setup = Setup(name, server.port, [server.pid], [server.http_port] if isinstance(server, NodeServer) else [])
+        setup = RunningSetup(
+            name, server.port, [server.pid], [server.http_port] if isinstance(server, NodeServer) else []
+        )
         wait_for(setup.has_metrics, lambda: f"{name}: no metrics", time.monotonic() + READY_S)
         yield setup
     finally:
@@ -139,7 +145,7 @@ def client_command(workload: str) -> list[str | Path]:
 
 
 @contextlib.contextmanager
-def clients(workload: str, port: int, directory: Path) -> Iterator[Callable[[], int]]:
+def running_clients(workload: str, port: int, directory: Path) -> Iterator[Callable[[], int]]:
     """Runs the workload's clients. Yields a function that counts their operations, or raises if one has failed."""
     counters, output = directory / "counters", directory / "clients.log"
     counters.write_bytes(bytes(2 * COUNTERS * 8))
@@ -147,23 +153,23 @@ def clients(workload: str, port: int, directory: Path) -> Iterator[Callable[[], 
         argv = [*client_command(workload), str(port), counters]
         process = subprocess.Popen(argv, stdout=log, stderr=log, process_group=0)
 
-    def completed() -> int:
+    def completed_operations() -> int:
         if process.poll() is not None:
             raise RuntimeError(f"a client of {workload} failed:\n{output.read_text(errors='replace')[-2000:]}")
         return sum(memoryview(counters.read_bytes()).cast("q")[:COUNTERS])
 
     try:
-        yield completed
+        yield completed_operations
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
 
-def sample(run: int, setup: Setup, workload: str, seconds: float, directory: Path) -> Sample:
-    if (reply := raw.ask(setup.port, b"FLUSHALL", timeout_s=30)) != b"+OK\r\n":
+def measure_workload(run: int, setup: RunningSetup, workload: str, seconds: float, directory: Path) -> Sample:
+    if (reply := raw.run_command(setup.port, b"FLUSHALL", timeout_s=30)) != b"+OK\r\n":
         raise RuntimeError(f"{setup.name}: FLUSHALL replied {reply!r}")
-    with clients(workload, setup.port, directory) as completed:
+    with running_clients(workload, setup.port, directory) as completed:
         deadline = time.monotonic() + FIRST_OPERATION_S
         while not completed() and time.monotonic() < deadline:
             time.sleep(0.02)
@@ -179,28 +185,28 @@ def sample(run: int, setup: Setup, workload: str, seconds: float, directory: Pat
     return Sample(run, setup.name, workload, operations / elapsed_s, 1e6 * cpu_s / operations, syncs / (last - first))
 
 
-def plan(rows: Sequence[Row]) -> list[tuple[str, str]]:
+def required_measurements(rows: Sequence[SummaryRow]) -> list[tuple[str, str]]:
     """Returns the (workload, setup) pairs that the rows need, each once, with a workload's pairs together."""
     pairs = dict.fromkeys((load, setup) for row in rows for load in row.workloads for setup in (row.base, row.setup))
     return sorted(pairs, key=lambda pair: WORKLOADS.index(pair[0]))
 
 
-def measure(directory: Path, rows: Sequence[Row], runs: int, seconds: float) -> Generator[Sample, None, None]:
-    pairs = plan(rows)
+def measure(directory: Path, rows: Sequence[SummaryRow], runs: int, seconds: float) -> Generator[Sample, None, None]:
+    pairs = required_measurements(rows)
     for workload, _ in pairs:
         client_command(workload)  # a failed installation ends the benchmark before any server starts
     with contextlib.ExitStack() as stack:
         names = dict.fromkeys(name for _, name in pairs)
-        setups = {name: stack.enter_context(running(name, directory / name.replace(" ", "-"))) for name in names}
+        setups = {name: stack.enter_context(running_setup(name, directory / name.replace(" ", "-"))) for name in names}
         for run in range(1, runs + 1):
             for workload, name in pairs:
-                yield sample(run, setups[name], workload, seconds, directory)
+                yield measure_workload(run, setups[name], workload, seconds, directory)
 
 
 # ---- the tables ----
 
 
-def ratios(samples: Sequence[Sample], workload: str, setup: str, base: str, figure: str) -> list[float]:
+def ratios_by_run(samples: Sequence[Sample], workload: str, setup: str, base: str, figure: str) -> list[float]:
     """Returns the figure on `setup` divided by that on `base`, for each run."""
     ours, theirs = (
         [getattr(one, figure) for one in samples if (one.workload, one.setup) == (workload, name)]
@@ -209,24 +215,24 @@ def ratios(samples: Sequence[Sample], workload: str, setup: str, base: str, figu
     return [a / b for a, b in zip(ours, theirs, strict=True)]
 
 
-def row_by_run(row: Row, samples: Sequence[Sample]) -> list[float]:
-    by_workload = [ratios(samples, workload, row.setup, row.base, row.figure) for workload in row.workloads]
+def mean_ratio_by_run(row: SummaryRow, samples: Sequence[Sample]) -> list[float]:
+    by_workload = [ratios_by_run(samples, workload, row.setup, row.base, row.figure) for workload in row.workloads]
     return [statistics.geometric_mean(run) for run in zip(*by_workload, strict=True)]
 
 
-def summary(rows: Sequence[Row], samples: Sequence[Sample]) -> Table:
+def summary_table(rows: Sequence[SummaryRow], samples: Sequence[Sample]) -> Table:
     table = Table("throughput against Redis", "median", "range of runs", "must", "aim")
     for row in rows:
-        runs = row_by_run(row, samples)
+        runs = mean_ratio_by_run(row, samples)
         spread = f"{min(runs):.2f}–{max(runs):.2f}"
         table.add_row(row.title, f"{statistics.median(runs):.2f}", spread, f"{row.must:g}", f"{row.aim:g}")
     return table
 
 
-def details(rows: Sequence[Row], samples: Sequence[Sample]) -> Table:
+def details_table(rows: Sequence[SummaryRow], samples: Sequence[Sample]) -> Table:
     """Returns each workload's medians."""
     table = Table("workload", "setup", "per s", "against Redis", "CPU µs", "syncs")
-    pairs = plan(rows)
+    pairs = required_measurements(rows)
     for workload, setup in pairs:
         own = [one for one in samples if (one.workload, one.setup) == (workload, setup)]
         rate, cpu_us, syncs = (
@@ -234,7 +240,7 @@ def details(rows: Sequence[Row], samples: Sequence[Sample]) -> Table:
         )
         ratio = ""
         if setup != REDIS and (workload, REDIS) in pairs:
-            ratio = f"{statistics.median(ratios(samples, workload, setup, REDIS, 'rate')):.2f}"
+            ratio = f"{statistics.median(ratios_by_run(samples, workload, setup, REDIS, 'rate')):.2f}"
         table.add_row(
             workload, setup, f"{rate:,.0f}", ratio, f"{cpu_us:,.0f}", "" if setup == REDIS else f"{syncs:.2f}"
         )

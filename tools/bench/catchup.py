@@ -11,9 +11,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools.bench.cluster import nodes
+from tools.bench.cluster import running_nodes
 from tools.bench.servers import fill_keys
-from tools.support.cluster import Local, wait_for
+from tools.support.cluster import LocalCluster, wait_for
 
 MIB = 1 << 20
 VALUE_BYTES = 1024
@@ -22,37 +22,46 @@ LOST = 3
 
 
 @dataclass(frozen=True)
-class Catchup:
-    """One run."""
+class CatchupResults:
+    """The results of one run."""
 
     written_mib: float
     start_s: float
-    """Until the member serves again."""
+    """Time from the restart until the node serves clients."""
     seconds: float
-    """Until it lacks nothing."""
+    """Time from the restart until the node has applied all committed entries."""
 
     @property
     def rate(self) -> float:
-        """MB a second, its start left out."""
+        """The catch-up rate in MB/s, excluding the node's start-up time."""
         return self.written_mib * MIB / 1e6 / max(self.seconds - self.start_s, 1e-9)
 
 
-def measure(directory: Path, mib: int) -> Catchup:
-    """Node 3 is killed, so much is written without it, and it is started again."""
-    with nodes(directory) as cluster:
+def measure(directory: Path, mib: int) -> CatchupResults:
+    """Kills node 3, writes `mib` MiB to the others, restarts it and times its catch-up."""
+    with running_nodes(directory) as cluster:
         cluster.signal(LOST, signal.SIGKILL)
-        wait_for(lambda: {0, LOST}.isdisjoint(cluster.led(LOST)), lambda: "nobody took over", time.monotonic() + LATE_S)
+        wait_for(
+            lambda: {0, LOST}.isdisjoint(cluster.count_led_groups(LOST)),
+            lambda: "nobody took over",
+            time.monotonic() + LATE_S,
+        )
         fill_keys(cluster.port(1), mib * MIB // VALUE_BYTES, VALUE_BYTES)
         began = time.monotonic()
         cluster.spawn(LOST)
-        cluster.wait_serves(LOST, began + LATE_S)
+        cluster.wait_until_serving(LOST, began + LATE_S)
         start_s = time.monotonic() - began
-        wait_for(lambda: _behind(cluster) == 0, lambda: f"{_behind(cluster)} behind", began + LATE_S, pause_s=0.02)
-        return Catchup(mib, start_s, time.monotonic() - began)
+        wait_for(
+            lambda: _entries_behind(cluster) == 0,
+            lambda: f"{_entries_behind(cluster)} behind",
+            began + LATE_S,
+            pause_s=0.02,
+        )
+        return CatchupResults(mib, start_s, time.monotonic() - began)
 
 
-def _behind(cluster: Local) -> int:
-    """Committed entries that the member has not applied, of the group where they are most."""
+def _entries_behind(cluster: LocalCluster) -> int:
+    """Returns the restarted node's largest lag in any group, in committed entries."""
     committed: dict[int, int] = {}
     for node in cluster.numbers:
         for replica in cluster.document(node).replicas:

@@ -1,8 +1,8 @@
-"""One timed redis-benchmark run against one server, with the machine's state beside the rate.
+"""Runs redis-benchmark for one "cell", a command at one pipeline depth, and records the machine's other load.
 
-Invariant: a cell lasts about the asked seconds whatever the rate, because the count of requests is taken from a short
-run before. A cell during which others used the machine is repeated a bounded number of times; the quietest try is kept
-and says how loud it was.
+Invariant: a cell lasts about the requested time at any rate, because a short trial run determines the number of
+requests. If other processes used the machine, the cell is repeated a few times, and the least disturbed attempt is
+kept.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ COMMAND_SECONDS_MAX = 60.0
 
 
 @dataclass(frozen=True)
-class Cell:
+class BenchCommand:
     command: str
     pipeline: int
     cluster: bool = False
     words: tuple[str, ...] = ()
-    """The words that are sent; without any, the command as redis-benchmark knows it."""
+    """The command and its arguments. If empty, redis-benchmark runs its built-in test for `command`."""
 
     @property
     def name(self) -> str:
@@ -35,8 +35,8 @@ class Cell:
 
 
 @dataclass(frozen=True)
-class Load:
-    """The client's load in every cell of a run."""
+class LoadSettings:
+    """The settings of redis-benchmark that all measurements of a run share."""
 
     connections: int = 50
     value_bytes: int = 64
@@ -44,7 +44,7 @@ class Load:
     seconds: float = 4.0
     threads: int = 0
     tries: int = 4
-    """How often a cell is measured at most until others leave the machine alone."""
+    """The maximum number of attempts at a measurement that other processes disturb."""
 
 
 @dataclass(frozen=True)
@@ -64,16 +64,18 @@ class Measurement:
     tries: int
 
 
-def run(server: Server, cell: Cell, load: Load, round_number: int, rates: dict[tuple[str, str], float]) -> Measurement:
-    """Measure one cell; rates remembers what (server, cell) reached, to size the next run."""
+def measure_command(
+    server: Server, cell: BenchCommand, load: LoadSettings, round_number: int, rates: dict[tuple[str, str], float]
+) -> Measurement:
+    """Measures one command on a server. `rates` keeps the last rate of each (server, cell), to size the next run."""
     known = (server.name, cell.name)
     if known not in rates:
-        rates[known] = benchmark(server, cell, load, CALIBRATION_REQUESTS * cell.pipeline)["rps"]
+        rates[known] = run_redis_benchmark(server, cell, load, CALIBRATION_REQUESTS * cell.pipeline)["rps"]
     best: Measurement | None = None
     for attempt in range(1, load.tries + 1):
         if load.tries > 1:
-            settle()
-        measured = attempt_once(server, cell, load, round_number, rates[known], attempt)
+            wait_for_idle_machine()
+        measured = measure_once(server, cell, load, round_number, rates[known], attempt)
         rates[known] = measured.rate
         if best is None or measured.foreign_percent < best.foreign_percent:
             best = measured
@@ -83,11 +85,13 @@ def run(server: Server, cell: Cell, load: Load, round_number: int, rates: dict[t
     return best
 
 
-def attempt_once(server: Server, cell: Cell, load: Load, round_number: int, rate: float, attempt: int) -> Measurement:
+def measure_once(
+    server: Server, cell: BenchCommand, load: LoadSettings, round_number: int, rate: float, attempt: int
+) -> Measurement:
     requests = max(1000, int(rate * load.seconds))
-    before = proc.sample(server.pid)
-    figures = benchmark(server, cell, load, requests)
-    used = proc.use(before, proc.sample(server.pid))
+    before = proc.sample_cpu(server.pid)
+    figures = run_redis_benchmark(server, cell, load, requests)
+    used = proc.cpu_use_between(before, proc.sample_cpu(server.pid))
     return Measurement(
         server=server.name,
         cell=cell.name,
@@ -103,18 +107,18 @@ def attempt_once(server: Server, cell: Cell, load: Load, round_number: int, rate
     )
 
 
-def settle() -> None:
-    """Wait, within bounds, until a quarter of a second passes without foreign load or background work of a server."""
+def wait_for_idle_machine() -> None:
+    """Waits until the machine has been nearly idle for a quarter of a second, or SETTLE_SECONDS_MAX have passed."""
     deadline = time.monotonic() + SETTLE_SECONDS_MAX
     while time.monotonic() < deadline:
-        before = proc.sample()
+        before = proc.sample_cpu()
         time.sleep(0.25)
-        if proc.use(before, proc.sample()).foreign_percent <= FOREIGN_PERCENT_MAX:
+        if proc.cpu_use_between(before, proc.sample_cpu()).foreign_percent <= FOREIGN_PERCENT_MAX:
             return
 
 
-def benchmark(server: Server, cell: Cell, load: Load, requests: int) -> dict[str, float]:
-    """One redis-benchmark process; the numeric columns of its CSV line."""
+def run_redis_benchmark(server: Server, cell: BenchCommand, load: LoadSettings, requests: int) -> dict[str, float]:
+    """Runs redis-benchmark once, and returns the numeric columns of its CSV output."""
     port = server.cluster_port if cell.cluster else server.port
     words = ["redis-benchmark", "-h", "127.0.0.1", "-p", port, "-P", cell.pipeline, "--csv"]
     words += ["-c", load.connections, "-d", load.value_bytes, "-r", load.keys, "-n", requests]

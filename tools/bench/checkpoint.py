@@ -1,5 +1,4 @@
-"""The cost of a checkpoint for its neighbours: foreground SET p99 and timer lateness at half load, with and without one
-running.
+"""Measures what checkpoints cost clients: the p99 of SET and the event loop's delay, during and between checkpoints.
 
 Invariant: both figures come from one run of one process under one schedule; a request counts as disturbed when it was
 scheduled while a checkpoint ran. When checkpoints ran is taken from the node's counters: each ends between two scrapes
@@ -13,8 +12,8 @@ import time
 from dataclasses import dataclass
 
 from tools.bench import pace
-from tools.bench.cells import Cell, Load, benchmark, settle
-from tools.bench.scrape import Scrape, bound_of_percentile, scrape
+from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark, wait_for_idle_machine
+from tools.bench.scrape import ScrapedMetrics, bound_of_percentile, scrape
 from tools.bench.servers import NodeServer
 
 SCRAPE_EVERY_S = 0.1
@@ -33,31 +32,35 @@ class CheckpointCost:
     disturbed_p99_ms: float
     ratio_p99: float
     lateness_p99_ms: dict[str, float]
-    """Worker → bucket bound of its timer's lateness over the whole run."""
+    """For each worker, the histogram bound of its event loop's p99 delay over the whole run."""
     generator_lateness_p99_ms: float
     unanswered: int
     errors: int
 
 
-def measure(node: NodeServer, fraction: float, seconds: float, load: Load) -> CheckpointCost:
-    """The node must be running and filled."""
-    settle()  # the checkpoints of the filling are over
-    full = benchmark(node, Cell("set", 1), load, 20_000)["rps"]
-    full = benchmark(node, Cell("set", 1), load, int(full * load.seconds))["rps"]
-    settle()
-    scrapes: list[Scrape] = []
+def measure(node: NodeServer, fraction: float, seconds: float, load: LoadSettings) -> CheckpointCost:
+    """Sends SETs at a fraction of the node's peak rate, and compares their latencies. The node must be running and
+    filled."""
+    wait_for_idle_machine()  # lets the checkpoints of the initial load finish
+    full = run_redis_benchmark(node, BenchCommand("set", 1), load, 20_000)["rps"]
+    full = run_redis_benchmark(node, BenchCommand("set", 1), load, int(full * load.seconds))["rps"]
+    wait_for_idle_machine()
+    scrapes: list[ScrapedMetrics] = []
 
-    def watch(begun: float) -> None:
+    def scrape_periodically(begun: float) -> None:
         while time.monotonic() < begun + seconds:
             scrapes.append(scrape(node.http_port))
             time.sleep(SCRAPE_EVERY_S)
 
-    load_run = pace.run(node.port, full * fraction, seconds, watch, load.connections)
+    load_run = pace.run(node.port, full * fraction, seconds, scrape_periodically, load.connections)
     scrapes.append(scrape(node.http_port))
-    busy = windows(scrapes)
+    busy = checkpoint_periods(scrapes)
     begun = scrapes[0].moment + WARM_UP_SECONDS
-    quiet = gaps(busy, begun, scrapes[-1].moment)
-    disturbed, undisturbed = load_run.within([one for one in busy if one[0] >= begun]), load_run.within(quiet)
+    quiet = periods_between(busy, begun, scrapes[-1].moment)
+    disturbed, undisturbed = (
+        load_run.restrict_to_periods([one for one in busy if one[0] >= begun]),
+        load_run.restrict_to_periods(quiet),
+    )
     return CheckpointCost(
         rate=full * fraction,
         checkpoints=len(busy),
@@ -78,8 +81,8 @@ def measure(node: NodeServer, fraction: float, seconds: float, load: Load) -> Ch
     )
 
 
-def windows(scrapes: list[Scrape]) -> list[tuple[float, float]]:
-    """(begun, ended) of each checkpoint that ended between two scrapes, overlapping ones joined."""
+def checkpoint_periods(scrapes: list[ScrapedMetrics]) -> list[tuple[float, float]]:
+    """Returns the (start, end) of each checkpoint that ended between two scrapes. Overlapping periods are merged."""
     found: list[tuple[float, float]] = []
     for before, after in itertools.pairwise(scrapes):
         if after.total("checkpoint_seconds_count") > before.total("checkpoint_seconds_count"):
@@ -92,7 +95,7 @@ def windows(scrapes: list[Scrape]) -> list[tuple[float, float]]:
     return found
 
 
-def gaps(busy: list[tuple[float, float]], begun: float, ended: float) -> list[tuple[float, float]]:
-    """The times between the windows, from begun to ended."""
+def periods_between(busy: list[tuple[float, float]], begun: float, ended: float) -> list[tuple[float, float]]:
+    """Returns the periods from `begun` to `ended` that are not in `busy`."""
     edges = [begun, *(moment for window in busy for moment in window), ended]
     return [(first, last) for first, last in zip(edges[::2], edges[1::2], strict=True) if first < last]

@@ -1,9 +1,8 @@
-"""Three nodes of one worker each beside three members of etcd, on this machine: what a replicated write costs.
+"""Measures replicated writes and reads on three local nodes of one worker each, against three etcd members.
 
-Invariant: each node leads its share of the groups, and clients ask who leads, as they ask the leader of etcd; both
-clusters sync to the same disk, and each cell runs on both back to back. Nodes speak to each other with mutual TLS,
-members of etcd in plain text.
-Without etcd or Go the nodes are measured alone. Does I/O: processes and sockets.
+Invariant: each node leads its share of the groups, and clients connect to the leaders in both systems. Both clusters
+sync to the same disk, and are measured back to back. Nodes use mutual TLS between them, and etcd plain text. Without
+etcd or Go, the nodes are measured alone. Does I/O: processes and sockets.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tools.bench import proc
-from tools.bench.cells import Cell, Load, benchmark
-from tools.bench.servers import Server, repository
-from tools.support.cluster import READY_S, Local, down, wait_for
+from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
+from tools.bench.servers import Server, repository_root
+from tools.support.cluster import READY_S, LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 
 NODES = 3
@@ -33,10 +32,11 @@ LONE = "SET, one client"
 
 
 @dataclass(frozen=True)
-class Mark:
-    """A cell of the table; must and aim are multiples of what etcd does, of its latency where `latency` is set."""
+class WorkloadTarget:
+    """A workload with its required (`must`) and desired (`aim`) ratio to etcd: of latencies if `latency`, else of
+    rates."""
 
-    cell: Cell
+    cell: BenchCommand
     clients: int
     operation: str
     must: float
@@ -44,17 +44,17 @@ class Mark:
     latency: bool = False
 
 
-MARKS = {
-    "SET P1": Mark(Cell("set", 1, cluster=True), CLIENTS, "put", 3, 5),
-    "SET P32": Mark(Cell("set", 32, cluster=True), CLIENTS, "put", 40, 60),
-    "GET P1": Mark(Cell("get", 1, cluster=True), CLIENTS, "get", 8, 12),
-    LONE: Mark(Cell("set", 1, cluster=True), 1, "put", 0.9, 0.4, latency=True),
+TARGETS = {
+    "SET P1": WorkloadTarget(BenchCommand("set", 1, cluster=True), CLIENTS, "put", 3, 5),
+    "SET P32": WorkloadTarget(BenchCommand("set", 32, cluster=True), CLIENTS, "put", 40, 60),
+    "GET P1": WorkloadTarget(BenchCommand("get", 1, cluster=True), CLIENTS, "get", 8, 12),
+    LONE: WorkloadTarget(BenchCommand("set", 1, cluster=True), 1, "put", 0.9, 0.4, latency=True),
 }
 
 
 @dataclass(frozen=True)
-class Row:
-    """One cell in one round."""
+class RoundResult:
+    """The measurements of one workload on both clusters in one round."""
 
     cell: str
     round: int
@@ -68,8 +68,8 @@ class Row:
 
 
 @dataclass(frozen=True)
-class Figure:
-    """A cell's medians over the rounds."""
+class MedianResult:
+    """One workload's median results over all rounds."""
 
     cell: str
     rate: float
@@ -88,20 +88,20 @@ class Figure:
 
 
 @contextlib.contextmanager
-def nodes(directory: Path) -> Iterator[Local]:
-    """A cluster in which each node leads its share of the groups."""
+def running_nodes(directory: Path) -> Iterator[LocalCluster]:
+    """Runs a local cluster, and yields it once each node leads its share of the groups."""
     directory.mkdir(parents=True)
-    cluster = Local(str(directory), NODES, 1, free_ports(100 * (NODES + 1)) - 100, "mtls")
+    cluster = LocalCluster(str(directory), NODES, 1, free_ports(100 * (NODES + 1)) - 100, "mtls")
     try:
         cluster.up()
         deadline = time.monotonic() + READY_S
-        wait_for(cluster.is_spread, lambda: "a node leads more than its share", deadline)
+        wait_for(cluster.leaders_are_balanced, lambda: "a node leads more than its share", deadline)
         yield cluster
     finally:
         down(cluster)
 
 
-def worker_pid(cluster: Local, node: int) -> int:
+def worker_pid(cluster: LocalCluster, node: int) -> int:
     return next(process.pid for process in cluster.document(node).processes if process.name == "worker-0")
 
 
@@ -110,7 +110,7 @@ def worker_pid(cluster: Local, node: int) -> int:
 
 @dataclass
 class Etcd:
-    """Three members, started with their own defaults."""
+    """Three etcd members with default settings."""
 
     directory: Path
     driver: Path
@@ -118,8 +118,8 @@ class Etcd:
     members: list[subprocess.Popen[bytes]]
     endpoint: str = ""
 
-    def load(self, mark: Mark, load: Load) -> tuple[float, float]:
-        """(requests per second, median ms) of clients that ask the leader."""
+    def run_load(self, mark: WorkloadTarget, load: LoadSettings) -> tuple[float, float]:
+        """Runs the workload against etcd's leader. Returns the requests per second and the median latency in ms."""
         words = [self.driver, "-endpoint", self.endpoint, "-op", mark.operation, "-clients", mark.clients]
         words += ["-seconds", load.seconds, "-keys", load.keys, "-bytes", load.value_bytes]
         done = subprocess.run([str(word) for word in words], capture_output=True, text=True, check=False)
@@ -129,12 +129,12 @@ class Etcd:
         return found["rate"], found["p50_ms"]
 
 
-def driver() -> Path:
-    """The program that loads etcd, built if it is not there. FileNotFoundError: what is missing, and how to get it."""
+def build_etcd_load_generator() -> Path:
+    """Builds etcd's load generator and returns its path. Raises FileNotFoundError, which names what is missing."""
     for program, where in {"etcd": "Debian's package etcd-server", "go": "Debian's package golang"}.items():
         if not shutil.which(program):
             raise FileNotFoundError(f"etcd is left out: `{program}` is not installed ({where})")
-    path = repository() / "build" / "etcdload"
+    path = repository_root() / "build" / "etcdload"
     done = subprocess.run(
         ["go", "build", "-o", str(path), "."], cwd=DRIVER, capture_output=True, text=True, check=False
     )
@@ -144,8 +144,8 @@ def driver() -> Path:
 
 
 @contextlib.contextmanager
-def etcd(directory: Path, program: Path) -> Iterator[Etcd]:
-    """A cluster of etcd with a leader."""
+def running_etcd(directory: Path, program: Path) -> Iterator[Etcd]:
+    """Runs an etcd cluster, and yields it once it has a leader."""
     directory.mkdir(parents=True)
     found = Etcd(directory, program, free_ports(2 * NODES), [])
     peers = [f"http://127.0.0.1:{found.base_port + 2 * i + 1}" for i in range(NODES)]
@@ -159,7 +159,9 @@ def etcd(directory: Path, program: Path) -> Iterator[Etcd]:
             environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
             with (directory / f"log-{i}").open("wb") as log:
                 found.members.append(subprocess.Popen(words, stdout=log, stderr=log, env=environment))
-        wait_for(lambda: bool(_leader(found, clients)), lambda: "etcd has no leader", time.monotonic() + READY_S)
+        wait_for(
+            lambda: bool(_find_etcd_leader(found, clients)), lambda: "etcd has no leader", time.monotonic() + READY_S
+        )
         yield found
     finally:
         for member in found.members:
@@ -167,8 +169,8 @@ def etcd(directory: Path, program: Path) -> Iterator[Etcd]:
             member.wait()
 
 
-def _leader(found: Etcd, clients: list[str]) -> str:
-    """The client port of the member that leads; nothing while nobody does."""
+def _find_etcd_leader(found: Etcd, clients: list[str]) -> str:
+    """Stores and returns the client address of etcd's leader, which is empty while there is none."""
     for client in clients:
         with contextlib.suppress(OSError, KeyError):
             asked = urllib.request.Request(f"{client}/v3/maintenance/status", data=b"{}")
@@ -182,30 +184,34 @@ def _leader(found: Etcd, clients: list[str]) -> str:
 # ---- the run ----
 
 
-def measure(cluster: Local, other: Etcd | None, load: Load, rounds: int, report: Callable[[Row], None]) -> list[Figure]:
-    """Every cell on both clusters back to back, in every round."""
+def measure(
+    cluster: LocalCluster, other: Etcd | None, load: LoadSettings, rounds: int, report: Callable[[RoundResult], None]
+) -> list[MedianResult]:
+    """Measures every workload on both clusters back to back in each round, and returns the medians."""
     rows = []
     for number in range(1, rounds + 1):
-        for name, mark in MARKS.items():
-            rows.append(_cell(cluster, other, load, number, name, mark))
+        for name, mark in TARGETS.items():
+            rows.append(_measure_workload(cluster, other, load, number, name, mark))
             report(rows[-1])
-    return [_figure(name, mark, [row for row in rows if row.cell == name]) for name, mark in MARKS.items()]
+    return [_median_result(name, mark, [row for row in rows if row.cell == name]) for name, mark in TARGETS.items()]
 
 
-def _cell(cluster: Local, other: Etcd | None, load: Load, number: int, name: str, mark: Mark) -> Row:
-    etcd_rate, etcd_p50_ms = other.load(mark, load) if other else (0.0, 0.0)
+def _measure_workload(
+    cluster: LocalCluster, other: Etcd | None, load: LoadSettings, number: int, name: str, mark: WorkloadTarget
+) -> RoundResult:
+    etcd_rate, etcd_p50_ms = other.run_load(mark, load) if other else (0.0, 0.0)
     server = Server("cluster", Path(cluster.directory), cluster.port(1, 10))
-    asked = Load(connections=mark.clients, value_bytes=load.value_bytes, keys=load.keys, seconds=load.seconds)
-    rate = benchmark(server, mark.cell, asked, 1000 * mark.cell.pipeline)["rps"]
+    asked = LoadSettings(connections=mark.clients, value_bytes=load.value_bytes, keys=load.keys, seconds=load.seconds)
+    rate = run_redis_benchmark(server, mark.cell, asked, 1000 * mark.cell.pipeline)["rps"]
     requests = max(1000, int(rate * load.seconds))
     workers = {node: worker_pid(cluster, node) for node in cluster.numbers}
     roots = [cluster.pid(node) for node in cluster.numbers]
     roots += [member.pid for member in other.members] if other else []
-    before, spent = proc.sample(*roots), {node: proc.thread_seconds(pid) for node, pid in workers.items()}
-    figures = benchmark(server, mark.cell, asked, requests)
-    used = proc.use(before, proc.sample(*roots))
-    spent = {node: 1e6 * (proc.thread_seconds(pid) - spent[node]) / requests for node, pid in workers.items()}
-    return Row(
+    before, spent = proc.sample_cpu(*roots), {node: proc.process_cpu_seconds(pid) for node, pid in workers.items()}
+    figures = run_redis_benchmark(server, mark.cell, asked, requests)
+    used = proc.cpu_use_between(before, proc.sample_cpu(*roots))
+    spent = {node: 1e6 * (proc.process_cpu_seconds(pid) - spent[node]) / requests for node, pid in workers.items()}
+    return RoundResult(
         cell=name,
         round=number,
         rate=figures["rps"],
@@ -217,14 +223,14 @@ def _cell(cluster: Local, other: Etcd | None, load: Load, number: int, name: str
     )
 
 
-def _figure(name: str, mark: Mark, rows: list[Row]) -> Figure:
-    def median(value: Callable[[Row], float]) -> float:
+def _median_result(name: str, mark: WorkloadTarget, rows: list[RoundResult]) -> MedianResult:
+    def median(value: Callable[[RoundResult], float]) -> float:
         return statistics.median(map(value, rows))
 
     ratio = 0.0
     if rows[0].etcd_rate:
         ratio = median(lambda row: row.p50_ms / row.etcd_p50_ms if mark.latency else row.rate / row.etcd_rate)
-    return Figure(
+    return MedianResult(
         cell=name,
         rate=median(lambda row: row.rate),
         p50_ms=median(lambda row: row.p50_ms),

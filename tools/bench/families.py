@@ -1,4 +1,4 @@
-"""Hashes, sets, sorted sets and lists beside redis-server: which cells are measured, and on what.
+"""The commands and data for comparing hashes, sets, sorted sets and lists with redis-server.
 
 Writes and reads on collections of 10, 100 and many elements; `large` collections show what size costs.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tools.bench.cells import Cell
+from tools.bench.cells import BenchCommand
 from tools.bench.servers import Server
 from tools.support import raw
 
@@ -28,31 +28,31 @@ SIZED = {
 }
 
 
-def cells(large: int) -> tuple[Cell, ...]:
-    """Writes to a thousand keys, reads of 100 elements; then the same commands on 10 and on `large` elements."""
+def bench_commands(large: int) -> tuple[BenchCommand, ...]:
+    """Returns the workloads: writes to 1,000 keys, reads of 100 elements, and commands on 10 and `large` elements."""
     each = [
-        Cell(name, pipeline, words=tuple(line.format(f"{name}:__rand_int__").split()))
+        BenchCommand(name, pipeline, words=tuple(line.format(f"{name}:__rand_int__").split()))
         for pipeline in PIPELINES
         for name, line in (WRITES | READS).items()
     ]
     sized = [
-        Cell(f"{name} on {size:,}", 32, words=tuple(line.format(size).split()))
+        BenchCommand(f"{name} on {size:,}", 32, words=tuple(line.format(size).split()))
         for name, line in SIZED.items()
         for size in (10, large)
     ]
     return (*each, *sized)
 
 
-def fill(server: Server, large: int) -> None:
-    """The collections that the cells read and change."""
+def fill_collections(server: Server, large: int) -> None:
+    """Creates the collections that the benchmark reads and changes."""
     for size in (10, 100, large):
-        for words in _filling(size):
-            answer = raw.ask(server.port, *words, timeout_s=60)
+        for words in _fill_commands(size):
+            answer = raw.run_command(server.port, *words, timeout_s=60)
             if answer[:1] != b":":
                 raise ConnectionError(f"the server refused a write while filling: {answer[:200]!r}")
 
 
-def _filling(size: int) -> Iterator[list[bytes]]:
+def _fill_commands(size: int) -> Iterator[list[bytes]]:
     for first in range(0, size, CHUNK):
         numbers = [b"%012d" % i for i in range(first, min(size, first + CHUNK))]
         yield [b"HSET", b"hash:%d" % size, *(word for n in numbers for word in (b"f:" + n, b"v"))]

@@ -1,5 +1,5 @@
-"""One graph in a node and in FalkorDB, which syncs every write: the CPU time that all of a server's processes spend on
-loading it, on queries, merges and algorithms. Does I/O: processes and sockets.
+"""Compares the CPU time of loading, querying, merging and analysing one graph with that of a FalkorDB that syncs every
+write. Does I/O: processes and sockets.
 
 Both servers get the same commands, and must give the same answers to those that read.
 """
@@ -20,7 +20,7 @@ import numpy as np
 
 from tools.bench import proc
 from tools.bench.servers import RedisServer
-from tools.support.cluster import Local, down, wait_for
+from tools.support.cluster import LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply, Reply
 
@@ -28,7 +28,7 @@ EDGES_PER_NODE = 10
 EDGES_PER_COMMAND = 500_000
 ROWS_PER_UNWIND = 1000
 CLIENTS = 32
-LATE_S = 600.0
+TIMEOUT_S = 600.0
 
 # FalkorDB counts parallel edges once unless a query uses them, so only DISTINCT results can be compared.
 READS = {
@@ -47,10 +47,10 @@ MERGE_ONE = "MERGE (p:Person {id: $i}) SET p.age = 1"
 Command = tuple[bytes | str | int, ...]
 
 
-class Step(NamedTuple):
+class BenchStep(NamedTuple):
     name: str  # Empty for a step that only prepares the next.
     commands: Sequence[Command]
-    units: int = 0  # What the time is divided by, if not by the number of commands.
+    units: int = 0  # The divisor of the CPU time; 0 means the number of commands.
 
 
 @dataclass
@@ -70,13 +70,13 @@ def installed_falkordb() -> Path | None:
     return None
 
 
-def query(text: str, command: str = "GRAPH.RO_QUERY", **parameters: object) -> Command:
+def query_command(text: str, command: str = "GRAPH.RO_QUERY", **parameters: object) -> Command:
     header = "".join(f"{name}={value} " for name, value in parameters.items())
     return command, "social", f"CYPHER {header}{text}" if header else text, "--compact"
 
 
 def bulk_commands(people: int) -> Iterator[Command]:
-    """What the bulk loader would send. The targets of edges are skewed, so some nodes have thousands."""
+    """Yields the commands that the bulk loader would send. Edge targets are skewed, so some nodes have thousands."""
     rows = (struct.pack("<Bq", 4, n) + b"\3person %d\0" % n + struct.pack("<Bq", 4, n % 80) for n in range(people))
     yield "GRAPH.BULK", "social", "BEGIN", people, 0, 1, 0, b"Person\0\3\0\0\0id\0name\0age\0" + b"".join(rows)
     rng, count = np.random.default_rng(1), people * EDGES_PER_NODE
@@ -86,72 +86,74 @@ def bulk_commands(people: int) -> Iterator[Command]:
         yield "GRAPH.BULK", "social", 0, len(some), 0, 1, b"KNOWS\0\0\0\0\0" + some.astype("<i8").tobytes()
 
 
-def steps(people: int) -> Iterator[Step]:
+def bench_steps(people: int) -> Iterator[BenchStep]:
     rng = random.Random(1)
-    yield Step("", [("GRAPH.QUERY", "other", "CREATE (:A)-[:B]->()"), ("GRAPH.QUERY", "other", COMPONENTS)])
-    yield Step("load", list(bulk_commands(people)), 1)
-    yield Step("", [query("CREATE INDEX FOR (p:Person) ON (p.id)", "GRAPH.QUERY")])
+    yield BenchStep("", [("GRAPH.QUERY", "other", "CREATE (:A)-[:B]->()"), ("GRAPH.QUERY", "other", COMPONENTS)])
+    yield BenchStep("load", list(bulk_commands(people)), 1)
+    yield BenchStep("", [query_command("CREATE INDEX FOR (p:Person) ON (p.id)", "GRAPH.QUERY")])
     for name, text in READS.items():
-        commands = [query(text, i=rng.randrange(people)) for _ in range(500)]
-        yield Step(f"{name}, not cached", commands)
-        yield Step(f"{name}, cached", commands)
-    yield Step("shortest path", [query(SHORTEST, i=rng.randrange(people), j=rng.randrange(people)) for _ in range(100)])
-    yield Step("filter and group, not cached", [query(SCAN)])
-    yield Step("filter and group, cached", [query(SCAN)] * 10)
-    yield Step("PageRank", [query(PAGE_RANK)])
-    yield Step("WCC", [query(COMPONENTS)])
+        commands = [query_command(text, i=rng.randrange(people)) for _ in range(500)]
+        yield BenchStep(f"{name}, not cached", commands)
+        yield BenchStep(f"{name}, cached", commands)
+    yield BenchStep(
+        "shortest path", [query_command(SHORTEST, i=rng.randrange(people), j=rng.randrange(people)) for _ in range(100)]
+    )
+    yield BenchStep("filter and group, not cached", [query_command(SCAN)])
+    yield BenchStep("filter and group, cached", [query_command(SCAN)] * 10)
+    yield BenchStep("PageRank", [query_command(PAGE_RANK)])
+    yield BenchStep("WCC", [query_command(COMPONENTS)])
     for name, text, row in (
         ("a node", MERGE_NODES, lambda: f"{{id: {rng.randrange(people, 1 << 40)}, name: 'new'}}"),
         ("an edge", MERGE_EDGES, lambda: str(rng.sample(range(people), 2))),
     ):
         lists = [", ".join(row() for _ in range(ROWS_PER_UNWIND)) for _ in range(5)]
-        commands = [query(text, "GRAPH.QUERY", rows=f"[{rows}]") for rows in lists]
-        yield Step(f"UNWIND … MERGE, {name}", commands, len(lists) * ROWS_PER_UNWIND)
+        commands = [query_command(text, "GRAPH.QUERY", rows=f"[{rows}]") for rows in lists]
+        yield BenchStep(f"UNWIND … MERGE, {name}", commands, len(lists) * ROWS_PER_UNWIND)
 
 
-def checked(reply: Reply) -> Reply:
+def raise_if_error(reply: Reply) -> Reply:
     if isinstance(reply, ErrorReply):
         raise reply
     return reply
 
 
 def cpu_seconds(roots: Sequence[int]) -> float:
-    """By each process's CPU clock, which is exact and includes threads that have ended."""
+    """Returns the CPU time of these process trees by their CPU clocks, which are exact and include ended threads."""
     stats = proc.all_stats()
-    return sum(time.clock_gettime((~pid << 3) | 2) for root in roots for pid in proc.tree_of(root, stats))
+    return sum(time.clock_gettime((~pid << 3) | 2) for root in roots for pid in proc.process_tree(root, stats))
 
 
-def run_step(link: Connection, roots: Sequence[int], step: Step) -> tuple[float, list[list[str]]]:
+def run_step(link: Connection, roots: Sequence[int], step: BenchStep) -> tuple[float, list[list[str]]]:
     """Returns the milliseconds of CPU for each unit, and the rows of each reply in a form that can be compared."""
     before = cpu_seconds(roots)
-    replies = [checked(link.call(*command)) for command in step.commands]
+    replies = [raise_if_error(link.call(*command)) for command in step.commands]
     used = cpu_seconds(roots) - before
-    while not step.name and b"UNDER CONSTRUCTION" in repr(link.call(*query("CALL db.indexes()"))).encode():
+    while not step.name and b"UNDER CONSTRUCTION" in repr(link.call(*query_command("CALL db.indexes()"))).encode():
         time.sleep(0.2)  # FalkorDB builds an index in the background.
     tables = [reply[1] for reply in replies if isinstance(reply, list) and len(reply) == 3]
     rows = [sorted(map(repr, table)) for table in tables if isinstance(table, list)]
     return used * 1000 / (step.units or len(step.commands)), rows
 
 
-def per_second(port: int, command: Callable[[int], Command], rounds: int = 150) -> float:
-    """Each client sends its next command when it has the reply to its last."""
+def commands_per_second(port: int, command: Callable[[int], Command], rounds: int = 150) -> float:
+    """Returns the commands per second of CLIENTS connections, each with one command in flight."""
     rng = random.Random(2)
     with contextlib.ExitStack() as stack:
-        links = [stack.enter_context(Connection(port, LATE_S)) for _ in range(CLIENTS)]
+        links = [stack.enter_context(Connection(port, TIMEOUT_S)) for _ in range(CLIENTS)]
         begun = time.monotonic()
         for turn in range(rounds + 1):
             for link in links:
                 if turn:
-                    checked(link.read())
+                    raise_if_error(link.read())
                 if turn < rounds:
                     link.send(command(rng.randrange(1 << 40, 1 << 41)))
         return CLIENTS * rounds / (time.monotonic() - begun)
 
 
-def compare(cluster: Local, falkor: FalkorServer, people: int) -> Iterator[str]:
+def compare_with_falkordb(cluster: LocalCluster, falkor: FalkorServer, people: int) -> Iterator[str]:
     roots = [cluster.pid(node) for node in cluster.numbers]
-    with Connection(cluster.port(1), LATE_S) as ours, Connection(falkor.port, LATE_S) as theirs:
-        for step in steps(people):
+    with Connection(cluster.port(1), TIMEOUT_S) as ours, Connection(falkor.port, TIMEOUT_S) as theirs:
+        for step in bench_steps(people):
             (our_ms, our_rows), (their_ms, their_rows) = (
                 run_step(ours, roots, step),
                 run_step(theirs, [falkor.pid], step),
@@ -161,24 +163,27 @@ def compare(cluster: Local, falkor: FalkorServer, people: int) -> Iterator[str]:
                 note = f"  {differing} answers differ" if differing else ""
                 yield f"{step.name:32} {our_ms:9.3f} ms {their_ms:9.3f} ms {our_ms / their_ms:7.2f}{note}"
     merges = [
-        per_second(port, lambda n: query(MERGE_ONE, "GRAPH.QUERY", i=n)) for port in (cluster.port(1), falkor.port)
+        commands_per_second(port, lambda n: query_command(MERGE_ONE, "GRAPH.QUERY", i=n))
+        for port in (cluster.port(1), falkor.port)
     ]
     yield f"{f'MERGEs a second, {CLIENTS} clients':32} {merges[0]:12.0f} {merges[1]:12.0f} {merges[0] / merges[1]:7.2f}"
-    sets = per_second(cluster.port(1), lambda n: ("SET", n, 1))
+    sets = commands_per_second(cluster.port(1), lambda n: ("SET", n, 1))
     yield f"{'the same against our own SETs':32} {merges[0]:12.0f} {sets:12.0f} {merges[0] / sets:7.2f}"
 
 
 def measure(directory: Path, programs: Path, nodes: int, workers: int, people: int) -> Iterator[str]:
     """Yields the lines of the table."""
     settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_CPU_PIN": "auto" if nodes == 1 else "false"}
-    cluster = Local(str(directory), nodes, workers, free_ports(100 * (nodes + 1)) - 100, "mtls", settings)
+    cluster = LocalCluster(str(directory), nodes, workers, free_ports(100 * (nodes + 1)) - 100, "mtls", settings)
     falkor = FalkorServer("FalkorDB", directory / "falkordb", programs=programs)
     try:
         falkor.start()
         cluster.up()
         if nodes > 1:
-            wait_for(cluster.is_spread, lambda: "a node leads more than its share", time.monotonic() + LATE_S)
-        yield from compare(cluster, falkor, people)
+            wait_for(
+                cluster.leaders_are_balanced, lambda: "a node leads more than its share", time.monotonic() + TIMEOUT_S
+            )
+        yield from compare_with_falkordb(cluster, falkor, people)
     finally:
         falkor.erase()
         down(cluster)

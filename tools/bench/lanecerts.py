@@ -1,4 +1,4 @@
-"""Certificates of the lanes bench: one authority, nodes a and b, as files that every kind of carrier can read."""
+"""Certificate files for the lanes benchmark: one CA, and the nodes a and b."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from cryptography.hazmat.primitives.serialization import (
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.transport.credentials import authority, spiffe, trust, verify
 from nodedb_node.transport.credentials.authority import SigningKey
-from nodedb_node.transport.credentials.live import Own
+from nodedb_node.transport.credentials.live import OwnCertificate
 from nodedb_node.transport.credentials.reasons import Refusal
 from nodedb_node.transport.credentials.trust import Membership, Trust
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity
 
 CLUSTER = ClusterId("c" * 32)
 
 
-def make(directory: Path, nodes: Sequence[NodeId]) -> None:
-    """ca.crt, ca.crl, and for each node its first letter .crt and .key."""
+def write_certificates(directory: Path, nodes: Sequence[NodeId]) -> None:
+    """Writes ca.crt and ca.crl, and for each node a .crt and a .key file named after the first letter of its id."""
     now = int(time.time())
-    signer = authority.make_authority(CLUSTER, SigningKey.make(), now)
+    signer = authority.create_self_signed_ca(CLUSTER, SigningKey.make(), now)
     (directory / "ca.crt").write_bytes(signer.certificate.public_bytes(Encoding.PEM))
-    (directory / "ca.crl").write_bytes(authority.make_list(signer, 1, [], now))
+    (directory / "ca.crl").write_bytes(authority.make_crl(signer, 1, [], now))
     for node in nodes:
         key = SigningKey.make()
-        leaf = authority.issue(signer, key.public, spiffe.spell(CLUSTER, node), now, 86_400)
+        leaf = authority.issue(signer, key.public, spiffe.make_spiffe_id(CLUSTER, node), now, 86_400)
         pem = x509.load_der_x509_certificate(leaf).public_bytes(Encoding.PEM)
         (directory / f"{node[0]}.crt").write_bytes(pem)
         secret = key._key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
@@ -42,7 +42,7 @@ def make(directory: Path, nodes: Sequence[NodeId]) -> None:
 
 
 class FileCredentials:
-    """quic.Credentials from such a directory; every node in it is a member."""
+    """Implements quic.Credentials on a directory of certificate files. Every node with a certificate is a member."""
 
     insecure = False
 
@@ -55,12 +55,12 @@ class FileCredentials:
             key = x509.load_pem_x509_certificate(path.read_bytes()).public_key()
             pins[NodeId(path.stem * 40)] = frozenset({authority.spki_sha256(key)})  # type: ignore[arg-type]
         crl = (directory / "ca.crl").read_bytes()
-        self._trust: Trust = trust.trust(CLUSTER, 1, [(ca, crl)], Membership(pins))
+        self._trust: Trust = trust.build_trust(CLUSTER, 1, [(ca, crl)], Membership(pins))
 
-    def own(self) -> Own:
-        return Own(self._certificate, [], self._key)
+    def own(self) -> OwnCertificate:
+        return OwnCertificate(self._certificate, [], self._key)
 
-    def judge(self, chain_der: Sequence[bytes], expected: Expected) -> PeerIdentity | Refusal:
+    def verify_peer_chain(self, chain_der: Sequence[bytes], expected: ExpectedPeer) -> PeerIdentity | Refusal:
         return verify.verify_peer(chain_der, self._trust, int(time.time()), expected)
 
     def reload(self) -> bool:

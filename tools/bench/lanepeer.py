@@ -1,4 +1,4 @@
-"""The two processes of the lanes bench: python -m tools.bench.lanepeer ROLE KIND CASE PORT SECONDS DIRECTORY.
+"""The two processes of the lanes benchmark: python -m tools.bench.lanepeer ROLE KIND CASE HOST PORT SECONDS DIRECTORY.
 
 ROLE is serve or drive. KIND is lanes, or tcp for TLS streams. Both run on uvloop and verify client certificates (ECDSA
 P-256) of the same authority. The driver prints one JSON line.
@@ -24,7 +24,7 @@ from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Address, Answer, Message
-from nodedb_node.transport.ping import send_zeros
+from nodedb_node.transport.ping import send_throughput_test_data
 
 ALICE, BOB = NodeId("a" * 40), NodeId("b" * 40)
 CLUSTER = ClusterId("c" * 32)
@@ -47,21 +47,23 @@ def quantile(values: list[float], share: float) -> float:
     return sorted(values)[min(len(values) - 1, int(len(values) * share))] if values else 0.0
 
 
-# ---- what carries the bytes; each has: send(bytes, lane), ask(bytes) -> bytes, backlog(), counted ----
+# ---- the two transports, which have the same methods ----
 
 
-class LaneSide:
-    """Our lanes. A frame of class LOG for messages, QUERY for requests and bulk data."""
+class LaneEndpoint:
+    """One end of a QUIC lane. Messages use the class LOG, and requests and bulk data use QUERY."""
 
     def __init__(self, directory: Path, node: NodeId, port: int) -> None:
-        from nodedb_node.native.udp import Udp, bound
-        from nodedb_node.rpc.hello import Local
+        from nodedb_node.native.udp import UdpSocket, bind_socket
+        from nodedb_node.rpc.hello import LocalIdentity
         from nodedb_node.transport.quic import Endpoint
         from tools.bench.lanecerts import FileCredentials
 
         self.received = 0
-        local = Local(CLUSTER, node, int(time.time() * 1000), os.urandom(16), LANE)
-        udp = Udp(bound("127.0.0.1" if not os.environ.get("BENCH_BIND") else os.environ["BENCH_BIND"], port), 8 * MIB)
+        local = LocalIdentity(CLUSTER, node, int(time.time() * 1000), os.urandom(16), LANE)
+        udp = UdpSocket(
+            bind_socket("127.0.0.1" if not os.environ.get("BENCH_BIND") else os.environ["BENCH_BIND"], port), 8 * MIB
+        )
         loop = asyncio.get_running_loop()
         self.endpoint = Endpoint(loop, udp, FileCredentials(directory, node), local, self)
         self.hub = self.endpoint.hub
@@ -73,9 +75,9 @@ class LaneSide:
         if arrival.type == Type.DISCARD:
             self.hub.reply(arrival, Answer(b""))
         elif arrival.id:
-            self.hub.reply(arrival, Answer(self._report() if arrival.type == 41 else arrival.body))
+            self.hub.reply(arrival, Answer(self._encode_stats() if arrival.type == 41 else arrival.body))
 
-    def _report(self) -> bytes:
+    def _encode_stats(self) -> bytes:
         return json.dumps({"received": self.received, "cpu": cpu_s()}).encode()
 
     def on_peer(self, event: Any) -> None:
@@ -89,22 +91,22 @@ class LaneSide:
     def send(self, body: bytes) -> bool:
         return not hasattr(self.hub.send(BOB, LANE, Kind.LOG, Message(40, body)), "why")
 
-    async def ask(self, body: bytes, number: int = 40, kind: Kind = Kind.QUERY) -> bytes:
+    async def request(self, body: bytes, number: int = 40, kind: Kind = Kind.QUERY) -> bytes:
         done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.hub.call(BOB, LANE, kind, Message(number, body), 20_000, lambda end: done.done() or done.set_result(end))
         return (await done).body  # type: ignore[no-any-return]
 
-    async def beat(self) -> None:
-        await self.ask(b"beat", kind=Kind.CONTROL)
+    async def send_heartbeat(self) -> None:
+        await self.request(b"beat", kind=Kind.CONTROL)
 
-    async def report(self) -> dict[str, float]:
-        return json.loads(await self.ask(b"", 41))  # type: ignore[no-any-return]
+    async def fetch_peer_stats(self) -> dict[str, float]:
+        return json.loads(await self.request(b"", 41))  # type: ignore[no-any-return]
 
-    async def bulk(self, size: int) -> None:
-        await send_zeros(self.hub, BOB, LANE, size)
+    async def send_bulk(self, size: int) -> None:
+        await send_throughput_test_data(self.hub, BOB, LANE, size)
 
 
-class StreamSide:
+class TlsEndpoint:
     """Length-prefixed messages on one TCP connection with TLS."""
 
     def __init__(self) -> None:
@@ -126,36 +128,36 @@ class StreamSide:
         except (asyncio.IncompleteReadError, ConnectionError):
             return
 
-    async def listen_answers(self) -> None:
+    async def read_replies(self) -> None:
         while True:
             length, _ = HEADER.unpack(await self.reader.readexactly(HEADER.size))
             self._answers.pop(0).set_result(await self.reader.readexactly(length))
 
-    def began(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def attach_streams(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
-        self._keep = asyncio.ensure_future(self.listen_answers())
+        self._keep = asyncio.ensure_future(self.read_replies())
 
     def send(self, body: bytes) -> bool:
         self.writer.write(HEADER.pack(len(body), ONEWAY) + body)
         return True
 
-    async def ask(self, body: bytes, kind: int = ASK) -> bytes:
+    async def request(self, body: bytes, kind: int = ASK) -> bytes:
         done: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._answers.append(done)
         self.writer.write(HEADER.pack(len(body), kind) + body)
         return await done
 
-    async def beat(self) -> None:
-        await self.ask(b"beat")
+    async def send_heartbeat(self) -> None:
+        await self.request(b"beat")
 
-    async def report(self) -> dict[str, float]:
-        return json.loads(await self.ask(b"", REPORT))  # type: ignore[no-any-return]
+    async def fetch_peer_stats(self) -> dict[str, float]:
+        return json.loads(await self.request(b"", REPORT))  # type: ignore[no-any-return]
 
-    async def bulk(self, size: int) -> None:
-        """Acknowledged by the peer every 2 MiB, the window of snapshots."""
+    async def send_bulk(self, size: int) -> None:
+        """Sends `size` bytes, with about 2 MiB unacknowledged, like a snapshot transfer."""
         data, sent, waiting = bytes(CHUNK), 0, []
         while sent < size:
-            waiting.append(asyncio.ensure_future(self.ask(data)) if not sent % MIB else None)
+            waiting.append(asyncio.ensure_future(self.request(data)) if not sent % MIB else None)
             if waiting[-1] is None:
                 self.send(data)
                 waiting.pop()
@@ -169,58 +171,58 @@ class StreamSide:
 async def serve(kind: str, port: int, directory: Path) -> None:
     host = os.environ.get("BENCH_BIND", "127.0.0.1")
     if kind == "lanes":
-        side = LaneSide(directory, BOB, port)
+        side = LaneEndpoint(directory, BOB, port)
         port = side.endpoint.udp.address[1]
     else:
-        stream = StreamSide()
+        stream = TlsEndpoint()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(directory / "b.crt", directory / "b.key")
         context.load_verify_locations(directory / "ca.crt")
         context.verify_mode = ssl.CERT_REQUIRED
         server = await asyncio.start_server(stream.serve, host, port, ssl=context, limit=4 * MIB)
         port = server.sockets[0].getsockname()[1]
-    settle()
+    freeze_gc()
     print(port, flush=True)
     await asyncio.Event().wait()
 
 
-async def drive(kind: str, case: str, host: str, port: int, seconds: float, directory: Path) -> None:
+async def run_client(kind: str, case: str, host: str, port: int, seconds: float, directory: Path) -> None:
     if kind == "lanes":
-        side: Any = LaneSide(directory, ALICE, 0)
+        side: Any = LaneEndpoint(directory, ALICE, 0)
         await side.connect(host, port)
-        await run(side, case, seconds)
+        await run_case(side, case, seconds)
     else:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.load_verify_locations(directory / "ca.crt")
         context.load_cert_chain(directory / "a.crt", directory / "a.key")
-        side = StreamSide()
-        side.began(*await asyncio.open_connection(host, port, ssl=context, limit=4 * MIB))
-        await run(side, case, seconds)
+        side = TlsEndpoint()
+        side.attach_streams(*await asyncio.open_connection(host, port, ssl=context, limit=4 * MIB))
+        await run_case(side, case, seconds)
 
 
-def settle() -> None:
-    """Keeps what was imported and connected from being collected again, as in a worker."""
+def freeze_gc() -> None:
+    """Exempts all existing objects from garbage collection, as a worker does after its start."""
     gc.collect()
     gc.freeze()
 
 
-async def run(side: Any, case: str, seconds: float) -> None:
-    settle()
+async def run_case(side: Any, case: str, seconds: float) -> None:
+    freeze_gc()
     await CASES[case](side, seconds)
 
 
-def say(**figures: Any) -> None:
+def print_result(**figures: Any) -> None:
     print(json.dumps(figures), flush=True)
 
 
-async def measured(side: Any, do: Callable[[], Awaitable[None]]) -> dict[str, float]:
-    """CPU of both sides and time, over `do`."""
-    before, own, began = await side.report(), cpu_s(), time.perf_counter()
+async def measure_cpu_and_time(side: Any, do: Callable[[], Awaitable[None]]) -> dict[str, float]:
+    """Runs `do`, and returns its duration, the CPU time of both sides and the bytes received."""
+    before, own, began = await side.fetch_peer_stats(), cpu_s(), time.perf_counter()
     await do()
     took = time.perf_counter() - began
     mine = cpu_s() - own
-    after = await side.report()
+    after = await side.fetch_peer_stats()
     return {
         "took": took,
         "sender": mine,
@@ -229,35 +231,35 @@ async def measured(side: Any, do: Callable[[], Awaitable[None]]) -> dict[str, fl
     }
 
 
-async def bulk(side: Any, seconds: float) -> None:
-    await side.ask(bytes(100))
-    await asyncio.sleep(0.2)  # the path's size is being found out
-    await side.bulk(4 * MIB)
+async def measure_bulk(side: Any, seconds: float) -> None:
+    await side.request(bytes(100))
+    await asyncio.sleep(0.2)  # lets path MTU discovery finish
+    await side.send_bulk(4 * MIB)
     began = time.perf_counter()
-    await side.bulk(4 * MIB)
+    await side.send_bulk(4 * MIB)
     size = max(4 * MIB, int(4 * MIB / (time.perf_counter() - began) * seconds) // MIB * MIB)
-    found = await measured(side, lambda: side.bulk(size))
+    found = await measure_cpu_and_time(side, lambda: side.send_bulk(size))
     mb = size / 1e6
-    say(
+    print_result(
         mb_per_s=mb / found["took"],
         sender_ms_per_mb=found["sender"] * 1e3 / mb,
         receiver_ms_per_mb=found["receiver"] * 1e3 / mb,
     )
 
 
-async def requests(side: Any, seconds: float) -> None:
+async def measure_requests(side: Any, seconds: float) -> None:
     for _ in range(200):
-        await side.ask(bytes(100))
+        await side.request(bytes(100))
     times: list[float] = []
 
-    async def ask() -> None:
+    async def send_requests() -> None:
         end = time.perf_counter() + seconds
         while (began := time.perf_counter()) < end:
-            await side.ask(bytes(100))
+            await side.request(bytes(100))
             times.append((time.perf_counter() - began) * 1e6)
 
-    found = await measured(side, ask)
-    say(
+    found = await measure_cpu_and_time(side, send_requests)
+    print_result(
         p50_us=quantile(times, 0.5),
         p99_us=quantile(times, 0.99),
         per_s=len(times) / seconds,
@@ -266,8 +268,8 @@ async def requests(side: Any, seconds: float) -> None:
     )
 
 
-async def paced(per_s: int, seconds: float, do: Callable[[], Any]) -> None:
-    """do() so many times a second, at most 10 at once when late."""
+async def call_at_rate(per_s: int, seconds: float, do: Callable[[], Any]) -> None:
+    """Calls `do` `per_s` times a second. After a delay, it makes at most 10 calls in a row."""
     began, done = time.perf_counter(), 0
     while (passed := time.perf_counter() - began) < seconds:
         due = min(int(passed * per_s), done + 10)
@@ -277,17 +279,17 @@ async def paced(per_s: int, seconds: float, do: Callable[[], Any]) -> None:
         await asyncio.sleep(0.001)
 
 
-async def messages(side: Any, seconds: float) -> None:
-    await side.ask(bytes(100))
+async def measure_messages(side: Any, seconds: float) -> None:
+    await side.request(bytes(100))
     await asyncio.sleep(0.2)
     refused = 0
 
-    def one() -> None:
+    def send_message() -> None:
         nonlocal refused
         refused += not side.send(bytes(PER_BATCH * MESSAGE_BYTES))
 
-    found = await measured(side, lambda: paced(BATCHES_PER_S, seconds, one))
-    say(
+    found = await measure_cpu_and_time(side, lambda: call_at_rate(BATCHES_PER_S, seconds, send_message))
+    print_result(
         per_s=found["received"] / MESSAGE_BYTES / found["took"],
         sender_percent=100 * found["sender"] / found["took"],
         receiver_percent=100 * found["receiver"] / found["took"],
@@ -295,8 +297,8 @@ async def messages(side: Any, seconds: float) -> None:
     )
 
 
-async def heartbeat(side: Any, seconds: float) -> None:
-    await side.ask(bytes(100))
+async def measure_heartbeats(side: Any, seconds: float) -> None:
+    await side.request(bytes(100))
     await asyncio.sleep(0.2)
     times: list[float] = []
     body, stop = bytes(FRAME_BYTES), False
@@ -304,31 +306,31 @@ async def heartbeat(side: Any, seconds: float) -> None:
     async def flood() -> int:
         sent = 0
         while not stop:
-            await side.bulk(4 * MIB)
+            await side.send_bulk(4 * MIB)
             sent += 4
         return sent
 
-    async def beats() -> None:
+    async def send_heartbeats() -> None:
         while not stop:
             began = time.perf_counter()
-            await side.beat()
+            await side.send_heartbeat()
             times.append((time.perf_counter() - began) * 1e3)
             await asyncio.sleep(HEARTBEAT_S)
 
     refused = 0
 
-    def one() -> None:
+    def send_message() -> None:
         nonlocal refused
         refused += not side.send(body)
 
-    tasks = [asyncio.ensure_future(flood()), asyncio.ensure_future(beats())]
+    tasks = [asyncio.ensure_future(flood()), asyncio.ensure_future(send_heartbeats())]
     began = time.perf_counter()
-    await paced(FRAMES_PER_S, seconds, one)
+    await call_at_rate(FRAMES_PER_S, seconds, send_message)
     took = time.perf_counter() - began
     stop = True
     sent = await tasks[0]
     await tasks[1]
-    say(
+    print_result(
         p50_ms=quantile(times, 0.5),
         p99_ms=quantile(times, 0.99),
         max_ms=max(times),
@@ -338,10 +340,10 @@ async def heartbeat(side: Any, seconds: float) -> None:
     )
 
 
-async def reconnect(side: Any, seconds: float) -> None:
-    """The bench restarts the server and says so on standard input: the time from its readiness to the first answer."""
-    await side.ask(bytes(100))
-    say(ready=True)
+async def measure_reconnects(side: Any, seconds: float) -> None:
+    """Prints when the first reply arrives after each restart of the server, which standard input announces."""
+    await side.request(bytes(100))
+    print_result(ready=True)
     loop = asyncio.get_running_loop()
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         if line.strip() == "killed":
@@ -349,16 +351,16 @@ async def reconnect(side: Any, seconds: float) -> None:
             ups = side.ups
             while side.ups < ups + 1 or side.hub.link_of(BOB, LANE) is None:
                 await asyncio.sleep(0.001)
-            await side.ask(bytes(100), kind=Kind.CONTROL)
-            say(at=time.time(), took_ms=(time.perf_counter() - began) * 1e3)
+            await side.request(bytes(100), kind=Kind.CONTROL)
+            print_result(at=time.time(), took_ms=(time.perf_counter() - began) * 1e3)
 
 
 CASES: dict[str, Callable[[Any, float], Awaitable[None]]] = {
-    "bulk": bulk,
-    "requests": requests,
-    "messages": messages,
-    "heartbeat": heartbeat,
-    "reconnect": reconnect,
+    "bulk": measure_bulk,
+    "requests": measure_requests,
+    "messages": measure_messages,
+    "heartbeat": measure_heartbeats,
+    "reconnect": measure_reconnects,
 }
 
 
@@ -372,7 +374,7 @@ def main() -> None:
     if role == "serve":
         uvloop.run(serve(kind, int(port), Path(directory)))
     else:
-        uvloop.run(drive(kind, case, host, int(port), float(seconds), Path(directory)))
+        uvloop.run(run_client(kind, case, host, int(port), float(seconds), Path(directory)))
         if profile:
             profiler.disable()
             profiler.dump_stats(profile)

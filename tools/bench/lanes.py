@@ -1,8 +1,7 @@
-"""Lanes against TCP with TLS, in the same run.
+"""Compares QUIC lanes with TLS over TCP in the same run.
 
-Two processes per cell (lanepeer.py), on loopback or between two network namespaces with an Ethernet-sized veth (root).
-Rounds go through the kinds in turn; medians are reported. Where others may use the machine, cells in which they took
-more than a share of a core can be measured again, a bounded number of times. It judges nothing.
+Each measurement uses two processes (lanepeer.py), on loopback or, as root, in two network namespaces. The transports
+alternate, and medians are reported. A measurement that other processes disturbed can be repeated a few times.
 """
 
 from __future__ import annotations
@@ -22,20 +21,20 @@ from typing import Any
 
 from tools.bench import lanecerts
 from tools.bench.lanepeer import ALICE, BOB
-from tools.bench.servers import repository
+from tools.bench.servers import repository_root
 
 READY_S = 20.0
 CELL_S = 90.0
-OTHERS_ANY = 1000.0  # percent of a core: whatever they take
-TRIES = 4  # of a cell that others disturbed
+OTHERS_ANY = 1000.0  # a limit on other processes' CPU use, in percent of a core, that stands for no limit
+TRIES = 4  # attempts at a measurement that other processes disturb
 CASES = ("bulk", "requests", "messages", "heartbeat")
 KINDS = ("lanes", "tcp")
 VETH = "veth"
 
 
 @dataclass(frozen=True)
-class Place:
-    """Where the two processes run: words before their command lines, and the server's address."""
+class NetworkSetup:
+    """The network of a measurement: the prefixes of both command lines, and the server's address."""
 
     name: str
     server: tuple[str, ...] = ()
@@ -44,8 +43,8 @@ class Place:
 
 
 @contextlib.contextmanager
-def namespaces() -> Iterator[Place]:
-    """Two of them with a veth of 1500 B between; needs root."""
+def veth_namespaces() -> Iterator[NetworkSetup]:
+    """Creates two network namespaces, joined by a veth pair with an MTU of 1,500 bytes. Needs root."""
     one, other = f"nd-a{os.getpid()}", f"nd-b{os.getpid()}"
     lines = [
         f"netns add {one}",
@@ -62,16 +61,16 @@ def namespaces() -> Iterator[Place]:
         for line in lines:
             subprocess.run(["ip", *line.split()], check=True, capture_output=True)
         enter = ("ip", "netns", "exec")
-        yield Place(VETH, (*enter, other), (*enter, one), "10.97.0.2")
+        yield NetworkSetup(VETH, (*enter, other), (*enter, one), "10.97.0.2")
     finally:
         for name in (one, other):
             subprocess.run(["ip", "netns", "del", name], capture_output=True)
 
 
 @contextlib.contextmanager
-def server(place: Place, kind: str, directory: Path, port: int = 0) -> Iterator[int]:
-    """A running server; its port."""
-    argv = [*place.server, *words("serve", kind, "-", place, port, 0, directory)]
+def running_server(place: NetworkSetup, kind: str, directory: Path, port: int = 0) -> Iterator[int]:
+    """Runs the server process, and yields its port."""
+    argv = [*place.server, *peer_command_line("serve", kind, "-", place, port, 0, directory)]
     env = environment(place, "server")
     process = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     try:
@@ -82,17 +81,19 @@ def server(place: Place, kind: str, directory: Path, port: int = 0) -> Iterator[
         process.wait()
 
 
-def words(role: str, kind: str, case: str, place: Place, port: int, seconds: float, directory: Path) -> list[str]:
+def peer_command_line(
+    role: str, kind: str, case: str, place: NetworkSetup, port: int, seconds: float, directory: Path
+) -> list[str]:
     told = [role, kind, case, place.host, str(port), str(seconds), str(directory)]
     return [sys.executable, "-P", "-m", "tools.bench.lanepeer", *told]
 
 
-def environment(place: Place, role: str) -> dict[str, str]:
+def environment(place: NetworkSetup, role: str) -> dict[str, str]:
     bind = {} if place.name != VETH else {"BENCH_BIND": place.host if role == "server" else "10.97.0.1"}
-    return {**os.environ, "PYTHONPATH": str(repository()), **bind}
+    return {**os.environ, "PYTHONPATH": str(repository_root()), **bind}
 
 
-def busy_s() -> tuple[float, float]:
+def cpu_seconds_total_and_own() -> tuple[float, float]:
     """CPU seconds of the whole machine, and of this process with its children that have ended."""
     with open("/proc/stat") as file:
         ticks = [int(word) for word in file.readline().split()[1:9]]
@@ -100,18 +101,20 @@ def busy_s() -> tuple[float, float]:
     return (sum(ticks) - idle - waiting) / os.sysconf("SC_CLK_TCK"), sum(os.times()[:4])
 
 
-def cell(place: Place, kind: str, case: str, seconds: float, directory: Path) -> dict[str, Any]:
-    """One measurement, with the percentage of a core that others took meanwhile; {} when it came to nothing in time."""
-    began, (all_before, own_before) = time.monotonic(), busy_s()
-    found = one_cell(place, kind, case, seconds, directory)
-    all_after, own_after = busy_s()
+def measure_with_other_load(
+    place: NetworkSetup, kind: str, case: str, seconds: float, directory: Path
+) -> dict[str, Any]:
+    """Measures once, and adds other processes' CPU use in percent of a core. Returns {} on a failure or timeout."""
+    began, (all_before, own_before) = time.monotonic(), cpu_seconds_total_and_own()
+    found = measure_case(place, kind, case, seconds, directory)
+    all_after, own_after = cpu_seconds_total_and_own()
     others = (all_after - all_before) - (own_after - own_before)
     return {**found, "others_percent": 100 * others / (time.monotonic() - began)} if found else {}
 
 
-def one_cell(place: Place, kind: str, case: str, seconds: float, directory: Path) -> dict[str, Any]:
-    with server(place, kind, directory) as port:
-        argv = [*place.client, *words("drive", kind, case, place, port, seconds, directory)]
+def measure_case(place: NetworkSetup, kind: str, case: str, seconds: float, directory: Path) -> dict[str, Any]:
+    with running_server(place, kind, directory) as port:
+        argv = [*place.client, *peer_command_line("drive", kind, case, place, port, seconds, directory)]
         try:
             env = environment(place, "client")
             done = subprocess.run(argv, env=env, capture_output=True, text=True, timeout=CELL_S)
@@ -121,13 +124,13 @@ def one_cell(place: Place, kind: str, case: str, seconds: float, directory: Path
     return json.loads(lines[-1]) if lines else {}  # type: ignore[no-any-return]
 
 
-def reconnects(place: Place, rounds: int, directory: Path) -> dict[str, Any]:
-    """kill -9 of the server under an established lane; ms from the new one's readiness to the first answer."""
+def measure_reconnects(place: NetworkSetup, rounds: int, directory: Path) -> dict[str, Any]:
+    """Kills and restarts the server repeatedly, and measures the ms from its readiness to the first reply."""
     times = []
     with contextlib.ExitStack() as stack:
         first = contextlib.ExitStack()
-        port = first.enter_context(server(place, "lanes", directory))
-        argv = [*place.client, *words("drive", "lanes", "reconnect", place, port, 0, directory)]
+        port = first.enter_context(running_server(place, "lanes", directory))
+        argv = [*place.client, *peer_command_line("drive", "lanes", "reconnect", place, port, 0, directory)]
         client = subprocess.Popen(
             argv, env=environment(place, "client"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
@@ -141,7 +144,7 @@ def reconnects(place: Place, rounds: int, directory: Path) -> dict[str, Any]:
             client.stdin.flush()
             time.sleep(0.5)
             first = contextlib.ExitStack()
-            first.enter_context(server(place, "lanes", directory, port))
+            first.enter_context(running_server(place, "lanes", directory, port))
             ready = time.time()
             found = json.loads(client.stdout.readline())
             times.append(max(0.0, (found["at"] - ready) * 1e3))
@@ -155,14 +158,15 @@ def medians(rows: list[dict[str, Any]]) -> dict[str, float]:
     return {name: statistics.median(row[name] for row in rows) for name in (rows[0] if rows else ())}
 
 
-def rounds_of(
-    place: Place, case: str, rounds: int, seconds: float, others_max: float, directory: Path
+def measure_rounds(
+    place: NetworkSetup, case: str, rounds: int, seconds: float, others_max: float, directory: Path
 ) -> dict[str, dict[str, float]]:
-    """Medians by kind, of the cells in which others took at most others_max percent of a core; `cells`: how many."""
+    """Returns each transport's medians, and as `cells` the number of measurements. Those in which other processes used
+    more than `others_max` percent of a core are dropped."""
     rows: dict[str, list[dict[str, Any]]] = {kind: [] for kind in KINDS}
     for _ in range(rounds if others_max >= OTHERS_ANY else rounds * TRIES):
         for kind in [kind for kind in KINDS if len(rows[kind]) < rounds]:
-            found = cell(place, kind, case, seconds, directory)
+            found = measure_with_other_load(place, kind, case, seconds, directory)
             if found and found["others_percent"] <= others_max:
                 rows[kind].append(found)
     return {kind: {**medians(found), "cells": len(found)} for kind, found in rows.items()}
@@ -171,20 +175,22 @@ def rounds_of(
 def run(
     rounds: int, seconds: float, cases: tuple[str, ...], with_veth: bool, others_max: float, tell: Any
 ) -> dict[str, Any]:
-    """Everything; {place: {case: {kind: medians}}}."""
+    """Runs all cases, and returns {network: {case: {transport: medians}}}."""
     found: dict[str, Any] = {}
     with tempfile.TemporaryDirectory(prefix="lanes-") as name, contextlib.ExitStack() as stack:
         directory = Path(name)
-        lanecerts.make(directory, [ALICE, BOB])
-        places = [Place("loopback")]
+        lanecerts.write_certificates(directory, [ALICE, BOB])
+        places = [NetworkSetup("loopback")]
         if with_veth:
-            places.append(stack.enter_context(namespaces()))
+            places.append(stack.enter_context(veth_namespaces()))
         for place in places:
             for case in cases if place.name != VETH else ("bulk", "requests"):
                 if case == "reconnect":
-                    found.setdefault(place.name, {})[case] = {"lanes": reconnects(place, max(3, rounds), directory)}
+                    found.setdefault(place.name, {})[case] = {
+                        "lanes": measure_reconnects(place, max(3, rounds), directory)
+                    }
                     continue
-                of_kinds = rounds_of(place, case, rounds, seconds, others_max, directory)
+                of_kinds = measure_rounds(place, case, rounds, seconds, others_max, directory)
                 found.setdefault(place.name, {})[case] = of_kinds
                 tell(f"{place.name} {case}: {found[place.name][case]}")
     return found

@@ -25,7 +25,7 @@ import redis
 from nodedb_node.client import command
 from tools.bench import proc
 from tools.bench.scrape import scrape
-from tools.bench.servers import NodeServer, fill_keys, key
+from tools.bench.servers import NodeServer, benchmark_key, fill_keys
 
 MIB = 1 << 20
 TIMES_THE_BUDGET = 10
@@ -33,24 +33,24 @@ VALUE_BYTES = 1000
 SMALL_BYTES = 48  # a key or field of 16 bytes, and a value of 32
 SMALL_ROWS_PER_MIB = 6_000_000 / 256
 HASHES = 8
-STEPS = 6  # in which the bytes written are measured
+STEPS = 6  # the load is divided into this many parts, and the bytes written are measured for each
 CLIENTS = 32
 MGET_KEYS = 1000
 EXPIRING = 500
 ABSENT_BATCH, ABSENT_SHARE_MAX = 2000, 0.03
-PATIENCE_S = 60.0  # for expired keys to go
-FILTERS_S = 900.0  # to build the filters, which reads the whole store a page at a time
+PATIENCE_S = 60.0  # how long to wait for the deletion of expired keys
+FILTERS_S = 900.0  # how long to wait for the Bloom filters, whose build reads the whole store
 METRICS_S = 0.6  # a worker publishes the store's counters with each tick
-SAMPLES, LEVEL_GROWTH_MAX = 30, 1.05  # of a steady load
+SAMPLES, LEVEL_GROWTH_MAX = 30, 1.05  # a steady load's number of samples, and the growth that still counts as level
 PARTS = ("reads", "absent", "expiry", "small", "hashes")
 
 
 @dataclass(frozen=True)
-class Plan:
+class RunSize:
     """The size of a run."""
 
     budget_mib: int
-    seconds: float  # of each timed load
+    seconds: float  # the duration of each timed load
     delay_us: int
 
     @property
@@ -62,10 +62,10 @@ class Plan:
         return int(SMALL_ROWS_PER_MIB * self.budget_mib)
 
 
-class Subject:
-    """The node, and what the kernel and its metrics say about it."""
+class NodeUnderTest:
+    """The node under test, with access to its metrics and its kernel counters."""
 
-    def __init__(self, directory: Path, plan: Plan) -> None:
+    def __init__(self, directory: Path, plan: RunSize) -> None:
         self.node = NodeServer("node", directory)
         self.node.environment = {
             "NODEDB_STORE_MEMORY_BYTES_MAX": str(plan.budget_mib * MIB),
@@ -82,7 +82,7 @@ class Subject:
 
     def restart_cold(self, delay_us: int = 0) -> None:
         """Starts again with nothing of the store in memory or in the page cache."""
-        if self.gauge("store_dirty_rows"):  # a start replays them into memory, and then writes a checkpoint
+        if self.gauge("store_dirty_rows"):  # a start replays dirty rows into memory, and then writes a checkpoint
             self.node.stop()
             self.node.start()
             deadline = time.monotonic() + 5 * PATIENCE_S
@@ -99,7 +99,7 @@ class Subject:
 
     def io_bytes(self, field: str) -> int:
         """A counter of /proc/PID/io, summed over the node's processes."""
-        tables = (Path(f"/proc/{pid}/io").read_text().split() for pid in proc.tree_of(self.node.pid))
+        tables = (Path(f"/proc/{pid}/io").read_text().split() for pid in proc.process_tree(self.node.pid))
         return sum(int(words[words.index(field + ":") + 1]) for words in tables)
 
     def gauge(self, name: str) -> float:
@@ -123,8 +123,8 @@ class Subject:
 
 
 @contextlib.contextmanager
-def started(directory: Path, plan: Plan) -> Iterator[Subject]:
-    subject = Subject(directory, plan)
+def running_node(directory: Path, plan: RunSize) -> Iterator[NodeUnderTest]:
+    subject = NodeUnderTest(directory, plan)
     try:
         subject.node.start()
         yield subject
@@ -135,11 +135,11 @@ def started(directory: Path, plan: Plan) -> Iterator[Subject]:
 # ---- reads ----
 
 
-def cold_reads(port: int, keys: int, clients: int, keys_each: int, seconds: float) -> float:
+def cold_read_rate(port: int, keys: int, clients: int, keys_each: int, seconds: float) -> float:
     """Each client reads random keys, one command at a time. Returns the keys read per second."""
 
-    def ask(link: socket.socket) -> None:
-        names = (key(random.randrange(keys)) for _ in range(keys_each))
+    def send_read(link: socket.socket) -> None:
+        names = (benchmark_key(random.randrange(keys)) for _ in range(keys_each))
         link.sendall(command(b"GET" if keys_each == 1 else b"MGET", *names))
         missing[link] = reply_bytes
 
@@ -150,7 +150,7 @@ def cold_reads(port: int, keys: int, clients: int, keys_each: int, seconds: floa
         for _ in range(clients):
             link = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
             selector.register(link, selectors.EVENT_READ, link)
-            ask(link)
+            send_read(link)
         begun, answered = time.monotonic(), 0
         while time.monotonic() < begun + seconds:
             for ready, _ in selector.select(0.1):
@@ -160,12 +160,12 @@ def cold_reads(port: int, keys: int, clients: int, keys_each: int, seconds: floa
                 missing[ready.data] -= len(data)
                 if missing[ready.data] == 0:
                     answered += keys_each
-                    ask(ready.data)
+                    send_read(ready.data)
         return answered / (time.monotonic() - begun)
 
 
 def hot_p99_ms(port: int, seconds: float) -> float:
-    """One client reads a key in memory, about a thousand times a second."""
+    """Returns the p99 latency of one client that reads a cached key about a thousand times a second."""
     took, request = [], command(b"GET", b"hot")
     with socket.create_connection(("127.0.0.1", port)) as link:
         end = time.monotonic() + seconds
@@ -178,9 +178,9 @@ def hot_p99_ms(port: int, seconds: float) -> float:
     return 1e3 * statistics.quantiles(took, n=100, method="inclusive")[-1]
 
 
-def hot_p99_beside(port: int, seconds: float, keys: int, clients: int, keys_each: int) -> float:
+def hot_p99_during_cold_reads(port: int, seconds: float, keys: int, clients: int, keys_each: int) -> float:
     load = multiprocessing.get_context("fork").Process(
-        target=cold_reads, args=(port, keys, clients, keys_each, seconds + 0.5)
+        target=cold_read_rate, args=(port, keys, clients, keys_each, seconds + 0.5)
     )
     load.start()
     try:
@@ -191,20 +191,20 @@ def hot_p99_beside(port: int, seconds: float, keys: int, clients: int, keys_each
             raise RuntimeError("the cold reads have failed")
 
 
-def reads(subject: Subject, plan: Plan) -> Iterator[str]:
+def measure_reads(subject: NodeUnderTest, plan: RunSize) -> Iterator[str]:
     for disk, delay_us in (("this disk", 0), (f"{plan.delay_us} µs a read", plan.delay_us)):
         subject.restart_cold(delay_us)
         port = subject.node.port
         subject.client().set("hot", 1)
         blocked = subject.counter("store_blocking_reads")
         alone = hot_p99_ms(port, plan.seconds)
-        one, many = (cold_reads(port, plan.keys, clients, 1, plan.seconds) for clients in (1, CLIENTS))
+        one, many = (cold_read_rate(port, plan.keys, clients, 1, plan.seconds) for clients in (1, CLIENTS))
         yield f"{disk}: cold GETs per second: {one:,.0f} with 1 client, {many:,.0f} with {CLIENTS}: {many / one:.1f} ×"
         for load, clients, keys_each in ((f"MGETs of {MGET_KEYS}", 1, MGET_KEYS), (f"{CLIENTS} clients", CLIENTS, 1)):
-            beside = hot_p99_beside(port, plan.seconds, plan.keys, clients, keys_each)
+            beside = hot_p99_during_cold_reads(port, plan.seconds, plan.keys, clients, keys_each)
             yield f"{disk}: p99 of a hot GET: {alone:.2f} ms alone, {beside:.2f} beside {load}: {beside / alone:.1f} ×"
-            cold_reads(port, MGET_KEYS, 1, MGET_KEYS, 0.5)  # brings these keys into memory
-            warm = hot_p99_beside(port, plan.seconds, MGET_KEYS, clients, keys_each)
+            cold_read_rate(port, MGET_KEYS, 1, MGET_KEYS, 0.5)  # brings these keys into memory
+            warm = hot_p99_during_cold_reads(port, plan.seconds, MGET_KEYS, clients, keys_each)
             yield f"{disk}: beside the same load on keys in memory: {warm:.2f} ms; cold ÷ that: {beside / warm:.1f} ×"
         blocked = subject.counter("store_blocking_reads") - blocked
         yield f"{disk}: {blocked:,.0f} reads blocked the worker, {subject.counter('store_fetches'):,.0f} were fetched"
@@ -213,12 +213,12 @@ def reads(subject: Subject, plan: Plan) -> Iterator[str]:
 # ---- absent keys and expiry ----
 
 
-def absent(subject: Subject, plan: Plan) -> Iterator[str]:
+def measure_absent_keys(subject: NodeUnderTest, plan: RunSize) -> Iterator[str]:
     subject.restart_cold()
     client, rng = subject.client(), random.Random(1)
 
-    def batch(*words: str) -> tuple[float, float]:
-        """Returns the share of the commands that asked the disk, and the bytes read for each."""
+    def send_batch(*words: str) -> tuple[float, float]:
+        """Returns the share of the commands that read from disk, and the bytes read per command."""
         asked, read = subject.counter("store_cold_reads"), subject.io_bytes("read_bytes")
         pipe = client.pipeline(transaction=False)
         for _ in range(ABSENT_BATCH):
@@ -228,16 +228,16 @@ def absent(subject: Subject, plan: Plan) -> Iterator[str]:
         return (subject.counter("store_cold_reads") - asked) / ABSENT_BATCH, read / ABSENT_BATCH
 
     begun = time.monotonic()
-    while batch("GET")[0] > ABSENT_SHARE_MAX and time.monotonic() < begun + FILTERS_S:
+    while send_batch("GET")[0] > ABSENT_SHARE_MAX and time.monotonic() < begun + FILTERS_S:
         pass
     yield f"absent keys: measured {time.monotonic() - begun:.0f} s after a restart, which loses the filters"
     for what, words in (("GET of a missing key", ("GET",)), ("SET of a new key", ("SET", "1"))):
-        share, read = batch(*words)
+        share, read = send_batch(*words)
         yield f"{what}: {share:.1%} ask the disk, {read:,.0f} bytes read for each"
 
 
-def expiry(subject: Subject, plan: Plan) -> Iterator[str]:
-    """The expiring keys are in database 1 and the hashes in database 2, where DBSIZE tells when they have gone."""
+def measure_expiry(subject: NodeUnderTest, plan: RunSize) -> Iterator[str]:
+    """Measures how soon expired keys and hash fields on disk are deleted, by the DBSIZE of databases 1 and 2."""
     begun = time.monotonic()
     subject.restart_cold()
     due = time.time() + 3 * (time.monotonic() - begun) + 5
@@ -263,18 +263,20 @@ def expiry(subject: Subject, plan: Plan) -> Iterator[str]:
 # ---- bytes written ----
 
 
-def small_keys(numbers: range) -> list[tuple[bytes, ...]]:
+def small_key_writes(numbers: range) -> list[tuple[bytes, ...]]:
     return [(b"SET", b"counter:%08d" % i, b"%032d" % i) for i in numbers]
 
 
-def hash_fields(numbers: range) -> list[tuple[bytes, ...]]:
+def hash_field_writes(numbers: range) -> list[tuple[bytes, ...]]:
     parts = ((n, numbers[n::HASHES]) for n in range(HASHES))
     pairs = {n: [word for i in part for word in (b"counter:%08d" % i, b"%032d" % i)] for n, part in parts if part}
     return [(b"HSET", b"hash:%d" % n, *words) for n, words in pairs.items()]
 
 
-def written(subject: Subject, plan: Plan, what: str, make: Callable[[range], list[tuple[bytes, ...]]]) -> Iterator[str]:
-    """Counts wchar, which has the log too, because write_bytes counts whole folios."""
+def measure_write_amplification(
+    subject: NodeUnderTest, plan: RunSize, what: str, make: Callable[[range], list[tuple[bytes, ...]]]
+) -> Iterator[str]:
+    """Measures write amplification, including the log. It uses wchar, because write_bytes counts whole folios."""
     step, ratios = plan.small_rows // STEPS, []
     with (
         socket.create_connection(("127.0.0.1", subject.node.port), timeout=200) as link,
@@ -294,50 +296,54 @@ def written(subject: Subject, plan: Plan, what: str, make: Callable[[range], lis
     yield f"{what}, {STEPS} × {step:,}: bytes written per byte: {shown}; on disk {size:.1f} × the data"
 
 
-def measure(base: Path, plan: Plan, parts: Iterable[str]) -> Iterator[str]:
+def measure(base: Path, plan: RunSize, parts: Iterable[str]) -> Iterator[str]:
     """Yields one line for each figure."""
-    on_large = [run for run in (reads, absent, expiry) if run.__name__ in parts]
+    runs = {"reads": measure_reads, "absent": measure_absent_keys, "expiry": measure_expiry}
+    on_large = [run for part, run in runs.items() if part in parts]
     if on_large:
-        with started(base / "large", plan) as subject:
+        with running_node(base / "large", plan) as subject:
             fill_keys(subject.node.port, plan.keys, VALUE_BYTES)
             yield f"{plan.keys:,} keys of {VALUE_BYTES} bytes, one worker, a budget of {plan.budget_mib} MiB"
             for run in on_large:
                 yield from run(subject, plan)
-    for part, what, make in (("small", "48-byte rows", small_keys), ("hashes", f"{HASHES} hashes", hash_fields)):
+    for part, what, make in (
+        ("small", "48-byte rows", small_key_writes),
+        ("hashes", f"{HASHES} hashes", hash_field_writes),
+    ):
         if part in parts:
-            with started(base / part, plan) as subject:
-                yield from written(subject, plan, what, make)
+            with running_node(base / part, plan) as subject:
+                yield from measure_write_amplification(subject, plan, what, make)
 
 
 # ---- a steady load ----
 
 
-def churn(client: redis.Redis, rng: random.Random, keys: int, turn: int) -> None:
-    """One pipeline that leaves as much live data as there was: it replaces, deletes and lets expire what it adds."""
+def send_churn_writes(client: redis.Redis, rng: random.Random, keys: int, turn: int) -> None:
+    """Sends a pipeline of overwrites, deletes and expiring keys that keeps the amount of live data constant."""
     pipe, value = client.pipeline(transaction=False), rng.randbytes(VALUE_BYTES)
     for i in range(50 * turn, 50 * turn + 50):
-        pipe.set(key(rng.randrange(keys)), value).get(key(rng.randrange(keys)))
+        pipe.set(benchmark_key(rng.randrange(keys)), value).get(benchmark_key(rng.randrange(keys)))
         pipe.set(f"moving:{i}", value).delete(f"moving:{i - keys // 100}")
         pipe.hset("window", f"field:{i}", "v" * 32).hdel("window", f"field:{i - keys // 100}")
     pipe.set(f"session:{turn}", value, px=5000).rpush("queue", *[value] * 10).ltrim("queue", -1000, -1)
     pipe.execute()
 
 
-def growth(samples: list[int]) -> float:
-    """The peak of the last third against that of the middle third. The first third fills caches and free lists."""
+def growth_ratio(samples: list[int]) -> float:
+    """Returns the peak of the last third of the samples divided by that of the middle third. The first is warm-up."""
     third = len(samples) // 3
     return max(samples[-third:]) / max(samples[-2 * third : -third])
 
 
-def steady(base: Path, plan: Plan, minutes: float, say: Callable[[str], None]) -> bool:
+def run_steady_load(base: Path, plan: RunSize, minutes: float, say: Callable[[str], None]) -> bool:
     """Returns whether memory and disk stayed level."""
     samples: dict[str, list[int]] = {"memory": [], "disk": []}
-    with started(base / "steady", plan) as subject:
+    with running_node(base / "steady", plan) as subject:
         fill_keys(subject.node.port, plan.keys, VALUE_BYTES)
         client, rng, turn, begun = subject.client(), random.Random(1), 0, time.monotonic()
         for sample in range(1, SAMPLES + 1):
             while time.monotonic() < begun + 60 * minutes * sample / SAMPLES:
-                churn(client, rng, plan.keys, turn)
+                send_churn_writes(client, rng, plan.keys, turn)
                 turn += 1
             memory, disk = proc.tree_pss_bytes(subject.node.pid), subject.disk_bytes()
             samples["memory"].append(memory)
@@ -345,6 +351,6 @@ def steady(base: Path, plan: Plan, minutes: float, say: Callable[[str], None]) -
             passed = sample * minutes / SAMPLES
             say(f"{passed:5.1f} min  {turn:,} pipelines  memory {memory >> 20} MiB  disk {disk >> 20} MiB")
     for what, found in samples.items():
-        verdict = "level" if growth(found) <= LEVEL_GROWTH_MAX else "GROWS"
-        say(f"{what}: {verdict}, {growth(found):.3f} × in the last third")
-    return all(growth(found) <= LEVEL_GROWTH_MAX for found in samples.values())
+        verdict = "level" if growth_ratio(found) <= LEVEL_GROWTH_MAX else "GROWS"
+        say(f"{what}: {verdict}, {growth_ratio(found):.3f} × in the last third")
+    return all(growth_ratio(found) <= LEVEL_GROWTH_MAX for found in samples.values())

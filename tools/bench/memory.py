@@ -1,5 +1,5 @@
-"""Memory of 1 M keys: the sum of Pss of every process of the node above an empty node's, against redis-server's RSS
-growth.
+"""Compares the memory that keys take: the growth of the PSS of all the node's processes, against the growth of
+redis-server's RSS.
 
 Invariant: clean pages of the LMDB map do not count (the kernel takes them back at will), everything else does:
 processes, shared memory, rings, dirty file pages. Peak means the largest sample while all keys are overwritten and
@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass
 
 from tools.bench import proc
-from tools.bench.cells import Load
+from tools.bench.cells import LoadSettings
 from tools.bench.scrape import scrape
 from tools.bench.servers import NodeServer, RedisServer, fill_keys
 
@@ -41,25 +41,25 @@ class MemoryUse:
         return (self.node_peak_bytes - self.node_empty_bytes) / self.redis_growth_bytes
 
 
-def measure(node: NodeServer, redis: RedisServer, load: Load) -> MemoryUse:
-    """Both servers run and are empty."""
+def measure(node: NodeServer, redis: RedisServer, load: LoadSettings) -> MemoryUse:
+    """Fills both servers and measures their memory. They must be running and empty."""
     redis_empty = proc.rss_bytes(redis.pid)
     fill_keys(redis.port, load.keys, load.value_bytes)
     growth = proc.rss_bytes(redis.pid) - redis_empty
-    node_empty = steady(node)
+    node_empty = wait_for_stable_memory(node)
     before = scrape(node.http_port).total("store_checkpoints_total")
-    peak = Peak(node.pid)
+    peak = PeakMemorySampler(node.pid)
     peak.start()
     for _ in range(1 + OVERWRITES):
         fill_keys(node.port, load.keys, load.value_bytes)
-    settled = steady(node)
+    settled = wait_for_stable_memory(node)
     peak.stop()
     done = scrape(node.http_port).total("store_checkpoints_total") - before
     return MemoryUse(load.keys, growth, node_empty, settled, peak.largest, int(done))
 
 
-def steady(node: NodeServer) -> int:
-    """Pss of the tree once it stopped moving by more than 1 % over ten samples, within bounds."""
+def wait_for_stable_memory(node: NodeServer) -> int:
+    """Returns the node's total PSS once ten samples are within 1 %, or after STEADY_SECONDS_MAX."""
     deadline, samples = time.monotonic() + STEADY_SECONDS_MAX, [proc.tree_pss_bytes(node.pid)]
     while time.monotonic() < deadline:
         time.sleep(0.2)
@@ -70,13 +70,13 @@ def steady(node: NodeServer) -> int:
     return samples[-1]
 
 
-class Peak:
+class PeakMemorySampler:
     """Samples a process tree's memory on a thread until stopped."""
 
     def __init__(self, root: int) -> None:
         self.root, self.largest = root, 0
         self.stopping = threading.Event()
-        self.thread = threading.Thread(target=self.watch, daemon=True)
+        self.thread = threading.Thread(target=self.sample_until_stopped, daemon=True)
 
     def start(self) -> None:
         self.thread.start()
@@ -85,6 +85,6 @@ class Peak:
         self.stopping.set()
         self.thread.join()
 
-    def watch(self) -> None:
+    def sample_until_stopped(self) -> None:
         while not self.stopping.wait(SAMPLE_EVERY_S):
             self.largest = max(self.largest, proc.tree_pss_bytes(self.root))

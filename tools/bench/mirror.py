@@ -30,8 +30,8 @@ WARM_S = 1.0
 
 
 @dataclass(frozen=True)
-class Figures:
-    """CPU times are those of the source's worker, as medians of the rounds."""
+class MirrorResults:
+    """The results of the mirror benchmark. CPU times are those of the source's worker, as medians of the rounds."""
 
     us_per_set_alone: float
     us_per_set_mirrored: float
@@ -44,63 +44,63 @@ class Figures:
     others_percent: float
 
 
-def measure(directory: Path, rate: int, rounds: int, seconds: float, switches: int) -> Figures:
+def measure(directory: Path, rate: int, rounds: int, seconds: float, switches: int) -> MirrorResults:
     alone, source, mirror = nodes = [NodeServer(name, directory / name) for name in ("alone", "source", "mirror")]
     lags = list[float]()
 
-    def probe(begun_s: float) -> None:
-        lags.extend(_lags(source, mirror, begun_s + seconds))
+    def record_lags(begun_s: float) -> None:
+        lags.extend(_measure_lags(source, mirror, begun_s + seconds))
 
     with ExitStack() as stack:
         for node in nodes:
             node.environment = {"NODEDB_CPU_PIN": "false", "NODEDB_MIRROR_PORT": str(free_ports(1))}
             stack.callback(node.erase)
-        _start(alone)
-        _start(source)
-        mirror.options = run_verb("mirror", "token", *_at(source)).split()[2:]
-        _start(mirror)
-        _wait(mirror)
+        _start_node(alone)
+        _start_node(source)
+        mirror.options = run_verb("mirror", "token", *_data_dir_option(source)).split()[2:]
+        _start_node(mirror)
+        _wait_caught_up(mirror)
         for node in (alone, source):
-            _us_per_set(node, rate, WARM_S)
-        began, costs = proc.sample(*(node.pid for node in nodes)), []
+            _cpu_us_per_set(node, rate, WARM_S)
+        began, costs = proc.sample_cpu(*(node.pid for node in nodes)), []
         for _ in range(rounds):
-            _wait(mirror)
-            costs.append((_us_per_set(alone, rate, seconds), _us_per_set(source, rate, seconds, probe)))
-        others = proc.use(began, proc.sample(*(node.pid for node in nodes))).foreign_percent
-        pauses = [round(pause * 1000) for pause in _pauses(source, mirror, switches)]
+            _wait_caught_up(mirror)
+            costs.append((_cpu_us_per_set(alone, rate, seconds), _cpu_us_per_set(source, rate, seconds, record_lags)))
+        others = proc.cpu_use_between(began, proc.sample_cpu(*(node.pid for node in nodes))).foreign_percent
+        pauses = [round(pause * 1000) for pause in _measure_switch_pauses(source, mirror, switches)]
     ratios = [round(mirrored / plain, 2) for plain, mirrored in costs]
     plain_us, mirrored_us = (statistics.median(some) for some in zip(*costs, strict=True))
     p50, p99 = (float(value) * 1000 for value in numpy.percentile(lags, [50, 99]))
-    return Figures(plain_us, mirrored_us, statistics.median(ratios), ratios, p50, p99, len(lags), pauses, others)
+    return MirrorResults(plain_us, mirrored_us, statistics.median(ratios), ratios, p50, p99, len(lags), pauses, others)
 
 
-def _start(node: NodeServer) -> None:
-    """Workers answer before control takes orders."""
+def _start_node(node: NodeServer) -> None:
+    """Starts a node and waits for its control process, which is ready later than the workers."""
     node.start()
     deadline = time.monotonic() + READY_S
     wait_for(lambda: "supervisor msg=ready" in node.log.read_text(), lambda: f"{node.name} is not ready", deadline)
 
 
-def _at(node: NodeServer) -> tuple[str, str]:
+def _data_dir_option(node: NodeServer) -> tuple[str, str]:
     return "--data-dir", str(node.directory / "data")
 
 
-def _wait(mirror: NodeServer) -> None:
-    run_verb("mirror", "wait", "--timeout", "60", *_at(mirror))
+def _wait_caught_up(mirror: NodeServer) -> None:
+    run_verb("mirror", "wait", "--timeout", "60", *_data_dir_option(mirror))
 
 
-def _us_per_set(
+def _cpu_us_per_set(
     node: NodeServer, rate: int, seconds: float, meanwhile: Callable[[float], None] = lambda _: None
 ) -> float:
     (worker,) = node.worker_pids()
-    before = proc.thread_seconds(worker)
+    before = proc.process_cpu_seconds(worker)
     load = pace.run(node.port, rate, seconds, meanwhile)
     if load.errors or load.unanswered:
         raise RuntimeError(f"{node.name} refused {load.errors} SETs, and did not answer {load.unanswered}")
-    return (proc.thread_seconds(worker) - before) / len(load.due_s) * 1e6
+    return (proc.process_cpu_seconds(worker) - before) / len(load.due_s) * 1e6
 
 
-def _lags(source: NodeServer, mirror: NodeServer, end_s: float) -> Iterator[float]:
+def _measure_lags(source: NodeServer, mirror: NodeServer, end_s: float) -> Iterator[float]:
     """For each of a series of writes, the time from its reply until the mirror shows it."""
     with redis.Redis(port=source.port) as one, redis.Redis(port=mirror.port) as other:
         waiting = dict[int, float]()
@@ -113,23 +113,23 @@ def _lags(source: NodeServer, mirror: NodeServer, end_s: float) -> Iterator[floa
             yield from [time.monotonic() - waiting.pop(number) for number in list(waiting) if number <= shown]
 
 
-def _pauses(source: NodeServer, mirror: NodeServer, switches: int) -> Iterator[float]:
-    """The longest time between two acknowledged writes, of a client that tries the other cluster after a refusal."""
+def _measure_switch_pauses(source: NodeServer, mirror: NodeServer, switches: int) -> Iterator[float]:
+    """Yields the longest gap between acknowledged writes during each switch. The client tries both clusters."""
     for _ in range(switches):
-        _wait(mirror)
+        _wait_caught_up(mirror)
         stop = threading.Event()
         with ThreadPoolExecutor(1) as pool:
-            writer = pool.submit(_write, source, mirror, stop)
+            writer = pool.submit(_write_until_stopped, source, mirror, stop)
             try:
-                run_verb("mirror", "switch", *_at(source))
+                run_verb("mirror", "switch", *_data_dir_option(source))
             finally:
                 stop.set()
         yield max(later - earlier for earlier, later in pairwise(writer.result()))
         source, mirror = mirror, source
 
 
-def _write(source: NodeServer, mirror: NodeServer, stop: threading.Event) -> list[float]:
-    """The times of the replies. The last write is sent after `stop`."""
+def _write_until_stopped(source: NodeServer, mirror: NodeServer, stop: threading.Event) -> list[float]:
+    """Writes to whichever cluster accepts, and returns the times of the replies. The last write follows `stop`."""
     with redis.Redis(port=source.port) as one, redis.Redis(port=mirror.port) as other:
         times, is_last = [], False
         while not is_last:

@@ -23,7 +23,7 @@ import numpy
 from numpy.typing import NDArray
 
 from nodedb_node.client import command
-from tools.bench.servers import key
+from tools.bench.servers import benchmark_key
 
 KEYS = 1_000_000
 TICK_S = 0.0005
@@ -33,52 +33,56 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(frozen=True)
-class Paced:
-    """One finished run; arrays have one element per answered request, in order of arrival of the answers."""
+class PacedResult:
+    """The result of a paced load. The arrays have one element per answered request, in the order of the replies."""
 
     due_s: NDArray[numpy.float64]
     """CLOCK_MONOTONIC moment at which the request was scheduled."""
     latency_s: NDArray[numpy.float64]
     own_lateness_p99_s: float
-    """How late this generator itself was at its ticks."""
+    """The p99 delay of the load generator's own timer."""
     unanswered: int
     errors: int
 
     def percentile_ms(self, percent: float) -> float:
         return float(numpy.percentile(self.latency_s, percent)) * 1e3 if len(self.latency_s) else float("nan")
 
-    def within(self, windows: list[tuple[float, float]]) -> Paced:
+    def restrict_to_periods(self, windows: list[tuple[float, float]]) -> PacedResult:
         mask = numpy.zeros(len(self.due_s), dtype=bool)
         for begun, ended in windows:
             mask |= (self.due_s >= begun) & (self.due_s < ended)
-        return Paced(self.due_s[mask], self.latency_s[mask], self.own_lateness_p99_s, self.unanswered, self.errors)
+        return PacedResult(
+            self.due_s[mask], self.latency_s[mask], self.own_lateness_p99_s, self.unanswered, self.errors
+        )
 
 
-def run(port: int, rate: float, seconds: float, meanwhile: Callable[[float], None], connections: int = 50) -> Paced:
-    """SETs of 64 B on random keys at rate per second; meanwhile(begun) is called in this process and may watch."""
+def run(
+    port: int, rate: float, seconds: float, meanwhile: Callable[[float], None], connections: int = 50
+) -> PacedResult:
+    """Sends `rate` SETs of 64 bytes per second from a child process, while this one calls `meanwhile(start time)`."""
     ours, theirs = multiprocessing.get_context("fork").Pipe()
     child = multiprocessing.get_context("fork").Process(
-        target=generate, args=(theirs, port, rate, seconds, connections)
+        target=generate_load, args=(theirs, port, rate, seconds, connections)
     )
     child.start()
     theirs.close()
     try:
         meanwhile(ours.recv())
-        result: Paced = ours.recv()
+        result: PacedResult = ours.recv()
     finally:
         child.join(DRAIN_SECONDS_MAX)
         child.kill()
     return result
 
 
-def generate(pipe: Connection, port: int, rate: float, seconds: float, connections: int) -> None:
+def generate_load(pipe: Connection, port: int, rate: float, seconds: float, connections: int) -> None:
     load = PacedLoad(port, rate, seconds, connections)
     pipe.send(load.begun)
     pipe.send(load.run())
 
 
 class PacedLoad:
-    """One thread, one epoll set: a timer tick sends what is due, readable sockets yield answers."""
+    """A single-threaded load generator, which sends the due requests at each timer tick and reads replies by epoll."""
 
     def __init__(self, port: int, rate: float, seconds: float, connections: int) -> None:
         self.links = [socket.create_connection(("127.0.0.1", port)) for _ in range(connections)]
@@ -99,7 +103,7 @@ class PacedLoad:
         self.last_tick = self.begun
         self.rng = random.Random(1)
 
-    def run(self) -> Paced:
+    def run(self) -> PacedResult:
         deadline = self.ended + DRAIN_SECONDS_MAX
         while time.monotonic() < deadline and (time.monotonic() < self.ended or self.answered < self.sent):
             for descriptor, _ in self.epoll.poll(1.0):
@@ -108,7 +112,9 @@ class PacedLoad:
                 else:
                     self.receive(self.by_descriptor[descriptor])
         lateness = float(numpy.percentile(self.lateness, 99)) if self.lateness else 0.0
-        return Paced(numpy.array(self.due), numpy.array(self.latency), lateness, self.sent - self.answered, self.errors)
+        return PacedResult(
+            numpy.array(self.due), numpy.array(self.latency), lateness, self.sent - self.answered, self.errors
+        )
 
     def tick(self) -> None:
         """Send everything that was due up to now, each request with its own scheduled moment."""
@@ -121,7 +127,7 @@ class PacedLoad:
         for number in range(self.sent, until):
             chosen = number % len(self.links)
             self.waiting[chosen].append(self.begun + number / self.rate)
-            self.links[chosen].sendall(command(b"SET", key(self.rng.randrange(KEYS)), value))
+            self.links[chosen].sendall(command(b"SET", benchmark_key(self.rng.randrange(KEYS)), value))
         self.sent = max(self.sent, until)
 
     def receive(self, number: int) -> None:
@@ -140,11 +146,13 @@ class PacedLoad:
 def start_timer(period_s: float) -> int:
     """A periodic timerfd: epoll's own timeout only knows whole milliseconds."""
 
-    class Times(ctypes.Structure):
+    class TimerSpec(ctypes.Structure):
         _fields_ = [(name, ctypes.c_long) for name in ("interval_s", "interval_ns", "first_s", "first_ns")]
 
     descriptor = LIBC.timerfd_create(CLOCK_MONOTONIC, 0)
     nanoseconds = int(period_s * 1e9)
-    if descriptor < 0 or LIBC.timerfd_settime(descriptor, 0, ctypes.byref(Times(0, nanoseconds, 0, nanoseconds)), None):
+    if descriptor < 0 or LIBC.timerfd_settime(
+        descriptor, 0, ctypes.byref(TimerSpec(0, nanoseconds, 0, nanoseconds)), None
+    ):
         raise OSError(ctypes.get_errno(), "timerfd")
     return int(descriptor)

@@ -1,5 +1,5 @@
-"""What placement costs clients, and what it does for them: the pause of writes in a split and a move, the relief of a
-busy vShard, the cost of more groups and nodes, and the time of one plan. Does I/O: processes and sockets."""
+"""Benchmarks placement: write pauses in splits and moves, the rebalancing of a busy vShard, the cost of more groups and
+nodes, and the time of one plan. Does I/O: processes and sockets."""
 
 from __future__ import annotations
 
@@ -16,45 +16,45 @@ from nodedb_node.placement.overview import GroupRow
 from nodedb_node.routing.table import vshard_of_slot
 from tests.placement.world import World
 from tools.bench import proc
-from tools.bench.cells import Cell, Load, benchmark
+from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
 from tools.bench.cluster import worker_pid
 from tools.bench.servers import Server
-from tools.support.cluster import Local, down, run_verb, wait_for
+from tools.support.cluster import LocalCluster, down, run_verb, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply, slot
 
-LATE_S = 300.0
+TIMEOUT_S = 300.0
 WINDOW_S, REST_WINDOWS = 1, 40
 NEIGHBOURS = 16
 ROUNDS, SETS, MSETS = 5, 60_000, 20_000
-VALUE = bytes(1 << 20)  # BITCOUNT makes a read of it costly for the node and cheap for the client
+VALUE = bytes(1 << 20)  # BITCOUNT of this value is costly for the node and cheap for the client
 
 Words = tuple[str | bytes, ...]
 
 
 @contextmanager
-def _cluster(directory: Path, nodes: int, settings: dict[str, str]) -> Iterator[Local]:
+def _running_cluster(directory: Path, nodes: int, settings: dict[str, str]) -> Iterator[LocalCluster]:
     directory.mkdir()
-    cluster = Local(str(directory), nodes, 1, free_ports(100 * nodes) - 100, "mtls", settings)
+    cluster = LocalCluster(str(directory), nodes, 1, free_ports(100 * nodes) - 100, "mtls", settings)
     try:
         cluster.up()
-        wait_for(cluster.is_spread, lambda: "placement does not settle", time.monotonic() + LATE_S)
+        wait_for(cluster.leaders_are_balanced, lambda: "placement does not settle", time.monotonic() + TIMEOUT_S)
         yield cluster
     finally:
         down(cluster)
 
 
-def _key_in(vshard: int) -> str:
+def _key_in_vshard(vshard: int) -> str:
     return next(key for key in map(str, itertools.count()) if vshard_of_slot(slot(key.encode())) == vshard)
 
 
 @contextmanager
-def _client(port: int, commands: Sequence[Words], errors: list[ErrorReply]) -> Iterator[list[float]]:
+def _background_client(port: int, commands: Sequence[Words], errors: list[ErrorReply]) -> Iterator[list[float]]:
     """Sends this pipeline again and again. Yields the seconds that each one has taken."""
     stop, took = threading.Event(), list[float]()
 
     def run() -> None:
-        with Connection(port, LATE_S) as link:
+        with Connection(port, TIMEOUT_S) as link:
             while not stop.is_set():
                 began = time.monotonic()
                 errors.extend(reply for reply in link.pipeline(commands) if isinstance(reply, ErrorReply))
@@ -69,17 +69,19 @@ def _client(port: int, commands: Sequence[Words], errors: list[ErrorReply]) -> I
         thread.join()
 
 
-def pauses(directory: Path) -> Iterator[str]:
-    """Each group of four nodes is moved from its leader and then split, while a client writes to both of its ends."""
+def measure_write_pauses(directory: Path) -> Iterator[str]:
+    """Measures write pauses while each group of a four-node cluster is moved off its leader and then split."""
     longest, errors = {"move": list[float](), "split": list[float]()}, list[ErrorReply]()
-    with _cluster(directory, 4, {}) as cluster:
+    with _running_cluster(directory, 4, {}) as cluster:
         asked = ("--data-dir", str(cluster.data_dir(1)))
         run_verb("placement", "pause", *asked)
         for row in cluster.overview(1).groups:
             target = next(node for node in cluster.numbers if node not in row.voters)
             port = cluster.port(next(node for node in row.voters if node != row.leader))
             for step, more in (("move", ("--from", str(row.leader), "--to", str(target))), ("split", ())):
-                with _client(port, [("INCR", _key_in(vshard)) for vshard in row.vshards], errors) as took:
+                with _background_client(
+                    port, [("INCR", _key_in_vshard(vshard)) for vshard in row.vshards], errors
+                ) as took:
                     run_verb("group", step, str(row.group), *more, *asked)
                 longest[step].append(1000 * max(took))
     for step, found in longest.items():
@@ -87,35 +89,35 @@ def pauses(directory: Path) -> Iterator[str]:
     yield f"errors that the client saw: {len(errors)}"
 
 
-def relief(directory: Path, busy_percent: int) -> Iterator[str]:
-    """Half of the reads of one group of five nodes are for one vShard. The planner's windows last a second."""
+def measure_rebalancing(directory: Path, busy_percent: int) -> Iterator[str]:
+    """Shows how the planner of five nodes rebalances a group in which one vShard gets half of the reads."""
     settings = {"NODEDB_PLACEMENT_WINDOW_MS": str(1000 * WINDOW_S), "NODEDB_PLACEMENT_BUSY_PERCENT": str(busy_percent)}
     errors = list[ErrorReply]()
-    with _cluster(directory, 5, settings) as cluster:
+    with _running_cluster(directory, 5, settings) as cluster:
         first, last = cluster.overview(1).groups[-1].vshards
         vshards = range(first, last + 1, (last + 1 - first) // NEIGHBOURS)
         busy = vshards[NEIGHBOURS // 3]
-        with Connection(cluster.port(1), LATE_S) as link:
-            link.pipeline([("SET", _key_in(vshard), VALUE) for vshard in vshards])
-        reads = [("BITCOUNT", _key_in(vshard)) for vshard in (*vshards, *[busy] * NEIGHBOURS)]
+        with Connection(cluster.port(1), TIMEOUT_S) as link:
+            link.pipeline([("SET", _key_in_vshard(vshard), VALUE) for vshard in vshards])
+        reads = [("BITCOUNT", _key_in_vshard(vshard)) for vshard in (*vshards, *[busy] * NEIGHBOURS)]
 
-        def places() -> list[GroupRow]:
+        def current_groups() -> list[GroupRow]:
             return list(cluster.overview(1).groups)
 
-        def state() -> str:
-            rows = [row for row in places() if first <= row.vshards[0] <= last]
+        def describe_leaders() -> str:
+            rows = [row for row in current_groups() if first <= row.vshards[0] <= last]
             parts = (f"{row.vshards[0]}-{row.vshards[1]} led by node {row.leader}" for row in rows)
             return ", ".join(parts)
 
-        yield f"vShard {busy} is busy; before: {state()}"
-        with _client(cluster.port(1), reads * 4, errors):
-            changes = _changes_until_rest(places)
-        yield f"after {changes} changes, and then none in {REST_WINDOWS} windows: {state()}"
+        yield f"vShard {busy} is busy; before: {describe_leaders()}"
+        with _background_client(cluster.port(1), reads * 4, errors):
+            changes = _count_changes_until_stable(current_groups)
+        yield f"after {changes} changes, and then none in {REST_WINDOWS} windows: {describe_leaders()}"
     yield f"errors that the client saw: {len(errors)}"
 
 
-def _changes_until_rest(look: Callable[[], object]) -> int:
-    seen, changes, calm, end_s = look(), 0, 0, time.monotonic() + LATE_S
+def _count_changes_until_stable(look: Callable[[], object]) -> int:
+    seen, changes, calm, end_s = look(), 0, 0, time.monotonic() + TIMEOUT_S
     while calm < REST_WINDOWS:
         if time.monotonic() > end_s:
             raise TimeoutError(f"the planner does not rest: {changes} changes so far")
@@ -125,40 +127,43 @@ def _changes_until_rest(look: Callable[[], object]) -> int:
     return changes
 
 
-def many_groups(directory: Path) -> Iterator[str]:
-    """The same SETs on two clusters of three nodes in turn: one has 8 groups, and the other is split into 32."""
+def measure_many_groups(directory: Path) -> Iterator[str]:
+    """Compares the SET rates of two three-node clusters, one with 8 groups and one with 32."""
     directory.mkdir()
-    with _cluster(directory / "few", 3, {}) as few, _cluster(directory / "many", 3, {}) as many:
+    with _running_cluster(directory / "few", 3, {}) as few, _running_cluster(directory / "many", 3, {}) as many:
         for row in [*many.overview(1).groups]:
             first, last = row.vshards
             for quarter in (3, 2, 1):
                 at = first + quarter * (last + 1 - first) // 4
                 run_verb("group", "split", str(row.group), "--at", str(at), "--data-dir", str(many.data_dir(1)))
-        wait_for(many.is_spread, lambda: "placement does not settle", time.monotonic() + LATE_S)
+        wait_for(many.leaders_are_balanced, lambda: "placement does not settle", time.monotonic() + TIMEOUT_S)
         servers = [Server("cluster", directory, cluster.port(1, 10)) for cluster in (few, many)]
-        for cell in (Cell("set", 1, cluster=True), Cell("set", 32, cluster=True)):
+        for cell in (BenchCommand("set", 1, cluster=True), BenchCommand("set", 32, cluster=True)):
             requests = SETS * min(8, cell.pipeline)
-            rounds = [[benchmark(one, cell, Load(), requests)["rps"] for one in servers] for _ in range(ROUNDS)]
+            rounds = [
+                [run_redis_benchmark(one, cell, LoadSettings(), requests)["rps"] for one in servers]
+                for _ in range(ROUNDS)
+            ]
             ratio = statistics.median(of_many / of_few for of_few, of_many in rounds)
             yield f"{cell.name}: 32 groups reach {ratio:.2f} times the rate of 8"
 
 
-def sequencer(directory: Path) -> Iterator[str]:
+def measure_sequencer_cpu(directory: Path) -> Iterator[str]:
     """The CPU time of group 0's leader for an MSET of two random keys, which 50 clients send to another node."""
     directory.mkdir()
-    cell, found = Cell("mset", 1, words=("MSET", "a:__rand_int__", "v", "b:__rand_int__", "v")), list[float]()
+    cell, found = BenchCommand("mset", 1, words=("MSET", "a:__rand_int__", "v", "b:__rand_int__", "v")), list[float]()
     for nodes in (3, 16):
-        with _cluster(directory / str(nodes), nodes, {}) as cluster:
+        with _running_cluster(directory / str(nodes), nodes, {}) as cluster:
             leader = cluster.overview(1).groups[0].leader
             pid, server = worker_pid(cluster, leader), Server("cluster", directory, cluster.port(leader % nodes + 1))
-            before = proc.thread_seconds(pid)
-            benchmark(server, cell, Load(), MSETS)
-            found.append(1e6 * (proc.thread_seconds(pid) - before) / MSETS)
+            before = proc.process_cpu_seconds(pid)
+            run_redis_benchmark(server, cell, LoadSettings(), MSETS)
+            found.append(1e6 * (proc.process_cpu_seconds(pid) - before) / MSETS)
         yield f"{nodes} nodes: {found[-1]:.0f} µs for an MSET, {found[-1] / found[0]:.2f} times that of 3"
 
 
-def plan_time(nodes: int) -> Iterator[str]:
-    """One plan for a model of hosts with 2 to 16 workers in five zones, whose groups lie at random."""
+def measure_plan_time(nodes: int) -> Iterator[str]:
+    """Times one plan for simulated hosts with 2 to 16 workers in five zones, whose groups are placed at random."""
     rng = random.Random(1)
     sizes = {number: rng.choice([2, 4, 8, 16]) for number in range(1, nodes + 1)}
     world = World(["abcde"[number % 5] for number in range(nodes)], groups=1024, sizes=sizes)

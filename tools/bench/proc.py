@@ -1,4 +1,4 @@
-"""The kernel's figures about processes: trees, CPU time, memory shares, foreign load.
+"""Reads process trees, CPU time, memory use and the load of unrelated ("foreign") processes from /proc.
 
 Invariant: foreign CPU time is everything the machine spent outside the measured trees and kernel threads, steal
 included, so a compiler that starts and ends between two samples is still seen. It does not start or stop anything.
@@ -43,7 +43,7 @@ def all_stats() -> dict[int, ProcessStat]:
     return {stat.pid: stat for stat in found if stat is not None}
 
 
-def tree_of(root: int, stats: dict[int, ProcessStat] | None = None) -> list[int]:
+def process_tree(root: int, stats: dict[int, ProcessStat] | None = None) -> list[int]:
     """The living processes at and below root, root first."""
     stats = all_stats() if stats is None else stats
     children: dict[int, list[int]] = {}
@@ -58,32 +58,33 @@ def tree_of(root: int, stats: dict[int, ProcessStat] | None = None) -> list[int]
 
 
 def machine_busy_ticks() -> tuple[int, int]:
-    """(user + nice + system, steal) of all cores. Interrupt time is nobody's: loopback traffic runs there."""
+    """Returns the (user + nice + system, steal) ticks of all cores. Interrupts, which carry loopback traffic, are left
+    out."""
     fields = [int(word) for word in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:]]
     return fields[0] + fields[1] + fields[2], fields[7]
 
 
 @dataclass(frozen=True)
 class CpuSample:
-    """Cumulative ticks at one moment."""
+    """The cumulative CPU ticks of the machine and of several sets of processes at one moment."""
 
     seconds: float
     busy: int
     steal: int
     kernel_threads: int
     own: int
-    """This process and the children it has waited for (the clients), without those that still live (the servers)."""
+    """The ticks of this process and its reaped children (the clients), without running children (the servers)."""
     tree: int
-    """The measured servers' process trees, with the children they have reaped."""
+    """The ticks of the measured servers' process trees, including their reaped children."""
 
 
-def sample(*roots: int) -> CpuSample:
-    """A sample of the trees at these processes together."""
+def sample_cpu(*roots: int) -> CpuSample:
+    """Reads the CPU counters. The process trees below `roots` count as the servers."""
     stats = all_stats()
     busy, steal = machine_busy_ticks()
     kernel = sum(stat.cpu_ticks for stat in stats.values() if stat.ppid == KTHREADD_PID)
     own = stats[os.getpid()]
-    members = {pid for root in roots for pid in tree_of(root, stats)}
+    members = {pid for root in roots for pid in process_tree(root, stats)}
     tree = sum(stats[pid].cpu_ticks + stats[pid].reaped_ticks for pid in members)
     return CpuSample(time.monotonic(), busy, steal, kernel, own.cpu_ticks + own.reaped_ticks, tree)
 
@@ -95,10 +96,10 @@ class CpuUse:
     server: float
     client: float
     foreign_percent: float
-    """The share of the whole machine; steal counts as foreign."""
+    """The share of the whole machine that unrelated processes used, including steal time."""
 
 
-def use(before: CpuSample, after: CpuSample) -> CpuUse:
+def cpu_use_between(before: CpuSample, after: CpuSample) -> CpuUse:
     server, client = after.tree - before.tree, after.own - before.own
     kernel, steal = after.kernel_threads - before.kernel_threads, after.steal - before.steal
     foreign = max(0, after.busy - before.busy - server - client - kernel + steal)
@@ -115,7 +116,7 @@ def rss_bytes(pid: int) -> int:
 
 
 def pss_bytes(pid: int, clean_free: str = "data.mdb") -> int:
-    """Proportional share of one process, without the clean pages of files named clean_free (the LMDB map)."""
+    """Returns a process's PSS, without the clean pages of files whose name ends with `clean_free` (the LMDB map)."""
     total, exempt, size, dirty = 0, False, 0, 0
     try:
         text = Path(f"/proc/{pid}/smaps").read_text()
@@ -134,10 +135,10 @@ def pss_bytes(pid: int, clean_free: str = "data.mdb") -> int:
 
 
 def tree_pss_bytes(root: int) -> int:
-    return sum(pss_bytes(pid) for pid in tree_of(root))
+    return sum(pss_bytes(pid) for pid in process_tree(root))
 
 
-def thread_seconds(pid: int) -> float:
+def process_cpu_seconds(pid: int) -> float:
     """CPU time of a process's living threads, to the nanosecond."""
     tasks = Path(f"/proc/{pid}/task")
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks.iterdir()) / 1e9

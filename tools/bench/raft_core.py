@@ -23,8 +23,8 @@ SIZE_BYTES = 1024
 HEARTBEAT_US = 100_000
 
 
-class Lanes:
-    """Contacts as fresh as the clock."""
+class FakeLanes:
+    """A stand-in for the network, in which every peer has always just responded."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -42,11 +42,11 @@ class Lanes:
         return 0
 
 
-class Bench:
+class RaftBenchmark:
     def __init__(self, groups: int) -> None:
         self.now_us = 1_000_000_000
-        self.lanes = Lanes()
-        founding = configurations.founding([NodeNumber(node) for node in NODES])
+        self.lanes = FakeLanes()
+        founding = configurations.initial_configuration([NodeNumber(node) for node in NODES])
         self.groups = [
             {
                 node: Raft(
@@ -62,10 +62,10 @@ class Bench:
         ]
         for rafts in self.groups:
             rafts[NodeNumber(1)].campaign(self.now_us)
-            self.settle(rafts)
+            self.run_until_idle(rafts)
             assert rafts[NodeNumber(1)].committed_in_term
 
-    def settle(self, rafts: dict[int, Raft]) -> None:
+    def run_until_idle(self, rafts: dict[int, Raft]) -> None:
         messages: list[Message] = []
         while True:
             for raft in rafts.values():
@@ -75,11 +75,11 @@ class Bench:
             if not messages:
                 return
             for message in messages:
-                rafts[message.receiver].step(self.now_us, filled(message))
+                rafts[message.receiver].step(self.now_us, attach_entries(message))
             messages = []
 
-    def busy(self, turns: int) -> tuple[list[float], list[float]]:
-        """(leader, follower) seconds per turn of all groups."""
+    def measure_pipelined_turns(self, turns: int) -> tuple[list[float], list[float]]:
+        """Runs pipelined turns of all groups. Returns the seconds of each turn for the leader and for a follower."""
         leader_s, follower_s = [], []
         leaders = [rafts[1] for rafts in self.groups]
         inbound: list[list[Message]] = [[] for _ in leaders]
@@ -98,13 +98,13 @@ class Bench:
                 readies.append(raft.take_ready())
             leader_s.append(time.perf_counter() - begin)
             numbers = [ready.number for ready in readies]
-            follower_s.append(self.follow(readies, inbound))
+            follower_s.append(self.run_followers(readies, inbound))
             self.compact()
         return leader_s, follower_s
 
-    def follow(self, readies: list[Any], inbound: list[list[Message]]) -> float:
-        """The followers' half; seconds one of the two takes."""
-        messages = [filled(message) for ready in readies for message in ready.free]
+    def run_followers(self, readies: list[Any], inbound: list[list[Message]]) -> float:
+        """Delivers the appends to both followers, and returns the seconds that one of them takes."""
+        messages = [attach_entries(message) for ready in readies for message in ready.free]
         begin = time.perf_counter()
         answers = []
         for message in messages:
@@ -122,8 +122,8 @@ class Bench:
                 inbound[message.group].append(message)
         return spent_s
 
-    def lone(self, turns: int) -> list[float]:
-        """Leader's seconds per turn when each proposal is alone: proposed, answered, committed, told."""
+    def measure_single_proposals(self, turns: int) -> list[float]:
+        """Returns the leader's seconds per turn when each entry is committed before the next is proposed."""
         spent = []
         leaders = [rafts[1] for rafts in self.groups]
         for _ in range(turns):
@@ -131,24 +131,24 @@ class Bench:
             self.lanes.now_us = self.now_us
             inbound: list[list[Message]] = [[] for _ in leaders]
             begin = time.perf_counter()
-            readies = [self.proposed(raft) for raft in leaders]
+            readies = [self.propose_entry(raft) for raft in leaders]
             first_s = time.perf_counter() - begin
-            self.follow(readies, inbound)
+            self.run_followers(readies, inbound)
             begin = time.perf_counter()
-            told = list(map(self.answered, leaders, inbound, readies))
+            told = list(map(self.process_responses, leaders, inbound, readies))
             spent.append(first_s + time.perf_counter() - begin)
-            self.follow(told, inbound)
+            self.run_followers(told, inbound)
             for raft, messages in zip(leaders, inbound, strict=True):
                 for message in messages:
                     raft.step(self.now_us, message)
             self.compact()
         return spent
 
-    def proposed(self, raft: Raft) -> Any:
+    def propose_entry(self, raft: Raft) -> Any:
         raft.propose(self.now_us, SIZE_BYTES)
         return raft.take_ready()
 
-    def answered(self, raft: Raft, messages: list[Message], ready: Any) -> Any:
+    def process_responses(self, raft: Raft, messages: list[Message], ready: Any) -> Any:
         for message in messages:
             raft.step(self.now_us, message)
         raft.persisted(self.now_us, ready.number)
@@ -162,7 +162,7 @@ class Bench:
                     raft.compacted(raft.applied)
 
 
-def filled(message: Message) -> Message:
+def attach_entries(message: Message) -> Message:
     """An append with its entries, as the receiver's decoder hands it over."""
     if not isinstance(message, AppendEntries):
         return message
@@ -174,7 +174,7 @@ def filled(message: Message) -> Message:
     return AppendEntries(*fields)
 
 
-def row(name: str, seconds: list[float], groups: int) -> str:
+def format_result(name: str, seconds: list[float], groups: int) -> str:
     median, worst = statistics.median(seconds), sorted(seconds)[len(seconds) * 9 // 10]
     per_group = median / groups * 1e6
     return f"{name:10} {per_group:6.2f} µs per group   turn {median * 1e3:6.3f} ms median, {worst * 1e3:6.3f} ms p90"
@@ -185,11 +185,11 @@ def main() -> None:
     parser.add_argument("--groups", type=int, default=64)
     parser.add_argument("--turns", type=int, default=2000)
     arguments = parser.parse_args()
-    bench = Bench(arguments.groups)
-    leader_s, follower_s = bench.busy(arguments.turns)
-    print(row("leader", leader_s, arguments.groups))
-    print(row("follower", follower_s, arguments.groups))
-    print(row("lone", bench.lone(arguments.turns // 2), arguments.groups))
+    bench = RaftBenchmark(arguments.groups)
+    leader_s, follower_s = bench.measure_pipelined_turns(arguments.turns)
+    print(format_result("leader", leader_s, arguments.groups))
+    print(format_result("follower", follower_s, arguments.groups))
+    print(format_result("lone", bench.measure_single_proposals(arguments.turns // 2), arguments.groups))
 
 
 if __name__ == "__main__":

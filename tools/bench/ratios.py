@@ -1,7 +1,7 @@
-"""The ratio run: interleaved rounds of two servers over the same cells, and the table of medians with its marks.
+"""Measures the same commands on two servers in interleaved rounds, and computes the median ratios.
 
-The marks are what the project promises (must) and wants (aim) of a node beside redis-server; a run reports them and
-never fails because of them. Two nodes of different trees are compared the same way, without marks.
+The ratios to redis-server have required (`must`) and desired (`aim`) targets. A run reports them, but never fails
+because of them. Nodes from two checkouts are compared in the same way, without targets.
 """
 
 from __future__ import annotations
@@ -11,13 +11,18 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from tools.bench.cells import FOREIGN_PERCENT_MAX, Cell, Load, Measurement, run
+from tools.bench.cells import FOREIGN_PERCENT_MAX, BenchCommand, LoadSettings, Measurement, measure_command
 from tools.bench.servers import Server
 
-PLAIN_CELLS = (Cell("set", 1), Cell("get", 1), Cell("set", 32), Cell("get", 32))
-CLUSTER_CELLS = (Cell("set", 1, True), Cell("get", 1, True), Cell("set", 32, True), Cell("get", 32, True))
+PLAIN_CELLS = (BenchCommand("set", 1), BenchCommand("get", 1), BenchCommand("set", 32), BenchCommand("get", 32))
+CLUSTER_CELLS = (
+    BenchCommand("set", 1, True),
+    BenchCommand("get", 1, True),
+    BenchCommand("set", 32, True),
+    BenchCommand("get", 32, True),
+)
 
-MARKS: dict[tuple[int, str], tuple[float, float]] = {
+TARGETS: dict[tuple[int, str], tuple[float, float]] = {
     (1, "SET P1"): (1.0, 1.25),
     (1, "GET P1"): (1.0, 1.25),
     (1, "SET P32"): (2.0, 3.5),
@@ -27,18 +32,18 @@ MARKS: dict[tuple[int, str], tuple[float, float]] = {
     (2, "SET P32"): (1.8, 2.8),
     (2, "GET P32"): (1.0, 1.6),
 }
-"""(workers, cell) → (must, aim), as multiples of redis-server."""
+"""Maps (workers, command) to the required and the desired ratio to redis-server's rate."""
 
 
 @dataclass(frozen=True)
-class Row:
-    """One cell of a server against a base, in the same rounds."""
+class Comparison:
+    """One command's results on a server and on the baseline server, from the same rounds."""
 
     cell: str
     rate: float
     base_rate: float
     ratio: float
-    """Median over the rounds of rate ÷ base rate of the same round, as the three below."""
+    """The median of each round's rate divided by the baseline's rate. The next two fields are the extremes."""
     ratio_low: float
     ratio_high: float
     cpu_ratio: float
@@ -62,15 +67,15 @@ class Row:
 def measure(
     ours: Server,
     base: Server,
-    cells: Sequence[Cell],
-    load: Load,
+    cells: Sequence[BenchCommand],
+    load: LoadSettings,
     rounds: int,
     report: Callable[[Measurement], None],
     keep: Callable[[list[Measurement]], None],
 ) -> list[Measurement]:
-    """Every cell on both servers back to back, in every round; who goes first alternates. Only ours is clustered.
+    """Measures each command on both servers in every round, in alternating order. Only `ours` gets cluster clients.
 
-    `keep` is given all that was measured after each round: what a run that is ended early leaves behind.
+    `keep` receives all measurements after each round, so that an interrupted run leaves its results.
     """
     rates: dict[tuple[str, str], float] = {}
     found = []
@@ -79,15 +84,15 @@ def measure(
         for cell in cells:
             for server in pair:
                 clustered = cell.cluster and server is ours
-                measured = run(server, replace(cell, cluster=clustered), load, round_number, rates)
+                measured = measure_command(server, replace(cell, cluster=clustered), load, round_number, rates)
                 found.append(Measurement(**{**asdict(measured), "cell": cell.name}))
                 report(found[-1])
         keep(found)
     return found
 
 
-def merged(runs: Iterable[list[Measurement]]) -> list[Measurement]:
-    """Several runs as one: rounds are numbered on, so that each is compared with its own neighbour."""
+def merge_runs(runs: Iterable[list[Measurement]]) -> list[Measurement]:
+    """Concatenates runs and renumbers their rounds, so that only measurements of the same round are compared."""
     found: list[Measurement] = []
     for one in runs:
         before = max((measured.round for measured in found), default=0)
@@ -95,18 +100,23 @@ def merged(runs: Iterable[list[Measurement]]) -> list[Measurement]:
     return found
 
 
-def table(
+def compare_commands(
     found: list[Measurement], ours: str, base: str, marks: dict[str, tuple[float, float]] | None = None
-) -> list[Row]:
-    """A row for each cell, in the order in which they were measured first."""
-    return [row(found, cell, ours, base, (marks or {}).get(cell)) for cell in dict.fromkeys(one.cell for one in found)]
+) -> list[Comparison]:
+    """Returns a comparison for each command, in the order of their first measurements."""
+    return [
+        compare_command(found, cell, ours, base, (marks or {}).get(cell))
+        for cell in dict.fromkeys(one.cell for one in found)
+    ]
 
 
-def marks_for(workers: int) -> dict[str, tuple[float, float]]:
-    return {cell: marks for (number, cell), marks in MARKS.items() if number == workers}
+def targets_for_workers(workers: int) -> dict[str, tuple[float, float]]:
+    return {cell: marks for (number, cell), marks in TARGETS.items() if number == workers}
 
 
-def row(found: list[Measurement], cell: str, ours: str, base: str, mark: tuple[float, float] | None) -> Row:
+def compare_command(
+    found: list[Measurement], cell: str, ours: str, base: str, mark: tuple[float, float] | None
+) -> Comparison:
     mine = [one for one in found if one.cell == cell and one.server == ours]
     theirs = {one.round: one for one in found if one.cell == cell and one.server == base}
     ratios = [one.rate / theirs[one.round].rate for one in mine]
@@ -115,7 +125,7 @@ def row(found: list[Measurement], cell: str, ours: str, base: str, mark: tuple[f
     def median(measurements: Iterable[Measurement], name: str) -> float:
         return float(statistics.median(getattr(one, name) for one in measurements))
 
-    return Row(
+    return Comparison(
         cell=cell,
         rate=median(mine, "rate"),
         base_rate=median(theirs.values(), "rate"),
@@ -134,6 +144,6 @@ def row(found: list[Measurement], cell: str, ours: str, base: str, mark: tuple[f
     )
 
 
-def as_json(rows: list[Row], found: list[Measurement], facts: dict[str, Any], workers: int) -> dict[str, Any]:
+def as_json(rows: list[Comparison], found: list[Measurement], facts: dict[str, Any], workers: int) -> dict[str, Any]:
     rows_out = [{**asdict(one), "verdict": one.verdict} for one in rows]
     return {"facts": facts, "workers": workers, "rows": rows_out, "measurements": [asdict(one) for one in found]}

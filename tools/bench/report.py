@@ -1,4 +1,4 @@
-"""Tables, JSON and plots of a finished run; measures nothing."""
+"""Presents benchmark results as tables, JSON and plots."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from rich.table import Table
 
 from tools.bench import proc
 from tools.bench.cells import Measurement
-from tools.bench.cluster import Figure
-from tools.bench.cluster import Row as ClusterRow
-from tools.bench.ratios import Row
+from tools.bench.cluster import MedianResult
+from tools.bench.cluster import RoundResult as ClusterRow
+from tools.bench.ratios import Comparison
 
 PLOT_INCHES = (10, 4.5)
 
@@ -38,7 +38,7 @@ def machine_facts() -> dict[str, Any]:
     }
 
 
-def progress(console: Console, one: Measurement) -> None:
+def print_progress(console: Console, one: Measurement) -> None:
     console.print(
         f"round {one.round} {one.server:>6} {one.cell:<16} {one.rate:>10,.0f}/s  p99 {one.p99_ms:6.2f} ms"
         f"  server {one.server_cpu_us:6.2f} µs/cmd  client {one.client_cpu_us:5.2f}"
@@ -48,8 +48,8 @@ def progress(console: Console, one: Measurement) -> None:
     )
 
 
-def print_rows(console: Console, rows: list[Row], ours: str, base: str) -> None:
-    """The table of a ratio run; ours and base are the servers' names."""
+def print_rows(console: Console, rows: list[Comparison], ours: str, base: str) -> None:
+    """Prints the table of ratios. `ours` and `base` are the servers' names."""
     names = [f"{ours} /s", f"{base} /s", "ratio (low–high)", "must", "aim", "", f"{ours} µs", f"{base} µs", "µs ratio"]
     table = Table("cell", *names, "p99 ms", "foreign")
     for one in rows:
@@ -70,7 +70,7 @@ def print_rows(console: Console, rows: list[Row], ours: str, base: str) -> None:
     console.print(table)
 
 
-def cluster_row(console: Console, one: ClusterRow) -> None:
+def print_cluster_round(console: Console, one: ClusterRow) -> None:
     console.print(
         f"round {one.round} {one.cell:<16} {one.rate:>9,.0f}/s  p50 {one.p50_ms:6.2f} ms  workers {one.worker_us:6.2f}"
         f" µs/cmd  etcd {one.etcd_rate:>7,.0f}/s  p50 {one.etcd_p50_ms:6.2f} ms"
@@ -80,7 +80,7 @@ def cluster_row(console: Console, one: ClusterRow) -> None:
     )
 
 
-def cluster_table(console: Console, figures: list[Figure]) -> None:
+def print_cluster_table(console: Console, figures: list[MedianResult]) -> None:
     table = Table("cell", "/s", "p50 ms", "workers µs", "etcd /s", "p50 ms", "ratio", "must", "aim", "foreign")
     for one in figures:
         values = [f"{one.rate:,.0f}", f"{one.p50_ms:.2f}", f"{one.worker_us:.1f}"]
@@ -100,15 +100,15 @@ def print_facts(console: Console, facts: dict[str, Any]) -> None:
 
 
 def write_json(path: Path, content: dict[str, Any]) -> None:
-    """Whole or not at all: a bench may be killed while it writes what it has so far."""
+    """Replaces the file atomically, because a benchmark may be killed while it saves its results."""
     half = path.with_name(path.name + ".half")
     half.write_text(json.dumps(content, indent=1) + "\n")
     half.replace(path)
 
 
-def plot_ratios(path: Path, rows: list[Row], found: list[Measurement], node: str) -> None:
-    """Ratio per cell with its spread over the rounds, and the marks as lines."""
-    import matplotlib  # only asked for by --plot, and slow to import
+def plot_ratios(path: Path, rows: list[Comparison], found: list[Measurement], node: str) -> None:
+    """Plots each command's median ratio and its range, with the targets as lines."""
+    import matplotlib  # slow to import, and only --plot needs it
 
     matplotlib.use("Agg")
     from matplotlib import pyplot

@@ -11,17 +11,17 @@ from collections.abc import Iterator, Sequence
 from rich.table import Table
 
 from tools.bench import cells
-from tools.bench.cells import Cell, Load, Measurement
+from tools.bench.cells import BenchCommand, LoadSettings, Measurement
 from tools.bench.servers import Server
 
 KEY = "key:__rand_int__"
 CELLS = (
-    Cell("set", 1),
-    Cell("get", 1),
-    Cell("set", 32),
-    Cell("get", 32),
-    Cell("mset", 1),  # ten random keys
-    Cell("mget", 1, words=("mget", *[KEY] * 10)),
+    BenchCommand("set", 1),
+    BenchCommand("get", 1),
+    BenchCommand("set", 32),
+    BenchCommand("get", 32),
+    BenchCommand("mset", 1),  # ten random keys
+    BenchCommand("mget", 1, words=("mget", *[KEY] * 10)),
 )
 
 
@@ -30,15 +30,15 @@ def worker_counts(cores: int) -> list[int]:
     return [1 << power for power in range((cores - 1).bit_length())] + [cores]
 
 
-def measure(servers: Sequence[Server], load: Load, rounds: int) -> Iterator[Measurement]:
+def measure(servers: Sequence[Server], load: LoadSettings, rounds: int) -> Iterator[Measurement]:
     rates: dict[tuple[str, str], float] = {}
     for number in range(1, rounds + 1):
         for cell in CELLS:
             for server in servers:
-                yield cells.run(server, cell, load, number, rates)
+                yield cells.measure_command(server, cell, load, number, rates)
 
 
-def table(found: Sequence[Measurement]) -> Table:
+def results_table(found: Sequence[Measurement]) -> Table:
     """Returns the medians of the rounds, and each server's rate against that of the first one."""
     names = list(dict.fromkeys(one.server for one in found))
     made = Table("command", "workers", "per s", f"against {names[0]}", "CPU µs", "p99 ms", "foreign")

@@ -1,4 +1,4 @@
-"""The node's own /metrics as numbers: totals over its workers, and histogram shares between two scrapes.
+"""Parses a node's /metrics: totals over its workers, and percentiles of histograms between two scrapes.
 
 It reads the public exposition like any monitoring system and knows nothing of the node's memory.
 """
@@ -15,22 +15,22 @@ SCRAPE_SECONDS_MAX = 5.0
 
 
 @dataclass(frozen=True)
-class Scrape:
+class ScrapedMetrics:
     moment: float
     """CLOCK_MONOTONIC when the answer had arrived."""
     values: dict[str, dict[str, float]] = field(default_factory=dict)
-    """name → core → value, without the prefix nodedb_; only metrics of workers."""
+    """The workers' metrics, by name (without the prefix nodedb_) and then by worker."""
     buckets: dict[str, dict[str, dict[float, float]]] = field(default_factory=dict)
-    """histogram → core → bound → cumulative count."""
+    """The cumulative counts of histograms, by name, worker and bucket bound."""
 
     def total(self, name: str) -> float:
         return sum(self.values.get(name, {}).values())
 
 
-def scrape(http_port: int) -> Scrape:
+def scrape(http_port: int) -> ScrapedMetrics:
     with urllib.request.urlopen(f"http://127.0.0.1:{http_port}/metrics", timeout=SCRAPE_SECONDS_MAX) as answer:
         text = answer.read().decode()
-    found = Scrape(time.monotonic())
+    found = ScrapedMetrics(time.monotonic())
     for family in text_string_to_metric_families(text):
         for one in family.samples:
             core, name = one.labels.get("core"), one.name.removeprefix("nodedb_")
@@ -44,8 +44,8 @@ def scrape(http_port: int) -> Scrape:
     return found
 
 
-def bound_of_percentile(before: Scrape, after: Scrape, name: str, percent: float) -> dict[str, float]:
-    """core → upper bound of the bucket that holds the percentile of what was counted between two scrapes."""
+def bound_of_percentile(before: ScrapedMetrics, after: ScrapedMetrics, name: str, percent: float) -> dict[str, float]:
+    """Returns each worker's upper bound on a percentile of the values that were observed between two scrapes."""
     bounds: dict[str, float] = {}
     for core, counts in after.buckets.get(name, {}).items():
         start = before.buckets.get(name, {}).get(core, {})

@@ -1,4 +1,4 @@
-"""The two servers under measurement, started and stopped alike, with data below the same directory.
+"""Starts and stops the servers of a benchmark: nodes and redis-server.
 
 Invariant: stop() leaves no process of the server behind. Redis runs durable: each write is in a synced append-only file
 before its reply, and nothing rewrites that file during a measurement.
@@ -24,13 +24,13 @@ READY_DEADLINE_S = 30.0
 STOP_DEADLINE_S = 12.0
 
 
-def key(number: int) -> bytes:
+def benchmark_key(number: int) -> bytes:
     """The name that redis-benchmark -r gives to this key."""
     return b"key:%012d" % number
 
 
 def fill_keys(port: int, keys: int, value_bytes: int) -> None:
-    raw.set_all(port, map(key, range(keys)), b"v" * value_bytes)
+    raw.set_all(port, map(benchmark_key, range(keys)), b"v" * value_bytes)
 
 
 @dataclass
@@ -44,16 +44,16 @@ class Server:
     start_seconds: float = 0.0
     environment: dict[str, str] = field(default_factory=dict)
     wrapper: list[str] = field(default_factory=list)
-    """Words before the command line: a program that changes its own limits and then becomes the server."""
-    tree: Path = field(default_factory=lambda: repository())
-    """Where it runs; a node is the one built there."""
+    """A prefix of the command line, such as a program that sets limits and then executes the server."""
+    tree: Path = field(default_factory=lambda: repository_root())
+    """The server's working directory. For a node, it is also the checkout whose build runs."""
 
     def argv(self) -> list[str]:
         raise NotImplementedError
 
     @property
     def cluster_port(self) -> int:
-        """Where a cluster client starts."""
+        """The port to which a cluster client connects first."""
         return self.port
 
     @property
@@ -88,7 +88,7 @@ class Server:
             if self.process.poll() is not None:
                 break
             with contextlib.suppress(OSError):
-                if raw.ask(self.port, b"PING", timeout_s=1.0).startswith(b"+PONG"):
+                if raw.run_command(self.port, b"PING", timeout_s=1.0).startswith(b"+PONG"):
                     return
             time.sleep(0.01)
         tail = self.log.read_text(errors="replace")[-2000:]
@@ -98,7 +98,7 @@ class Server:
     def stop(self) -> None:
         if self.process is None:
             return
-        members = proc.tree_of(self.process.pid)
+        members = proc.process_tree(self.process.pid)
         self.process.terminate()
         try:
             self.process.wait(STOP_DEADLINE_S)
@@ -111,8 +111,8 @@ class Server:
         self.process = None
 
     def kill(self) -> None:
-        """SIGKILL to every process of the tree at once."""
-        for pid in proc.tree_of(self.pid):
+        """Kills all of the server's processes with SIGKILL."""
+        for pid in proc.process_tree(self.pid):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         assert self.process is not None
@@ -129,7 +129,7 @@ class Server:
 
 @dataclass
 class RedisServer(Server):
-    """redis-server 7.0.15, durable. Debian ships the one binary under several names; argv[0] chooses the role."""
+    """A redis-server that syncs every write. If none is on the PATH, Debian's redis-check-rdb runs under that name."""
 
     def argv(self) -> list[str]:
         options = {
@@ -153,13 +153,13 @@ class RedisServer(Server):
 
 @dataclass
 class NodeServer(Server):
-    """A node with W workers, of this tree unless told another."""
+    """A nodedb-node server, by default from this checkout."""
 
     workers: int = 1
     worker_port: int = 0
     http_port: int = 0
     options: list[str] = field(default_factory=list)
-    """More command-line words, as a user would give them."""
+    """Further options of `nodedb-node start`."""
 
     def argv(self) -> list[str]:
         if not self.worker_port:
@@ -167,10 +167,10 @@ class NodeServer(Server):
             self.worker_port = free_ports(self.workers)
         words = ["--data-dir", str(self.directory / "data"), "--bind", "127.0.0.1", "--port", str(self.port)]
         words += ["--worker-port", str(self.worker_port), "--http-port", str(self.http_port)]
-        if (self.tree / "nodedb_node" / "transport" / "quic.py").exists():  # a tree before lanes has no such options
+        if (self.tree / "nodedb_node" / "transport" / "quic.py").exists():  # the oldest checkouts lack these options
             words += ["--peer-port", "0", "--peer-worker-port", "0"]
         return [
-            python(self.tree),
+            python_executable(self.tree),
             "-P",
             "-m",
             "nodedb_node",
@@ -187,12 +187,12 @@ class NodeServer(Server):
 
     def worker_pids(self) -> list[int]:
         """Process ids of the workers, in their order."""
-        return [pid for name, pid in sorted(self.roles().items()) if name.startswith("worker-")]
+        return [pid for name, pid in sorted(self.pids_by_role().items()) if name.startswith("worker-")]
 
-    def roles(self) -> dict[str, int]:
-        """Role → process id of everything that lives now: supervisor, control, worker-0, …"""
+    def pids_by_role(self) -> dict[str, int]:
+        """Returns the ids of the node's running processes by role: supervisor, control, worker-0 and so on."""
         stats = proc.all_stats()
-        tree = proc.tree_of(self.pid, stats)
+        tree = proc.process_tree(self.pid, stats)
         return {stats[pid].name.removeprefix("nodedb-"): pid for pid in tree[1:]} | {"supervisor": tree[0]}
 
     def describe(self) -> str:
@@ -202,10 +202,10 @@ class NodeServer(Server):
         return f"{len(cores)} worker(s), {' / '.join(pins) or 'no worker process seen'}"
 
 
-def repository() -> Path:
+def repository_root() -> Path:
     return Path(__file__).resolve().parents[2]
 
 
-def python(tree: Path) -> str:
+def python_executable(tree: Path) -> str:
     local = tree / ".venv" / "bin" / "python"
     return str(local) if local.exists() else sys.executable

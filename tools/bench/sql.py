@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tools.bench import proc
-from tools.bench.cells import Cell, Load, benchmark
+from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
 from tools.bench.servers import Server
-from tools.support.cluster import Local, down, wait_for
+from tools.support.cluster import LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply
 
@@ -41,7 +41,7 @@ STATEMENTS = {
 }
 
 
-class Figure(NamedTuple):
+class StatementTimings(NamedTuple):
     """The medians of one statement."""
 
     name: str
@@ -51,7 +51,7 @@ class Figure(NamedTuple):
     error: str
 
 
-def commands(rows: int, samples: int) -> Iterator[tuple[str | int, ...]]:
+def fill_commands(rows: int, samples: int) -> Iterator[tuple[str | int, ...]]:
     rng, first_ms = random.Random(1), time.time_ns() // 1_000_000 - samples // HOSTS * STEP_MS
     for n in range(rows):
         fields = ("name", f"name {n}", "plan", f"p{n % 4}", "city", rng.randrange(CITIES), "age", rng.randrange(90))
@@ -67,38 +67,38 @@ def commands(rows: int, samples: int) -> Iterator[tuple[str | int, ...]]:
         yield ("TS.MADD", *itertools.chain(*added))
 
 
-def fill(link: Connection, rows: int, samples: int) -> None:
+def fill_tables(link: Connection, rows: int, samples: int) -> None:
     """Returns when all tables have their rows."""
-    left = commands(rows, samples)
+    left = fill_commands(rows, samples)
     for first in left:
         some = [first, *itertools.islice(left, 5 if first[0] == "TS.MADD" else 200)]
         if refused := [one for one in link.pipeline(some) if isinstance(one, ErrorReply)]:
             raise refused[0]
     every = ", ".join(f"(SELECT count(*) FROM {table.split()[0]})" for table in TABLES[:-1])
     for text in (*(f"CREATE TABLE IF NOT EXISTS {table}" for table in TABLES), f"SELECT {every}"):
-        wait_for(partial(answers, link, text), partial(str, f"no answer to {text}"), time.monotonic() + LATE_S)
+        wait_for(partial(query_succeeds, link, text), partial(str, f"no answer to {text}"), time.monotonic() + LATE_S)
 
 
-def answers(link: Connection, text: str) -> bool:
+def query_succeeds(link: Connection, text: str) -> bool:
     return not isinstance(link.call("SQL", text), ErrorReply)
 
 
-def p99_ms(cluster: Local) -> float:
+def p99_ms(cluster: LocalCluster) -> float:
     """Of the GETs of 20 clients at the first node."""
     node = Server("node", cluster.data_dir(1), cluster.port(1))
-    return benchmark(node, Cell("get", 1), Load(connections=20), GETS)["p99_latency_ms"]
+    return run_redis_benchmark(node, BenchCommand("get", 1), LoadSettings(connections=20), GETS)["p99_latency_ms"]
 
 
-def figure(cluster: Local, link: Connection, name: str, rounds: int) -> Figure:
+def measure_statement(cluster: LocalCluster, link: Connection, name: str, rounds: int) -> StatementTimings:
     text, roots = STATEMENTS[name], [cluster.pid(node) for node in cluster.numbers]
     if isinstance(found := link.call("SQL", text), ErrorReply):
-        return Figure(name, 0, 0, 0, str(found))
-    took, before = list[float](), proc.sample(*roots)
+        return StatementTimings(name, 0, 0, 0, str(found))
+    took, before = list[float](), proc.sample_cpu(*roots)
     for _ in range(rounds):
         begun = time.monotonic()
         link.call("SQL", text)
         took.append(time.monotonic() - begun)
-    cpu_s = proc.use(before, proc.sample(*roots)).server
+    cpu_s = proc.cpu_use_between(before, proc.sample_cpu(*roots)).server
     quiet, stopping = p99_ms(cluster), threading.Event()
 
     def ask() -> None:
@@ -112,18 +112,22 @@ def figure(cluster: Local, link: Connection, name: str, rounds: int) -> Figure:
     finally:
         stopping.set()
         asking.join()
-    return Figure(name, statistics.median(took) * 1000, cpu_s / rounds * 1000, beside / quiet, "")
+    return StatementTimings(name, statistics.median(took) * 1000, cpu_s / rounds * 1000, beside / quiet, "")
 
 
-def measure(directory: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> Iterator[Figure]:
+def measure(
+    directory: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int
+) -> Iterator[StatementTimings]:
     settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_CPU_PIN": "auto" if nodes == 1 else "false"}
-    cluster = Local(str(directory), nodes, workers, free_ports(100 * (nodes + 1)) - 100, "mtls", settings)
+    cluster = LocalCluster(str(directory), nodes, workers, free_ports(100 * (nodes + 1)) - 100, "mtls", settings)
     try:
         cluster.up()
         if nodes > 1:
-            wait_for(cluster.is_spread, lambda: "a node leads more than its share", time.monotonic() + LATE_S)
+            wait_for(
+                cluster.leaders_are_balanced, lambda: "a node leads more than its share", time.monotonic() + LATE_S
+            )
         with Connection(cluster.port(1), LATE_S) as link:
-            fill(link, rows, samples)
-            yield from (figure(cluster, link, name, rounds) for name in STATEMENTS)
+            fill_tables(link, rows, samples)
+            yield from (measure_statement(cluster, link, name, rounds) for name in STATEMENTS)
     finally:
         down(cluster)

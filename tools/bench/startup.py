@@ -1,4 +1,4 @@
-"""How fast a node answers after its start, and what it costs when nobody asks anything.
+"""Measures a node's start times and its CPU use when idle.
 
 Start times run from the process's birth to the first PONG on the shared port. Idle CPU is what each process used, in
 percent of one core.
@@ -12,25 +12,25 @@ import time
 from dataclasses import dataclass
 
 from tools.bench import proc
-from tools.bench.cells import Load
+from tools.bench.cells import LoadSettings
 from tools.bench.servers import NodeServer, fill_keys
 
 
 @dataclass(frozen=True)
-class StartFigures:
+class StartupResults:
     empty_s: float
     """Median of several starts on an empty directory."""
     restart_s: float
-    """After SIGTERM, with every key."""
+    """The time to start a filled node after SIGTERM."""
     restart_after_kill_s: float
-    """After kill -9 of every process, with every key."""
+    """The time to start a filled node after kill -9 of every process."""
     keys: int
     idle_percent: dict[str, float]
-    """Process → percent of one core, over the idle time, node filled."""
+    """The CPU use of each process of the filled, idle node, in percent of one core."""
 
 
-def measure(node: NodeServer, load: Load, starts: int, idle_seconds: float) -> StartFigures:
-    """The node must not be running; it is left running."""
+def measure(node: NodeServer, load: LoadSettings, starts: int, idle_seconds: float) -> StartupResults:
+    """Times starts and restarts, and then the idle CPU use. The node must be stopped, and is left running."""
     times = []
     for _ in range(starts):
         shutil.rmtree(node.directory, ignore_errors=True)
@@ -45,11 +45,13 @@ def measure(node: NodeServer, load: Load, starts: int, idle_seconds: float) -> S
     node.kill()
     node.start()
     after_kill = node.start_seconds
-    time.sleep(idle_seconds / 2)  # whatever follows a start is not idleness
-    return StartFigures(statistics.median(times), restart, after_kill, load.keys, idle(node, idle_seconds))
+    time.sleep(idle_seconds / 2)  # lets the background work of the start finish
+    return StartupResults(
+        statistics.median(times), restart, after_kill, load.keys, measure_idle_cpu(node, idle_seconds)
+    )
 
 
-def idle(node: NodeServer, seconds: float) -> dict[str, float]:
+def measure_idle_cpu(node: NodeServer, seconds: float) -> dict[str, float]:
     before = cpu_by_process(node)
     time.sleep(seconds)
     after = cpu_by_process(node)
@@ -57,5 +59,5 @@ def idle(node: NodeServer, seconds: float) -> dict[str, float]:
 
 
 def cpu_by_process(node: NodeServer) -> dict[str, float]:
-    """Role → CPU seconds of its threads, in the kernel's nanoseconds rather than its ticks."""
-    return {role: proc.thread_seconds(pid) for role, pid in node.roles().items()}
+    """Returns the CPU seconds of each of the node's processes, by role."""
+    return {role: proc.process_cpu_seconds(pid) for role, pid in node.pids_by_role().items()}

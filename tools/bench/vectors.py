@@ -24,7 +24,7 @@ from tools.support.wire import Connection, ErrorReply, Reply, encode
 
 Vectors = NDArray[np.float32]
 Options = tuple[str | int, ...]
-KEY, NEIGHBOURS, AT_ONCE, LATE_S = "vectors", 10, 200, 600.0
+KEY, NEIGHBOURS, AT_ONCE, TIMEOUT_S = "vectors", 10, 200, 600.0
 DIRECTIONS, TOPICS, NOISE = 48, 100, 0.3
 BLOCK = 100  # queries that a server gets in a row, before it is the next one's turn
 EXACT_QUERIES = 25
@@ -40,22 +40,22 @@ class Redis8(Server):
         return [str(self.program), "--port", str(self.port), "--bind", "127.0.0.1", "--save", ""]
 
 
-class Variant(NamedTuple):
-    """One way of asking."""
+class QueryVariant(NamedTuple):
+    """A server and the VSIM options with which it is queried."""
 
     server: Server
     options: Options = ()
 
 
-class Figure(NamedTuple):
+class QueryStats(NamedTuple):
     p50_ms: float
     p99_ms: float
-    cpu_ms: float  # of all processes of the server, for one query
+    cpu_ms: float  # the CPU time of all the server's processes per query
     recall: float
 
 
 def embeddings(count: int, dimension: int) -> Vectors:
-    """Vectors like those of texts: around topics, mostly in few of the directions, and with a little noise in all."""
+    """Returns vectors that resemble text embeddings: clustered by topic in a small subspace, with a little noise."""
     rng = np.random.default_rng(1)
     few = rng.normal(size=(TOPICS, DIRECTIONS))[rng.integers(TOPICS, size=count)] / 2
     few += rng.normal(size=(count, DIRECTIONS))
@@ -64,8 +64,8 @@ def embeddings(count: int, dimension: int) -> Vectors:
     return (vectors / np.linalg.norm(vectors, axis=1, keepdims=True)).astype(np.float32)
 
 
-def fill(server: Server, members: Vectors) -> None:
-    with Connection(server.port, LATE_S) as link:
+def load_vectors(server: Server, members: Vectors) -> None:
+    with Connection(server.port, TIMEOUT_S) as link:
         for first in range(0, len(members), AT_ONCE):
             some = enumerate(members[first : first + AT_ONCE], first)
             replies = link.pipeline(("VADD", KEY, "FP32", vector.tobytes(), number) for number, vector in some)
@@ -73,10 +73,10 @@ def fill(server: Server, members: Vectors) -> None:
                 raise RuntimeError(f"{server.name} refused VADD: {refused[0]}")
 
 
-def graph_seconds(node: NodeServer, members: int) -> float:
-    """From the first VSIM until the graph has all members."""
+def graph_build_seconds(node: NodeServer, members: int) -> float:
+    """Returns the time from the first VSIM until the HNSW graph has all members."""
     begun = time.monotonic()
-    with Connection(node.port, LATE_S) as link:
+    with Connection(node.port, TIMEOUT_S) as link:
         link.call("VSIM", KEY, "ELE", 0)
 
     def is_built() -> bool:
@@ -85,12 +85,12 @@ def graph_seconds(node: NodeServer, members: int) -> float:
             return scrape(node.http_port).total("vector_set_linked") == members
         return False
 
-    wait_for(is_built, lambda: "the node has not built the graph", begun + LATE_S, pause_s=0.02)
+    wait_for(is_built, lambda: "the node has not built the graph", begun + TIMEOUT_S, pause_s=0.02)
     return time.monotonic() - begun
 
 
-def timed(link: Connection, query: Vectors, options: Options) -> tuple[float, list[Reply]]:
-    """Milliseconds, and the members."""
+def time_query(link: Connection, query: Vectors, options: Options) -> tuple[float, list[Reply]]:
+    """Runs one VSIM, and returns its milliseconds and the members that it found."""
     command = encode("VSIM", KEY, "FP32", query.tobytes(), "COUNT", NEIGHBOURS, *options)
     begun = time.perf_counter()
     link.socket.sendall(command)
@@ -101,22 +101,22 @@ def timed(link: Connection, query: Vectors, options: Options) -> tuple[float, li
     return took_ms, reply
 
 
-def figures(variants: list[Variant], queries: Vectors, members: Vectors) -> list[Figure]:
-    """The variants take turns, so that all of them meet the same load of the machine. Each starts at other queries, so
-    that none finds its neighbours in the processor's cache."""
+def measure_variants(variants: list[QueryVariant], queries: Vectors, members: Vectors) -> list[QueryStats]:
+    """Measures each variant's latency and recall. They alternate, so that all meet the same load of the machine, and
+    start at different queries, so that none finds its neighbours in the CPU cache."""
     n = len(queries)
     truth = [{b"%d" % at for at in np.argpartition(-row, NEIGHBOURS)[:NEIGHBOURS]} for row in queries @ members.T]
     took, found, cpu_s = [list[float]() for _ in variants], [0] * len(variants), [0.0] * len(variants)
     for first, (at, (server, options)) in itertools.product(range(0, n, BLOCK), enumerate(variants)):
-        with Connection(server.port, LATE_S) as link:
+        with Connection(server.port, TIMEOUT_S) as link:
             cpu_s[at] -= cpu_seconds([server.pid])
             for number in ((one + at * BLOCK) % n for one in range(first, min(first + BLOCK, n))):
-                ms, reply = timed(link, queries[number], options)
+                ms, reply = time_query(link, queries[number], options)
                 took[at].append(ms)
                 found[at] += len(truth[number].intersection(reply))
             cpu_s[at] += cpu_seconds([server.pid])
     return [
-        Figure(statistics.median(ms), statistics.quantiles(ms, n=100)[-1], 1000 * cpu / n, hits / NEIGHBOURS / n)
+        QueryStats(statistics.median(ms), statistics.quantiles(ms, n=100)[-1], 1000 * cpu / n, hits / NEIGHBOURS / n)
         for ms, cpu, hits in zip(took, cpu_s, found, strict=True)
     ]
 
@@ -129,15 +129,19 @@ def measure(directory: Path, program: Path, count: int, dimension: int, asked: i
             server.start()
             stack.callback(server.stop)
         with ThreadPoolExecutor() as pool:
-            filled = pool.submit(fill, redis, members)
-            fill(node, members)
-            built_s = graph_seconds(node, count)
+            filled = pool.submit(load_vectors, redis, members)
+            load_vectors(node, members)
+            built_s = graph_build_seconds(node, count)
             filled.result()
-        variants = [Variant(redis), Variant(node), *(Variant(node, ("EF", reach)) for reach in (100, 400))]
-        variants.append(Variant(redis, ("EF", 200)))
-        found = figures(variants, queries, members)
-        variants.append(Variant(node, ("TRUTH",)))
-        found += figures(variants[-1:], queries[:EXACT_QUERIES], members)
+        variants = [
+            QueryVariant(redis),
+            QueryVariant(node),
+            *(QueryVariant(node, ("EF", reach)) for reach in (100, 400)),
+        ]
+        variants.append(QueryVariant(redis, ("EF", 200)))
+        found = measure_variants(variants, queries, members)
+        variants.append(QueryVariant(node, ("TRUTH",)))
+        found += measure_variants(variants[-1:], queries[:EXACT_QUERIES], members)
         for variant, one in zip(variants, found, strict=True):
             name = " ".join(map(str, (variant.server.name, *variant.options)))
             p50 = f"p50 {one.p50_ms:6.2f} ms ({one.p50_ms / found[0].p50_ms:5.2f} × Redis)"
@@ -145,4 +149,5 @@ def measure(directory: Path, program: Path, count: int, dimension: int, asked: i
             yield f"{name:13} {p50}  p99 {one.p99_ms:6.2f} ms  {cpu}  recall {one.recall:.3f}"
         node.stop()
         node.start()
-        yield f"the node's graph took {built_s:.1f} s to build, and {graph_seconds(node, count):.1f} s after a restart"
+        reloaded_s = graph_build_seconds(node, count)
+        yield f"the node's graph took {built_s:.1f} s to build, and {reloaded_s:.1f} s after a restart"

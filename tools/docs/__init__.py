@@ -1,1 +1,1 @@
-"""Documents made from the code: docs/metrics.md, docs/alerts.yml, docs/commands.md."""
+"""Generates the reference pages, the alert rules and the dashboard in docs/ from the code."""

@@ -16,7 +16,7 @@ def main() -> None:
     (DOCS / "alerts.yml").write_text(alerts.document())
     (DOCS / "dashboard.json").write_text(dashboard.document())
     (DOCS / "commands.md").write_text(commands.document())
-    (DOCS / "configuration.md").write_text(config.document())
+    (DOCS / "configuration.md").write_text(config.render_settings_reference())
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from nodedb_node.admin import registry
 from nodedb_node.admin.registry import ALL
 
-METRICS = {metric.name: metric.exposed for metric in ALL}
+METRICS = {metric.name: metric.exposed_name for metric in ALL}
 
 
 class Alert(NamedTuple):
@@ -26,7 +26,7 @@ class Alert(NamedTuple):
         return self.expression.format_map(METRICS)
 
 
-def _p99(metric: str) -> str:
+def _p99_expression(metric: str) -> str:
     return f"histogram_quantile(0.99, sum by (instance, core, le) (rate({{{metric}}}_bucket[5m])))"
 
 
@@ -37,6 +37,10 @@ ALERTS = (
     Alert(
         "NodedbGroupsStuck", "{groups_stuck} > 0", 1, "critical",
         "Raft groups of worker {{ $labels.core }} are stuck: no leader, halted, or an unresponsive disk",
+    ),
+    Alert(
+        "NodedbDiskDamaged", "{store_damaged_vshards} + {store_file_damaged} > 0", 1, "critical",
+        "the store of worker {{ $labels.core }} is damaged on disk",
     ),
     Alert(
         "NodedbNoSpareNode", "{groups_without_spare} > 0", 15, "warning",
@@ -82,6 +86,10 @@ ALERTS = (
         60, "critical", "tls_crl expires within a day: worker {{ $labels.core }} will refuse client certificates",
     ),
     Alert(
+        "NodedbNodeSlow", "{slow_disk} + {slow_links} > 0", 1, "warning",
+        "the node's disk or links are much slower than its peers', so they lead its groups",
+    ),
+    Alert(
         "NodedbClockWrong", "{clock_ahead_seconds} + {clock_behind_seconds} > 0.5", 1, "warning",
         "the node's clock is off by {{ $value }} s, so other nodes lead its groups",
     ),
@@ -109,11 +117,11 @@ ALERTS = (
         5, "warning", "the revocation list has expired, so this node may miss newer revocations",
     ),
     Alert(
-        "NodedbSlowSyncs", _p99("wal_sync_seconds") + " > 0.05", 10, "warning",
+        "NodedbSlowSyncs", _p99_expression("wal_sync_seconds") + " > 0.05", 10, "warning",
         "log syncs of worker {{ $labels.core }} take over 50 ms (p99): the disk is slow or shared",
     ),
     Alert(
-        "NodedbLoopStalls", _p99("loop_stall_seconds") + " > 0.05", 10, "warning",
+        "NodedbLoopStalls", _p99_expression("loop_stall_seconds") + " > 0.05", 10, "warning",
         "the event loop of worker {{ $labels.core }} runs over 50 ms late (p99): it is short of CPU",
     ),
     Alert(
@@ -151,7 +159,7 @@ ALERTS = (
 
 
 def document() -> str:
-    """The whole file, in YAML."""
+    """Returns the text of docs/alerts.yml."""
     lines = [
         "# Prometheus alert rules. Generated from tools/docs/alerts.py by `python -m tools.docs`.",
         f"# Metric names start with {registry.PREFIX}. The scrape job must be named nodedb.",
@@ -160,14 +168,14 @@ def document() -> str:
         "    rules:",
     ]
     for alert in ALERTS:
-        lines += [f"      - alert: {alert.name}", f"        expr: {_quoted(alert.expr)}"]
+        lines += [f"      - alert: {alert.name}", f"        expr: {_yaml_quote(alert.expr)}"]
         lines += [f"        for: {alert.minutes}m"] if alert.minutes else []
         lines += [f"        labels: {{ severity: {alert.severity} }}", "        annotations:"]
-        lines += [f"          summary: {_quoted(alert.summary)}"]
+        lines += [f"          summary: {_yaml_quote(alert.summary)}"]
         lines += [f"          runbook: docs/runbook.md#{alert.name.lower()}"]
     return "\n".join(lines) + "\n"
 
 
-def _quoted(text: str) -> str:
+def _yaml_quote(text: str) -> str:
     """A YAML scalar in single quotes."""
     return "'" + text.replace("'", "''") + "'"

@@ -1,7 +1,7 @@
 """docs/commands.md from the command table: a table per family, a line per command."""
 
 from workers.commands.redis_names import CATEGORIES_OF
-from workers.commands.row import Flag, Row
+from workers.commands.row import CommandSpec, Flag
 from workers.commands.table import BY_NAME, ROWS
 
 FAMILIES = {
@@ -68,21 +68,24 @@ MISSING_NEWER = {
 
 
 def document() -> str:
-    """The whole document."""
+    """Returns the text of docs/commands.md."""
     parts = [
-        "# Commands\n\nGenerated from workers/commands/ by `python -m tools.docs`.\nArity includes the command "
-        "name, and a negative arity is a minimum. See also the [differences from Redis](differences.md).\n"
+        "# Commands\n\nGenerated from workers/commands/ by `python -m tools.docs`.\n`COMMAND DOCS name` gives a "
+        "command's arguments, and `COMMAND INFO name` its keys and flags, such as `write`.\nMost commands with "
+        "subcommands also have `HELP`. See also the [differences from Redis](differences.md).\n"
     ]
-    public = [row for row in ROWS if Flag.INTERNAL not in row.flags and not _only_container(row)]
+    public = [row for row in ROWS if _is_listed(row)]
     for family, title in FAMILIES.items():
-        lines = [_line(row) for row in public if row.family == family]
-        head = "| Command | Arity | Keys | Kind | Summary |\n|---|---|---|---|---|\n"
+        lines = [
+            f"| {row.name.replace('|', ' ').upper()} | {row.summary} |\n" for row in public if row.family == family
+        ]
+        head = "| Command | Summary |\n|---|---|\n"
         parts.append(f"\n## {title}\n\n{head}{''.join(lines)}")
-    return "".join([*parts, _missing()])
+    return "".join([*parts, _unsupported_section()])
 
 
-def _missing() -> str:
-    """Redis's own that the node does not have, by what they are about."""
+def _unsupported_section() -> str:
+    """Returns the section on the Redis commands that the node lacks, grouped by reason."""
     names = sorted(name for name in CATEGORIES_OF if name not in BY_NAME)
     lines, left = list[str](), set(names)
     for about, why in MISSING.items():
@@ -92,10 +95,10 @@ def _missing() -> str:
     assert not left, f"say why {left} are not here"
     head = "| Commands of Redis 7.0.15 | Reason |\n|---|---|\n"
     reply = "They reply `ERR unknown command` or `ERR unknown subcommand`, by which clients detect features."
-    return f"\n## Unsupported commands\n\n{reply}\n\n{head}{''.join(lines)}\n{_missing_newer()}"
+    return f"\n## Unsupported commands\n\n{reply}\n\n{head}{''.join(lines)}\n{_newer_unsupported_table()}"
 
 
-def _missing_newer() -> str:
+def _newer_unsupported_table() -> str:
     lines = ["| Further commands of Redis 8.8 and its modules | Reason |\n|---|---|\n"]
     for names, why in MISSING_NEWER.items():
         assert not BY_NAME.keys() & names.split(), f"the node has some of {names}"
@@ -103,13 +106,7 @@ def _missing_newer() -> str:
     return "".join(lines)
 
 
-def _only_container(row: Row) -> bool:
-    return not row.function and row.arity == -2 and any(other.container == row.name for other in ROWS)
-
-
-def _line(row: Row) -> str:
-    name = row.name.replace("|", " ").upper()
-    first, last, step = row.keys
-    keys = f"{first}..{last}" + (f" step {step}" if step > 1 else "") if first else ""
-    kind = "write" if Flag.WRITE in row.flags or "write" in row.marks else "read" if "readonly" in row.marks else ""
-    return f"| {name} | {row.arity} | {keys} | {kind} | {row.summary} |\n"
+def _is_listed(row: CommandSpec) -> bool:
+    """Returns false for internal commands, HELP, and commands that only group their subcommands."""
+    only_container = not row.function and row.arity == -2 and any(other.parent_command == row.name for other in ROWS)
+    return Flag.INTERNAL not in row.flags and not only_container and not row.name.endswith("|help")

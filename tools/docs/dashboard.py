@@ -10,14 +10,14 @@ from typing import NamedTuple
 from nodedb_node.admin.registry import ALL
 
 CHOSEN = '{instance=~"$instance"}'
-METRICS = {metric.name: metric.exposed + CHOSEN for metric in ALL}
-BUCKETS = {metric.name: f"{metric.exposed}_bucket{CHOSEN}" for metric in ALL}
+METRICS = {metric.name: metric.exposed_name + CHOSEN for metric in ALL}
+BUCKETS = {metric.name: f"{metric.exposed_name}_bucket{CHOSEN}" for metric in ALL}
 WIDTH, HEIGHT, ACROSS = 8, 7, 3
 SOURCE = {"type": "prometheus", "uid": "${source}"}
 
 
 class Panel(NamedTuple):
-    """A chart; `{name}` in `expression` stands for that metric of the chosen instances, `unit` is Grafana's word."""
+    """A chart. `{name}` in `expression` stands for that metric of the selected instances. `unit` is a Grafana unit."""
 
     title: str
     unit: str
@@ -29,13 +29,13 @@ class Panel(NamedTuple):
         return self.expression.format_map(METRICS)
 
 
-def _rate(
+def _rate_panel(
     title: str, unit: str, metric: str, by: str = "instance, core", legend: str = "{{instance}} {{core}}"
 ) -> Panel:
     return Panel(title, unit, f"sum by ({by}) (rate({{{metric}}}[$__rate_interval]))", legend)
 
 
-def _p99(title: str, metric: str) -> Panel:
+def _p99_panel(title: str, metric: str) -> Panel:
     rate = f"rate({BUCKETS[metric]}[$__rate_interval])".replace("{", "{{").replace("}", "}}")
     inner = f"sum by (instance, core, le) ({rate})"
     return Panel(title, "s", f"histogram_quantile(0.99, {inner})", "{{instance}} {{core}}")
@@ -46,16 +46,16 @@ PANELS = (
     Panel("Ready", "bool_yes_no", "{ready}", "{{instance}}"),
     Panel("Stuck groups", "short", "{groups_stuck}", CORE),
     Panel("Groups led", "short", "{groups_led}", CORE),
-    _rate("Commands", "ops", "commands"),
-    _rate("Writes", "ops", "write_commands"),
-    _rate("Errors sent to clients", "ops", "error_replies"),
-    _p99("Commands, p99", "command_seconds"),
-    _p99("Log syncs, p99", "wal_sync_seconds"),
-    _p99("Event loop delay, p99", "loop_stall_seconds"),
+    _rate_panel("Commands", "ops", "commands"),
+    _rate_panel("Writes", "ops", "write_commands"),
+    _rate_panel("Errors sent to clients", "ops", "error_replies"),
+    _p99_panel("Commands, p99", "command_seconds"),
+    _p99_panel("Log syncs, p99", "wal_sync_seconds"),
+    _p99_panel("Event loop delay, p99", "loop_stall_seconds"),
     Panel("Clients", "short", "{client_connections}", CORE),
     Panel("Rows", "short", "{store_rows}", CORE),
     Panel("Dirty rows", "bytes", "{store_dirty_bytes}", CORE),
-    _rate("CPU", "percentunit", "process_cpu_seconds", "instance, process", PROCESS),
+    _rate_panel("CPU", "percentunit", "process_cpu_seconds", "instance, process", PROCESS),
     Panel("Memory", "bytes", "{process_pss_bytes}", PROCESS),
     Panel("Log on disk", "bytes", "{wal_segment_bytes}", CORE),
     Panel("Free disk space above the floor", "bytes", "{disk_free_bytes} - {disk_floor_bytes}", "{{instance}}"),
@@ -65,7 +65,7 @@ PANELS = (
 
 
 def document() -> str:
-    """The whole file, in JSON."""
+    """Returns the text of docs/dashboard.json."""
     instances = {"name": "instance", "type": "query", "datasource": SOURCE, "multi": True, "includeAll": True}
     instances |= {
         "query": "label_values(nodedb_ready, instance)",
@@ -79,12 +79,12 @@ def document() -> str:
         "refresh": "10s",
         "time": {"from": "now-1h", "to": "now"},
         "templating": {"list": [{"name": "source", "type": "datasource", "query": "prometheus"}, instances]},
-        "panels": [_panel(number, panel) for number, panel in enumerate(PANELS)],
+        "panels": [_panel_json(number, panel) for number, panel in enumerate(PANELS)],
     }
     return json.dumps(board, indent=1) + "\n"
 
 
-def _panel(number: int, panel: Panel) -> dict[str, object]:
+def _panel_json(number: int, panel: Panel) -> dict[str, object]:
     row, column = divmod(number, ACROSS)
     return {
         "id": number + 1,

@@ -1,7 +1,7 @@
-"""docs/metrics.md from the metric registry: every metric with kind, unit, labels and help."""
+"""docs/metrics.md from the metric registry: every metric with its labels and help text."""
 
 from nodedb_node.admin import registry
-from nodedb_node.admin.registry import Kind, Metric
+from nodedb_node.admin.registry import MetricDefinition, MetricType
 
 HEAD = """# Metrics
 
@@ -12,9 +12,9 @@ on request. Counters are kept in shared memory, so a scrape never disturbs a wor
 worker or of control, but those of the log and the store restart with their worker, and all restart with the node. A
 process that is down keeps its counters and reports no resource usage.
 
-Histogram bounds are powers of two of microseconds, milliseconds, bytes or commands, exposed in base units, so quantiles
-are accurate to a factor of two. The label `core` is a worker's number, `process` is `control` or `worker-N`, and `loop`
-is a background task of the control process.
+Names that end in `_total` are counters, and the others are gauges unless marked as histograms. Histogram bounds double,
+so quantiles are accurate to a factor of two. The label `core` is a worker's number, `process` is `control` or
+`worker-N`, and `loop` is a background task of the control process.
 
 See also the [alert rules](alerts.yml) and the [runbook](runbook.md#alerts).
 """
@@ -34,24 +34,29 @@ PARTS = (
 
 
 def document() -> str:
-    """The whole file."""
+    """Returns the text of docs/metrics.md."""
     lines = [HEAD]
     for title, metrics in PARTS:
-        lines += [f"## {title}", "", "| Metric | Kind | Unit | Labels | Description |", "|---|---|---|---|---|"]
-        lines += [row(metric) for metric in metrics]
-        lines.append("")
+        common = [label for label in metrics[0].labels if all(label in metric.labels for metric in metrics)]
+        lines += [f"## {title}", ""]
+        if common:
+            lines += [f"All are labelled by {' and '.join(f'`{label}`' for label in common)}.", ""]
+        lines += ["| Metric | Description |", "|---|---|", *(_table_row(metric, common) for metric in metrics), ""]
     return "\n".join(lines)
 
 
-def row(metric: Metric) -> str:
-    """One line of a table."""
-    labels = ", ".join(metric.labels) or "-"
-    return f"| `{metric.exposed}` | {metric.kind.value}{bounds(metric)} | {metric.unit} | {labels} | {metric.help} |"
+def _table_row(metric: MetricDefinition, common_labels: list[str]) -> str:
+    assert metric.exposed_name.endswith("_total") == (metric.kind is MetricType.COUNTER), (
+        f"HEAD is wrong for {metric.exposed_name}"
+    )
+    labels = ",".join(label for label in metric.labels if label not in common_labels)
+    name = f"{metric.exposed_name}{{{labels}}}" if labels else metric.exposed_name
+    return f"| `{name}` | {metric.help}{_histogram_note(metric)} |"
 
 
-def bounds(metric: Metric) -> str:
-    """First and last bound of a histogram, as they are exposed."""
-    if metric.kind is not Kind.HISTOGRAM:
+def _histogram_note(metric: MetricDefinition) -> str:
+    """Returns a sentence with a histogram's first and last bound, or nothing for other kinds of metric."""
+    if metric.kind is not MetricType.HISTOGRAM:
         return ""
     first, last = ((1 << exponent) * metric.scale for exponent in (metric.exponents[0], metric.exponents[-1]))
-    return f", {first:.3g} .. {last:.3g}"
+    return f" Histogram from {first:.4g} to {last:.4g}."

@@ -15,20 +15,21 @@ from tools.support.wire import ErrorReply, Reply
 TYPES = ("bool", "int8", "uint16", "int32", "int64", "uint64", "float16", "float32", "float64")
 REDUCERS = ("count", "sum", "min", "max", "mean", "var", "std")
 ARRAYS = 3
-SIZES_MAX = {1: 150, 2: 24, 3: 8}  # by the number of dimensions; the first may have more tiles than one step takes
+# The longest axis, by number of dimensions; a 1-D array may need several commit steps.
+SIZES_MAX = {1: 150, 2: 24, 3: 8}
 VERSIONS_KEPT = 20
-HANDLES = 3  # of each array
+HANDLES = 3  # zarr handles that are kept open for each array
 
 Box = tuple[slice, ...]
 
 
-class Difference(Exception):
+class ModelMismatch(Exception):
     """The node and numpy disagree."""
 
 
-class Model:
-    """One dataset. call: sends a command. With a Store, half of the reads and writes go through zarr, by
-    handles that were opened at different times."""
+class NumpyModelChecker:
+    """A numpy model of one dataset. `call` sends a command. With a Store, half of the reads and writes go through zarr,
+    by handles that were opened at different times."""
 
     def __init__(self, name: str, call: Callable[..., Reply], store: Any = None) -> None:
         self._name, self._send, self._store = name, call, store
@@ -39,18 +40,24 @@ class Model:
         self._earlier = list[tuple[int, str, np.ndarray]]()
 
     def run(self, seed: int, operations: int) -> None:
-        """Raises Difference."""
+        """Runs random operations, and raises an exception at the first result that differs from numpy's."""
         rng = self._rng = random.Random(seed)
-        weights = {self._set: 30, self._delete: 6, self._get: 25, self._list: 10, self._aggregate: 20}
-        weights |= {self._read_earlier: 6, self._replace: 2, self._prune: 1}
+        weights = {
+            self._write_cells: 30,
+            self._delete: 6,
+            self._check_read: 25,
+            self._check_cells_command: 10,
+            self._check_aggregate: 20,
+        }
+        weights |= {self._check_old_version: 6, self._recreate_array: 2, self._prune: 1}
         if self._store is not None:
-            weights |= {self._append: 6, self._shrink: 4, self._annotate: 4}
+            weights |= {self._append: 6, self._shrink: 4, self._set_attribute: 4}
         for _ in range(operations):
             path = f"a{rng.randrange(ARRAYS)}"
             (rng.choices(list(weights), list(weights.values()))[0] if path in self._cells else self._create)(path)
 
     def check(self) -> None:
-        """Compares all cells."""
+        """Compares all cells of all arrays with the model."""
         for path, cells in self._cells.items():
             self._compare_get(path, ",".join(":" * cells.ndim), cells)
 
@@ -62,9 +69,9 @@ class Model:
 
     def _expect(self, agrees: Any, got: Any, wanted: Any) -> None:
         if not agrees:
-            raise Difference(f"{' '.join(map(str, self._last)):.300} gave {got!r:.500}, and numpy {wanted!r:.500}")
+            raise ModelMismatch(f"{' '.join(map(str, self._last)):.300} gave {got!r:.500}, and numpy {wanted!r:.500}")
 
-    def _value(self, dtype: np.dtype) -> Any:
+    def _random_value(self, dtype: np.dtype) -> Any:
         rng = self._rng
         if dtype.kind == "b":
             return np.bool_(rng.random() < 0.5)
@@ -73,8 +80,9 @@ class Model:
         bounds = np.iinfo(dtype)
         return dtype.type(rng.choice((0, 1, bounds.min, bounds.max, rng.randint(bounds.min, bounds.max))))
 
-    def _box(self, path: str, array: Any = None) -> tuple[str, Box]:
-        """With an array, the box lies inside the shape that it knows too."""
+    def _random_selection(self, path: str, array: Any = None) -> tuple[str, Box]:
+        """Returns a random selection as text and as slices. It also fits the shape of the zarr handle `array`, if
+        given."""
         rng, words, box = self._rng, [], []
         shape = self._cells[path].shape
         for size in shape if array is None else map(min, shape, array.shape):
@@ -94,8 +102,8 @@ class Model:
             box.append(part)
         return ",".join(words), tuple(box)
 
-    def _handle(self, path: str) -> Any:
-        """The array, which may have been opened before its last changes."""
+    def _pick_zarr_handle(self, path: str) -> Any:
+        """Returns a zarr handle of the array, which may have been opened before its last changes."""
         import zarr
 
         handles = self._handles[path]
@@ -113,12 +121,12 @@ class Model:
         self._last = ("zarr", path, "opened with the shape", handle.shape)
         return handle
 
-    def _by_zarr(self, path: str) -> Any:
-        """The array, if this operation is to go through zarr."""
-        return None if self._store is None or self._rng.random() < 0.5 else self._handle(path)
+    def _maybe_zarr_handle(self, path: str) -> Any:
+        """Returns a zarr handle for half of the operations, and None for those that use commands."""
+        return None if self._store is None or self._rng.random() < 0.5 else self._pick_zarr_handle(path)
 
-    def _tried(self, array: Any, path: str, may_conflict: bool, work: Callable[[], object]) -> bool:
-        """Whether the work was done. A handle that has met a conflict is not used again."""
+    def _run_unless_conflict(self, array: Any, path: str, may_conflict: bool, work: Callable[[], object]) -> bool:
+        """Runs `work`, and returns false if it meets a conflict. The handle is then not used again."""
         try:
             work()
         except Conflict as conflict:
@@ -131,22 +139,26 @@ class Model:
         return any(now < then for now, then in zip(self._cells[path].shape, array.shape, strict=True))
 
     def _append(self, path: str) -> None:
-        array, cells, axis = self._handle(path), self._cells[path], self._rng.randrange(self._cells[path].ndim)
+        array, cells, axis = (
+            self._pick_zarr_handle(path),
+            self._cells[path],
+            self._rng.randrange(self._cells[path].ndim),
+        )
         shape = (*cells.shape[:axis], self._rng.randint(1, 3), *cells.shape[axis + 1 :])
-        new = np.full(shape, self._value(cells.dtype))
+        new = np.full(shape, self._random_value(cells.dtype))
         self._cells[path] = np.concatenate((cells, new), axis)
         self._expect((got := array.append(new, axis)) == self._cells[path].shape, got, self._cells[path].shape)
 
     def _shrink(self, path: str) -> None:
-        array, cells = self._handle(path), self._cells[path]
+        array, cells = self._pick_zarr_handle(path), self._cells[path]
         shape = tuple(max(1, size - self._rng.randrange(4)) for size in cells.shape)
-        if self._tried(array, path, array.shape != cells.shape, lambda: array.resize(shape)):
+        if self._run_unless_conflict(array, path, array.shape != cells.shape, lambda: array.resize(shape)):
             self._cells[path] = cells[tuple(map(slice, shape))].copy()
 
-    def _annotate(self, path: str) -> None:
-        array, known = self._handle(path), self._attributes[path]
+    def _set_attribute(self, path: str) -> None:
+        array, known = self._pick_zarr_handle(path), self._attributes[path]
         new = {self._rng.choice("abc"): self._rng.randrange(1 << 30)}
-        if self._tried(array, path, dict(array.attrs) != known, lambda: array.attrs.update(new)):
+        if self._run_unless_conflict(array, path, dict(array.attrs) != known, lambda: array.attrs.update(new)):
             known |= new
 
     def _create(self, path: str) -> None:
@@ -154,11 +166,11 @@ class Model:
         dimensions = rng.randint(1, 3)
         shape = [rng.randint(1, SIZES_MAX[dimensions]) for _ in range(dimensions)]
         tile = [1 if rng.random() < 0.03 else rng.randint(1 + size // 4, size + 2) for size in shape]
-        fill = self._fills[path] = self._value(dtype)
+        fill = self._fills[path] = self._random_value(dtype)
         self._cells[path], self._handles[path], self._attributes[path] = np.full(shape, fill, dtype), [], {}
         if self._store is None or rng.random() < 0.4:
             sizes = ("SHAPE", ",".join(map(str, shape)), "TILE", ",".join(map(str, tile)))
-            self._call("CREATE", path, dtype.name, *sizes, "FILL", _word(fill))
+            self._call("CREATE", path, dtype.name, *sizes, "FILL", _format_value(fill))
             return
         import zarr
         from zarr import codecs
@@ -178,7 +190,7 @@ class Model:
             chunk_key_encoding={"name": rng.choice(("default", "v2")), "separator": rng.choice("/.")},
         )
 
-    def _replace(self, path: str) -> None:
+    def _recreate_array(self, path: str) -> None:
         self._call("DROP", path)
         self._create(path)
 
@@ -187,58 +199,62 @@ class Model:
         self._call("KEEP", "", 86_400)
         self._earlier.clear()
 
-    def _changed(self, path: str, version: int) -> None:
+    def _record_version(self, path: str, version: int) -> None:
         self._earlier = [*self._earlier[-VERSIONS_KEPT:], (version, path, self._cells[path].copy())]
 
-    def _set(self, path: str) -> None:
-        cells, array = self._cells[path].copy(), self._by_zarr(path)
-        selection, box = self._box(path, array)
+    def _write_cells(self, path: str) -> None:
+        cells, array = self._cells[path].copy(), self._maybe_zarr_handle(path)
+        selection, box = self._random_selection(path, array)
         count = 1 if self._rng.random() < 0.3 else max(1, cells[box].size)
-        new = np.array([self._value(cells.dtype) for _ in range(count)], cells.dtype)
+        new = np.array([self._random_value(cells.dtype) for _ in range(count)], cells.dtype)
         cells[box] = new.reshape(cells[box].shape) if count > 1 else new[0]
         if array is None:
             self._cells[path] = cells
-            self._changed(path, self._call("SET", path, selection, *map(_word, new)))
-        elif self._tried(array, path, self._has_shrunk(array, path), lambda: array.__setitem__(box, cells[box])):
+            self._record_version(path, self._call("SET", path, selection, *map(_format_value, new)))
+        elif self._run_unless_conflict(
+            array, path, self._has_shrunk(array, path), lambda: array.__setitem__(box, cells[box])
+        ):
             self._cells[path] = cells
 
     def _delete(self, path: str) -> None:
-        selection, box = self._box(path)
+        selection, box = self._random_selection(path)
         self._cells[path][box] = self._fills[path]
-        self._changed(path, self._call("DEL", path, selection))
+        self._record_version(path, self._call("DEL", path, selection))
 
     def _compare_get(self, path: str, selection: str, wanted: np.ndarray, *options: Any) -> None:
-        got = _parsed(self._call("GET", path, selection, *options), wanted.dtype)
-        self._expect(_same(got, wanted.ravel()), got, wanted)
+        got = _parse_values(self._call("GET", path, selection, *options), wanted.dtype)
+        self._expect(_arrays_equal(got, wanted.ravel()), got, wanted)
 
-    def _get(self, path: str) -> None:
-        array = self._by_zarr(path)
-        selection, box = self._box(path, array)
+    def _check_read(self, path: str) -> None:
+        array = self._maybe_zarr_handle(path)
+        selection, box = self._random_selection(path, array)
         if array is None:
             self._compare_get(path, selection, self._cells[path][box])
             return
-        if self._rng.random() < 0.3:  # all that it knows, which may be more than is left
+        if self._rng.random() < 0.3:  # reads the handle's whole shape, although the array may have shrunk
             box = tuple(map(slice, array.shape))
         wanted, shrunk = self._cells[path][box], self._has_shrunk(array, path)
-        self._tried(array, path, shrunk, lambda: self._expect(_same(got := array[box], wanted), got, wanted))
+        self._run_unless_conflict(
+            array, path, shrunk, lambda: self._expect(_arrays_equal(got := array[box], wanted), got, wanted)
+        )
 
-    def _read_earlier(self, _: str) -> None:
+    def _check_old_version(self, _: str) -> None:
         if self._earlier:
             version, path, cells = self._rng.choice(self._earlier)
             self._compare_get(path, ",".join(":" * cells.ndim), cells, "VERSION", version)
 
-    def _list(self, path: str) -> None:
-        cells, fill, (selection, box) = self._cells[path], self._fills[path], self._box(path)
+    def _check_cells_command(self, path: str) -> None:
+        cells, fill, (selection, box) = self._cells[path], self._fills[path], self._random_selection(path)
         count = self._rng.choice((None, 1, 5))
         differs = np.zeros(cells.shape, bool)
         differs[box] = ~np.isnan(cells[box]) if np.isnan(fill) else cells[box] != fill
         places, wanted = np.argwhere(differs)[:count].tolist(), cells[differs][:count]
         rows = self._call("CELLS", path, selection, *(("COUNT", count) if count else ()))
-        found = _parsed([row[-1] for row in rows], cells.dtype)
-        self._expect([row[:-1] for row in rows] == places and _same(found, wanted), rows, (places, wanted))
+        found = _parse_values([row[-1] for row in rows], cells.dtype)
+        self._expect([row[:-1] for row in rows] == places and _arrays_equal(found, wanted), rows, (places, wanted))
 
-    def _aggregate(self, path: str) -> None:
-        rng, (selection, box) = self._rng, self._box(path)
+    def _check_aggregate(self, path: str) -> None:
+        rng, (selection, box) = self._rng, self._random_selection(path)
         cells, reducers = self._cells[path][box], rng.sample(REDUCERS, rng.randint(1, len(REDUCERS)))
         by = rng.choice((None, rng.randrange(cells.ndim)))
         reply = self._call("AGG", path, selection, *reducers, *(() if by is None else ("BY", by)))
@@ -246,22 +262,22 @@ class Model:
         self._expect(len(rows) == len(slices), rows, len(slices))
         for row, some in zip(rows, slices, strict=True):
             for reducer, got in zip(reducers, row, strict=True):
-                self._expect(_reduces_to(reducer, np.ravel(some), got), (reducer, got), some)
+                self._expect(_aggregate_matches(reducer, np.ravel(some), got), (reducer, got), some)
 
 
-def _word(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return str(int(value) if value.dtype.kind == "b" else value.item())
 
 
-def _parsed(words: list[bytes], dtype: np.dtype) -> np.ndarray:
+def _parse_values(words: list[bytes], dtype: np.dtype) -> np.ndarray:
     return np.array([float(word) if dtype.kind == "f" else int(word) for word in words], dtype)
 
 
-def _same(got: np.ndarray, wanted: np.ndarray) -> bool:
+def _arrays_equal(got: np.ndarray, wanted: np.ndarray) -> bool:
     return bool(np.array_equal(got, wanted, equal_nan=True))
 
 
-def _reduces_to(reducer: str, cells: np.ndarray, got: bytes) -> bool:
+def _aggregate_matches(reducer: str, cells: np.ndarray, got: bytes) -> bool:
     cells = cells[~np.isnan(cells)]
     if reducer == "count":
         return int(got) == len(cells)
@@ -270,7 +286,7 @@ def _reduces_to(reducer: str, cells: np.ndarray, got: bytes) -> bool:
     if not len(cells):
         return float(got) == 0 if reducer == "sum" else got == b"nan"
     if reducer in ("min", "max"):
-        return bool(_parsed([got], cells.dtype)[0] == getattr(cells, reducer)())
+        return bool(_parse_values([got], cells.dtype)[0] == getattr(cells, reducer)())
     wide = cells.astype(np.float64)
     scale = float(np.abs(wide).max()) ** (2 if reducer == "var" else 1) * (len(cells) if reducer == "sum" else 1)
     return math.isclose(float(got), getattr(wide, reducer)(), rel_tol=1e-9, abs_tol=1e-13 * scale)

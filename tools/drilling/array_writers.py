@@ -27,9 +27,9 @@ class ArrayWriters(ClientThreads):
     def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
         self.done = 0  # aggregates that were checked
         self._ports, self._count, self._seed = ports, count, seed
-        super().__init__(partial(self._client, row) for row in range(count))
+        super().__init__(partial(self._run_client, row) for row in range(count))
 
-    def _client(self, row: int) -> None:
+    def _run_client(self, row: int) -> None:
         writer = _Writer(row, self._count, self.strange)
         rng = random.Random(self._seed * 1000 + row)
         while not self._stopping.is_set():

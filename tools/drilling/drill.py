@@ -1,4 +1,4 @@
-"""Break a cluster of real nodes again and again while clients work on it, and check that it kept its word.
+"""Injects faults into a cluster of real nodes while clients use it, and checks its guarantees.
 
     tools/drill kill-leader --times 20      SIGKILL to the node that leads most groups
     tools/drill pause-leader                SIGSTOP to all its processes for 1 to 10 s
@@ -10,6 +10,8 @@
                                             or the target is killed
     tools/drill split                       groups split and vShards move while a process or a node is killed
     tools/drill wipe                        a node is killed and loses its log and rows
+    tools/drill flip-bits, zero-page        the store of one node is damaged, and must heal
+    tools/drill slow-disk                   each sync of one node takes 0.8 s, until the others lead its groups
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
     tools/drill restart-all                 SIGKILL to every node at once
@@ -25,26 +27,26 @@
     tools/drill fill-disk                   groups move onto a disk that fills up; as root
     tools/drill mirror --times 100          a second cluster mirrors the first; both are broken, and they swap roles
                                             after every five faults (tools/drilling/mirror.py)
-    tools/drill queues --megabytes 200      RQ, Celery, Dramatiq and BullMQ each hold so much and drain it, on four
+    tools/drill queues --megabytes 200      RQ, Celery, Dramatiq, BullMQ and Docket each drain so much, on four
                                             workers and on three nodes, while their group splits and its leader is
                                             killed (tools/drilling/queues.py)
-    tools/drill queues --full               the same without Celery, while memory and the disk fill up; needs root
+    tools/drill queues --full               RQ, Dramatiq and BullMQ, while memory and the disk fill up; needs root
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
 Clients set and read registers, count, append to lists, move money between accounts of several groups, run other
 transactions and scripts on keys of all groups, and find what they wrote by search and SQL. Others block on lists and
-streams, scan, and read from followers (tools/drilling/readers.py). Checked are: every key's history is linearizable,
-that of transactions is strictly serializable, the accounts have the same sum at any moment, an answer of a search is
-whole, that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold the same
-rows (`nodedb-node hash compare`).
+streams, scan, and read from followers (tools/drilling/readers.py). The drill checks that every key's history is
+linearizable, transactions are strictly serializable, the accounts always have the same sum, searches are complete, SQL
+results equal DuckDB's, every key can be read at the end, and all replicas hold the same rows.
+Pipelined transactions keep their order, and keys that one transaction gives the same lifetime expire together.
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
 Others cache keys with CLIENT TRACKING (tools/drilling/trackers.py), move sums between the nodes of a graph
 (tools/drilling/graphs.py), and write by SQL on both ports (tools/drilling/sql_writers.py).
 Except in `queues`, the nodes have tiny limits, and key families for some keys (tools/support/tiny.py). Settings in the
 environment (NODEDB_...) override them.
-Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
-is wrong; the nodes' directory stays.
-As root the drill has a network of its own: nobody outside reaches its nodes, and its packets are the only ones dropped.
+The drill prints the longest time in which a group acknowledged no write. After a violation, it prints the shortest
+history that shows it, keeps the nodes' directory and exits with 1.
+As root, it runs in its own network namespace, so only its own packets are dropped.
 """
 
 from __future__ import annotations
@@ -65,37 +67,49 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from nodedb_node.admin.status import Node
-from nodedb_node.cli.ask import Asked
+from nodedb_node.admin.status import NodeStatus
+from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import LARGE, REPLICAS
 from nodedb_node.placement.overview import GroupRow, Overview
 from nodedb_node.rpc.orders import (
     CancelMove,
-    Done,
     MoveGroup,
+    MoveStarted,
     MoveVShard,
-    Moving,
-    Pause,
+    PauseBalancing,
     SetWorkers,
     SplitGroup,
-    Splitting,
-    Transfer,
-    Unpin,
+    SplitStarted,
+    SuccessReply,
+    TransferLeadership,
+    UnpinGroup,
 )
+from tools.drilling import disks
 from tools.drilling import mirror as mirror_drill
 from tools.drilling import operators as operator_drill
 from tools.drilling import queues as queue_drill
 from tools.drilling.array_writers import ArrayWriters
-from tools.drilling.graphs import Graphs
-from tools.drilling.histories import Clients, Finding, judge, now_us
-from tools.drilling.queries import Queries
-from tools.drilling.readers import Readers
-from tools.drilling.searches import Searches
+from tools.drilling.graphs import GraphClients
+from tools.drilling.histories import HistoryClients, NonLinearizableHistory, check_linearizability, now_us
+from tools.drilling.queries import QueryClients
+from tools.drilling.readers import ReadCheckClients
+from tools.drilling.searches import SearchClients
 from tools.drilling.sql_writers import SqlWriters
-from tools.drilling.trackers import Trackers
+from tools.drilling.trackers import TrackingClients
 from tools.drilling.transfers import Transfers
-from tools.support.cluster import SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, counts, down, run_verb, wait_for
+from tools.support.cluster import (
+    SQL_PORT_OFFSET,
+    SQL_PORTS,
+    Failed,
+    LocalCluster,
+    down,
+    parse_worker_counts,
+    run_verb,
+    wait_for,
+)
+from tools.support.delays import InjectedDelays
+from tools.support.mirrors import LocalMirror
 from tools.support.ports import free_ports
 from tools.support.tiny import tiny_limits
 
@@ -105,34 +119,34 @@ TRANSFERS, TRANSFER_S_MAX = 50, 0.2
 MOVES = 6
 SPLITS, GROUPS_MAX, SPLIT_S_MAX = 3, 64, 0.03
 RESIZED_MAX, RESIZE_S = 3, 4.0
-WHOLE_S = 300.0  # five nodes that start at once on two busy cores need minutes
-FIGURES_S = 1.0  # as old may be what a node tells of its groups
+RECOVERY_S = 300.0  # five nodes that start at once on two busy cores need minutes
+STATUS_AGE_S = 1.0  # the maximum age of the group states in a node's status
 FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
 ARRAY_WRITERS = TRACKERS = 2
-TRANSFERRING = SEARCHING = QUERYING = SQL_WRITERS = GRAPH_CLIENTS = 3  # clients
+TRANSFERRING = SEARCHING = QUERYING = SQL_WRITERS = GRAPH_CLIENTS = 3  # the number of clients of each kind
 CLONE_NEWNET = 0x40000000
 
 
 class Drill:
-    """One cluster and what is done to it."""
+    """Injects faults into one cluster."""
 
-    def __init__(self, cluster: Local, seed: int) -> None:
+    def __init__(self, cluster: LocalCluster, seed: int) -> None:
         self.cluster, self.rng = cluster, random.Random(seed)
         self.unequal = len(set(cluster.sizes)) > 1
-        self.next: list[str] = []  # of mixed faults
+        self.next: list[str] = []  # the faults that `mixed` has yet to run in this cycle
 
-    # ---- faults: each says what it did, and has everything running again when it returns ----
+    # ---- faults: each restarts what it stopped, and returns a description ----
 
     def kill_leader(self) -> str:
-        node, led = self.leader()
+        node, led = self.busiest_leader()
         self.cluster.signal(node, signal.SIGKILL)
-        self.others_lead(node)
+        self.wait_for_failover(node)
         self.cluster.spawn(node)
         return f"node {node} killed, which led {led} groups"
 
     def pause_leader(self) -> str:
-        node, led = self.leader()
+        node, led = self.busiest_leader()
         pids, seconds = self.cluster.pids(node), self.rng.uniform(*PAUSE_S)
         for number in (signal.SIGSTOP, signal.SIGCONT):
             for pid in pids:
@@ -146,47 +160,47 @@ class Drill:
         return self.kill(self.rng.choice(self.cluster.numbers), "")
 
     def kill_worker(self) -> str:
-        return self.kill(self.leader()[0], "worker")
+        return self.kill(self.busiest_leader()[0], "worker")
 
-    def transfer(self) -> str:
-        document, asked = self.cluster.document(1), Asked(data_dir=str(self.cluster.data_dir(1)))
-        groups = self.settled().groups
+    def transfer_leaders(self) -> str:
+        document, asked = self.cluster.document(1), AdminClient(data_dir=str(self.cluster.data_dir(1)))
+        groups = self.wait_for_placement().groups
         for i in range(TRANSFERS):
             row = groups[i % len(groups)]
-            asked.order(Transfer(row.group, self.rng.choice(row.voters)), Done)
+            asked.send_request(TransferLeadership(row.group, self.rng.choice(row.voters)), SuccessReply)
             time.sleep(self.rng.uniform(0, TRANSFER_S_MAX))
         for group in range(document.groups):
-            asked.order(Transfer(group, 0), Done)
+            asked.send_request(TransferLeadership(group, 0), SuccessReply)
         return f"groups given to other leaders {TRANSFERS} times"
 
-    def move(self) -> str:
+    def move_groups(self) -> str:
         if self.cluster.nodes <= REPLICAS:
             raise Failed(f"groups move only among more than {REPLICAS} nodes: give --nodes")
-        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
-        asked.order(Pause(True), Done)
-        groups = self.settled().groups
+        asked = AdminClient(data_dir=str(self.cluster.data_dir(1)))
+        asked.send_request(PauseBalancing(True), SuccessReply)
+        groups = self.wait_for_placement().groups
         nodes = self.cluster.places(self.cluster.document(1))
         rows = self.rng.sample([row for row in groups if len(row.voters) < len(nodes)], MOVES)  # group 0 may be on all
         for row in rows:
             ends = self.rng.choice(row.voters), self.rng.choice(sorted(nodes.keys() - set(row.voters)))
-            asked.order(MoveGroup(row.group, *ends), Moving)
+            asked.send_request(MoveGroup(row.group, *ends), MoveStarted)
             time.sleep(self.rng.uniform(0, TRANSFER_S_MAX))
             if row is not rows[-1] and self.rng.random() < 0.3:
-                with contextlib.suppress(StartError):  # it has finished already
-                    asked.order(CancelMove(row.group), Done)
+                with contextlib.suppress(StartError):  # the move has already finished
+                    asked.send_request(CancelMove(row.group), SuccessReply)
         node = nodes[self.rng.choice(ends)]
         self.cluster.signal(node, signal.SIGKILL)
         self.cluster.spawn(node)
-        self.settled()
+        self.wait_for_placement()
         for row in rows:
-            asked.order(Unpin(row.group), Done)
-        asked.order(Pause(False), Done)  # the planner moves groups back during the next fault
+            asked.send_request(UnpinGroup(row.group), SuccessReply)
+        asked.send_request(PauseBalancing(False), SuccessReply)  # the planner moves groups back during the next fault
         return f"{MOVES} groups moved, and node {node} killed meanwhile"
 
-    def split(self) -> str:
-        """The splits are not awaited, so the kill meets them at any point."""
+    def split_groups(self) -> str:
+        """Starts splits, and kills a process or a node without waiting for them, so that any step can be hit."""
         nodes = self.cluster.places(self.cluster.document(1))
-        rows = [row for _ in range(SPLITS) if (row := self.order_split())]
+        rows = [row for _ in range(SPLITS) if (row := self.start_random_split())]
         node = nodes.get(self.rng.choice([rows[-1].leader, *rows[-1].voters]), 1) if rows else 1
         if self.rng.random() < 0.5:
             killed = self.kill(node, "")
@@ -194,53 +208,53 @@ class Drill:
             self.cluster.signal(node, signal.SIGKILL)
             self.cluster.spawn(node)
             killed = f"node {node} killed"
-        self.settled()
+        self.wait_for_placement()
         return f"{len(rows)} groups split, and {killed} meanwhile"
 
-    def order_split(self) -> GroupRow | None:
+    def start_random_split(self) -> GroupRow | None:
         """Splits some group, or moves one of its vShards. Returns the group as it was; None if it is moving."""
-        asked, groups = Asked(data_dir=str(self.cluster.data_dir(1))), self.cluster.overview(1).groups
+        asked, groups = AdminClient(data_dir=str(self.cluster.data_dir(1))), self.cluster.overview(1).groups
         if len(groups) >= GROUPS_MAX:
             return None
         row = self.rng.choice([row for row in groups if row.vshards[0] < row.vshards[1]])
         at = self.rng.randint(row.vshards[0] + 1, row.vshards[1])
         try:
             if self.rng.random() < 0.8:
-                asked.order(SplitGroup(row.group, at), Splitting)
+                asked.send_request(SplitGroup(row.group, at), SplitStarted)
             else:
                 target = self.rng.choice(self.cluster.document(1).nodes).number
-                group = asked.order(MoveVShard(at, target), Splitting).group
-                asked.order(Unpin(group), Done)
-                asked.order(Transfer(group, 0), Done)
+                group = asked.send_request(MoveVShard(at, target), SplitStarted).group
+                asked.send_request(UnpinGroup(group), SuccessReply)
+                asked.send_request(TransferLeadership(group, 0), SuccessReply)
         except StartError:
             return None
         time.sleep(self.rng.uniform(0, SPLIT_S_MAX))
         return row
 
     def kill(self, node: int, name: str) -> str:
-        """One process of the node whose name begins so."""
+        """Kills one of the node's processes whose name begins with `name`, and waits for its restart."""
         rows = [row for row in self.cluster.document(node).processes if row.name != "supervisor"]
         process = self.rng.choice([row for row in rows if row.name.startswith(name)])
         os.kill(process.pid, signal.SIGKILL)
 
-        def back() -> bool:
-            with contextlib.suppress(StartError):  # control answers for all, and may be the one
+        def has_restarted() -> bool:
+            with contextlib.suppress(StartError):  # control serves the status, and may be the killed process
                 rows = [row for row in self.cluster.document(node).processes if row.name == process.name]
                 return rows[0].pid != process.pid and rows[0].state == "ready"
             return False
 
         gone = f"{process.name} of node {node} does not come back"
-        wait_for(back, lambda: gone, time.monotonic() + WHOLE_S)
+        wait_for(has_restarted, lambda: gone, time.monotonic() + RECOVERY_S)
         return f"{process.name} of node {node} killed"
 
     def wipe(self) -> str:
         node = self.rng.choice(self.cluster.numbers)
         self.cluster.wipe(node)
-        self.others_lead(node)
+        self.wait_for_failover(node)
         self.cluster.spawn(node)
         return f"node {node} wiped"
 
-    def replace(self) -> str:
+    def replace_node(self) -> str:
         cluster, node = self.cluster, self.rng.choice(self.cluster.numbers)
         asked = ["--data-dir", str(cluster.data_dir(node % cluster.nodes + 1))]
         places = cluster.places(cluster.document(node))
@@ -250,41 +264,45 @@ class Drill:
             run_verb("node", "drain", number, *asked)
         else:
             cluster.signal(node, signal.SIGKILL)
-        wait_for(lambda: not cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + WHOLE_S)
+        wait_for(lambda: not cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + RECOVERY_S)
         if not drains:
-            self.others_lead(node)  # by then they know that it is gone
+            self.wait_for_failover(node)  # by then the others know that the node is down
             run_verb("node", "remove", number, *asked)
         shutil.rmtree(cluster.data_dir(node))
         cluster.spawn(node, *run_verb("token", "create", *asked).split()[2:])
         return f"node {node} {'drained' if drains else 'lost'} and replaced"
 
-    def resize(self) -> str:
-        """The node may be killed while it changes."""
+    def change_worker_count(self) -> str:
+        """Changes a random node's number of workers, and sometimes kills the node meanwhile."""
         cluster, node = self.cluster, self.rng.choice(self.cluster.numbers)
         number = next(number for number, place in cluster.places(cluster.document(node)).items() if place == node)
         count = self.rng.choice([count for count in range(1, RESIZED_MAX + 1) if count != cluster.workers_of(node)])
-        self.settled()
-        Asked(data_dir=str(cluster.data_dir(1))).order(SetWorkers(number, count), Done)
+        self.wait_for_placement()
+        AdminClient(data_dir=str(cluster.data_dir(1))).send_request(SetWorkers(number, count), SuccessReply)
         cluster.sizes[node - 1] = count
 
-        def row() -> Node | None:
+        def node_status() -> NodeStatus | None:
             with contextlib.suppress(StartError):
                 return next(one for one in cluster.document(node).nodes if one.number == number)
             return None
 
         if kills := self.rng.random() < 0.5:
-            wait_for(lambda: not (seen := row()) or seen.wanted_workers == count, str, time.monotonic() + WHOLE_S)
+            wait_for(
+                lambda: not (seen := node_status()) or seen.wanted_workers == count, str, time.monotonic() + RECOVERY_S
+            )
             time.sleep(self.rng.uniform(0, RESIZE_S))
             cluster.signal(node, signal.SIGKILL)
             cluster.spawn(node)
         stays = f"node {node} does not change to {count} workers"
-        wait_for(lambda: bool(seen := row()) and seen.workers == count, lambda: stays, time.monotonic() + WHOLE_S)
+        wait_for(
+            lambda: bool(seen := node_status()) and seen.workers == count, lambda: stays, time.monotonic() + RECOVERY_S
+        )
         return f"node {node} given {count} workers" + (", and killed meanwhile" if kills else "")
 
     def restart(self) -> str:
         node = self.rng.choice(self.cluster.numbers)
         self.cluster.signal(node, signal.SIGTERM)
-        wait_for(lambda: not self.cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + WHOLE_S)
+        wait_for(lambda: not self.cluster.pid(node), lambda: f"node {node} does not end", time.monotonic() + RECOVERY_S)
         self.cluster.spawn(node)
         return f"node {node} stopped and started"
 
@@ -296,7 +314,7 @@ class Drill:
         return "all nodes killed"
 
     def partition(self) -> str:
-        """Any set of one-way cuts that leaves some majority whole."""
+        """Drops the packets of some links for a while, in one or both directions. A majority stays connected."""
         nodes = self.cluster.numbers
         lone, other = self.rng.sample(nodes, 2)
         away = [(lone, node) for node in nodes if node != lone]
@@ -309,11 +327,11 @@ class Drill:
             ]
         )
         seconds = self.rng.uniform(*PAUSE_S)
-        with self.cut(cuts):
+        with self.cut_links(cuts):
             time.sleep(seconds)
         return f"{what} for {seconds:.1f} s"
 
-    def mixed(self) -> str:
+    def next_mixed_fault(self) -> str:
         if not self.next:
             unfit = {"mixed", "grow", "fill-disk", *(NEED_ROOT if os.geteuid() else ())}
             unfit |= {"operator", "cut-link"} if self.cluster.nodes < LARGE else set()
@@ -323,53 +341,53 @@ class Drill:
             if not self.unequal:
                 self.next.remove("resize")
             self.rng.shuffle(self.next)
-        row = self.order_split() if self.rng.random() < 0.5 else None
+        row = self.start_random_split() if self.rng.random() < 0.5 else None
         return (f"group {row.group} split, then " if row else "") + FAULTS[self.next.pop()](self)
 
-    # ---- what they need ----
+    # ---- helpers of the faults ----
 
     @contextlib.contextmanager
-    def cut(self, links: Iterable[tuple[int, int]]) -> Iterator[None]:
-        """Meanwhile no packet goes from the first node of a pair to the second."""
+    def cut_links(self, links: Iterable[tuple[int, int]]) -> Iterator[None]:
+        """Drops all UDP packets from the first node of each pair to the second, until the block ends."""
         for link in links:
             ports = [f"{self.cluster.port(node)}:{self.cluster.port(node, 99)}" for node in link]
-            system("iptables", "-A", "INPUT", "-p", "udp", "--sport", ports[0], "--dport", ports[1], "-j", "DROP")
+            run_command("iptables", "-A", "INPUT", "-p", "udp", "--sport", ports[0], "--dport", ports[1], "-j", "DROP")
         try:
             yield
         finally:
-            system("iptables", "-F", "INPUT")
+            run_command("iptables", "-F", "INPUT")
 
-    def leader(self) -> tuple[int, int]:
+    def busiest_leader(self) -> tuple[int, int]:
         """The node that leads most groups, and how many."""
-        return self.cluster.led().most_common(1)[0]
+        return self.cluster.count_led_groups().most_common(1)[0]
 
-    def others_lead(self, node: int) -> None:
-        def led() -> bool:
-            found = self.cluster.led(node)
+    def wait_for_failover(self, node: int) -> None:
+        def has_failed_over() -> bool:
+            found = self.cluster.count_led_groups(node)
             return bool(found) and not {0, node} & found.keys()
 
-        wait_for(led, lambda: f"groups of node {node} have no new leader", time.monotonic() + WHOLE_S)
+        wait_for(has_failed_over, lambda: f"groups of node {node} have no new leader", time.monotonic() + RECOVERY_S)
 
-    def settled(self, within_s: float = WHOLE_S) -> Overview:
+    def wait_for_placement(self, within_s: float = RECOVERY_S) -> Overview:
         """Waits until no group moves any more."""
         seen: list[Overview] = []
 
-        def rests() -> bool:
+        def has_settled() -> bool:
             time.sleep(TRANSFER_S_MAX)
             with contextlib.suppress(StartError):
                 seen[:] = [self.cluster.overview(1)]
             return bool(seen) and seen[0].status.settled
 
-        def why() -> str:
+        def describe_failure() -> str:
             return f"placement does not settle: {[(one.status, one.waiting) for one in seen]}"
 
-        wait_for(rests, why, time.monotonic() + within_s)
+        wait_for(has_settled, describe_failure, time.monotonic() + within_s)
         return seen[0]
 
-    def whole(self) -> None:
-        """Wait until every replica serves: the next fault may hit any node."""
+    def wait_until_healthy(self) -> None:
+        """Waits until every replica serves, so that the next fault may hit any node."""
 
-        def lacking() -> list[str]:
+        def health_problems() -> list[str]:
             try:
                 found = self.cluster.missing()
                 for node in () if found else self.cluster.numbers:
@@ -379,18 +397,25 @@ class Drill:
                 return [str(error)]
             return found
 
-        time.sleep(FIGURES_S)
-        wait_for(lambda: not lacking(), lambda: "not whole again: " + "; ".join(lacking()), time.monotonic() + WHOLE_S)
+        time.sleep(STATUS_AGE_S)
+        wait_for(
+            lambda: not health_problems(),
+            lambda: "not whole again: " + "; ".join(health_problems()),
+            time.monotonic() + RECOVERY_S,
+        )
 
-    def run(self, fault: Callable[[Drill], str], clients: Clients, times: int, over: Callable[[], bool]) -> list[float]:
-        """The longest silence around each fault; there is at least one. `over` is asked between them."""
+    def run(
+        self, fault: Callable[[Drill], str], clients: HistoryClients, times: int, over: Callable[[], bool]
+    ) -> list[float]:
+        """Repeats a fault `times` times or until `over`, but at least once. Returns each fault's longest write
+        outage."""
         silences: list[float] = []
         while len(silences) < times and not (silences and over()):
             time.sleep(self.rng.uniform(0, CALM_S_MAX))
             begun = now_us()
             done = fault(self)
-            self.whole()
-            silences.append(clients.longest_silence_s(begun, now_us()))
+            self.wait_until_healthy()
+            silences.append(clients.longest_write_outage_s(begun, now_us()))
             print(f"{len(silences):4}  {done}; a group was silent for {silences[-1]:.2f} s", flush=True)
         return silences
 
@@ -400,39 +425,42 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "pause-leader": Drill.pause_leader,
     "kill-process": Drill.kill_process,
     "kill-worker": Drill.kill_worker,
-    "transfer": Drill.transfer,
-    "move": Drill.move,
-    "split": Drill.split,
+    "transfer": Drill.transfer_leaders,
+    "move": Drill.move_groups,
+    "split": Drill.split_groups,
     "wipe": Drill.wipe,
+    "flip-bits": disks.flip_bits,
+    "zero-page": disks.zero_page,
+    "slow-disk": disks.slow_disk,
     "partition": Drill.partition,
     "restart": Drill.restart,
     "restart-all": Drill.restart_all,
-    "replace": Drill.replace,
-    "resize": Drill.resize,
-    "operator": operator_drill.operator,
+    "replace": Drill.replace_node,
+    "resize": Drill.change_worker_count,
+    "operator": operator_drill.run_random_operator,
     "cut-link": operator_drill.cut_link,
-    "mixed": Drill.mixed,
+    "mixed": Drill.next_mixed_fault,
     "grow": operator_drill.grow_and_shrink,
     "fill-disk": operator_drill.fill_disk,
 }
 NEED_ROOT = ("partition", "cut-link", "fill-disk")
 
 
-def system(*words: str) -> None:
+def run_command(*words: str) -> None:
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Failed(f"{' '.join(words)}: {done.stderr.strip()}")
 
 
-def own_network() -> None:
-    """This process and its children get a network in which there is nothing but themselves."""
+def isolate_network() -> None:
+    """Moves this process and its future children into a new network namespace that has only loopback."""
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
         raise Failed(f"no network of its own: {os.strerror(ctypes.get_errno())}")
-    system("ip", "link", "set", "lo", "up")
+    run_command("ip", "link", "set", "lo", "up")
 
 
-def told(finding: Finding) -> str:
-    """The history for people, in ms since it began."""
+def format_history(finding: NonLinearizableHistory) -> str:
+    """Formats a history that is not linearizable, with times in ms since its first operation."""
     kind, name = finding.key
     begun = min(op.call_us for op in finding.shortest)
     lines = [f"{name}: no order explains what clients saw of this {kind}"]
@@ -449,35 +477,40 @@ def writes_sql(options: argparse.Namespace) -> bool:
     return bool(options.fault == "mixed" and not options.no_sql)
 
 
-def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
+def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mirror: LocalMirror | None) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
     direct = [cluster.port(node, 10 + n) for node in cluster.numbers for n in range(cluster.workers_of(node))]
-    clients = Clients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
-    transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING, seed)
-    searches = Searches(shared, SEARCHING, seed, not options.no_sql)
-    readers = Readers(shared, seed)
-    trackers = Trackers(shared, TRACKERS if options.fault == "mixed" else 0, seed)
-    queries = Queries(shared, QUERYING if options.queries else 0, seed)
+    clients = HistoryClients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
+    transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING * (1 + options.hot), seed, options.hot)
+    if mirror:
+        mirror.start()
+        transfers.watch_mirror(mirror.node.port(1))
+    searches = SearchClients(shared, SEARCHING, seed, not options.no_sql)
+    readers = ReadCheckClients(shared, seed)
+    trackers = TrackingClients(shared, TRACKERS if options.fault == "mixed" else 0, seed)
+    queries = QueryClients(shared, QUERYING if options.queries else 0, seed)
     arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
-    graphs = Graphs(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
+    graphs = GraphClients(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
 
-    def over() -> bool:
-        """Some statements are answered between two faults, or most of them would only wait for processes to start."""
+    def should_stop() -> bool:
+        """Returns whether the drill should end. It first lets some SQL statements finish, which faults would starve."""
         if options.queries:
             enough = min(queries.done + QUERIES_BETWEEN, options.queries)
-            wait_for(lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + WHOLE_S)
+            wait_for(
+                lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + RECOVERY_S
+            )
         return time.monotonic() > deadline or 0 < options.queries <= queries.done
 
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, clients):
         each.start()
     try:
-        silences = run.run(FAULTS[options.fault], clients, options.times, over)
+        silences = run.run(FAULTS[options.fault], clients, options.times, should_stop)
     finally:
         clients.stop()
         transfers.stop()
@@ -491,11 +524,11 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     graphs.read_all()
     sql_writers.check_all()
     clients.read_all()
-    findings, undecided = judge(clients.histories)
+    findings, undecided = check_linearizability(clients.histories)
     operations = sum(map(len, clients.histories.values()))
     print(f"{operations} operations on {len(clients.histories)} keys, {undecided} of them too tangled to judge")
     if options.fault == "mixed":
-        transfers.rush()
+        transfers.check_starvation()
     tangled = transfers.judge()
     became = ", ".join(f"{count} {what}" for what, count in sorted(transfers.done.items()))
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
@@ -506,38 +539,49 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
-    wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]]
+    wrong = [format_history(finding) for finding in findings[:FINDINGS_SHOWN]]
     everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers
     wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
+        if mirror:
+            print(mirror.verify(), end="")
     except Failed as error:
         wrong.append(str(error))
     return wrong
 
 
-def drill_mirror(source: Local, options: argparse.Namespace, seed: int) -> list[str]:
+def block_udp_to_mirror_ports(cluster: LocalCluster) -> None:
+    for node in cluster.numbers:
+        ports = f"{cluster.port(node, 5)}:{cluster.port(node, 6)}"  # the second is used beside a PostgreSQL port
+        run_command("iptables", "-A", "INPUT", "-p", "udp", "--dport", ports, "-j", "DROP")
+
+
+def drill_mirror(source: LocalCluster, options: argparse.Namespace, seed: int) -> list[str]:
     base = free_ports(100 * (source.nodes + 1)) - 100
-    mirror = Local(f"{source.directory}/mirror", source.nodes, source.workers + 1, base, "mtls", source.settings)
+    mirror = LocalCluster(f"{source.directory}/mirror", source.nodes, source.workers + 1, base, "mtls", source.settings)
+    if options.block_udp:
+        block_udp_to_mirror_ports(source)
+        block_udp_to_mirror_ports(mirror)
     rng, end = random.Random(seed), time.monotonic() + (options.minutes * 60 or math.inf)
 
     def fault(how: Callable[[Drill], str]) -> mirror_drill.Fault:
-        def run(cluster: Local) -> str:
+        def run(cluster: LocalCluster) -> str:
             one = Drill(cluster, rng.getrandbits(32))
             try:
                 what = how(one)
             except StartError as error:  # on a busy machine, control may answer late
                 print(f"the fault is repeated: {error}", flush=True)
-                one.whole()
+                one.wait_until_healthy()
                 what = how(one)
-            one.whole()
+            one.wait_until_healthy()
             return what
 
         return run
 
     hows = [Drill.kill_process, Drill.restart_all, lambda one: mirror_drill.kill_mirror_process(one.cluster)]
-    hows += [Drill.kill_leader, Drill.pause_leader, Drill.split, Drill.wipe] if source.nodes >= REPLICAS else []
-    hows += [Drill.move] if source.nodes > REPLICAS else []
+    hows += [Drill.kill_leader, Drill.pause_leader, Drill.split_groups, Drill.wipe] if source.nodes >= REPLICAS else []
+    hows += [Drill.move_groups] if source.nodes > REPLICAS else []
     try:
         return mirror_drill.drill(
             source, mirror, list(map(fault, hows)), lambda done: done >= options.times or time.monotonic() > end, seed
@@ -546,34 +590,45 @@ def drill_mirror(source: Local, options: argparse.Namespace, seed: int) -> list[
         down(mirror)
 
 
-def drill_queues(given: Local, options: argparse.Namespace, seed: int) -> list[str]:
-    """Runs clusters of its own shapes below the directory of `given`."""
+def queue_libraries(options: argparse.Namespace) -> list[str]:
+    return list(options.library or (queue_drill.WHEN_FULL if options.full else queue_drill.KEYS))
+
+
+def drill_queues(given: LocalCluster, options: argparse.Namespace, seed: int) -> list[str]:
+    """Runs the drill of job queues on clusters of several sizes, below the directory of `given`."""
     rng = random.Random(seed)
-    load = queue_drill.Load(math.ceil(options.megabytes * 1e6 / options.job_bytes), options.job_bytes)
+    load = queue_drill.BacklogSize(math.ceil(options.megabytes * 1e6 / options.job_bytes), options.job_bytes)
     for nodes, workers in queue_drill.SHAPES:
-        cluster = Local(f"{given.directory}/{nodes}x{workers}", nodes, workers, given.base_port, "mtls", given.settings)
+        cluster = LocalCluster(
+            f"{given.directory}/{nodes}x{workers}", nodes, workers, given.base_port, "mtls", given.settings
+        )
         Path(cluster.directory).mkdir()
         with contextlib.ExitStack() as stack:
             disk = stack.enter_context(queue_drill.small_disk(cluster)) if options.full else None
             stack.callback(down, cluster)
             cluster.up()
-            whole = Drill(cluster, seed).whole
-            for library in options.library or (queue_drill.WHEN_FULL if disk else queue_drill.KEYS):
+            whole = Drill(cluster, seed).wait_until_healthy
+            for library in queue_libraries(options):
                 if disk:
-                    summary = queue_drill.FullBacklog(cluster, library, load, disk, whole).run()
+                    summary = queue_drill.FullStorageQueueDrill(cluster, library, load, disk, whole).run()
                 else:
-                    summary = queue_drill.Backlog(cluster, library, load, rng, whole).run()
+                    summary = queue_drill.JobQueueDrill(cluster, library, load, rng, whole).run()
                 print(f"{library} on {f'{nodes} nodes' if nodes > 1 else f'{workers} workers'}: {summary}", flush=True)
             if nodes > 1:
                 print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))), end="")
     return []
 
 
-def run_cluster(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
+def run_cluster(cluster: LocalCluster, options: argparse.Namespace, seed: int) -> list[str]:
+    mirror = LocalMirror(cluster) if options.mirror else None
     try:
         cluster.up()
-        return (drill_mirror if options.fault == "mirror" else drill)(cluster, options, seed)
+        if options.fault == "mirror":
+            return drill_mirror(cluster, options, seed)
+        return run_drill(cluster, options, seed, mirror)
     finally:
+        if mirror:
+            mirror.stop()
         down(cluster)
 
 
@@ -587,12 +642,18 @@ def main() -> int:
     parser.add_argument("--no-arrays", action="store_true", help="no client uses arrays, whose processes start slowly")
     parser.add_argument("--no-sql", action="store_true", help="declare no table, so that nodes start faster")
     parser.add_argument("--no-graphs", action="store_true", help="use no graph, so that no graph process starts")
+    parser.add_argument("--sync-ms", type=float, default=0, help="delay every sync by so long; needs gcc")
+    parser.add_argument("--hot", action="store_true", help="transactions compete for a few vShards, without pauses")
+    parser.add_argument("--mirror", action="store_true", help="a mirror follows, is read, and is compared at the end")
+    parser.add_argument("--block-udp", action="store_true", help="in `mirror`: the link must fall back to TCP")
     parser.add_argument("--megabytes", type=float, default=200, help="of waiting jobs, in `queues`")
     parser.add_argument("--job-bytes", type=int, default=20_000, help="of each job, in `queues`")
     parser.add_argument("--full", action="store_true", help="in `queues`: memory and the disk fill up instead")
     parser.add_argument("--library", action="append", choices=queue_drill.KEYS, help="in `queues`; the default is all")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--workers", type=counts, default=[1], help="of all nodes, or of each one, such as 2,1,3")
+    parser.add_argument(
+        "--workers", type=parse_worker_counts, default=[1], help="of all nodes, or of each one, such as 2,1,3"
+    )
     parser.add_argument("--clients", type=int, default=32)
     parser.add_argument("--keys", type=int, default=30, help="of each kind at a time")
     parser.add_argument("--seed", type=int, default=0, help="of faults and clients; the default is another each time")
@@ -601,6 +662,10 @@ def main() -> int:
     )
     parser.add_argument("--base-port", type=int, default=0, help="default: free ports")
     options = parser.parse_args()
+    if options.block_udp and options.fault != "mirror":
+        parser.error("--block-udp applies only to `mirror`")
+    if options.fault in ("mirror", "queues") and (options.hot or options.mirror):
+        parser.error(f"`{options.fault}` has its own clients, so --hot and --mirror do not apply")
     if (options.minutes or options.queries) and options.times == parser.get_default("times"):
         options.times = sys.maxsize
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
@@ -609,15 +674,17 @@ def main() -> int:
     is_queues = options.fault == "queues"
     settings = {} if is_queues else tiny_limits(random.Random(seed)) | (SQL_PORTS if writes_sql(options) else {})
     settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
-    cluster = Local(str(directory), options.nodes, options.workers[0], base, "mtls", settings)
+    cluster = LocalCluster(str(directory), options.nodes, options.workers[0], base, "mtls", settings)
     cluster.sizes = [*itertools.islice(itertools.cycle(options.workers), options.nodes)]
     directory.mkdir(parents=True, exist_ok=True)
+    if options.sync_ms:
+        cluster.settings |= InjectedDelays(directory, options.sync_ms).settings
     try:
-        if is_queues:
-            queue_drill.interpreter()  # while the network can still be reached
+        for library in queue_libraries(options) if is_queues else ():
+            queue_drill.python_with_library(library)  # installs the library before the network is isolated
         if os.geteuid() == 0:
-            own_network()
-        elif options.fault in NEED_ROOT or options.full:
+            isolate_network()
+        elif options.fault in NEED_ROOT or options.full or options.block_udp:
             raise Failed("only root can drop packets and mount disks")
         wrong = (drill_queues if is_queues else run_cluster)(cluster, options, seed)
     except (Failed, StartError) as error:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from nodedb_node.errors import NOT_APPLIED
-from tools.drilling.histories import RECONNECT_S, insist
+from tools.drilling.histories import RECONNECT_S, call_with_retries
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
@@ -23,14 +23,14 @@ ACCOUNTS, TAGS = NODES // ACCOUNT_EVERY, 10
 REPLY_S = 60.0
 PATIENCE_S = 120.0
 THINK_S_MAX = 0.1
-REFUSALS = (*NOT_APPLIED, "ERR Query timed out")  # Nothing was done.
+REFUSALS = (*NOT_APPLIED, "ERR Query timed out")  # Errors after which a write has had no effect.
 
 SETUP = f"""
     OPTIONAL MATCH (old:Account) WITH count(old) AS found WHERE found = 0
     UNWIND range(0, {NODES - 1}) AS i CREATE (n:Item {{round: 0}})
     WITH n, i WHERE i % {ACCOUNT_EVERY} = 0 SET n:Account, n.id = i / {ACCOUNT_EVERY}, n.balance = {BALANCE}"""
 COUNT = "MERGE (c:Client {id: $client}) SET c.writes = coalesce(c.writes, 0) + 1 WITH c"
-WRITES = {  # Their weights, and their queries.
+WRITES = {  # The weight and the query of each kind of write.
     "transfers": (
         60,
         "MATCH (a:Account {id: $a}), (b:Account {id: $b}) SET a.balance = a.balance - 7 SET b.balance = b.balance + 7",
@@ -52,8 +52,8 @@ EXPECTED = [ACCOUNTS, ACCOUNTS * BALANCE, 0, 0, 1]
 RANKS = f"CALL algo.pageRank('Item', null) YIELD score RETURN count(*), sum(toInteger(round(score * {NODES})))"
 
 
-class Writer:
-    """One client, and the bounds of its counter."""
+class GraphWriter:
+    """One graph client. It counts its acknowledged and uncertain writes, which bound its counter in the graph."""
 
     def __init__(self, number: int, rng: random.Random) -> None:
         self.number, self.rng = number, rng
@@ -63,7 +63,7 @@ class Writer:
         (kind,) = self.rng.choices(list(WRITES), [weight for weight, _ in WRITES.values()])
         (a, b), tag = self.rng.sample(range(ACCOUNTS), 2), self.rng.randrange(TAGS)
         header = f"CYPHER client={self.number} a={a} b={b} tag={tag} text='{'x' * 100}'"
-        self.unknown += 1  # It stays so if the connection breaks.
+        self.unknown += 1  # The write stays uncertain if the connection breaks.
         reply = link.call("GRAPH.QUERY", GRAPH, f"{header} {COUNT} {WRITES[kind][1]}")
         self.unknown -= not (isinstance(reply, ErrorReply) and str(reply).startswith("UNKNOWN"))
         self.answered += not isinstance(reply, ErrorReply)
@@ -72,7 +72,7 @@ class Writer:
     def read(self, link: Connection) -> Reply:
         return link.call("GRAPH.RO_QUERY", GRAPH, f"CYPHER client={self.number} {AUDIT}")
 
-    def wrong(self, reply: Reply) -> list[str]:
+    def find_violations(self, reply: Reply) -> list[str]:
         assert isinstance(reply, list) and isinstance(reply[1], list)
         match reply[1]:
             case [[*found, int(writes)]] if found == EXPECTED and 0 <= writes - self.answered <= self.unknown:
@@ -81,50 +81,50 @@ class Writer:
         return [f"client {self.number} reads {reply[1]} in the graph; expected {expected}"]
 
 
-class Graphs(ClientThreads):
+class GraphClients(ClientThreads):
     """The clients of the graph."""
 
     def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
         self.done = Counter[str]()
         self._ports = ports
-        self._writers = [Writer(number, random.Random(f"{seed} graph {number}")) for number in range(count)]
-        super().__init__(partial(self._client, writer) for writer in self._writers)
+        self._writers = [GraphWriter(number, random.Random(f"{seed} graph {number}")) for number in range(count)]
+        super().__init__(partial(self._run_client, writer) for writer in self._writers)
 
     def start(self) -> None:
-        if self._writers and self._insist("GRAPH.QUERY", SETUP) is not None:
+        if self._writers and self._query_with_retries("GRAPH.QUERY", SETUP) is not None:
             super().start()
 
     def read_all(self) -> None:
         """After the faults, every client must find the graph as it left it."""
         for writer in self._writers:
-            if reply := self._insist("GRAPH.RO_QUERY", f"CYPHER client={writer.number} {AUDIT}"):
-                self.strange += writer.wrong(reply)
+            if reply := self._query_with_retries("GRAPH.RO_QUERY", f"CYPHER client={writer.number} {AUDIT}"):
+                self.strange += writer.find_violations(reply)
 
-    def _insist(self, command: str, query: str) -> Reply:
-        reply = insist(self._ports[:1], (command, GRAPH, query), PATIENCE_S, REPLY_S)
+    def _query_with_retries(self, command: str, query: str) -> Reply:
+        reply = call_with_retries(self._ports[:1], (command, GRAPH, query), PATIENCE_S, REPLY_S)
         if isinstance(reply, ErrorReply):
             self.strange.append(f"{command} fails: {reply}")
             return None
         return reply
 
-    def _succeeded(self, kind: str, reply: Reply) -> bool:
+    def _record_outcome(self, kind: str, reply: Reply) -> bool:
         if not isinstance(reply, ErrorReply):
             self.done[f"graph {kind}"] += 1
         elif not str(reply).startswith((*REFUSALS, "UNKNOWN")):
             self.strange.append(f"one of the graph's {kind} got {reply}")
         return not isinstance(reply, ErrorReply)
 
-    def _client(self, writer: Writer) -> None:
+    def _run_client(self, writer: GraphWriter) -> None:
         while not self._stopping.is_set():
             try:
                 with Connection(writer.rng.choice(self._ports), REPLY_S) as link:
-                    if self._succeeded("algorithms", reply := link.call("GRAPH.RO_QUERY", GRAPH, RANKS)):
+                    if self._record_outcome("algorithms", reply := link.call("GRAPH.RO_QUERY", GRAPH, RANKS)):
                         assert isinstance(reply, list)
                         self.strange += [f"PageRank gives {reply[1]}"] * (reply[1] != [[NODES, NODES]])
-                    for _ in range(10):  # Then it turns to another node.
-                        self._succeeded(*writer.write(link))
-                        if self._succeeded("audits", reply := writer.read(link)):
-                            self.strange += writer.wrong(reply)
+                    for _ in range(10):  # Afterwards the client reconnects to a random node.
+                        self._record_outcome(*writer.write(link))
+                        if self._record_outcome("audits", reply := writer.read(link)):
+                            self.strange += writer.find_violations(reply)
                         if self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX)):
                             return
             except OSError:

@@ -1,11 +1,10 @@
-"""Clients that work on registers, counters and lists through the Redis protocol, and the judgement of what they saw.
+"""Clients that use registers, counters and lists, and the check that their histories are linearizable.
 
-Each client has one command open at a time, now and then as a transaction, and asks any node: most at the port that all
-its workers share, the others at one worker's, following MOVED. A written key is often read at once, as programs do:
-if the key's group has another leader by then, the read waits for that one. Invariant: a history holds every operation
-that may have taken effect: one without an answer, or answered UNKNOWN, may have; one that was refused has not, and is
-left out, so that seeing its value is a finding. A key is given up for a fresh one before its history is too long to be
-searched, and every key is read again at the end.
+Each client has one command in flight, sometimes inside MULTI. Most use a node's shared port, and the others a worker's
+port, following MOVED. A written key is often read back at once, to test reads across a change of leader. Invariant: a
+history holds every operation that may have taken effect, including those without a reply or with UNKNOWN. A refused
+write is left out, so seeing its value is a violation. A key is replaced before its history is too long to check, and
+every key is read again at the end.
 """
 
 from __future__ import annotations
@@ -30,27 +29,27 @@ KINDS = ("register", "counter", "list")
 OPERATIONS_PER_KEY = 100
 REPLY_S_MAX = 6.0  # past the default deadline of 4 s
 THINK_S_MAX = 0.002
-READ_BACK = 0.5  # of the acknowledged writes
-PLAIN = 4  # of so many clients one follows redirections, and the others leave them to the nodes
-IN_FAMILY = 3  # of so many keys one belongs to a key family (tools/support/tiny.py)
+READ_BACK = 0.5  # the share of acknowledged writes whose key is read at once
+PLAIN = 4  # one client in this many uses the workers' ports and follows MOVED
+IN_FAMILY = 3  # one key in this many belongs to a key family (tools/support/tiny.py)
 RECONNECT_S = 0.02
 MOVES_MAX = 5
 TRIES_MAX = 200
 
 Key = tuple[str, str]
-"""(kind, name)"""
+"""A key's kind (one of KINDS) and its name."""
 
 
-class Finding(NamedTuple):
-    """A key whose history no order explains."""
+class NonLinearizableHistory(NamedTuple):
+    """A key whose history is not linearizable."""
 
     key: Key
     shortest: list[Operation]
     stuck_at: list[Operation]
 
 
-def words_of(key: Key, request: tuple[Any, ...]) -> tuple[bytes | str | int, ...]:
-    """The command."""
+def command_for_request(key: Key, request: tuple[Any, ...]) -> tuple[bytes | str | int, ...]:
+    """Returns the Redis command for a request of the model."""
     kind, name = key
     if request[0] == "read":
         return ("LRANGE", name, 0, -1) if kind == "list" else ("GET", name)
@@ -59,8 +58,8 @@ def words_of(key: Key, request: tuple[Any, ...]) -> tuple[bytes | str | int, ...
     return ("INCR", name) if kind == "counter" else ("RPUSH", name, request[1])
 
 
-def answer_of(key: Key, request: tuple[Any, ...], reply: Reply) -> Any:
-    """The reply as the model gives it."""
+def model_result(key: Key, request: tuple[Any, ...], reply: Reply) -> Any:
+    """Converts a Redis reply to the form that the model uses."""
     if isinstance(reply, list):
         return tuple(int(str(item, "ascii")) if isinstance(item, bytes) else item for item in reply)
     if request[0] == "write":
@@ -70,14 +69,15 @@ def answer_of(key: Key, request: tuple[Any, ...], reply: Reply) -> Any:
     return int(reply) if isinstance(reply, bytes) else reply
 
 
-def insist(
+def call_with_retries(
     ports: Sequence[int],
     words: Sequence[bytes | str | int],
     seconds: float,
     reply_s: float = REPLY_S_MAX,
     done: str = "",
 ) -> Reply:
-    """Asks the ports in turn until one succeeds or the time is over. An error containing `done` counts as success."""
+    """Sends a command to each port in turn until it succeeds or `seconds` pass. An error with `done` counts as
+    success."""
     deadline, next_ports = time.monotonic() + seconds, itertools.cycle(ports)
     while True:
         try:
@@ -92,34 +92,34 @@ def insist(
         time.sleep(RECONNECT_S)
 
 
-class Clients(ClientThreads):
-    """Threads that run until stop; what they saw is in `histories`."""
+class HistoryClients(ClientThreads):
+    """Client threads that record each key's operations in `histories`."""
 
     def __init__(
         self, shared: Sequence[int], direct: Sequence[int], groups: int, count: int, keys: int, seed: int
     ) -> None:
-        """shared: ports that all workers of a node share; direct: those of single workers."""
+        """`shared` lists the nodes' shared ports, and `direct` the ports of single workers."""
         self.histories: dict[Key, list[Operation]] = defaultdict(list)
         self.acknowledged: dict[int, list[int]] = {group: [] for group in range(groups)}  # times of writes, µs
         self._shared, self._direct, self._groups, self._seed = shared, direct, groups, seed
         self._places = itertools.cycle([(kind, i) for i in range(keys) for kind in KINDS])
         self._uses: dict[tuple[str, int], int] = defaultdict(int)
         self._serials = itertools.count(1)
-        super().__init__(partial(self._client, number + 1) for number in range(count))
+        super().__init__(partial(self._run_client, number + 1) for number in range(count))
 
     def read_all(self) -> None:
-        """Every key once more, when all nodes serve."""
-        link = _Link(self._shared, random.Random(self._seed))
+        """Adds a final read to every key's history. All nodes must be serving."""
+        link = _RedirectingConnection(self._shared, random.Random(self._seed))
         for key in list(self.histories):
             for _ in range(TRIES_MAX):
-                if self._ask(0, link, key, ("read",)):
+                if self._run_and_record(0, link, key, ("read",)):
                     break
                 time.sleep(RECONNECT_S)
             else:
                 self.strange.append(f"{key[1]} cannot be read at the end")
         link.close()
 
-    def longest_silence_s(self, begun_us: int, ended_us: int) -> float:
+    def longest_write_outage_s(self, begun_us: int, ended_us: int) -> float:
         """The longest time without an acknowledged write in one group."""
         longest = 0
         for times in self.acknowledged.values():
@@ -129,43 +129,43 @@ class Clients(ClientThreads):
 
     # ---- one client ----
 
-    def _client(self, number: int) -> None:
+    def _run_client(self, number: int) -> None:
         rng = random.Random(self._seed * 1000 + number)
-        link = _Link(self._direct if number % PLAIN == 0 else self._shared, rng)
+        link = _RedirectingConnection(self._direct if number % PLAIN == 0 else self._shared, rng)
         while not self._stopping.is_set():
             kind, place = next(self._places)
             self._uses[kind, place] += 1
             family = f"family:{place}:" if place % IN_FAMILY == 0 else ""
             key = (kind, f"{family}{kind}-{place}.{self._uses[kind, place] // OPERATIONS_PER_KEY}")
             link.in_transactions = rng.random() < 0.25
-            request = self._draw(kind, rng)
-            done = self._ask(number, link, key, request)
+            request = self._random_request(kind, rng)
+            done = self._run_and_record(number, link, key, request)
             if done and request[0] != "read" and rng.random() < READ_BACK:
-                done = self._ask(number, link, key, ("read",))
+                done = self._run_and_record(number, link, key, ("read",))
             if not done:
                 self._stopping.wait(RECONNECT_S)
             self._stopping.wait(rng.uniform(0, THINK_S_MAX))
         link.close()
 
-    def _draw(self, kind: str, rng: random.Random) -> tuple[Any, ...]:
+    def _random_request(self, kind: str, rng: random.Random) -> tuple[Any, ...]:
         if rng.random() < 0.4:
             return ("read",)
         verb = {"register": "write", "counter": "add", "list": "append"}[kind]
         return (verb, 1 if kind == "counter" else next(self._serials))
 
-    def _ask(self, number: int, link: _Link, key: Key, request: tuple[Any, ...]) -> bool:
-        """False: it was not done, or nobody knows."""
+    def _run_and_record(self, number: int, link: _RedirectingConnection, key: Key, request: tuple[Any, ...]) -> bool:
+        """Runs a request and records it in the key's history. Returns false if it failed or its outcome is unknown."""
         called = now_us()
         open_one = Operation(number, called, None, request)
         try:
-            reply = link.ask(words_of(key, request))
+            reply = link.call(command_for_request(key, request))
         except OSError:
             reply = ErrorReply("UNKNOWN the connection ended")
         if not isinstance(reply, ErrorReply):
-            answered = open_one._replace(return_us=now_us(), answer=answer_of(key, request, reply))
+            answered = open_one._replace(return_us=now_us(), answer=model_result(key, request, reply))
             self.histories[key].append(answered)
             if request[0] != "read":
-                hashed = key[1].rpartition(":")[0] or key[1]  # the name of its family, if it has one
+                hashed = key[1].rpartition(":")[0] or key[1]  # the key's family, if it has one
                 group = group_of_vshard(vshard_of_slot(slot(hashed.encode())), self._groups)
                 self.acknowledged[group].append(now_us())
             return True
@@ -173,20 +173,20 @@ class Clients(ClientThreads):
             if request[0] != "read":
                 self.histories[key].append(open_one)
             if reply.kind != "UNKNOWN":
-                self.strange.append(f"{' '.join(map(str, words_of(key, request)))}: {reply}")
+                self.strange.append(f"{' '.join(map(str, command_for_request(key, request)))}: {reply}")
         return False
 
 
-class _Link:
-    """A client's connection; after a failure the next one goes anywhere."""
+class _RedirectingConnection:
+    """A connection that follows MOVED, and reconnects to a random port after a failure."""
 
     def __init__(self, ports: Sequence[int], rng: random.Random) -> None:
         self._ports, self._rng = ports, rng
         self.in_transactions = False  # commands are sent between MULTI and EXEC
         self._connection: Connection | None = None
 
-    def ask(self, words: tuple[bytes | str | int, ...]) -> Reply:
-        """OSError: the command may have been done. One that could not be sent is refused."""
+    def call(self, words: tuple[bytes | str | int, ...]) -> Reply:
+        """Runs a command. Raises OSError if it may have run, and returns TRYAGAIN if no connection could be opened."""
         reply: Reply = None
         port = 0
         for _ in range(MOVES_MAX):
@@ -196,7 +196,7 @@ class _Link:
                 except OSError as error:
                     return ErrorReply(f"TRYAGAIN {error}")
             try:
-                reply = (_transaction if self.in_transactions else Connection.call)(self._connection, *words)
+                reply = (_call_in_multi if self.in_transactions else Connection.call)(self._connection, *words)
             except OSError:
                 self.close()
                 raise
@@ -212,7 +212,7 @@ class _Link:
             self._connection = None
 
 
-def _transaction(connection: Connection, *words: bytes | str | int) -> Reply:
+def _call_in_multi(connection: Connection, *words: bytes | str | int) -> Reply:
     connection.call("MULTI")
     queued = connection.call(*words)
     if isinstance(queued, ErrorReply):
@@ -226,46 +226,46 @@ def now_us() -> int:
     return time.monotonic_ns() // 1000
 
 
-# ---- judgement ----
+# ---- the linearizability check ----
 
 
-def judge(histories: dict[Key, list[Operation]]) -> tuple[list[Finding], int]:
-    """(keys with a history that is not linearizable, keys that could not be decided)."""
+def check_linearizability(histories: dict[Key, list[Operation]]) -> tuple[list[NonLinearizableHistory], int]:
+    """Returns the histories that are not linearizable, and the number of those too complex to decide."""
     findings, undecided = [], 0
     for key, history in histories.items():
         verdict = models.judge(key[0], history)
         if verdict.undecided:
             undecided += 1
         elif not verdict.ok:
-            shortest = shortened(key[0], history)
-            findings.append(Finding(key, shortest, models.judge(key[0], shortest).stuck_at))
+            shortest = shrink_history(key[0], history)
+            findings.append(NonLinearizableHistory(key, shortest, models.judge(key[0], shortest).stuck_at))
     return findings, undecided
 
 
-def shortened(kind: str, history: Sequence[Operation]) -> list[Operation]:
-    """The part that shows that a history is wrong: its shortest beginning that is, without reads that do not matter."""
+def shrink_history(kind: str, history: Sequence[Operation]) -> list[Operation]:
+    """Shrinks a history that is not linearizable to its shortest such prefix, without the irrelevant reads."""
     ends = sorted(op.return_us for op in history if op.return_us is not None)
-    low, high = 0, len(ends) - 1  # ends[high] is late enough
+    low, high = 0, len(ends) - 1  # the prefix up to ends[high] is not linearizable
     while low < high:
         middle = (low + high) // 2
-        if _is_wrong(kind, _until(history, ends[middle])):
+        if _violates_linearizability(kind, _history_until(history, ends[middle])):
             high = middle
         else:
             low = middle + 1
-    left = _until(history, ends[high])
+    left = _history_until(history, ends[high])
     for operation in [op for op in left if op.request[0] == "read"]:
         without = [op for op in left if op is not operation]
-        if _is_wrong(kind, without):
+        if _violates_linearizability(kind, without):
             left = without
     return left
 
 
-def _is_wrong(kind: str, history: Sequence[Operation]) -> bool:
+def _violates_linearizability(kind: str, history: Sequence[Operation]) -> bool:
     verdict = models.judge(kind, history)
     return not verdict.ok and not verdict.undecided
 
 
-def _until(history: Iterable[Operation], end_us: int) -> list[Operation]:
-    """The history as it had been seen by then."""
+def _history_until(history: Iterable[Operation], end_us: int) -> list[Operation]:
+    """Returns the history as it stood at `end_us`, when later replies had not arrived."""
     begun = [op for op in history if op.call_us <= end_us]
     return [op if op.return_us and op.return_us <= end_us else op._replace(return_us=None, answer=None) for op in begun]

@@ -25,27 +25,27 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tools.support.cluster import Failed, Local, run_verb, wait_for
+from tools.support.cluster import Failed, LocalCluster, run_verb, wait_for
 
 ACCOUNTS = [f"account:{number}" for number in range(40)]
-RECEIPTS = 8  # sets with the names of all transfers
+RECEIPTS = 8  # number of sets that record the ids of all money transfers
 SCRIPT = "redis.call('decrby', KEYS[1], 7); redis.call('incrby', KEYS[2], 7); redis.call('sadd', KEYS[3], ARGV[1])"
 FAULTS_PER_SWITCH = 5
 SWITCHES_PER_ROLLBACK = 4
 WRITERS = 3
 WAIT_S = 180
-PAUSE_S = 0.08  # of a client, on average
+PAUSE_S = 0.08  # a client's average pause between operations
 PER_CONNECTION = 30
-Fault = Callable[[Local], str]
+Fault = Callable[[LocalCluster], str]
 Work = Callable[[redis.Redis, random.Random], None]
 
 
-def client_of(cluster: Local, rng: random.Random) -> redis.Redis:
+def connect_to_random_node(cluster: LocalCluster, rng: random.Random) -> redis.Redis:
     return redis.Redis(port=cluster.port(rng.choice(cluster.numbers)), retry=Retry(NoBackoff(), 0), socket_timeout=30)
 
 
-def contents(client: redis.Redis) -> dict[bytes, tuple[bytes, int]]:
-    """The state hashes of two clusters differ, because they also cover locks and shared documents."""
+def dump_all_keys(client: redis.Redis) -> dict[bytes, tuple[bytes, int]]:
+    """Returns each key's dump and expiry time. State hashes would differ, as they also cover locks and metadata."""
     keys, pipe = sorted(set(client.scan_iter(count=1000))), client.pipeline(transaction=False)
     for key in keys:
         pipe.dump(key).pexpiretime(key)
@@ -53,10 +53,10 @@ def contents(client: redis.Redis) -> dict[bytes, tuple[bytes, int]]:
     return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
 
 
-class Bank:
-    """A writer turns to the other cluster when it fails, as clients do after a switch. Each cluster has a reader."""
+class BankWorkload:
+    """Clients that move money and check the total. Writers change clusters on errors; each cluster has a reader."""
 
-    def __init__(self, source: Local, mirror: Local, seed: int) -> None:
+    def __init__(self, source: LocalCluster, mirror: LocalCluster, seed: int) -> None:
         self.source, self.mirror, self._seed = source, mirror, seed
         self.acknowledged: list[str] = []
         self.wrong: list[str] = []
@@ -67,7 +67,7 @@ class Bank:
     def running(self) -> Iterator[None]:
         stop, both = threading.Event(), [self.source, self.mirror]
         works = [(self._write, both)] * WRITERS + [(partial(self._read, cluster), [cluster]) for cluster in both]
-        threads = [threading.Thread(target=self._work, args=(*work, stop)) for work in works]
+        threads = [threading.Thread(target=self._run_client, args=(*work, stop)) for work in works]
         for thread in threads:
             thread.start()
         try:
@@ -77,12 +77,12 @@ class Bank:
             for thread in threads:
                 thread.join()
 
-    def _work(self, work: Work, clusters: Sequence[Local], stop: threading.Event) -> None:
+    def _run_client(self, work: Work, clusters: Sequence[LocalCluster], stop: threading.Event) -> None:
         rng, turns = random.Random(f"{self._seed} {next(self._names)}"), itertools.cycle(clusters)
         cluster = next(turns)
         while not stop.wait(PAUSE_S):
             try:
-                with client_of(cluster, rng) as client:
+                with connect_to_random_node(cluster, rng) as client:
                     for _ in range(PER_CONNECTION):
                         work(client, rng)
                         if stop.wait(rng.uniform(0, 2 * PAUSE_S)):
@@ -101,14 +101,14 @@ class Bank:
         client.xadd(f"events:{one}", {"name": name}, maxlen=50)
         client.set(f"padding:{one}", rng.randbytes(rng.choice((10, 20_000))), px=rng.choice((100, 10**9)))
 
-    def _read(self, cluster: Local, client: redis.Redis, _: random.Random) -> None:
+    def _read(self, cluster: LocalCluster, client: redis.Redis, _: random.Random) -> None:
         if total := sum(int(value or 0) for value in client.mget(ACCOUNTS)):
             self.wrong.append(f"the accounts sum to {total} at {client}")
         self.reads += 1
         self.mirror_reads += cluster is self.mirror
 
 
-def kill_mirror_process(cluster: Local) -> str:
+def kill_mirror_process(cluster: LocalCluster) -> str:
     for node in cluster.numbers:
         for parent in cluster.pids(node)[1:]:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -118,17 +118,17 @@ def kill_mirror_process(cluster: Local) -> str:
     return "all mirror processes killed"
 
 
-def at(cluster: Local) -> tuple[str, str]:
+def data_dir_option(cluster: LocalCluster) -> tuple[str, str]:
     return "--data-dir", str(cluster.data_dir(1))
 
 
-def switch(source: Local) -> None:
-    """On a busy machine the lag may stay above a second for a while."""
+def switch_to_mirror(source: LocalCluster) -> None:
+    """Runs `mirror switch`, retrying while a busy machine keeps the lag above a second."""
     end_s = time.monotonic() + WAIT_S
     while True:
         began_s = time.monotonic()
         try:
-            run_verb("mirror", "switch", *at(source))
+            run_verb("mirror", "switch", *data_dir_option(source))
             print(f"switched in {time.monotonic() - began_s:.1f} s", flush=True)
             return
         except Failed as error:
@@ -136,23 +136,23 @@ def switch(source: Local) -> None:
                 raise
 
 
-def await_transfers(bank: Bank) -> None:
+def await_transfers(bank: BankWorkload) -> None:
     enough = len(bank.acknowledged) + 2 * WRITERS
     wait_for(lambda: len(bank.acknowledged) > enough, lambda: "no cluster takes writes", time.monotonic() + WAIT_S)
 
 
-def receipts(cluster: Local, rng: random.Random) -> set[str]:
-    with client_of(cluster, rng) as client:
+def read_transfer_receipts(cluster: LocalCluster, rng: random.Random) -> set[str]:
+    with connect_to_random_node(cluster, rng) as client:
         return {name.decode() for number in range(RECEIPTS) for name in client.smembers(f"receipts:{number}")}
 
 
-def compare(bank: Bank, rng: random.Random) -> str:
+def compare(bank: BankWorkload, rng: random.Random) -> str:
     """Returns the hash of both clusters' keys, while no client writes. Keys may expire, so a difference has to last."""
     for _ in range(5):
-        run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(bank.mirror))
+        run_verb("mirror", "wait", "--timeout", str(WAIT_S), *data_dir_option(bank.mirror))
         try:
-            with client_of(bank.source, rng) as one, client_of(bank.mirror, rng) as other:
-                found, ours, theirs = receipts(bank.mirror, rng), contents(one), contents(other)
+            with connect_to_random_node(bank.source, rng) as one, connect_to_random_node(bank.mirror, rng) as other:
+                found, ours, theirs = read_transfer_receipts(bank.mirror, rng), dump_all_keys(one), dump_all_keys(other)
         except redis.RedisError as error:
             why = f"the keys cannot be read: {error}"
             continue
@@ -164,8 +164,8 @@ def compare(bank: Bank, rng: random.Random) -> str:
     raise Failed(why)
 
 
-def while_stopped(cluster: Local, change: Callable[[Path, Path], object]) -> None:
-    """change: gets each node's data directory, and the place of its snapshot."""
+def change_data_while_stopped(cluster: LocalCluster, change: Callable[[Path, Path], object]) -> None:
+    """Kills all nodes, calls change(data directory, path for its copy) for each, and restarts them."""
     for node in cluster.numbers:
         cluster.signal(node, signal.SIGKILL)
     for node in cluster.numbers:
@@ -173,65 +173,74 @@ def while_stopped(cluster: Local, change: Callable[[Path, Path], object]) -> Non
     cluster.up()
 
 
-def roll_back(bank: Bank, rng: random.Random) -> None:
-    """The source loses transfers that the mirror has, and takes others. The mirror must keep its rows until it is told
-    to discard them."""
+def roll_back(bank: BankWorkload, rng: random.Random) -> None:
+    """Rolls the source back to a copy of its disks, and checks that the mirror keeps its rows until `--discard`."""
 
     def put_back(directory: Path, snapshot: Path) -> None:
         shutil.rmtree(directory)
         snapshot.rename(directory)
 
-    while_stopped(bank.source, partial(shutil.copytree, ignore=shutil.ignore_patterns("*.sock")))
+    change_data_while_stopped(bank.source, partial(shutil.copytree, ignore=shutil.ignore_patterns("*.sock")))
     kept = len(bank.acknowledged)
     with bank.running():
         await_transfers(bank)
     compare(bank, rng)
-    lost, before = len(bank.acknowledged) - kept, receipts(bank.mirror, rng)
+    lost, before = len(bank.acknowledged) - kept, read_transfer_receipts(bank.mirror, rng)
     del bank.acknowledged[kept:]
-    while_stopped(bank.source, put_back)
+    change_data_while_stopped(bank.source, put_back)
     with bank.running():
-        for _ in range(rng.randint(1, 8)):  # fewer transfers than were lost, or more
+        for _ in range(rng.randint(1, 8)):  # the new log may end up shorter or longer than the lost one
             await_transfers(bank)
 
     def has_diverged() -> bool:
-        return '"state":"diverged"' in run_verb("mirror", "status", "--json", *at(bank.mirror))
+        return '"state":"diverged"' in run_verb("mirror", "status", "--json", *data_dir_option(bank.mirror))
 
     wait_for(has_diverged, lambda: "the mirror follows a source that was rolled back", time.monotonic() + WAIT_S)
-    if receipts(bank.mirror, rng) != before:
+    if read_transfer_receipts(bank.mirror, rng) != before:
         raise Failed("the mirror has joined the histories before and after a rollback")
     run_verb(
-        "mirror", "follow", *run_verb("mirror", "token", *at(bank.source)).split()[3:], "--discard", *at(bank.mirror)
+        "mirror",
+        "follow",
+        *run_verb("mirror", "token", *data_dir_option(bank.source)).split()[3:],
+        "--discard",
+        *data_dir_option(bank.mirror),
     )
     print(
         f"the source lost {lost} transfers; after a new copy both have the hash {compare(bank, rng)[:16]}", flush=True
     )
 
 
-def drill(source: Local, mirror: Local, faults: Sequence[Fault], over: Callable[[int], bool], seed: int) -> list[str]:
-    """The source serves already. Each fault returns when its cluster is whole again. over: gets the faults so far."""
-    rng, bank, began_s = random.Random(seed), Bank(source, mirror, seed), time.monotonic()
+def drill(
+    source: LocalCluster, mirror: LocalCluster, faults: Sequence[Fault], over: Callable[[int], bool], seed: int
+) -> list[str]:
+    """Runs the drill on a running source, and returns its findings. Each fault returns once its cluster has recovered.
+    over(number of faults so far) ends the drill."""
+    rng, bank, began_s = random.Random(seed), BankWorkload(source, mirror, seed), time.monotonic()
     done = switches = 0
     Path(mirror.directory).mkdir()
     while not (over(done) or bank.wrong):
         with bank.running():
             if not switches:
-                mirror.up(*run_verb("mirror", "token", *at(source)).split()[2:])
+                mirror.up(*run_verb("mirror", "token", *data_dir_option(source)).split()[2:])
             for _ in range(FAULTS_PER_SWITCH):
                 side = rng.choice(("source", "mirror"))
                 what = rng.choice(faults)(getattr(bank, side))
                 print(f"{done + 1:4}  {time.monotonic() - began_s:5.0f} s  {side}: {what}", flush=True)
                 if over(done := done + 1):
                     break
-            run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(bank.mirror))
-            run_verb("mirror", "verify", *at(bank.mirror))
-            switch(bank.source)
+            run_verb("mirror", "wait", "--timeout", str(WAIT_S), *data_dir_option(bank.mirror))
+            run_verb("mirror", "verify", *data_dir_option(bank.mirror))
+            print(
+                run_verb("mirror", "status", *data_dir_option(bank.mirror)), end="", flush=True
+            )  # names the transport
+            switch_to_mirror(bank.source)
             bank.source, bank.mirror, switches = bank.mirror, bank.source, switches + 1
             await_transfers(bank)
         print(f"both have the hash {compare(bank, rng)[:16]} after {len(bank.acknowledged)} transfers", flush=True)
         if switches % SWITCHES_PER_ROLLBACK == 1:
             roll_back(bank, rng)
     for cluster in (source, mirror) if source.nodes > 1 else ():
-        run_verb("hash", "compare", *at(cluster))
+        run_verb("hash", "compare", *data_dir_option(cluster))
     sums = f"{bank.reads} sums read, {bank.mirror_reads} of them at the mirror"
     print(f"{done} faults, {switches} switches, {len(bank.acknowledged)} transfers, {sums}")
     return bank.wrong[:5]

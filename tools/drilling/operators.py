@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from nodedb_node.cli.ask import Asked
+from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
-from nodedb_node.host.datadir import identity_of
+from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.cluster import LARGE, REPLICAS
-from nodedb_node.rpc.orders import Done, MoveGroup, Moving, Pause, Unpin
+from nodedb_node.rpc.orders import MoveGroup, MoveStarted, PauseBalancing, SuccessReply, UnpinGroup
 from tests.process.loopfs import LoopFilesystem
 from tools.support.cluster import MIB, Failed, run_verb, wait_for
 from tools.support.wire import Connection
@@ -27,7 +27,7 @@ from tools.support.wire import Connection
 if TYPE_CHECKING:
     from tools.drilling.drill import Drill
 
-ROUNDS = 3  # of two commands at once
+ROUNDS = 3  # each round runs two operator commands concurrently
 WAIT_S = 180.0
 GROWN = 6
 GROUPS_PER_WORKER_MAX = 8  # twice what the planner aims at
@@ -35,28 +35,28 @@ DISK_MIB, BULK_KEYS = 1024, 256
 CUTS_OFF = ("node remove", "cert revoke", "cert remove")
 
 
-def verb(drill: Drill, node: int, line: str) -> str:
+def run_cli(drill: Drill, node: int, line: str) -> str:
     return run_verb(*line.split(), "--data-dir", str(drill.cluster.data_dir(node)))
 
 
-def numbers_of(drill: Drill) -> dict[int, int]:
+def cluster_node_numbers(drill: Drill) -> dict[int, int]:
     """The number that the cluster gave each node."""
     return {node: number for number, node in drill.cluster.places(drill.cluster.document(1)).items()}
 
 
-def join(drill: Drill, node: int, asked: int) -> None:
-    """A new node takes this place."""
+def join_new_node(drill: Drill, node: int, asked: int) -> None:
+    """Starts `node` with an empty directory, and joins it with a token from the node `asked`."""
     shutil.rmtree(drill.cluster.data_dir(node), ignore_errors=True)
-    drill.cluster.spawn(node, *insist(drill, asked, "token create").split()[2:])
-    drill.cluster.wait_serves(node, time.monotonic() + WAIT_S)
+    drill.cluster.spawn(node, *run_cli_with_retries(drill, asked, "token create").split()[2:])
+    drill.cluster.wait_until_serving(node, time.monotonic() + WAIT_S)
 
 
-def insist(drill: Drill, node: int, line: str, done: str = "\0") -> str:
+def run_cli_with_retries(drill: Drill, node: int, line: str, done: str = "\0") -> str:
     """Repeats a command until it is accepted, or refused with the words `done`."""
     end_s = time.monotonic() + WAIT_S
     while True:
         try:
-            return verb(drill, node, line)
+            return run_cli(drill, node, line)
         except Failed as error:
             if done in str(error):
                 return ""
@@ -64,17 +64,17 @@ def insist(drill: Drill, node: int, line: str, done: str = "\0") -> str:
                 raise Failed(f"{line}: {error}") from error
 
 
-class Operator:
+class RandomOperator:
     """Gives random commands while some nodes are down, and then puts the cluster back together."""
 
     def __init__(self, drill: Drill) -> None:
         self._drill, self._cluster, self._rng = drill, drill.cluster, drill.rng
-        self._groups, self._numbers = drill.settled().groups, numbers_of(drill)
-        self._ids = {node: identity_of(str(self._cluster.data_dir(node))).node_id for node in self._numbers}
-        pins = [line.split() for line in verb(drill, 1, "cert pins").splitlines()[1:]]
+        self._groups, self._numbers = drill.wait_for_placement().groups, cluster_node_numbers(drill)
+        self._ids = {node: read_node_identity(str(self._cluster.data_dir(node))).node_id for node in self._numbers}
+        pins = [line.split() for line in run_cli(drill, 1, "cert pins").splitlines()[1:]]
         self._serials = {row[0]: row[2] for row in pins}
         self._down = self._rng.sample(self._cluster.numbers, self._rng.randint(1, 2 if len(self._ids) >= LARGE else 1))
-        self._gone: set[int] = set()  # cut off or removed
+        self._gone: set[int] = set()  # nodes that were revoked or removed
         self._draining: set[int] = set()
         self._said: list[str] = []
 
@@ -83,14 +83,14 @@ class Operator:
             self._cluster.signal(node, signal.SIGKILL)
         with ThreadPoolExecutor(2) as threads:
             for _ in range(ROUNDS):
-                list(threads.map(self._give, [self._command() for _ in range(2)]))
-        self._restore()
+                list(threads.map(self._run_command, [self._random_command() for _ in range(2)]))
+        self._restore_cluster()
         return f"nodes {sorted(self._down)} killed, and an operator typed: {'; '.join(self._said)}"
 
-    def _command(self) -> tuple[int, int, str]:
-        """The node whose directory is named, the node that the command is about, and the command."""
+    def _random_command(self) -> tuple[int, int, str]:
+        """Draws a command. Returns the node to run it on, the node that it affects, and its text."""
         rng = self._rng
-        asked = rng.choice(self._serving() or self._down)
+        asked = rng.choice(self._serving_nodes() or self._down)
         node = rng.choice([*self._down, *self._down, *self._cluster.numbers])
         number, group = self._numbers[node], rng.choice(self._groups)
         if rng.random() < 0.2:
@@ -108,13 +108,13 @@ class Operator:
         ]
         return asked, node, rng.choice(lines)
 
-    def _serving(self) -> list[int]:
+    def _serving_nodes(self) -> list[int]:
         return [node for node in self._cluster.numbers if node not in {*self._down, *self._gone, *self._draining}]
 
-    def _give(self, command: tuple[int, int, str]) -> None:
+    def _run_command(self, command: tuple[int, int, str]) -> None:
         asked, node, line = command
         try:
-            verb(self._drill, asked, line)
+            run_cli(self._drill, asked, line)
         except Failed as error:
             if "Traceback" in str(error):
                 raise
@@ -128,39 +128,39 @@ class Operator:
         elif line.startswith("node drain"):
             self._draining.add(node)
 
-    def _restore(self) -> None:
-        """A drain is not taken back: it ends when the other nodes are there again."""
+    def _restore_cluster(self) -> None:
+        """Restarts the stopped nodes, lets drains finish, and replaces the removed and drained nodes."""
         cluster, drill = self._cluster, self._drill
         for node in set(self._down) - self._gone:
             cluster.spawn(node)
         asked = next(node for node in cluster.numbers if node not in self._gone | self._draining)
         for node in sorted(self._gone):
-            with suppress(Failed):  # it may be down, or stop by itself when it learns of its removal
+            with suppress(Failed):  # the node may be down, or stop by itself when it learns of its removal
                 cluster.signal(node, signal.SIGKILL)
-            insist(drill, asked, f"node remove {self._numbers[node]}", done="there is no node")
-            join(drill, node, asked)
+            run_cli_with_retries(drill, asked, f"node remove {self._numbers[node]}", done="there is no node")
+            join_new_node(drill, node, asked)
         for node in sorted(self._draining - self._gone):
-            wait_ends(drill, node)
-            join(drill, node, asked)
-        drill.whole()
+            wait_until_drained(drill, node)
+            join_new_node(drill, node, asked)
+        drill.wait_until_healthy()
         for group in drill.cluster.document(1).pinned:
-            insist(drill, 1, f"group move {group} --auto")
+            run_cli_with_retries(drill, 1, f"group move {group} --auto")
 
 
-def wait_ends(drill: Drill, node: int) -> None:
-    drill.cluster.wait_serves(node, time.monotonic() + WAIT_S)
+def wait_until_drained(drill: Drill, node: int) -> None:
+    drill.cluster.wait_until_serving(node, time.monotonic() + WAIT_S)
     wait_for(lambda: not drill.cluster.pid(node), lambda: f"node {node} is not drained", time.monotonic() + WAIT_S)
 
 
-def operator(drill: Drill) -> str:
-    return Operator(drill).run()
+def run_random_operator(drill: Drill) -> str:
+    return RandomOperator(drill).run()
 
 
 def wait_for_move(drill: Drill, node: int, group: int, epoch: int) -> str:
     """Returns why the move was undone; "" if it has finished."""
     whys: list[str] = []
 
-    def ended() -> bool:
+    def move_has_ended() -> bool:
         time.sleep(0.2)
         with contextlib.suppress(StartError):
             found = drill.cluster.overview(node)
@@ -168,24 +168,26 @@ def wait_for_move(drill: Drill, node: int, group: int, epoch: int) -> str:
             return found.epoch > epoch and all(move.epoch != epoch for move in found.moves)
         return False
 
-    wait_for(ended, lambda: f"the move of group {group} does not end", time.monotonic() + WAIT_S)
+    wait_for(move_has_ended, lambda: f"the move of group {group} does not end", time.monotonic() + WAIT_S)
     return "".join(whys)
 
 
 def cut_link(drill: Drill) -> str:
-    """The planner's node is cut from the leader of a group, which must move all the same."""
+    """Cuts the link between the planner's node and a group's leader, and checks that the group can still move."""
     if drill.cluster.nodes < LARGE:
         raise Failed(f"this needs at least {LARGE} nodes: give --nodes")
-    groups, nodes = drill.settled().groups, drill.cluster.places(drill.cluster.document(1))
+    groups, nodes = drill.wait_for_placement().groups, drill.cluster.places(drill.cluster.document(1))
     planner = groups[0].leader
     row = drill.rng.choice([row for row in groups[1:] if row.leader != planner])
     source = drill.rng.choice([number for number in row.voters if number not in (row.leader, planner)])
     target = drill.rng.choice([number for number in nodes if number not in (*row.voters, planner)])
-    asked = Asked(data_dir=str(drill.cluster.data_dir(nodes[source])))
+    asked = AdminClient(data_dir=str(drill.cluster.data_dir(nodes[source])))
     ends = nodes[planner], nodes[row.leader]
-    with drill.cut([ends, ends[::-1]]):
-        insist(drill, nodes[source], f"group move {row.group} --from {source} --to {target}", done="has no copy")
-    asked.order(Unpin(row.group), Done)
+    with drill.cut_links([ends, ends[::-1]]):
+        run_cli_with_retries(
+            drill, nodes[source], f"group move {row.group} --from {source} --to {target}", done="has no copy"
+        )
+    asked.send_request(UnpinGroup(row.group), SuccessReply)
     return f"nodes {ends[0]} and {ends[1]} cut from each other while group {row.group} moved"
 
 
@@ -195,18 +197,18 @@ def grow_and_shrink(drill: Drill) -> str:
     try:
         for node in range(before + 1, GROWN + 1):
             cluster.nodes = node
-            join(drill, node, 1)
-        drill.settled(WAIT_S)
-        for node, number in numbers_of(drill).items():
+            join_new_node(drill, node, 1)
+        drill.wait_for_placement(WAIT_S)
+        for node, number in cluster_node_numbers(drill).items():
             if node > before:
-                verb(drill, 1, f"node drain {number} --no-wait")
+                run_cli(drill, 1, f"node drain {number} --no-wait")
         for node in range(before + 1, GROWN + 1):
-            wait_ends(drill, node)
+            wait_until_drained(drill, node)
     except BaseException:
-        cluster.nodes = GROWN  # so that they are stopped
+        cluster.nodes = GROWN  # so that the cleanup stops the new nodes too
         raise
     cluster.nodes = before
-    count, most = len(drill.settled(WAIT_S).groups), GROUPS_PER_WORKER_MAX * GROWN * max(cluster.sizes)
+    count, most = len(drill.wait_for_placement(WAIT_S).groups), GROUPS_PER_WORKER_MAX * GROWN * max(cluster.sizes)
     if count > most:
         raise Failed(f"the cluster has {count} groups, and should have at most {most}")
     return f"grown to {GROWN} nodes and shrunk to {before}, with {count} groups"
@@ -217,40 +219,43 @@ def fill_disk(drill: Drill) -> str:
     cluster, node = drill.cluster, drill.cluster.nodes + 1
     if cluster.nodes < REPLICAS:
         raise Failed(f"this needs at least {REPLICAS} nodes: give --nodes")
-    asked, disk = Asked(data_dir=str(cluster.data_dir(1))), LoopFilesystem(DISK_MIB)
+    asked, disk = AdminClient(data_dir=str(cluster.data_dir(1))), LoopFilesystem(DISK_MIB)
     with Connection(cluster.port(1), WAIT_S) as link:
         link.pipeline(("SET", f"bulk-{n}", os.urandom(MIB // 16)) for n in range(BULK_KEYS))
-    asked.order(Pause(True), Done)
+    asked.send_request(PauseBalancing(True), SuccessReply)
     try:
         (disk.path / "node").mkdir(mode=0o700)
         cluster.data_dir(node).symlink_to(disk.path / "node")
         cluster.nodes = node
-        join(drill, node, 1)
-        drill.whole()
+        join_new_node(drill, node, 1)
+        drill.wait_until_healthy()
         undone = _move_onto_full_disk(drill, asked, node, disk)
-        verb(drill, 1, f"node drain {numbers_of(drill)[node]} --no-wait")
-        wait_ends(drill, node)
+        run_cli(drill, 1, f"node drain {cluster_node_numbers(drill)[node]} --no-wait")
+        wait_until_drained(drill, node)
     finally:
         if cluster.pid(node):
             cluster.signal(node, signal.SIGKILL)
         cluster.nodes = node - 1
         cluster.data_dir(node).unlink()
         disk.close()
-    return f"a disk filled up, {undone} moves onto it were undone, and {len(drill.settled().groups)} groups settled"
+    groups = len(drill.wait_for_placement().groups)
+    return f"a disk filled up, {undone} moves onto it were undone, and {groups} groups settled"
 
 
-def _move_onto_full_disk(drill: Drill, asked: Asked, node: int, disk: LoopFilesystem) -> int:
+def _move_onto_full_disk(drill: Drill, asked: AdminClient, node: int, disk: LoopFilesystem) -> int:
     """Returns the number of moves that were undone. The cluster must settle both without and with space."""
-    rows, target = [row for row in drill.settled().groups if row.group], numbers_of(drill)[node]
-    moves = {row.group: asked.order(MoveGroup(row.group, row.voters[0], target), Moving).epoch for row in rows}
+    rows, target = [row for row in drill.wait_for_placement().groups if row.group], cluster_node_numbers(drill)[node]
+    moves = {
+        row.group: asked.send_request(MoveGroup(row.group, row.voters[0], target), MoveStarted).epoch for row in rows
+    }
     with (disk.path / "ballast").open("wb") as file:
-        os.posix_fallocate(file.fileno(), 0, disk.free_bytes() - 64 * MIB)  # less than the floor stays
+        os.posix_fallocate(file.fileno(), 0, disk.free_bytes() - 64 * MIB)  # leaves less than [wal] floor_bytes
     undone = sum(bool(wait_for_move(drill, 1, group, epoch)) for group, epoch in moves.items())
     for group in moves:
-        asked.order(Unpin(group), Done)
-    asked.order(Pause(False), Done)
-    drill.settled(WAIT_S)
+        asked.send_request(UnpinGroup(group), SuccessReply)
+    asked.send_request(PauseBalancing(False), SuccessReply)
+    drill.wait_for_placement(WAIT_S)
     (disk.path / "ballast").unlink()
-    drill.whole()
-    drill.settled(WAIT_S)
+    drill.wait_until_healthy()
+    drill.wait_for_placement(WAIT_S)
     return undone

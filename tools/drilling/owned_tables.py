@@ -1,8 +1,9 @@
 """What the SQL clients of a drill do with tables that SQL owns (tools/drilling/sql_writers.py).
 
 They compete for a few unique names, move money between wallets that they find by a unique index, refer to members that
-others delete, and build and drop an index meanwhile. Invariant: no name is taken twice, the wallets keep their sum, no
-note loses its member, and the indexes equal their tables.
+others delete, and build and drop an index meanwhile. They book seats under a lock, and replace a table by migrations
+that commit, roll back or lose their connection. Invariant: no name is taken twice, the wallets keep their sum, no note
+loses its member, no show is overbooked, a migration is applied whole or not at all, and the indexes equal their tables.
 """
 
 from __future__ import annotations
@@ -15,46 +16,71 @@ from typing import Any
 import psycopg
 
 WALLETS, OPENING, NAMES = 8, 1000, 12
+SHOWS, PRICES = 2, 20
 SETUP = (
     "CREATE TABLE IF NOT EXISTS wallets (id int PRIMARY KEY, owner text UNIQUE, balance bigint NOT NULL)",
     "CREATE INDEX IF NOT EXISTS wallets_by_balance ON wallets (balance)",
     f"INSERT INTO wallets SELECT i, 'owner' || i, {OPENING} FROM range({WALLETS}) r(i) ON CONFLICT DO NOTHING",
     "CREATE TABLE IF NOT EXISTS members (id bigserial PRIMARY KEY, name text NOT NULL UNIQUE, client int)",
     "CREATE TABLE IF NOT EXISTS notes (member bigint NOT NULL REFERENCES members, client int)",
+    "CREATE SEQUENCE IF NOT EXISTS badge_numbers",
+    "CREATE TABLE IF NOT EXISTS badges (number bigint DEFAULT nextval('badge_numbers'), "
+    "name text NOT NULL REFERENCES members (name) ON DELETE CASCADE ON UPDATE CASCADE)",
+    "CREATE TABLE IF NOT EXISTS shows (id int PRIMARY KEY)",
+    f"INSERT INTO shows SELECT * FROM range({SHOWS}) ON CONFLICT DO NOTHING",
+    "CREATE TABLE IF NOT EXISTS bookings (show_id int REFERENCES shows)",
+    "CREATE TABLE IF NOT EXISTS migrations (number int PRIMARY KEY)",
+    "CREATE TABLE IF NOT EXISTS prices (id int PRIMARY KEY, migration int)",
+    f"INSERT INTO prices SELECT i, 0 FROM range({PRICES}) r(i) ON CONFLICT DO NOTHING",
 )
-TABLES = ("wallets", "members", "notes")
+TABLES = ("wallets", "members", "notes", "badges", "bookings", "prices")
 VIOLATIONS = {  # queries that must give no rows
     "a name is taken twice": "SELECT name FROM members GROUP BY name HAVING count(*) > 1",
     "a note has no member": "SELECT * FROM notes WHERE member NOT IN (SELECT id FROM members)",
+    "a show is overbooked": "SELECT show_id FROM bookings GROUP BY show_id HAVING count(*) > 1",
+    "a migration is applied in part": f"""SELECT count(*) FROM prices
+        WHERE migration = (SELECT count(*) FROM migrations) HAVING count(*) <> {PRICES}""",
+    "a badge has not followed its member": "SELECT * FROM badges WHERE name NOT IN (SELECT name FROM members)",
+    "a sequence has repeated a value": "SELECT number FROM badges GROUP BY number HAVING count(*) > 1",
     "the wallets have another sum": f"SELECT sum(balance) FROM wallets HAVING sum(balance) <> {WALLETS * OPENING}",
 }
 Cursor = psycopg.Cursor[Any]
 
 
-def violations(cursor: Cursor, checks_indexes: bool) -> list[str]:
-    """What is wrong with the tables. Raises psycopg.Error."""
+def find_violations(cursor: Cursor, checks_indexes: bool) -> list[str]:
+    """Returns the invariants that the tables violate. Raises psycopg.Error."""
     queries = VIOLATIONS | {f"{name} and its indexes differ": f"CHECK TABLE {name}" for name in TABLES * checks_indexes}
     return [f"{what}: {rows[:5]}" for what, text in queries.items() if (rows := cursor.execute(text).fetchall())]
 
 
-class Member:
-    """One client. Each step returns what is wrong, and raises psycopg.Error."""
+class OwnedTableClient:
+    """One client of the owned tables. Each step returns the violations that it found, or raises psycopg.Error."""
 
     def __init__(self, number: int, rng: random.Random, done: Counter[str]) -> None:
         self._number, self._rng, self._done = number, rng, done
-        self.steps = [self.take_name, self.take_name, self.write_note, self.pay, self.check]
+        self.steps = [
+            self.write_unique_name,
+            self.write_unique_name,
+            self.write_note,
+            self.transfer_money,
+            self.check_invariants,
+            self.book_seat,
+            self.book_seat,
+        ]
         self.steps += [self.change_index] * (number == 0)
+        self.steps += [self.migrate] * (number == 1)
 
-    def _name(self) -> str:
+    def _random_name(self) -> str:
         return f"name{self._rng.randrange(NAMES)}"
 
-    def take_name(self, cursor: Cursor) -> list[str]:
-        insert = f"INSERT INTO members (name, client) VALUES ('{self._name()}', {self._number})"
+    def write_unique_name(self, cursor: Cursor) -> list[str]:
+        insert = f"INSERT INTO members (name, client) VALUES ('{self._random_name()}', {self._number})"
         statements = (
             insert,
+            f"INSERT INTO badges (name) VALUES ('{self._random_name()}')",
             f"{insert} ON CONFLICT (name) DO UPDATE SET client = excluded.client",
-            f"UPDATE members SET name = '{self._name()}' WHERE name = '{self._name()}'",
-            f"DELETE FROM members WHERE name = '{self._name()}'",
+            f"UPDATE members SET name = '{self._random_name()}' WHERE name = '{self._random_name()}'",
+            f"DELETE FROM members WHERE name = '{self._random_name()}'",
         )
         try:
             self._done["rows written under unique names"] += cursor.execute(self._rng.choice(statements)).rowcount
@@ -63,19 +89,19 @@ class Member:
         return []
 
     def write_note(self, cursor: Cursor) -> list[str]:
-        """Or removes the client's notes."""
+        """Inserts a note with a foreign key to a member, or deletes this client's notes."""
         if self._rng.random() < 0.4:
             cursor.execute("DELETE FROM notes WHERE client = %s", [self._number])
             return []
-        found = cursor.execute("SELECT id FROM members WHERE name = %s", [self._name()]).fetchall()
+        found = cursor.execute("SELECT id FROM members WHERE name = %s", [self._random_name()]).fetchall()
         with suppress(psycopg.errors.ForeignKeyViolation):
             for (member,) in found:
                 cursor.execute("INSERT INTO notes VALUES (%s, %s)", [member, self._number])
                 self._done["rows with a foreign key"] += 1
         return [f"an index gives several members of one name: {found}"] * (len(found) > 1)
 
-    def pay(self, cursor: Cursor) -> list[str]:
-        """The client computes the balances, so a weaker level would lose updates."""
+    def transfer_money(self, cursor: Cursor) -> list[str]:
+        """Transfers money by reading and then writing balances, which would lose updates without isolation."""
         owners, amount = [f"owner{one}" for one in self._rng.sample(range(WALLETS), 2)], self._rng.randint(1, 99)
         with cursor.connection.transaction():
             cursor.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
@@ -87,13 +113,40 @@ class Member:
         self._done["serializable transfers by a unique index"] += 1
         return []
 
-    def check(self, cursor: Cursor) -> list[str]:
-        found = violations(cursor, self._rng.random() < 0.1)
+    def book_seat(self, cursor: Cursor) -> list[str]:
+        """Takes or frees a show's only seat. The show's row does not change, so only its lock prevents overbooking."""
+        lock = self._rng.choice(("FOR UPDATE", "FOR UPDATE SKIP LOCKED"))
+        with cursor.connection.transaction():
+            for (show,) in cursor.execute(f"SELECT id FROM shows ORDER BY id LIMIT 1 {lock}").fetchall():
+                taken = cursor.execute("DELETE FROM bookings WHERE show_id = %s", [show]).rowcount
+                if taken > 1:
+                    return [f"show {show} has {taken} bookings"]
+                if not taken:
+                    cursor.execute("INSERT INTO bookings VALUES (%s)", [show])
+        self._done[f"bookings under {lock}"] += 1
+        return []
+
+    def migrate(self, cursor: Cursor) -> list[str]:
+        """Rebuilds the table `prices` in one transaction, which commits, rolls back or loses its connection."""
+        cursor.execute("""BEGIN; CREATE TABLE old_prices (id int, migration int);
+            INSERT INTO old_prices SELECT * FROM prices; DROP TABLE prices;
+            CREATE TABLE prices (id int PRIMARY KEY, migration int);
+            INSERT INTO prices SELECT id, migration + 1 FROM old_prices; CREATE INDEX ON prices (migration);
+            DROP TABLE old_prices; INSERT INTO migrations SELECT count(*) FROM migrations""")
+        if end := self._rng.choice(("COMMIT", "COMMIT", "ROLLBACK", "")):
+            cursor.execute(end)
+        else:
+            cursor.connection.close()
+        self._done[f"migrations that end with {end or 'a lost connection'}"] += 1
+        return []
+
+    def check_invariants(self, cursor: Cursor) -> list[str]:
+        found = find_violations(cursor, self._rng.random() < 0.1)
         self._done["checks of owned tables"] += 1
         return found
 
     def change_index(self, cursor: Cursor) -> list[str]:
-        """An earlier statement whose connection broke may still be running."""
+        """Sometimes drops and rebuilds an index. An earlier attempt whose connection broke may still be running."""
         if self._rng.random() < 0.2:
             with suppress(psycopg.errors.ObjectInUse, psycopg.errors.DuplicateTable):
                 cursor.execute("DROP INDEX IF EXISTS members_by_client")

@@ -1,7 +1,7 @@
-"""Clients that ask a cluster random SQL statements, and compare each answer with that of duckdb on all rows.
+"""Clients that send random SQL queries to a cluster, and compare each result with DuckDB's on the same rows.
 
-Invariant: whatever happens to the nodes, an answer is right, or it is an error that says to ask again. The tables are
-large enough that statements are split, and do not change.
+Invariant: under any fault, a query gives the right result or a retryable error. The tables never change, and are large
+enough for queries to be distributed.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from tools.support.cluster import Failed
 from tools.support.wire import Connection, ErrorReply, Reply
 from workers import resp
 from workers.engines.sql import reply
-from workers.engines.sql.session import Answer
+from workers.engines.sql.session import StatementResult
 
 USERS = 18_000
-BALLAST = "x" * 600  # in a column that no statement reads: it makes the tables large, and the statements quick
+BALLAST = "x" * 600  # fills a column that no query reads, so that tables are large but queries fast
 FIRST_S_MAX = 120.0
 PIPELINE = 500
-LATE_MAX = 20  # times that a statement may miss its deadline: then it is too slow, and not disturbed
+LATE_MAX = 20  # a query that misses its deadline this often counts as a failure
 AGAIN = {*NOT_APPLIED, "UNKNOWN"} - {"OVERLOAD"}  # so few clients should never cause OVERLOAD
 TYPES = {"string": "text", "int64": "bigint", "int32": "integer", "double": "double precision", "date32[day]": "date"}
 
 Command = tuple[bytes | str, ...]
 
 
-def filling(whole: dict[str, pa.Table]) -> Iterator[Command]:
-    """The commands that write the rows and declare the tables; each may be sent again."""
+def fill_commands(whole: dict[str, pa.Table]) -> Iterator[Command]:
+    """Yields idempotent commands that write the rows and declare the tables."""
     for name, table in whole.items():
         if name == statements.SERIES:
             yield from map(tuple, statements.adding(table))
@@ -52,8 +52,8 @@ def filling(whole: dict[str, pa.Table]) -> Iterator[Command]:
         yield ("SQL", f"CREATE TABLE IF NOT EXISTS {name} ({columns}) WITH (prefix = '{name}:'{more})")
 
 
-def fill(port: int, commands: Iterable[Command]) -> None:
-    """Sends them until each is done; raises Failed."""
+def send_with_retries(port: int, commands: Iterable[Command]) -> None:
+    """Sends the commands, and repeats the refused ones. Raises Failed after FIRST_S_MAX."""
     left, deadline = [*commands], time.monotonic() + FIRST_S_MAX
     with Connection(port, FIRST_S_MAX) as link:
         while left:
@@ -64,52 +64,55 @@ def fill(port: int, commands: Iterable[Command]) -> None:
             left += [command for command, _ in refused]
 
 
-def is_right(text: str, answer: Reply, wanted: pa.Table) -> bool:
-    """Whether the reply to SQL has these rows."""
+def result_matches(text: str, answer: Reply, wanted: pa.Table) -> bool:
+    """Returns whether the reply to the query `text` has the rows of `wanted`."""
     fractions = [pa.types.is_floating(field.type) for field in wanted.schema]
 
     def rows(found: Any) -> list[list[Any]]:
         pairs = (zip(row, fractions, strict=True) for row in found[1:])
         return [[float(value) if fraction and value is not None else value for value, fraction in row] for row in pairs]
 
-    return statements.agree(text, rows(answer), rows(resp.decode(reply.encoded(Answer("", wanted), 2, 1 << 30))))
+    return statements.agree(
+        text, rows(answer), rows(resp.decode(reply.encode_result(StatementResult("", wanted), 2, 1 << 30)))
+    )
 
 
-class Queries(ClientThreads):
-    """The clients that ask SQL."""
+class QueryClients(ClientThreads):
+    """The client threads that run random SQL queries."""
 
     def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
         self.done = 0  # answers that were checked
         self.refused = Counter[str]()
         self._ports, self._seed = ports, seed
-        super().__init__(partial(self._client, number) for number in range(count))
+        super().__init__(partial(self._run_client, number) for number in range(count))
 
     def start(self) -> None:
-        """Fills the tables and begins to ask, if there are any clients; raises Failed."""
+        """Fills the tables and starts the clients, if there are any. Raises Failed."""
         if self._threads:
             whole = statements.tables(random.Random(self._seed), USERS)
-            fill(self._ports[0], filling(whole))
-            self.ask_about(whole)
+            send_with_retries(self._ports[0], fill_commands(whole))
+            self.start_on_tables(whole)
 
-    def ask_about(self, whole: dict[str, pa.Table]) -> None:
-        """Begins to ask about tables that have these rows."""
+    def start_on_tables(self, whole: dict[str, pa.Table]) -> None:
+        """Starts the clients on existing tables, whose rows `whole` gives."""
         self._plain = statements.plain(whole)
         super().start()
 
-    def _client(self, number: int) -> None:
+    def _run_client(self, number: int) -> None:
         rng, plain = random.Random(self._seed * 1000 + number), self._plain.cursor()
         while not self._stopping.is_set():
             text = statements.statement(rng)
-            answer = self._answer(rng, text)
+            answer = self._query_with_retries(rng, text)
             if isinstance(answer, ErrorReply):
                 self.strange.append(f"{text}: {answer}")
             elif answer is not None:
                 self.done += 1
-                if not is_right(text, answer, plain.sql(text).to_arrow_table()):
+                if not result_matches(text, answer, plain.sql(text).to_arrow_table()):
                     self.strange.append(f"{text}: the answer is not that of duckdb: {str(answer)[:300]}")
 
-    def _answer(self, rng: random.Random, text: str) -> Reply:
-        """Asks any node until there are rows, or an error that does not pass; None if the drill ends before."""
+    def _query_with_retries(self, rng: random.Random, text: str) -> Reply:
+        """Retries a query on random nodes until it gives rows or a final error. Returns None if the drill ends
+        first."""
         late = 0
         while not self._stopping.is_set():
             try:

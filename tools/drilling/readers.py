@@ -1,5 +1,4 @@
-"""Clients of a drill that read in other ways than by a plain command: they block, scan, accept stale values, or
-ask a Bloom filter.
+"""Clients of a drill that check blocking reads, scans, follower reads and a Bloom filter.
 
 Each client has keys of its own, so it knows what it must find. A key whose last write may or may not have happened is
 given up. Invariants, whatever happens to the nodes:
@@ -27,21 +26,21 @@ from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
 THINK_S_MAX = 0.05
-WAITERS = 12  # that are blocked at a time, so each one waits for about half a second
+WAITERS = 12  # the number of clients blocked at a time, so each waits for about half a second
 WAKE_S_MAX = 60.0  # longer than any fault lasts
 SCANNED, SCANNED_DATABASE = 400, 1
 COUNTERS = 24
-FILTER_ITEMS = 10  # of a command
+FILTER_ITEMS = 10  # the items in one Bloom filter command
 STALE_S, CLOCKS_S = 1.0, 0.1
 
 Words = tuple[bytes | str | int, ...]
 
 
-class Interrupted(Exception):
+class InterruptedByFault(Exception):
     """A command got an error that a fault explains."""
 
 
-class Waiter(NamedTuple):
+class BlockedClient(NamedTuple):
     """A blocked client. `write` gives it the reply `wanted`, after which `probe` replies 0."""
 
     link: Connection
@@ -52,8 +51,8 @@ class Waiter(NamedTuple):
     probe: Words
 
 
-class Readers(ClientThreads):
-    """One client of each kind."""
+class ReadCheckClients(ClientThreads):
+    """Four client threads: for blocking reads, scans, follower reads and a Bloom filter."""
 
     def __init__(self, ports: Sequence[int], seed: int) -> None:
         self.done = Counter[str]()  # answers that were checked, by kind
@@ -61,73 +60,77 @@ class Readers(ClientThreads):
         self._filled, self._cursor, self._scanned = False, b"0", set[Reply]()
         self._counts = [deque([(0.0, 0)]) for _ in range(COUNTERS)]  # acknowledged values with their times
         self._in_filter: list[int] = []
-        works = (self._block, self._scan, self._read_stale, self._ask_filter)
-        super().__init__(partial(self._client, work, random.Random(seed * 1000 + i)) for i, work in enumerate(works))
+        works = (self._check_blocking_reads, self._check_scans, self._check_follower_reads, self._check_bloom_filter)
+        super().__init__(
+            partial(self._run_client, work, random.Random(seed * 1000 + i)) for i, work in enumerate(works)
+        )
 
-    def _client(self, work: Callable[[random.Random], None], rng: random.Random) -> None:
+    def _run_client(self, work: Callable[[random.Random], None], rng: random.Random) -> None:
         while not self._stopping.is_set():
             try:
                 work(rng)
-            except (OSError, Interrupted):
+            except (OSError, InterruptedByFault):
                 self._stopping.wait(RECONNECT_S)
 
     def _connect(self, rng: random.Random, timeout_s: float = REPLY_S_MAX) -> Connection:
         return Connection(rng.choice(self._ports), timeout_s)
 
-    def _goes_on(self, rng: random.Random) -> bool:
+    def _pause_unless_stopped(self, rng: random.Random) -> bool:
         return not self._stopping.wait(rng.uniform(0, THINK_S_MAX))
 
-    def _checked(self, words: Words, reply: Reply) -> Reply:
-        """Raises Interrupted for an error."""
+    def _raise_if_error(self, words: Words, reply: Reply) -> Reply:
+        """Returns the reply. Errors raise InterruptedByFault, and are recorded unless a fault explains them."""
         if not isinstance(reply, ErrorReply):
             return reply
         if reply.kind not in RETRYABLE and reply.kind != "UNKNOWN":
-            self.strange.append(f"{spelled(words)}: {reply}")
-        raise Interrupted
+            self.strange.append(f"{format_command(words)}: {reply}")
+        raise InterruptedByFault
 
     def _call(self, link: Connection, *words: bytes | str | int) -> Reply:
-        return self._checked(words, link.call(*words))
+        return self._raise_if_error(words, link.call(*words))
 
     def _expect(self, words: Words, reply: Reply, wanted: Reply) -> None:
-        if self._checked(words, reply) != wanted:
-            self.strange.append(f"{spelled(words)} got {str(reply)[:300]}, not {str(wanted)[:300]}")
+        if self._raise_if_error(words, reply) != wanted:
+            self.strange.append(f"{format_command(words)} got {str(reply)[:300]}, not {str(wanted)[:300]}")
 
     # ---- blocked clients ----
 
-    def _block(self, rng: random.Random) -> None:
+    def _check_blocking_reads(self, rng: random.Random) -> None:
         with ExitStack() as links:
-            writer, waiters = links.enter_context(self._connect(rng)), deque[Waiter]()
+            writer, waiters = links.enter_context(self._connect(rng)), deque[BlockedClient]()
             idle = [links.enter_context(self._connect(rng, WAKE_S_MAX)) for _ in range(WAITERS)]
-            while self._goes_on(rng):
-                waiters.append(self._waiter(rng, writer, idle.pop()))
+            while self._pause_unless_stopped(rng):
+                waiters.append(self._random_waiter(rng, writer, idle.pop()))
                 waiters[-1].link.send(waiters[-1].blocks)
                 if not idle:
-                    self._wake(writer, waiters[0])
+                    self._wake_and_check(writer, waiters[0])
                     idle.append(waiters.popleft().link)
 
-    def _waiter(self, rng: random.Random, writer: Connection, link: Connection) -> Waiter:
+    def _random_waiter(self, rng: random.Random, writer: Connection, link: Connection) -> BlockedClient:
         key, value = f"awaited-{next(self._serials)}", b"%d" % rng.getrandbits(30)
         kind = rng.choice(("BLPOP", "BLMOVE", "XREAD", "XREADGROUP"))
         if kind == "BLPOP":
             blocks: Words = (kind, f"{key}-never", key, 0)
-            return Waiter(link, key, blocks, ("RPUSH", key, value), [key.encode(), value], ("LLEN", key))
+            return BlockedClient(link, key, blocks, ("RPUSH", key, value), [key.encode(), value], ("LLEN", key))
         if kind == "BLMOVE":
             blocks = (kind, key, f"{key}-to", "LEFT", "LEFT", 0)
-            return Waiter(link, key, blocks, ("RPUSH", key, value), value, ("LLEN", key))
+            return BlockedClient(link, key, blocks, ("RPUSH", key, value), value, ("LLEN", key))
         write = ("XADD", key, "1-1", "value", value)
         wanted: Reply = [[key.encode(), [[b"1-1", [b"value", value]]]]]
         if kind == "XREAD":
-            return Waiter(link, key, (kind, "BLOCK", 0, "STREAMS", key, 0), write, wanted, ("XTRIM", key, "MAXLEN", 1))
+            return BlockedClient(
+                link, key, (kind, "BLOCK", 0, "STREAMS", key, 0), write, wanted, ("XTRIM", key, "MAXLEN", 1)
+            )
         self._call(writer, "XGROUP", "CREATE", key, "all", 0, "MKSTREAM")
         blocks = (kind, "GROUP", "all", "one", "BLOCK", 0, "STREAMS", key, ">")
-        return Waiter(link, key, blocks, write, wanted, ("XTRIM", key, "MAXLEN", 1))
+        return BlockedClient(link, key, blocks, write, wanted, ("XTRIM", key, "MAXLEN", 1))
 
-    def _wake(self, writer: Connection, waiter: Waiter) -> None:
+    def _wake_and_check(self, writer: Connection, waiter: BlockedClient) -> None:
         self._call(writer, *waiter.write)
         try:
             self._expect(waiter.blocks, waiter.link.read(), waiter.wanted)
         except TimeoutError:
-            self.strange.append(f"{spelled(waiter.blocks)} still blocks {WAKE_S_MAX:.0f} s after a write")
+            self.strange.append(f"{format_command(waiter.blocks)} still blocks {WAKE_S_MAX:.0f} s after a write")
             raise
         self._expect(waiter.probe, writer.call(*waiter.probe), 0)
         removal = ("DEL", waiter.key, f"{waiter.key}-to")
@@ -136,15 +139,15 @@ class Readers(ClientThreads):
 
     # ---- all keys ----
 
-    def _scan(self, rng: random.Random) -> None:
-        """A scan goes on with its cursor at whichever node the next connection reaches."""
+    def _check_scans(self, rng: random.Random) -> None:
+        """Checks SCAN, KEYS and DBSIZE. After a reconnect, the scan resumes with its cursor on any node."""
         keys = {b"%s-%d" % (b"{crowd}" if i % 4 == 0 else b"kept", i) for i in range(SCANNED)}
         with self._connect(rng) as link:
             self._call(link, "SELECT", SCANNED_DATABASE)
             if not self._filled:
                 self._call(link, "MSET", *(word for key in keys for word in (key, 1)))
                 self._filled = True
-            while self._goes_on(rng):
+            while self._pause_unless_stopped(rng):
                 reply = self._call(link, "SCAN", self._cursor, "COUNT", rng.choice((5, 40)))
                 assert isinstance(reply, list) and isinstance(reply[0], bytes) and isinstance(reply[1], list)
                 self._cursor = reply[0]
@@ -161,10 +164,10 @@ class Readers(ClientThreads):
 
     # ---- follower reads ----
 
-    def _read_stale(self, rng: random.Random) -> None:
+    def _check_follower_reads(self, rng: random.Random) -> None:
         with self._connect(rng) as writer, self._connect(rng) as reader:
             self._call(reader, "READONLY", int(STALE_S * 1000))
-            while self._goes_on(rng):
+            while self._pause_unless_stopped(rng):
                 number = rng.randrange(COUNTERS)
                 value = self._call(writer, "INCR", f"rising-{number}")
                 assert isinstance(value, int)
@@ -185,9 +188,9 @@ class Readers(ClientThreads):
 
     # ---- a Bloom filter ----
 
-    def _ask_filter(self, rng: random.Random) -> None:
+    def _check_bloom_filter(self, rng: random.Random) -> None:
         with self._connect(rng) as link:
-            while self._goes_on(rng):
+            while self._pause_unless_stopped(rng):
                 items = [rng.getrandbits(60) for _ in range(FILTER_ITEMS)]
                 self._call(link, "BF.MADD", "filter", *items)
                 self._in_filter += items
@@ -196,5 +199,5 @@ class Readers(ClientThreads):
                 self.done["filter lookups"] += 1
 
 
-def spelled(words: Words) -> str:
+def format_command(words: Words) -> str:
     return " ".join(word.decode() if isinstance(word, bytes) else str(word) for word in words[:12])

@@ -1,8 +1,8 @@
-"""Clients that search a cluster for what they have just written, and ask SQL for it.
+"""Clients that check that searches and SQL queries find what they have just written.
 
-Invariant: whatever happens to the nodes, an answer has exactly the documents that its client wrote, each as it is now,
-or it is an error. Each client writes documents of its own, one after the other, so it knows them all. One whose write
-may have happened is left alone from then on: it may be as before or as written.
+Invariant: under any fault, a query returns exactly its client's current documents, or an error. Each client writes its
+own documents sequentially. After a write with an unknown outcome, the document is never written again, and may have
+either value.
 """
 
 from __future__ import annotations
@@ -12,65 +12,65 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
-from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, insist
+from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, call_with_retries
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
 INDEX = "drill"
-DOCUMENTS = 20  # that a client goes on writing
+DOCUMENTS = 20  # the number of documents that each client keeps changing
 FIRST_S_MAX = 60.0
 THINK_S_MAX = 0.05
 SQL_SHARE = 0.2
 GONE = b""  # the value of a document that was deleted
 
 
-class Searches(ClientThreads):
+class SearchClients(ClientThreads):
     """The clients that search."""
 
     def __init__(self, ports: Sequence[int], count: int, seed: int, sql: bool) -> None:
-        """sql: they also ask a table of the same documents."""
+        """With `sql`, the clients also query a table over the same documents."""
         self.done = Counter[str]()  # answers that were checked, by command
         self._ports, self._seed, self._sql = ports, seed, sql
-        super().__init__(partial(self._client, number) for number in range(count))
+        super().__init__(partial(self._run_client, number) for number in range(count))
 
     def start(self) -> None:
         fields = ("owner", "TAG", "word", "TEXT", "value", "NUMERIC")
         table = f"CREATE TABLE IF NOT EXISTS {INDEX} (owner text, value text) WITH (prefix = '{INDEX}:')"
-        has_index = self._declare("FT.CREATE", INDEX, "PREFIX", 1, f"{INDEX}:", "SCHEMA", *fields)
-        if has_index and (not self._sql or self._declare("SQL", table)):
+        has_index = self._create_index_or_table("FT.CREATE", INDEX, "PREFIX", 1, f"{INDEX}:", "SCHEMA", *fields)
+        if has_index and (not self._sql or self._create_index_or_table("SQL", table)):
             super().start()
 
-    def _declare(self, *words: str | int) -> bool:
-        made = insist(self._ports[:1], words, FIRST_S_MAX, done="already exists")
+    def _create_index_or_table(self, *words: str | int) -> bool:
+        made = call_with_retries(self._ports[:1], words, FIRST_S_MAX, done="already exists")
         if isinstance(made, ErrorReply):
             self.strange.append(f"{words[0]} fails: {made}")
         return not isinstance(made, ErrorReply)
 
-    def _client(self, number: int) -> None:
-        writer = Writer(number, random.Random(self._seed * 1000 + number))
+    def _run_client(self, number: int) -> None:
+        writer = DocumentWriter(number, random.Random(self._seed * 1000 + number))
         while not self._stopping.is_set():
             try:
                 with Connection(writer.rng.choice(self._ports), REPLY_S_MAX) as link:
                     while not self._stopping.is_set():
                         writer.write(link)
                         asks_sql = self._sql and writer.rng.random() < SQL_SHARE
-                        answer = link.call(*(writer.statement() if asks_sql else writer.question()))
+                        answer = link.call(*(writer.sql_command() if asks_sql else writer.search_command()))
                         if not isinstance(answer, ErrorReply):
                             self.done["SQL statements" if asks_sql else "searches"] += 1
-                            self.strange += writer.wrong(as_search(answer) if asks_sql else answer)
+                            self.strange += writer.find_violations(to_search_reply(answer) if asks_sql else answer)
                         self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX))
             except OSError:
                 self._stopping.wait(RECONNECT_S)
 
 
-def as_search(table: Reply) -> Reply:
-    """The reply to a statement, in the shape of a search's."""
+def to_search_reply(table: Reply) -> Reply:
+    """Converts an SQL reply to the form of an FT.SEARCH reply."""
     assert isinstance(table, list)
     rows = [row for row in table[1:] if isinstance(row, list)]
     return [len(rows), *(part for key, value in rows for part in (key, [b"value", value]))]
 
 
-class Writer:
+class DocumentWriter:
     """One client's documents, and all values that each may have now."""
 
     def __init__(self, number: int, rng: random.Random) -> None:
@@ -90,21 +90,21 @@ class Writer:
             words, value = ("DEL", key), GONE
         before = self._held.get(key, {GONE})
         self._held[key] = before | {value}
-        self._open.remove(key)  # for good, if the connection breaks or nobody knows what became of it
+        self._open.remove(key)  # the key is reused only if this write is acknowledged
         if not isinstance(link.call(*words), ErrorReply):
             self._held[key] = {value}
             self._open.append(key)
 
-    def question(self) -> tuple[str | int, ...]:
-        """In one of several ways that all lead to the same documents."""
+    def search_command(self) -> tuple[str | int, ...]:
+        """Returns one of several equivalent FT.SEARCH commands for this client's documents."""
         query = self.rng.choice(("@owner:{%s}", "text @owner:{%s}", "@owner:{%s} @value:[0 inf]")) % self._owner
         return ("FT.SEARCH", INDEX, query, "RETURN", 1, "value", "LIMIT", 0, 100_000)
 
-    def statement(self) -> tuple[str, ...]:
+    def sql_command(self) -> tuple[str, ...]:
         return ("SQL", f"SELECT key, value FROM {INDEX} WHERE owner = '{self._owner}'")
 
-    def wrong(self, answer: Reply) -> list[str]:
-        """What is not as the client wrote it."""
+    def find_violations(self, answer: Reply) -> list[str]:
+        """Returns the differences between a search result and what the client has written."""
         assert isinstance(answer, list)
         total, keys, rows = answer[0], answer[1::2], answer[2::2]
         found = {
@@ -115,7 +115,8 @@ class Writer:
             for key, may in self._held.items()
             if found.get(key, GONE) not in may
         ]
-        going = sum(GONE in may and len(may) > 1 for may in self._held.values())  # perhaps while they are looked up
+        # Documents that may be deleted during the search.
+        going = sum(GONE in may and len(may) > 1 for may in self._held.values())
         counted = isinstance(total, int) and 0 <= total - len(keys) <= going
         if not counted or len(found) != len(keys) or not found.keys() <= self._held.keys():
             bad.append(f"a search tells of {total} documents, and has {len(keys)}, {len(found)} with different names")

@@ -22,7 +22,7 @@ import psycopg
 from nodedb_node.errors import NOT_APPLIED
 from tools.drilling import owned_tables
 from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX
-from tools.drilling.queries import FIRST_S_MAX, fill
+from tools.drilling.queries import FIRST_S_MAX, send_with_retries
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply
 
@@ -37,8 +37,8 @@ SEATS = 2
 GUARDS = {"SERIALIZABLE": "", "REPEATABLE READ": "", "READ COMMITTED": " FOR UPDATE"}  # each prevents lost updates
 BATCH_ROWS, BATCHES_OPEN, BATCHES_KEPT = 5, 3, 30
 THINK_S_MAX = 0.05
-TURNS = 20  # on one connection
-REFUSALS = {*NOT_APPLIED, "40001", "57P03", "57014", "53200"}
+TURNS = 20  # the steps that a client runs before it reconnects
+REFUSALS = {*NOT_APPLIED, "40001", "40P01", "57P03", "57014", "53200"}
 UNKNOWN = {"UNKNOWN", "40003"}
 GONE = -1  # the value of a batch without rows
 
@@ -51,20 +51,20 @@ class Unknown(Exception):
     """The statement may have been applied, or may be later."""
 
 
-class Wrong(Exception):
-    """The cluster has broken its word."""
+class InvariantViolation(Exception):
+    """A result violates one of the cluster's guarantees."""
 
 
-def _failure(code: str, error: Exception) -> Exception:
-    return Refused() if code in REFUSALS else Unknown() if code in UNKNOWN else Wrong(f"{code}: {error}")
+def _classify_error(code: str, error: Exception) -> Exception:
+    return Refused() if code in REFUSALS else Unknown() if code in UNKNOWN else InvariantViolation(f"{code}: {error}")
 
 
-def _listed(keys: Sequence[str]) -> str:
+def _sql_string_list(keys: Sequence[str]) -> str:
     return ", ".join(f"'{key}'" for key in keys)
 
 
-class Ports:
-    """One client's connections to both ports of a node. Methods raise Refused, Unknown and Wrong."""
+class NodeConnections:
+    """One client's connections to both ports of a node. Methods raise Refused, Unknown and InvariantViolation."""
 
     def __init__(self, port: int, sql_port: int, rng: random.Random) -> None:
         """Raises OSError and psycopg.OperationalError."""
@@ -76,53 +76,53 @@ class Ports:
         self.keys.close()
         self.tables.close()
 
-    def commands(self, *commands: tuple[str | int, ...]) -> Any:
-        """The last reply."""
+    def run_pipeline(self, *commands: tuple[str | int, ...]) -> Any:
+        """Sends a pipeline to the Redis port, and returns its last reply."""
         try:
             reply = self.keys.pipeline(commands)[-1]
         except OSError:
             raise Unknown from None
         if isinstance(reply, ErrorReply):
-            raise _failure(reply.kind, reply)
+            raise _classify_error(reply.kind, reply)
         return reply
 
     def on_sql_port(self, work: Callable[[psycopg.Cursor[Any]], Any]) -> Any:
         try:
             return work(self.tables.cursor())
         except psycopg.Error as error:
-            raise Unknown if self.tables.closed else _failure(str(error.sqlstate), error) from None
+            raise Unknown if self.tables.closed else _classify_error(str(error.sqlstate), error) from None
 
     def on_owned_tables(self, step: Callable[[psycopg.Cursor[Any]], list[str]]) -> None:
         if wrong := self.on_sql_port(step):
-            raise Wrong(wrong[0])
+            raise InvariantViolation(wrong[0])
 
     def write(self, text: str) -> int:
-        """The number of rows, by either port."""
+        """Runs a write on either port at random, and returns the number of changed rows."""
         if self.rng.random() < 0.5:
-            return int(self.commands(("SQL", text)))
+            return int(self.run_pipeline(("SQL", text)))
         return int(self.on_sql_port(lambda cursor: cursor.execute(text).rowcount))
 
-    def numbers(self, text: str) -> list[int]:
-        """The only column, by either port."""
+    def query_numbers(self, text: str) -> list[int]:
+        """Runs a query on either port at random, and returns its only column."""
         if self.rng.random() < 0.5:
-            return [row[0] for row in self.commands(("SQL", text))[1:]]
+            return [row[0] for row in self.run_pipeline(("SQL", text))[1:]]
         return [row[0] for row in self.on_sql_port(lambda cursor: cursor.execute(text).fetchall())]
 
 
-class Writer:
-    """One client."""
+class SqlClient:
+    """The operations and checks of one SQL client."""
 
     def __init__(self, number: int, rng: random.Random, done: Counter[str]) -> None:
         self._number, self._rng, self._done = number, rng, done
-        self._values = dict[int, set[int]]()  # that the rows of each batch may have
+        self._values = dict[int, set[int]]()  # the values that the rows of each batch may have
         self._open = list[int]()  # batches that are written again
         self._next = 0
 
-    def transfer(self, ports: Ports) -> None:
+    def transfer(self, ports: NodeConnections) -> None:
         (source, target), amount = self._rng.sample(ACCOUNTS, 2), self._rng.randint(1, 99)
         changes = (source, -amount), (target, amount)
 
-        def in_block(cursor: psycopg.Cursor[Any]) -> None:
+        def run_transaction(cursor: psycopg.Cursor[Any]) -> None:
             with cursor.connection.transaction():
                 for key, change in changes:
                     cursor.execute("UPDATE ledger SET balance = balance + %s WHERE key = %s", (change, key))
@@ -132,19 +132,19 @@ class Writer:
         change = f"CASE key WHEN '{source}' THEN -{amount} ELSE {amount} END"
         way = self._rng.choice(("UPDATE", "transaction block", "MULTI"))
         if way == "MULTI":
-            ports.commands(("MULTI",), *(("HINCRBY", key, "balance", change) for key, change in changes), ("EXEC",))
+            ports.run_pipeline(("MULTI",), *(("HINCRBY", key, "balance", change) for key, change in changes), ("EXEC",))
         elif way == "transaction block":
-            ports.on_sql_port(in_block)
+            ports.on_sql_port(run_transaction)
         elif ports.write(f"UPDATE ledger SET balance = balance + {change} WHERE key IN ('{source}', '{target}')") != 2:
-            raise Wrong(f"an UPDATE of {source} and {target} has not changed two rows")
+            raise InvariantViolation(f"an UPDATE of {source} and {target} has not changed two rows")
         self._done[f"transfers by {way}"] += 1
 
-    def isolated_transfer(self, ports: Ports) -> None:
-        """The client computes the balances, so a weaker level would lose updates."""
+    def isolated_transfer(self, ports: NodeConnections) -> None:
+        """Transfers money by reading and then writing balances, which would lose updates without isolation."""
         accounts, amount = self._rng.sample(ACCOUNTS, 2), self._rng.randint(1, 99)
         level, lock = self._rng.choice([*GUARDS.items()])
 
-        def in_block(cursor: psycopg.Cursor[Any]) -> None:
+        def run_transaction(cursor: psycopg.Cursor[Any]) -> None:
             with cursor.connection.transaction():
                 cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
                 read = f"SELECT balance FROM ledger WHERE key = %s{lock}"
@@ -152,44 +152,45 @@ class Writer:
                 for key, balance, change in zip(accounts, balances, (-amount, amount), strict=True):
                     cursor.execute("UPDATE ledger SET balance = %s WHERE key = %s", (balance + change, key))
 
-        ports.on_sql_port(in_block)
+        ports.on_sql_port(run_transaction)
         self._done[f"transfers under {level}{lock}"] += 1
 
-    def take_seat(self, ports: Ports) -> None:
-        """Or frees one. Each seat is a new key, so only the scan can make two transactions conflict."""
+    def take_seat(self, ports: NodeConnections) -> None:
+        """Takes a seat, or frees one if all are taken. Each seat is a new key, so only the scan can cause a
+        conflict."""
 
-        def in_block(cursor: psycopg.Cursor[Any]) -> None:
+        def run_transaction(cursor: psycopg.Cursor[Any]) -> None:
             with cursor.connection.transaction():
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
                 taken = cursor.execute("SELECT key FROM seats").fetchall()
                 if len(taken) > SEATS:
-                    raise Wrong(f"serializable transactions have taken {len(taken)} of {SEATS} seats")
+                    raise InvariantViolation(f"serializable transactions have taken {len(taken)} of {SEATS} seats")
                 if len(taken) < SEATS:
                     cursor.execute("INSERT INTO seats (client) VALUES (%s)", [self._number])
                 else:
                     cursor.execute("DELETE FROM seats WHERE key = %s", self._rng.choice(taken))
 
-        ports.on_sql_port(in_block)
+        ports.on_sql_port(run_transaction)
         self._done["serializable scans with a write"] += 1
 
-    def check_sum(self, ports: Ports) -> None:
-        text = "SELECT balance FROM ledger" + self._rng.choice(("", f" WHERE key IN ({_listed(ACCOUNTS)})"))
-        balances = ports.numbers(text)
+    def check_sum(self, ports: NodeConnections) -> None:
+        text = "SELECT balance FROM ledger" + self._rng.choice(("", f" WHERE key IN ({_sql_string_list(ACCOUNTS)})"))
+        balances = ports.query_numbers(text)
         if len(balances) != len(ACCOUNTS) or sum(balances) != len(ACCOUNTS) * OPENING:
-            raise Wrong(f"{text}: the accounts have {sum(balances)} together: {balances}")
+            raise InvariantViolation(f"{text}: the accounts have {sum(balances)} together: {balances}")
         self._done["sums of accounts"] += 1
 
-    def _keys(self, batch: int) -> list[str]:
+    def _batch_keys(self, batch: int) -> list[str]:
         return [f"batch:{self._number}:{batch}:{row}" for row in range(BATCH_ROWS)]
 
-    def change_batch(self, ports: Ports) -> None:
-        """A batch whose statement has an unknown outcome is never written again."""
+    def change_batch(self, ports: NodeConnections) -> None:
+        """Inserts, updates or deletes a batch of rows. After an unknown outcome, that batch is never written again."""
         if len(self._open) < BATCHES_OPEN:
             self._next += 1
             self._open.append(self._next)
             self._values[self._next] = {GONE}
         batch = self._rng.choice(self._open)
-        (before,), keys = self._values[batch], self._keys(batch)
+        (before,), keys = self._values[batch], self._batch_keys(batch)
         verb = self._rng.choice(("INSERT", "COPY") if before == GONE else ("UPDATE", "UPDATE", "upsert", "DELETE"))
         after = GONE if verb == "DELETE" else before + 1
         try:
@@ -200,10 +201,10 @@ class Writer:
             raise
         self._values[batch] = {after}
         if count != BATCH_ROWS:
-            raise Wrong(f"{verb} of {keys[0]} and its batch has changed {count} rows")
+            raise InvariantViolation(f"{verb} of {keys[0]} and its batch has changed {count} rows")
         self._done[f"batches by {verb}"] += 1
 
-    def _write_batch(self, ports: Ports, verb: str, keys: list[str]) -> int:
+    def _write_batch(self, ports: NodeConnections, verb: str, keys: list[str]) -> int:
         def copy(cursor: psycopg.Cursor[Any]) -> int:
             with cursor.copy("COPY batches FROM STDIN") as rows:
                 rows.write("".join(f"{key}\t0\n" for key in keys))
@@ -215,26 +216,28 @@ class Writer:
         statements = {
             "INSERT": insert,
             "upsert": f"{insert} ON CONFLICT (key) DO UPDATE SET n = batches.n + 1",
-            "UPDATE": f"UPDATE batches SET n = n + 1 WHERE {self._condition(keys)}",
-            "DELETE": f"DELETE FROM batches WHERE {self._condition(keys)}",
+            "UPDATE": f"UPDATE batches SET n = n + 1 WHERE {self._where_condition(keys)}",
+            "DELETE": f"DELETE FROM batches WHERE {self._where_condition(keys)}",
         }
         return ports.write(statements[verb])
 
-    def _condition(self, keys: list[str]) -> str:
-        return self._rng.choice((f"key IN ({_listed(keys)})", f"starts_with(key, '{keys[0][:-1]}')"))
+    def _where_condition(self, keys: list[str]) -> str:
+        return self._rng.choice((f"key IN ({_sql_string_list(keys)})", f"starts_with(key, '{keys[0][:-1]}')"))
 
-    def check_batch(self, ports: Ports) -> None:
+    def check_batch(self, ports: NodeConnections) -> None:
         if not self._values:
             return
         batch = self._rng.choice([*self._values][-BATCHES_KEPT:] if self._rng.random() < 0.5 else self._open or [1])
-        keys = self._keys(batch)
-        condition = self._condition(keys)
+        keys = self._batch_keys(batch)
+        condition = self._where_condition(keys)
         if self._rng.random() < 0.3:
             keys = [self._rng.choice(keys)]
             condition = f"key = '{keys[0]}'"
-        found = ports.numbers(f"SELECT n FROM batches WHERE {condition}")
+        found = ports.query_numbers(f"SELECT n FROM batches WHERE {condition}")
         if found not in [[] if value == GONE else [value] * len(keys) for value in self._values[batch]]:
-            raise Wrong(f"the rows with {condition} have {found}, and may have {sorted(self._values[batch])}")
+            raise InvariantViolation(
+                f"the rows with {condition} have {found}, and may have {sorted(self._values[batch])}"
+            )
         self._done["reads of batches"] += 1
 
 
@@ -242,18 +245,18 @@ class SqlWriters(ClientThreads):
     """The clients that write by SQL."""
 
     def __init__(self, ports: Sequence[tuple[int, int]], count: int, seed: int) -> None:
-        """ports: those of each node for the Redis and the PostgreSQL protocol."""
+        """`ports` has the Redis port and the PostgreSQL port of each node."""
         self.done = Counter[str]()
         self._ports, self._seed = ports, seed
-        super().__init__(partial(self._client, number) for number in range(count))
+        super().__init__(partial(self._run_client, number) for number in range(count))
 
     def start(self) -> None:
         """Declares the tables and opens the accounts, if there are any clients. Raises Failed."""
         if self._threads:
-            fill(self._ports[0][0], [("HSET", key, "balance", str(OPENING)) for key in ACCOUNTS])
-            fill(self._ports[0][0], [("SQL", f"CREATE TABLE IF NOT EXISTS {table}") for table in TABLES])
+            send_with_retries(self._ports[0][0], [("HSET", key, "balance", str(OPENING)) for key in ACCOUNTS])
+            send_with_retries(self._ports[0][0], [("SQL", f"CREATE TABLE IF NOT EXISTS {table}") for table in TABLES])
             for statement in owned_tables.SETUP:
-                fill(self._ports[0][0], [("SQL", statement)])
+                send_with_retries(self._ports[0][0], [("SQL", statement)])
             super().start()
 
     def check_all(self) -> None:
@@ -261,24 +264,27 @@ class SqlWriters(ClientThreads):
         deadline = time.monotonic() + FIRST_S_MAX
         while self._threads:
             try:
-                with closing(Ports(*self._ports[0], random.Random())) as ports:
-                    ports.on_owned_tables(partial(owned_tables.violations, checks_indexes=True))
+                with closing(NodeConnections(*self._ports[0], random.Random())) as ports:
+                    ports.on_owned_tables(partial(owned_tables.find_violations, checks_indexes=True))
                 return
-            except (OSError, psycopg.OperationalError, Refused, Unknown, Wrong) as error:
-                if isinstance(error, Wrong) or time.monotonic() > deadline:
+            except (OSError, psycopg.OperationalError, Refused, Unknown, InvariantViolation) as error:
+                if isinstance(error, InvariantViolation) or time.monotonic() > deadline:
                     self.strange.append(f"the last check of the owned tables: {error!r}")
                     return
             time.sleep(RECONNECT_S)
 
-    def _client(self, number: int) -> None:
+    def _run_client(self, number: int) -> None:
         rng = random.Random(self._seed * 1000 + number)
-        writer = Writer(number, rng, self.done)
+        writer = SqlClient(number, rng, self.done)
         steps = writer.transfer, writer.check_sum, writer.change_batch, writer.check_batch
         isolated = writer.isolated_transfer, writer.take_seat
-        owned = [partial(Ports.on_owned_tables, step=one) for one in owned_tables.Member(number, rng, self.done).steps]
+        owned = [
+            partial(NodeConnections.on_owned_tables, step=one)
+            for one in owned_tables.OwnedTableClient(number, rng, self.done).steps
+        ]
         while not self._stopping.wait(RECONNECT_S):
             try:
-                with closing(Ports(*rng.choice(self._ports), rng)) as ports:
+                with closing(NodeConnections(*rng.choice(self._ports), rng)) as ports:
                     for step in rng.choices((*steps, *isolated, *owned), k=TURNS):
                         if self._stopping.wait(rng.uniform(0, THINK_S_MAX)):
                             return
@@ -287,5 +293,5 @@ class SqlWriters(ClientThreads):
                 pass  # The node is down.
             except (Refused, Unknown) as error:
                 self.done[f"SQL statements with the outcome {type(error).__name__.lower()}"] += 1
-            except Wrong as error:
+            except InvariantViolation as error:
                 self.strange.append(str(error))

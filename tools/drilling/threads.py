@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable
 
 
 class ClientThreads:
-    """Threads that run until stop; what they find wrong is in `strange`."""
+    """Client threads that run until `stop`, and collect descriptions of the violations that they find."""
 
     def __init__(self, clients: Iterable[Callable[[], None]]) -> None:
-        """clients: each returns soon after `_stopping` is set."""
+        """Each function in `clients` gets a thread, and must return soon after `_stopping` is set."""
         self.strange: list[str] = []
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=client, daemon=True) for client in clients]
@@ -20,7 +20,7 @@ class ClientThreads:
             thread.start()
 
     def stop(self) -> None:
-        """Returns when all have ended, also if they never began."""
+        """Stops the threads and waits for them. It may be called without `start`."""
         self._stopping.set()
         for thread in self._threads:
             if thread.ident is not None:

@@ -1,1 +1,1 @@
-"""What tests and tools share: local clusters, bare systems, free ports, tiny limits and a RESP client."""
+"""Helpers that tests and tools share: local clusters, bare systems, free ports, tiny limits and a RESP client."""

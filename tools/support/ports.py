@@ -8,7 +8,7 @@ import os
 import random
 import socket
 
-PORTS = range(12_000, 32_000)  # above them the kernel takes ports for outgoing connections
+PORTS = range(12_000, 32_000)  # below the kernel's ephemeral ports
 
 _next: int | None = None
 
@@ -16,7 +16,7 @@ _next: int | None = None
 def free_ports(count: int = 16) -> int:
     """The first of `count` consecutive ports that a node can take."""
     global _next
-    share = _share()
+    share = _own_port_range()
     first = random.SystemRandom().choice(share) if _next is None else _next
     for _ in share:
         if first + count > share.stop:
@@ -29,7 +29,7 @@ def free_ports(count: int = 16) -> int:
     raise RuntimeError(f"no {count} consecutive free ports found; free some and try again")
 
 
-def _share() -> range:
+def _own_port_range() -> range:
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % workers
     size = len(PORTS) // workers
@@ -37,7 +37,7 @@ def _share() -> range:
 
 
 def _is_free(port: int) -> bool:
-    """Binds without SO_REUSEADDR: a client's connection in TIME_WAIT keeps every server from its port."""
+    """Tries to bind the port, without SO_REUSEADDR, because a client's socket in TIME_WAIT also blocks a server."""
     try:
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
             with socket.socket(type=kind) as probe:

@@ -16,10 +16,10 @@ def encode(command: Sequence[bytes]) -> bytes:
     return client.command(*command)
 
 
-def _scan(data: bytes | bytearray, at: int, owed: int) -> tuple[int, int]:
-    """Pass over up to `owed` whole values; returns where that ended and how many are still owed."""
+def _skip_values(data: bytes | bytearray, at: int, remaining: int) -> tuple[int, int]:
+    """Skips up to `remaining` whole RESP values. Returns the offset reached, and how many values are still missing."""
     find, size = data.find, len(data)
-    while owed and (line := find(b"\r\n", at)) >= 0:
+    while remaining and (line := find(b"\r\n", at)) >= 0:
         kind, end = data[at], line + 2
         if kind in STRINGS:
             length = int(data[at + 1 : line])
@@ -27,37 +27,38 @@ def _scan(data: bytes | bytearray, at: int, owed: int) -> tuple[int, int]:
             if end > size:
                 break
         elif kind in AGGREGATES:
-            owed += max(0, int(data[at + 1 : line])) * (2 if kind == MAP else 1)
+            remaining += max(0, int(data[at + 1 : line])) * (2 if kind == MAP else 1)
         elif kind not in LINES:
             raise ValueError(f"not a reply: {bytes(data[at : at + 60])!r}")
-        at, owed = end, owed - 1
-    return at, owed
+        at, remaining = end, remaining - 1
+    return at, remaining
 
 
 def elements(reply: bytes) -> list[bytes]:
-    """The replies in an array, a set or a map."""
+    """Splits an encoded array, set or map into its encoded elements."""
     found, at = [], reply.find(b"\r\n") + 2
     while at < len(reply):
-        end = _scan(reply, at, 1)[0]
+        end = _skip_values(reply, at, 1)[0]
         found.append(reply[at:end])
         at = end
     return found
 
 
 def text(reply: bytes) -> bytes | None:
-    """The content of a string, a status or a number; None for nil."""
+    """Returns the payload of an encoded string, status or number, or None for nil."""
     if reply[0] != BULK:
         return reply[1:-2]
     return None if reply == b"$-1\r\n" else reply[reply.find(b"\r\n") + 2 : -2]
 
 
 def texts(reply: bytes) -> list[bytes]:
-    """The contents of the strings in an array; empty for nil."""
+    """Returns the payloads of an encoded array's elements, with empty bytes for nil."""
     return [text(one) or b"" for one in elements(reply)]
 
 
 class RawConnection:
-    """Raises OSError if the connection breaks or is silent, and ValueError for bytes that are no reply."""
+    """A connection that returns undecoded replies. It raises OSError if it breaks or times out, and ValueError for
+    invalid RESP."""
 
     def __init__(self, port: int, host: str = "127.0.0.1", timeout_s: float = 30.0) -> None:
         self.socket = socket.create_connection((host, port), timeout=timeout_s)
@@ -78,13 +79,13 @@ class RawConnection:
 
     def next(self) -> bytes:
         """The next reply or push message."""
-        at, owed = _scan(self._data, 0, 1)
-        while owed:
+        at, remaining = _skip_values(self._data, 0, 1)
+        while remaining:
             more = self.socket.recv(1 << 18)
             if not more:
                 raise ConnectionResetError("the server closed the connection")
             self._data += more
-            at, owed = _scan(self._data, at, owed)
+            at, remaining = _skip_values(self._data, at, remaining)
         reply = bytes(self._data[:at])
         del self._data[:at]
         return reply
@@ -97,7 +98,7 @@ class RawConnection:
         return [self.next() for _ in commands]
 
     def answers(self, commands: Sequence[Sequence[bytes]]) -> list[bytes]:
-        """As `pipeline`, for a server that may fail: replies that did not come before it closed are empty."""
+        """Like `pipeline`, but returns empty bytes for the missing replies if the server closes the connection."""
         replies: list[bytes] = []
         with suppress(ConnectionError):
             self.send(map(encode, commands))
@@ -106,14 +107,14 @@ class RawConnection:
         return replies + [b""] * (len(commands) - len(replies))
 
 
-def ask(port: int, *argv: bytes, timeout_s: float) -> bytes:
+def run_command(port: int, *argv: bytes, timeout_s: float) -> bytes:
     """Runs one command on a new connection."""
     with RawConnection(port, timeout_s=timeout_s) as link:
         return link.run(*argv)
 
 
 def set_all(port: int, keys: Iterable[bytes], value: bytes, timeout_s: float = 60.0) -> None:
-    """Gives every key the value, a thousand in each round trip."""
+    """Sets all keys to `value`, in pipelines of a thousand commands."""
     commands = ((b"SET", key, value) for key in keys)
     with RawConnection(port, timeout_s=timeout_s) as link, link.socket.makefile("rb") as replies:
         while batch := list(islice(commands, 1000)):

@@ -17,7 +17,7 @@ from pathlib import Path
 CHECKOUT = Path(__file__).resolve().parents[2]
 HOME = CHECKOUT / "build" / "roots"
 SUITES = {12: "bookworm", 13: "trixie"}
-TRUSTED = "/etc/host-certificates.pem"  # for pip alone, so that it reaches the index that it reaches outside
+TRUSTED = "/etc/host-certificates.pem"  # the host's CA certificates, with which pip reaches the same index as outside
 PASSED_ON = ("PIP_INDEX_URL", "PIP_DEFAULT_TIMEOUT", "http_proxy", "https_proxy", "no_proxy")
 SOURCES = ("csrc", "nodedb_node", "workers", "tests", "tools")
 ENVIRONMENT = {
@@ -47,8 +47,8 @@ def run(*argv: str | Path, cwd: Path | None = None) -> str:
 
 
 @dataclass(frozen=True)
-class Root:
-    """The directory of a system."""
+class DebianRoot:
+    """The root directory of a bare Debian system."""
 
     path: Path
 
@@ -83,22 +83,22 @@ class Root:
                 shutil.copy2(CHECKOUT / name, self / inside / name)
 
 
-def bare(version: int, name: str) -> Root:
+def create_bare_system(version: int, name: str) -> DebianRoot:
     """Returns a new minimal Debian in build/roots/NAME. It stays there for inspection until the next call."""
-    root = Root(HOME / name)
+    root = DebianRoot(HOME / name)
     if os.environ.get("REUSE_ROOTS") == "1" and root.path.exists():
         return root
     run("rm", "-rf", "--one-file-system", root.path)
-    run("cp", "-a", "--reflink=auto", _original(SUITES[version]), root.path)
+    run("cp", "-a", "--reflink=auto", _pristine_system(SUITES[version]), root.path)
     downloading = [path for path in Path("/etc/apt/apt.conf.d").iterdir() if b"Acquire::" in path.read_bytes()]
-    for file in ("/etc/resolv.conf", "/etc/hosts", *map(str, downloading)):  # this machine's way to the network
+    for file in ("/etc/resolv.conf", "/etc/hosts", *map(str, downloading)):  # the host's network configuration
         shutil.copyfile(file, root / file)
     shutil.copyfile(ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt", root / TRUSTED)
     (root / "/etc/dpkg/dpkg.cfg.d/unsafe-io").write_text("force-unsafe-io\n")  # syncing would only cost time
     return root
 
 
-def _original(suite: str) -> Path:
+def _pristine_system(suite: str) -> Path:
     """Returns the directory that debootstrap made. It is made once and never entered."""
     if os.geteuid() != 0 or not shutil.which("debootstrap"):
         raise Failed("bare systems need root and debootstrap: apt-get install debootstrap")

@@ -3,12 +3,12 @@
 _count = 0
 
 
-def note() -> None:
+def count_node_start() -> None:
     global _count
     _count += 1
 
 
-def take() -> int:
+def take_node_start_count() -> int:
     """Returns the number of starts since the last call."""
     global _count
     count, _count = _count, 0

@@ -27,6 +27,8 @@ def tiny_limits(rng: random.Random) -> dict[str, str]:
         "NODEDB_RING_BYTES": 256 * KIB,  # messages between workers overflow their ring
         "NODEDB_INDEX_MEMORY_BYTES_MAX": 256 * MIB,  # the default would shrink with the rows' memory
         "NODEDB_INDEX_VECTOR_SET_MEMBERS_MIN": rng.choice((2, 20)),  # the vector process answers VSIM
+        "NODEDB_CLIENTS_COPY_BYTES_MAX": rng.choice((0, 0, 2 * KIB)),  # scripts fetch collections page by page
+        "NODEDB_CLIENTS_STAGE_BYTES": rng.choice((1, 1, 8)) * KIB,  # results move to their vShards in chunks
         "NODEDB_KEYS_FAMILIES": ",".join(KEY_FAMILIES),
         "MALLOC_PERTURB_": rng.choice((1, 3, 0x81, 0xA5)),  # glibc and csrc/base/slab.c fill memory with junk
         "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0",  # memory from the thread cache would not be filled

@@ -24,7 +24,8 @@ T = TypeVar("T")
 
 
 class Node:
-    """A node with one worker. `program` is the command line of its `nodedb-node`; `data_dir` is as that sees it."""
+    """A node with one worker. `program` is the command that runs its `nodedb-node`, in whose file system `data_dir`
+    lies."""
 
     def __init__(self, program: Sequence[str], data_dir: str) -> None:
         self.program, self.data_dir, self.port = list(program), data_dir, free_ports(14)
@@ -46,7 +47,7 @@ class Node:
         return self._log.read()
 
     def start(self, *options: str, by: Sequence[str] = ()) -> Node:
-        """Returns when its processes serve. `by` replaces `nodedb-node start`."""
+        """Starts the node and waits until it is ready. `by` replaces the command `nodedb-node start`."""
         ports = [f"--{name}={self.port + offset}" for name, offset in PORTS.items()]
         argv = [*(by or [*self.program, "start"]), f"--data-dir={self.data_dir}", "--workers=1", *ports, *options]
         self._log.truncate(0)
@@ -66,7 +67,7 @@ class Node:
     def verb(self, *words: str) -> str:
         return roots.run(*self.program, *words, f"--data-dir={self.data_dir}")
 
-    def invitation(self) -> list[str]:
+    def join_options(self) -> list[str]:
         """Returns the options with which another node joins this one."""
         words = self.verb("token", "create").split()
         return [f"--join=127.0.0.1:{self.port + PORTS['peer-port']}", "--token", words[words.index("--token") + 1]]

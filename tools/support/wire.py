@@ -31,7 +31,7 @@ def encode(*words: bytes | str | int) -> bytes:
 
 
 class Connection:
-    """One socket. Every failure of it is an OSError (ConnectionError when the peer closed)."""
+    """A blocking RESP2 connection. Its failures raise OSError, or ConnectionError if the peer has closed it."""
 
     def __init__(self, port: int, timeout_s: float = 10.0, receive_buffer: int | None = None) -> None:
         self.socket = socket.socket()
@@ -112,7 +112,7 @@ def slot(key: bytes) -> int:
 
 
 def slot_ports(port: int) -> dict[int, int]:
-    """slot → worker port, as CLUSTER SLOTS says on this port."""
+    """Maps each slot to its leader's port, according to CLUSTER SLOTS on `port`."""
     with Connection(port) as link:
         ranges = link.call("CLUSTER", "SLOTS")
     assert isinstance(ranges, list), f"CLUSTER SLOTS answered {ranges!r}"

@@ -10,10 +10,10 @@ from pathlib import Path
 from tests.clients.reference import MissingWitness
 from tools.support.cluster import Failed
 from tools.torturing.events import Finding, Inconclusive
-from tools.torturing.mutant import Mutant, edited
+from tools.torturing.mutant import Mutant, mutated_file_texts
 from tools.torturing.mutations import MUTATIONS
 from tools.torturing.options import parse
-from tools.torturing.run import started
+from tools.torturing.run import run_with_servers
 
 NEEDED = ("checkpoints", "cold reads", "audits")
 
@@ -21,8 +21,9 @@ NEEDED = ("checkpoints", "cold reads", "audits")
 def torture(options: argparse.Namespace, directory: Path) -> bool:
     """Returns whether all was well."""
     shape = f"--nodes {options.nodes} --workers {options.workers} --redis {options.redis}"
+    shape += f" --sync-ms {options.sync_ms:g}" + " --hot" * options.hot + " --mirror" * options.mirror
     print(f"tools/torture --seed {options.seed} {shape}", flush=True)
-    with started(options, directory) as run:
+    with run_with_servers(options, directory) as run:
         try:
             if options.replay:
                 run.replay(Path(options.replay))
@@ -41,19 +42,19 @@ def torture(options: argparse.Namespace, directory: Path) -> bool:
     return not missing
 
 
-def put_back(options: argparse.Namespace, directory: Path) -> bool:
+def run_mutation_tests(options: argparse.Namespace, directory: Path) -> bool:
     """Returns whether each fault was found within --seconds."""
     names = list(MUTATIONS) if options.put_back == "all" else options.put_back.split(",")
     if not set(names) <= set(MUTATIONS):
         raise Failed(f"--put-back takes all, or some of {','.join(MUTATIONS)}")
     for name in names:
-        edited(MUTATIONS[name])  # fails before anything is built
+        mutated_file_texts(MUTATIONS[name])  # fails before anything is built
     mutant, missed = Mutant(directory / "checkout"), []
     for name in names:
         mutation = MUTATIONS[name]
         mutant.build(mutation)
         options.nodes, options.workers = mutation.nodes, mutation.workers
-        with started(options, directory, mutant.root) as run:
+        with run_with_servers(options, directory, mutant.root) as run:
             try:
                 run.torture()
                 print(f"{name}: MISSED that {mutation.what}; {run.summary()}", flush=True)
@@ -68,7 +69,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("tools/torture: terminated"))  # the servers end with the tool
     directory = Path(tempfile.mkdtemp(prefix="torture-"))
     try:
-        return int(not (put_back if options.put_back else torture)(options, directory))
+        return int(not (run_mutation_tests if options.put_back else torture)(options, directory))
     except (Failed, Inconclusive, MissingWitness, OSError) as error:
         print(f"FAILED: {error}")
         return 1

@@ -8,9 +8,9 @@ from tools.support.raw import elements, text, texts
 from tools.torturing import extended, keys, owned_table
 from tools.torturing.client import Client
 from tools.torturing.events import DATABASES, Command, Finding
-from tools.torturing.replies import agree, compare
-from tools.torturing.ways import Ran
-from tools.torturing.witness import Witnesses
+from tools.torturing.replies import compare, replies_match
+from tools.torturing.ways import ExecutedCommand
+from tools.torturing.witness import ReferenceServers
 
 CHUNK = 100  # commands of a pipeline
 RULE_S = 60.0  # how long the target of a rule between slots may lag
@@ -37,28 +37,30 @@ READS = {
 Types = dict[bytes, bytes]
 
 
-def types_of(witnesses: Witnesses, db: int) -> Types:
+def fetch_key_types(witnesses: ReferenceServers, db: int) -> Types:
     names = witnesses.keys(db)
     found = witnesses.ask([(b"TYPE", key) for key in names], db)
     return {key: text(reply) or b"" for key, reply in zip(names, found, strict=True)}
 
 
-def audit_keys(client: Client, witnesses: Witnesses, mark: bytes) -> None:
+def audit_keys(client: Client, witnesses: ReferenceServers, mark: bytes) -> None:
     """`mark` is part of the names of this round's keys."""
     for db in DATABASES:
-        types = types_of(witnesses, db)
-        _compare_names(client, db, set(types), mark)
-        commands = [*_reads(types), *_field_times(witnesses, types, db)]
+        types = fetch_key_types(witnesses, db)
+        _compare_key_names(client, db, set(types), mark)
+        commands = [*_read_commands_for_keys(types), *_field_expiry_commands(witnesses, types, db)]
         commands += [(b"TS.MGET", b"WITHLABELS", b"FILTER", b"room=" + room) for room in extended.ROOMS]
         late = [command for command in commands if command[1].endswith(extended.FAR_TARGET[3:])]
-        _await_rule(client, witnesses, late, db)
+        _await_compaction_rule(client, witnesses, late, db)
         for at in range(0, len(commands), CHUNK):
             some = commands[at : at + CHUNK]
-            ran = [Ran(command, db, reply) for command, reply in zip(some, client.ask(some, db), strict=True)]
+            ran = [
+                ExecutedCommand(command, db, reply) for command, reply in zip(some, client.ask(some, db), strict=True)
+            ]
             compare(ran, witnesses.ask(some, db))
 
 
-def _compare_names(client: Client, db: int, expected: set[bytes], mark: bytes) -> None:
+def _compare_key_names(client: Client, db: int, expected: set[bytes], mark: bytes) -> None:
     scanned, cursor = [], b""
     while cursor != b"0":
         place, found = elements(client.ask([(b"SCAN", cursor or b"0", b"COUNT", b"200")], db)[0])
@@ -72,7 +74,7 @@ def _compare_names(client: Client, db: int, expected: set[bytes], mark: bytes) -
             raise Finding("keys differ", details, (b"EXISTS", differing[0]))
 
 
-def _reads(types: Types) -> Iterator[Command]:
+def _read_commands_for_keys(types: Types) -> Iterator[Command]:
     for key, kind in types.items():
         if kind != b"string":  # GET tells that
             yield (b"TYPE", key)
@@ -82,24 +84,26 @@ def _reads(types: Types) -> Iterator[Command]:
             yield tuple(key if word == b"*" else word for word in read.split())
 
 
-def _field_times(witnesses: Witnesses, types: Types, db: int) -> Iterator[Command]:
+def _field_expiry_commands(witnesses: ReferenceServers, types: Types, db: int) -> Iterator[Command]:
     hashes = [key for key, kind in types.items() if kind == b"hash" and key.startswith(keys.PEER)]
     for key, reply in zip(hashes, witnesses.ask([(b"HKEYS", key) for key in hashes], db), strict=True):
         fields = texts(reply)
         yield (b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
 
 
-def _await_rule(client: Client, witnesses: Witnesses, reads: list[Command], db: int) -> None:
+def _await_compaction_rule(client: Client, witnesses: ReferenceServers, reads: list[Command], db: int) -> None:
     """Wait until the target of the rule between slots has caught up on both nodes."""
     deadline = time.monotonic() + RULE_S
     while reads and time.monotonic() < deadline:
         pairs = zip(reads, client.ask(reads, db), witnesses.ask(reads, db), strict=True)
-        if all(agree(Ran(command, db, ours), theirs) for command, ours, theirs in pairs):
+        if all(replies_match(ExecutedCommand(command, db, ours), theirs) for command, ours, theirs in pairs):
             return
         time.sleep(0.05)
 
 
-def drain(client: Client, witnesses: Witnesses, empty_bytes: int, patience_s: float) -> None:
+def delete_all_and_check_leaks(
+    client: Client, witnesses: ReferenceServers, empty_bytes: int, patience_s: float
+) -> None:
     """Delete all keys. Pages that were leaked, or bytes that were miscounted, then remain in what maxmemory counts."""
     for db in DATABASES:
         deletes = [(b"DEL", key) for key in witnesses.keys(db)]

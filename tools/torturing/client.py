@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from tools.support.raw import RawConnection, encode
 from tools.torturing import ways
-from tools.torturing.events import Command, Finding, Inconclusive, Step, Way, spell
-from tools.torturing.ways import Ran, Retry
+from tools.torturing.events import Command, Finding, Inconclusive, Step, Way, format_command
+from tools.torturing.ways import ExecutedCommand, RetryStep
 
 RETRY_PAUSE_S = 0.05
 KEPT = 20
@@ -31,7 +31,7 @@ class Client:
 
     def send(self, steps: Sequence[Step], db: int, resp: int = 2) -> None:
         """Start a pipeline; `receive` must follow."""
-        requests = [ways.requests(step, db) for step in steps]
+        requests = [ways.requests_for_step(step, db) for step in steps]
         self._sent = list(zip(steps, requests, strict=True))
         try:
             if not self._link:
@@ -45,36 +45,36 @@ class Client:
         except OSError as error:
             raise Finding("the connection broke", repr(error)) from error
 
-    def receive(self) -> list[Ran]:
+    def receive(self) -> list[ExecutedCommand]:
         """The commands that ran, in their order."""
         ran, refused, why = self._receive()
         deadline = time.monotonic() + self._patience_s
         while refused:
             if time.monotonic() > deadline:
                 first = refused[0].commands[0]
-                raise Finding("refused for good", f"{why}\n  {refused[0].way.value}: {spell(first)}", first)
+                raise Finding("refused for good", f"{why}\n  {refused[0].way.value}: {format_command(first)}", first)
             time.sleep(RETRY_PAUSE_S)
             self.send(refused, self._db, self._resp)
             more, refused, why = self._receive()
             ran += more
         return ran
 
-    def _receive(self) -> tuple[list[Ran], list[Step], str]:
+    def _receive(self) -> tuple[list[ExecutedCommand], list[Step], str]:
         assert self._link
-        ran: list[Ran] = []
+        ran: list[ExecutedCommand] = []
         refused, why = [], ""
         for step, requests in self._sent:
             try:
-                done = ways.outcome(step, self._db, replies := [self._link.next() for _ in requests])
+                done = ways.executed_commands(step, self._db, replies := [self._link.next() for _ in requests])
                 if done and step.way is Way.ONCE and self._resp == 2:
                     self.kept.append((requests[0], replies[0]))
                 ran += done if self._resp == 2 else [one if one.scripted else one._replace(resp=3) for one in done]
-            except Retry as retry:
+            except RetryStep as retry:
                 refused.append(step)
                 why = str(retry)
             except (OSError, ValueError) as error:
                 kind = "the connection broke" if isinstance(error, ConnectionError) else "no whole reply"
-                lines = [f"{error!r}, {step.way.value}", *map(spell, step.commands)]
+                lines = [f"{error!r}, {step.way.value}", *map(format_command, step.commands)]
                 raise Finding(kind, "\n  ".join(lines), step.commands[0]) from error
         return ran, refused, why
 
@@ -84,8 +84,8 @@ class Client:
         found = []
         with contextlib.suppress(OSError):
             for step, requests in self._sent:
-                with contextlib.suppress(Retry, Inconclusive):
-                    if ways.outcome(step, self._db, [self._link.next() for _ in requests]):
+                with contextlib.suppress(RetryStep, Inconclusive):
+                    if ways.executed_commands(step, self._db, [self._link.next() for _ in requests]):
                         found.append(step)
         return found
 

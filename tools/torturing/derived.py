@@ -5,11 +5,11 @@ from collections.abc import Iterable, Mapping
 
 from tools.support.raw import ARRAY, ERROR, elements, text, texts
 from tools.torturing import keys, owned_table
-from tools.torturing.audit import types_of
+from tools.torturing.audit import fetch_key_types
 from tools.torturing.bulk import COLOURS
 from tools.torturing.client import Client
 from tools.torturing.events import Command, Finding
-from tools.torturing.witness import Witnesses
+from tools.torturing.witness import ReferenceServers
 
 INDEXES = {
     b"hashes": b"ON HASH PREFIX 1 %s SCHEMA colour TAG price NUMERIC",
@@ -26,84 +26,92 @@ Row = tuple[bytes | None, ...]
 Rows = dict[bytes, Row]  # by key
 
 
-def declare(client: Client, tables: bool) -> None:
+def create_indexes_or_tables(client: Client, tables: bool) -> None:
     for name, rest in (TABLES if tables else INDEXES).items():
         index = (b"FT.CREATE", name, *(rest % keys.PREFIX).split())
-        _succeed(
+        _call_expecting_success(
             client, (b"SQL", b"CREATE TABLE IF NOT EXISTS %s %s" % (name, rest % keys.PREFIX)) if tables else index
         )
 
 
-def probes(indexes: bool, tables: bool) -> list[Command]:
+def declaration_probe_commands(indexes: bool, tables: bool) -> list[Command]:
     """Commands that fail where the last of the declarations is not known."""
     search, select = (b"FT.SEARCH", [*INDEXES][-1], b"*", b"NOCONTENT"), (b"SQL", b"DESCRIBE " + [*TABLES][-1])
     return [*[search] * indexes, *[select] * tables]
 
 
-def drop(client: Client) -> None:
+def drop_indexes_and_tables(client: Client) -> None:
     for name in texts(client.call(b"FT._LIST")):
-        _succeed(client, (b"FT.DROPINDEX", name))
-    _succeed(client, (b"SQL", b"DROP TABLE IF EXISTS " + b", ".join([*TABLES, owned_table.NAME.encode()])))
+        _call_expecting_success(client, (b"FT.DROPINDEX", name))
+    _call_expecting_success(
+        client, (b"SQL", b"DROP TABLE IF EXISTS " + b", ".join([*TABLES, owned_table.NAME.encode()]))
+    )
 
 
-def _succeed(client: Client, command: Command) -> bytes:
+def _call_expecting_success(client: Client, command: Command) -> bytes:
     reply = client.call(*command)
     if reply[0] == ERROR:
         raise Finding("unexpected reply", f"{command} got {reply!r}")
     return reply
 
 
-def differences(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> Finding | None:
+def find_differences(
+    client: Client, witnesses: ReferenceServers, mark: bytes, indexes: bool, tables: bool
+) -> Finding | None:
     try:
-        _audit(client, witnesses, mark, indexes, tables)
+        _audit_indexes_and_tables(client, witnesses, mark, indexes, tables)
     except Finding as finding:
         return finding
     return None
 
 
-def _audit(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> None:
-    types = _types(witnesses)
-    expected = {b"hashes": _hashes(witnesses, types), b"documents": _documents(witnesses, types)}
+def _audit_indexes_and_tables(
+    client: Client, witnesses: ReferenceServers, mark: bytes, indexes: bool, tables: bool
+) -> None:
+    types = _fetch_key_types(witnesses)
+    expected = {b"hashes": _expected_hash_rows(witnesses, types), b"documents": _expected_json_rows(witnesses, types)}
     for name, rows in expected.items():
         if indexes:
-            _search(client, name, rows, mark)
+            _check_search_results(client, name, rows, mark)
         if tables:
-            filled, select = _filled(rows), b"SELECT key, colour, price FROM " + name
-            _select(client, select, filled, mark)
+            filled, select = _without_empty_rows(rows), b"SELECT key, colour, price FROM " + name
+            _run_sql_select(client, select, filled, mark)
             for some in filter(None, (sorted(rows)[:1], sorted(rows)[-LOOKED_UP:])):
                 found = {key: filled[key] for key in some if key in filled}
-                _select(client, b"%s WHERE key IN (%s)" % (select, listed(some)), found, mark)
+                _run_sql_select(client, b"%s WHERE key IN (%s)" % (select, sql_string_list(some)), found, mark)
     if tables:
         statement = b"SELECT key, room, count(*) FROM samples WHERE room IS NOT NULL GROUP BY key, room"
-        _select(client, statement, _samples(witnesses), mark)
+        _run_sql_select(client, statement, _expected_sample_rows(witnesses), mark)
 
 
-def listed(names: Iterable[bytes]) -> bytes:
+def sql_string_list(names: Iterable[bytes]) -> bytes:
     """As SQL strings."""
     return b", ".join(b"'%s'" % name.replace(b"'", b"''") for name in names)
 
 
-def table_rows(witnesses: Witnesses, table: bytes) -> Rows:
+def expected_table_rows(witnesses: ReferenceServers, table: bytes) -> Rows:
     """Those that the table of hashes or of documents should have."""
-    return _filled((_hashes if table == b"hashes" else _documents)(witnesses, _types(witnesses)))
+    return _without_empty_rows(
+        (_expected_hash_rows if table == b"hashes" else _expected_json_rows)(witnesses, _fetch_key_types(witnesses))
+    )
 
 
-def _filled(rows: Rows) -> Rows:
+def _without_empty_rows(rows: Rows) -> Rows:
     """A key with none of the columns is no row."""
     return {key: row for key, row in rows.items() if any(row)}
 
 
-def _types(witnesses: Witnesses) -> dict[bytes, bytes]:
-    return {key: kind for key, kind in types_of(witnesses, 0).items() if key.startswith(keys.PREFIX)}
+def _fetch_key_types(witnesses: ReferenceServers) -> dict[bytes, bytes]:
+    return {key: kind for key, kind in fetch_key_types(witnesses, 0).items() if key.startswith(keys.PREFIX)}
 
 
-def _hashes(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
+def _expected_hash_rows(witnesses: ReferenceServers, types: Mapping[bytes, bytes]) -> Rows:
     names = [key for key, kind in types.items() if kind == b"hash"]
     replies = witnesses.ask([(b"HMGET", key, b"colour", b"price") for key in names], 0)
     return {key: tuple(map(text, elements(reply))) for key, reply in zip(names, replies, strict=True)}
 
 
-def _documents(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
+def _expected_json_rows(witnesses: ReferenceServers, types: Mapping[bytes, bytes]) -> Rows:
     names = [key for key, kind in types.items() if kind == b"ReJSON-RL"]
     replies = witnesses.ask([(b"JSON.GET", key, b"$.colour", b"$.price") for key in names], 0)
     rows = {}
@@ -113,7 +121,7 @@ def _documents(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
     return rows
 
 
-def _samples(witnesses: Witnesses) -> Rows:
+def _expected_sample_rows(witnesses: ReferenceServers) -> Rows:
     query = (b"TS.MRANGE", b"-", b"+", b"SELECTED_LABELS", b"room", b"FILTER", b"room=(hall,attic,cellar)")
     rows: Rows = {}
     for key, labels, samples in map(elements, elements(witnesses.ask([query], 0)[0])):
@@ -122,23 +130,23 @@ def _samples(witnesses: Witnesses) -> Rows:
     return rows
 
 
-def _search(client: Client, index: bytes, rows: Rows, mark: bytes) -> None:
+def _check_search_results(client: Client, index: bytes, rows: Rows, mark: bytes) -> None:
     queries = {b"*": set(rows)}
     queries |= {b"@colour:{%s}" % one: {key for key, row in rows.items() if row[0] == one} for one in COLOURS}
     queries[b"@price:[0 499]"] = {key for key, row in rows.items() if row[1] and int(row[1]) < 500}
     for query, expected in queries.items():
-        reply = _succeed(client, (b"FT.SEARCH", index, query, b"NOCONTENT", b"LIMIT", b"0", b"1000"))
+        reply = _call_expecting_success(client, (b"FT.SEARCH", index, query, b"NOCONTENT", b"LIMIT", b"0", b"1000"))
         found = {key: () for key in texts(reply)[1:] if mark in key}
-        _compare(f"index {index.decode()}, {query.decode()}", found, dict.fromkeys(expected, ()))
+        _compare_rows(f"index {index.decode()}, {query.decode()}", found, dict.fromkeys(expected, ()))
 
 
-def _select(client: Client, statement: bytes, rows: Rows, mark: bytes) -> None:
-    reply = _succeed(client, (b"SQL", statement))
+def _run_sql_select(client: Client, statement: bytes, rows: Rows, mark: bytes) -> None:
+    reply = _call_expecting_success(client, (b"SQL", statement))
     lines = [tuple(map(text, elements(line))) for line in elements(reply)[1:] if line[0] == ARRAY]
-    _compare(statement.decode(), {key: tuple(row) for key, *row in lines if key and mark in key}, rows)
+    _compare_rows(statement.decode(), {key: tuple(row) for key, *row in lines if key and mark in key}, rows)
 
 
-def _compare(what: str, found: Mapping[bytes, Row], expected: Mapping[bytes, Row]) -> None:
+def _compare_rows(what: str, found: Mapping[bytes, Row], expected: Mapping[bytes, Row]) -> None:
     for key in sorted(found.keys() | expected.keys()):
         if found.get(key) != expected.get(key):
             ours, theirs = ("no row" if key not in rows else f"row {rows[key]}" for rows in (found, expected))

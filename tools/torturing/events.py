@@ -107,7 +107,7 @@ class Inconclusive(Exception):
     """The node has rightly said that it does not know whether a write was done, so the round cannot be judged."""
 
 
-def save(round_number: int, events: list[Event]) -> bytes:
+def encode_round(round_number: int, events: list[Event]) -> bytes:
     return msgspec.msgpack.encode((round_number, events))
 
 
@@ -115,18 +115,18 @@ def load(data: bytes) -> tuple[int, list[Event]]:
     return msgspec.msgpack.decode(data, type=tuple[int, list[Event]])
 
 
-def spell(command: Command, words_max: int = 16) -> str:
+def format_command(command: Command, words_max: int = 16) -> str:
     """A command for people, with long arguments abbreviated."""
-    words = [repr(word)[1:] if len(word) <= 60 else _abbreviated(word) for word in command]
+    words = [repr(word)[1:] if len(word) <= 60 else _abbreviate_argument(word) for word in command]
     more = f" ...({len(words)} words)" if len(words) > words_max else ""
     return " ".join(words[:words_max]) + more
 
 
-def _abbreviated(word: bytes) -> str:
+def _abbreviate_argument(word: bytes) -> str:
     return f"{repr(word[:20])[1:]}...{repr(word[-16:])[1:]}({len(word)} bytes)"
 
 
-def describe(events: list[Event]) -> Iterator[str]:
+def describe_events(events: list[Event]) -> Iterator[str]:
     """Lines for people."""
     for event in events:
         if isinstance(event, Batch):
@@ -134,7 +134,7 @@ def describe(events: list[Event]) -> Iterator[str]:
             yield from _describe_steps("beside it, the rival", event.rival)
         elif isinstance(event, Full):
             yield "above maxmemory:"
-            yield from (f"  {line}" for line in describe(list(event.batches)))
+            yield from (f"  {line}" for line in describe_events(list(event.batches)))
         elif isinstance(event, Disruption):
             yield from _describe_steps("in flight", event.in_flight)
             yield f"disruption: {event.name}"
@@ -148,4 +148,4 @@ def _describe_steps(title: str, steps: tuple[Step, ...]) -> Iterator[str]:
     for step in steps:
         if step.way is not Way.PLAIN:
             yield f"  {step.way.value} (variant {step.salt}):"
-        yield from (("  " if step.way is Way.PLAIN else "    ") + spell(command) for command in step.commands)
+        yield from (("  " if step.way is Way.PLAIN else "    ") + format_command(command) for command in step.commands)

@@ -31,7 +31,7 @@ def _query(client: Client, query: str) -> list[Row]:
     return sorted(tuple((text(value) or b"").decode() for value in elements(row)) for row in rows)
 
 
-class Graph:
+class GraphChecker:
     """The model of one round's graph, which is created by the first audit."""
 
     def __init__(self, seed: int) -> None:
@@ -48,15 +48,15 @@ class Graph:
             _query(writer, "CREATE INDEX FOR (n:N) ON (n.id)")
             _query(writer, "CREATE FULLTEXT INDEX FOR (n:N) ON (n.word)")
             _query(writer, f"UNWIND range(1, {FILLERS}) AS i CREATE ()")
-        self._compare(reader)
+        self._compare_with_model(reader)
         for _ in range(CHANGES):
-            _query(writer, self._change())
+            _query(writer, self._apply_random_change())
         self._audits += 1
         if self._audits % SQUEEZED_EVERY == 0:
-            self._squeeze(clients)
-            self._compare(reader)
+            self._write_under_memory_limit(clients)
+            self._compare_with_model(reader)
 
-    def _squeeze(self, clients: Sequence[Client]) -> None:
+    def _write_under_memory_limit(self, clients: Sequence[Client]) -> None:
         """The write changes all or nothing, wherever it meets the limit. The limit is enforced a little late."""
         writer, limit = clients[0], max(map(data_bytes, clients)) + ROOM_BYTES
         blobs = f"UNWIND range(1, {BLOBS}) AS i CREATE (:Blob {{b: '{'x' * BLOB_BYTES}'}})"
@@ -76,7 +76,7 @@ class Graph:
         if found != [("0" if reply[0] == ERROR else str(BLOBS),)]:
             raise Finding("the graph differs", f"a write under maxmemory got {reply!r}, and left {found} blobs")
 
-    def _change(self) -> str:
+    def _apply_random_change(self) -> str:
         rng, known = self._rng, sorted(self._words)
         draw, ids = rng.random(), rng.sample(range(IDS), 8)
         if draw < 0.4 or not known:
@@ -91,7 +91,7 @@ class Graph:
         self._edges = [edge for edge in self._edges if not set(edge) & set(ids)]
         return f"MATCH (n:N) WHERE n.id IN {ids} DETACH DELETE n"
 
-    def _compare(self, client: Client) -> None:
+    def _compare_with_model(self, client: Client) -> None:
         red = [(id_,) for id_, word in self._words.items() if word == "red"]
         expected: dict[str, Iterable[tuple[object, ...]]] = {
             "MATCH (n:N) RETURN n.id, n.word": self._words.items(),

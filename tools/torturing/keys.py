@@ -19,7 +19,7 @@ MARKER = b":marker"  # ends the name of a hash whose deletion shows that earlier
 GUARD = b"guard"  # a watched key that no witness has
 
 
-class Families(NamedTuple):
+class KeyPrefixes(NamedTuple):
     """The prefixes of one round. The keys of a command belong to one family."""
 
     round: bytes  # is part of every name
@@ -29,24 +29,24 @@ class Families(NamedTuple):
     rules: bytes  # series with rules, whose names are the same on the second node because their slots matter
 
 
-def families(number: int) -> Families:
+def key_families_for_round(number: int) -> KeyPrefixes:
     mark = b"~%d~" % number
     classic = (PREFIX + mark + b"a:", PREFIX + mark + b"b:".rjust(LONG_BYTES if number % 2 else 0, b"_"))
     classic += (IN_KEY_FAMILY + mark,)
-    return Families(mark, classic, PREFIX + b"{%s}" % mark, UNTAGGED + mark, PEER + b"r>" + mark)
+    return KeyPrefixes(mark, classic, PREFIX + b"{%s}" % mark, UNTAGGED + mark, PEER + b"r>" + mark)
 
 
-def placed(command: Command, prefix: bytes) -> Command:
+def with_key_prefix(command: Command, prefix: bytes) -> Command:
     """The command on the keys of a family."""
     return tuple([prefix + word[3:] if word[:3] == PLACEHOLDER else word for word in command])
 
 
-def keys_of(command: Command) -> list[bytes]:
+def key_arguments(command: Command) -> list[bytes]:
     """The arguments that are keys, or patterns of keys."""
     return [word for word in command if word.startswith((b"key~", b"key{", PEER)) or word.endswith(RIVAL)]
 
 
-def beside(key: bytes, ending: bytes = RIVAL) -> bytes:
+def other_key_in_same_slot(key: bytes, ending: bytes = RIVAL) -> bytes:
     """Another key in the slot of this key."""
     if key.startswith(IN_KEY_FAMILY) and b"{" not in key:
         return b"{%s}%s%s" % (key[: key.index(b"~", len(IN_KEY_FAMILY) + 1)], key, ending)

@@ -8,7 +8,7 @@ from tools.support.cluster import ROOT, Failed
 from tools.torturing.mutations import Mutation
 
 
-def edited(mutation: Mutation) -> dict[str, str]:
+def mutated_file_texts(mutation: Mutation) -> dict[str, str]:
     """The new text of each file. Raises Failed if the code has changed so that an edit no longer fits."""
     texts: dict[str, str] = {}
     for file, old, new in mutation.edits:
@@ -30,7 +30,7 @@ class Mutant:
         """Take the last fault out and put this one in."""
         for file in self._changed:
             shutil.copyfile(ROOT / file, self.root / file)
-        texts = edited(mutation)
+        texts = mutated_file_texts(mutation)
         self._changed = list(texts)
         for file, text in texts.items():
             (self.root / file).write_text(text)

@@ -17,10 +17,10 @@ STORE, PAGES, MULTIKEY = "csrc/store/store.c", "csrc/store/store_pages.c", "csrc
 SPECULATE = "csrc/groups/scripts/speculate.c"
 
 LEND_TO_FIRST_VSHARD = """        for (uint32_t i = 0; i < keys.n; i++) {
-            const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_key(row, argv, argc, 0)]);
+            const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_nth_key_index(row, argv, argc, 0)]);
             if (keys.v[i].vshard != home) {
-                part(e, home, &values, (nd_arg[]){text("set"), keys.v[i].name, text("")}, 3);
-                part(e, home, &values, (nd_arg[]){text("del"), keys.v[i].name}, 2);
+                run_command_step(e, home, &values, (nd_arg[]){string_arg("set"), keys.v[i].name, string_arg("")}, 3);
+                run_command_step(e, home, &values, (nd_arg[]){string_arg("del"), keys.v[i].name}, 2);
             }
         }
 """
@@ -44,7 +44,7 @@ MUTATIONS = {
             (
                 MULTIKEY,
                 "txn_run_command(e, row, ND_VSHARD_ANY,",
-                "nd_store_try(e->store), txn_run_command(e, row, ND_VSHARD_ANY,",
+                "nd_store_savepoint(e->store), txn_run_command(e, row, ND_VSHARD_ANY,",
             ),
         ),
     ),
@@ -63,8 +63,8 @@ MUTATIONS = {
         (
             (
                 "csrc/store/coll.c",
-                "short_offset(w, at, to - from) : at;",
-                "short_offset(w, at, to - from) : at % 65536;",
+                "legacy_16bit_offset(w, at, to - from) : at;",
+                "legacy_16bit_offset(w, at, to - from) : at % 65536;",
             ),
         ),
     ),
@@ -85,18 +85,24 @@ MUTATIONS = {
         (
             (
                 "csrc/commands/cmd_sort.c",
-                "if (!cmd_reach(c, key))",
-                "if (!cmd_reach(c, key) && (cmd_reply_array(c, 2), 1))",
+                "if (!cmd_may_read_unnamed_key(c, key))",
+                "if (!cmd_may_read_unnamed_key(c, key) && (cmd_reply_array(c, 2), 1))",
             ),
         ),
     ),
     "bytes-drift": Mutation(
         "a value that is overwritten in place keeps its old size in the count of bytes",
-        ((STORE, "        nd_count_bytes(s, v, (uint64_t)row->len - r->vlen);\n", ""),),
+        ((STORE, "        nd_adjust_data_bytes(s, v, (uint64_t)row->len - r->vlen);\n", ""),),
     ),
     "multi-keyless-script": Mutation(
         "a transaction follows its script that names no key to another leader",
-        ((SPECULATE, "    const nd_vm_run how = {", "    t->named = c->keys_n != 0;\n    const nd_vm_run how = {"),),
+        (
+            (
+                SPECULATE,
+                "    const nd_vm_run how = {",
+                "    t->declares_keys = c->keys_n != 0;\n    const nd_vm_run how = {",
+            ),
+        ),
         nodes=3,
     ),
     "rule-in-script": Mutation(
@@ -109,8 +115,9 @@ MUTATIONS = {
         (
             (
                 MULTIKEY,
-                "workspace_request(e, &keys->v[i], &reads);",
-                "workspace_request(e, &(borrowed_key){.name = keys->v[i].name, .vshard = keys->v[i].vshard}, &reads);",
+                "workspace_request_value(e, &keys->v[i], &reads);",
+                "workspace_request_value(e, &(borrowed_key){.name = keys->v[i].name, "
+                ".vshard = keys->v[i].vshard}, &reads);",
             ),
         ),
     ),

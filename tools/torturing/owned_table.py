@@ -26,12 +26,12 @@ def _rows(client: Client, statement: str) -> list[Row]:
     return sorted(tuple(int(value[1:-2]) for value in elements(line)) for line in lines)
 
 
-def _expect(statement: str, found: list[Row], expected: Iterable[Row]) -> None:
+def _expect_rows(statement: str, found: list[Row], expected: Iterable[Row]) -> None:
     if found != (wanted := sorted(expected)):
         raise Finding("the owned table differs", f"{statement} has {found}; expected {wanted}")
 
 
-class OwnedTable:
+class SqlTableChecker:
     """The model of one round's table, which is created by the first audit."""
 
     def __init__(self, seed: int) -> None:
@@ -45,17 +45,17 @@ class OwnedTable:
             self._created = True
             _rows(writer, f"CREATE TABLE IF NOT EXISTS {NAME} (id serial PRIMARY KEY, code int UNIQUE, level int)")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_level ON {NAME} (level)")
-        self._compare(reader)
+        self._compare_with_model(reader)
         for _ in range(CHANGES):
             self._rng.choice((self._insert, self._upsert, self._upsert, self._update, self._delete))(writer)
 
-    def _compare(self, client: Client) -> None:
+    def _compare_with_model(self, client: Client) -> None:
         rows, level = self._rows.values(), self._rng.randrange(LEVELS)
         by_code = f"code IN {tuple(range(CODES))}"
         expected = {"true": [*rows], by_code: [*rows], f"level = {level}": [row for row in rows if row[2] == level]}
         for condition, some in expected.items():
             statement = f"SELECT {COLUMNS} FROM {NAME} WHERE {condition}"
-            _expect(statement, _rows(client, statement), some)
+            _expect_rows(statement, _rows(client, statement), some)
         _rows(client, f"CHECK TABLE {NAME}")
 
     def _insert(self, client: Client) -> None:
@@ -75,32 +75,32 @@ class OwnedTable:
         found = _rows(client, f"{statement} RETURNING {COLUMNS}")
         ids = {code: id_ for code, id_, _ in found if id_ > self._last_id}
         ids |= {code: id_ for code, id_, _ in self._rows.values()}
-        _expect(statement, found, [(code, ids.get(code, 0), level) for code, level in levels.items()])
+        _expect_rows(statement, found, [(code, ids.get(code, 0), level) for code, level in levels.items()])
         self._rows |= {row[0]: row for row in found}
         self._last_id = max(self._last_id, *ids.values())
 
     def _update(self, client: Client) -> None:
         """Gives some rows a level, or one row a free code."""
-        (condition, old), level = self._some(), self._rng.randrange(LEVELS)
+        (condition, old), level = self._random_condition_with_rows(), self._rng.randrange(LEVELS)
         free = [code for code in range(CODES) if code not in self._rows]
         assignments, new = f"level = {level}", [(*row[:2], level) for row in old]
         if len(old) == 1 and free:
             code = self._rng.choice(free)
             assignments, new = f"code = {code}", [(code, *old[0][1:])]
         statement = f"UPDATE {NAME} SET {assignments} WHERE {condition} RETURNING {COLUMNS}"
-        _expect(statement, _rows(client, statement), new)
-        self._replace(old, new)
+        _expect_rows(statement, _rows(client, statement), new)
+        self._replace_model_rows(old, new)
 
     def _delete(self, client: Client) -> None:
-        condition, old = self._some()
+        condition, old = self._random_condition_with_rows()
         statement = f"DELETE FROM {NAME} WHERE {condition} RETURNING {COLUMNS}"
-        _expect(statement, _rows(client, statement), old)
-        self._replace(old, [])
+        _expect_rows(statement, _rows(client, statement), old)
+        self._replace_model_rows(old, [])
 
-    def _replace(self, old: list[Row], new: list[Row]) -> None:
+    def _replace_model_rows(self, old: list[Row], new: list[Row]) -> None:
         self._rows = {row[0]: row for row in [*(row for row in self._rows.values() if row not in old), *new]}
 
-    def _some(self) -> tuple[str, list[Row]]:
+    def _random_condition_with_rows(self) -> tuple[str, list[Row]]:
         """A condition on one of the three indexes, and the rows that meet it."""
         place, column = self._rng.choice([*enumerate(COLUMNS.split(", "))])
         value = self._rng.choice([0, *(row[place] for row in self._rows.values())])

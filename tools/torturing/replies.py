@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 from tests.clients import differential, differential_newer, differential_types
 from tools.support.raw import ARRAY, ERROR, MAP, SET, elements
-from tools.torturing.events import Finding, spell
-from tools.torturing.ways import MALFORMED, Ran
+from tools.torturing.events import Finding, format_command
+from tools.torturing.ways import MALFORMED, ExecutedCommand
 
 CLOCKS_APART_S = 300  # the witness gets a relative expiry time later than the node; much later on a busy machine
 UNORDERED = frozenset((b"TS.QUERYINDEX", b"TS.MGET", b"TS.MRANGE"))
@@ -15,15 +15,15 @@ _NIL = re.compile(rb"(?m)^(\*-1|(?<!\$1\r\n)_)\r$")  # but not the string "_"
 _STORAGE = re.compile(rb"(memoryUsage|chunkCount)\r\n:\d+")  # depends on how a series came about
 
 
-class NewerReply(bytes):
+class Redis8Reply(bytes):
     """A reply of Redis 8.8, which spells some things differently."""
 
 
-def agree(ran: Ran, theirs: bytes) -> bool:
+def replies_match(ran: ExecutedCommand, theirs: bytes) -> bool:
     ours, name = ran.reply, ran.command[0].upper()
     if ours is None or ours == theirs:
         return True
-    equal = differential_newer.equal if isinstance(theirs, NewerReply) else differential.equal
+    equal = differential_newer.equal if isinstance(theirs, Redis8Reply) else differential.equal
     if ours[0] == ERROR or theirs[0] == ERROR:
         if ran.scripted and ours[0] == ERROR and any(words in theirs for words in MALFORMED):
             return True  # scripts have their own words for these
@@ -44,14 +44,14 @@ def agree(ran: Ran, theirs: bytes) -> bool:
     return equal(ran.command, ours, theirs)
 
 
-def compare(ran: Sequence[Ran], expected: Sequence[bytes]) -> None:
+def compare(ran: Sequence[ExecutedCommand], expected: Sequence[bytes]) -> None:
     """Raises a Finding for the first reply that does not agree."""
     for one, theirs in zip(ran, expected, strict=True):
-        if not agree(one, theirs):
+        if not replies_match(one, theirs):
             ours = one.reply or b""
             same = next((at for at, (a, b) in enumerate(zip(ours, theirs, strict=False)) if a != b), 0)
             at = max(0, same - 60)
-            lines = [f"{spell(one.command)} in database {one.db}{', in a script' if one.scripted else ''}"]
+            lines = [f"{format_command(one.command)} in database {one.db}{', in a script' if one.scripted else ''}"]
             for who, reply in (("node   ", ours), ("witness", theirs)):
                 lines.append(f"{who} {reply[at : at + 200]!r} (from byte {at} of {len(reply)})")
             raise Finding("replies differ", "\n  ".join(lines), one.command)

@@ -9,29 +9,32 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from tools.support.cluster import ROOT, Failed
+from tools.support.delays import InjectedDelays
+from tools.support.mirrors import LocalMirror
 from tools.torturing import events
 from tools.torturing.events import Audit, Event, Finding, Inconclusive
-from tools.torturing.plan import Plan
-from tools.torturing.session import Session
+from tools.torturing.plan import RoundGenerator
+from tools.torturing.session import RoundExecutor
 from tools.torturing.shrink import shrink
-from tools.torturing.subject import Subject, end_all
-from tools.torturing.witness import witnesses
+from tools.torturing.subject import ClusterUnderTest
+from tools.torturing.witness import running_reference_servers
 
 LINES_SHOWN = 60
 SHRINK_PATIENCE_S = 10.0
 COUNTS = ("commands", "checkpoints", "cold reads", "parked commands", "evictions", "offloaded VSIMs")
 COUNTS += ("commands above maxmemory", "audits", "disruptions", "inconclusive rounds")
+COUNTS += ("hot transactions", "mirror comparisons")
 
 
-class Run:
+class TortureRun:
     """The rounds of one seed."""
 
-    def __init__(self, options: argparse.Namespace, session: Session, directory: Path) -> None:
+    def __init__(self, options: argparse.Namespace, session: RoundExecutor, directory: Path) -> None:
         self._options, self._session, self._directory = options, session, directory
         self._began, self._round, self._events = time.monotonic(), 0, 0
         self._done: list[Event] = []  # of the current round, including the event that runs
 
-    def _play(self, some: Iterable[Event]) -> None:
+    def _run_events(self, some: Iterable[Event]) -> None:
         self._done = []
         try:
             self._session.begin_round(self._round)
@@ -48,14 +51,14 @@ class Run:
         options, counts = self._options, self._session.counts
         deadline: float = time.monotonic() + options.seconds
 
-        def goes_on(_: object = None) -> bool:
+        def should_continue(_: object = None) -> bool:
             return time.monotonic() < deadline if options.events is None else self._events < options.events
 
-        while goes_on():
+        while should_continue():
             self._round += 1
-            planned = Plan(options.seed, self._round, options.nodes, options.redis).events()
+            planned = RoundGenerator(options.seed, self._round, options.nodes, options.redis).events()
             try:
-                self._play(itertools.chain(itertools.takewhile(goes_on, planned), [Audit()]))
+                self._run_events(itertools.chain(itertools.takewhile(should_continue, planned), [Audit()]))
             except Inconclusive as why:
                 print(f"round {self._round} is inconclusive: {why}", flush=True)
                 counts["inconclusive rounds"] += 1
@@ -63,7 +66,7 @@ class Run:
 
     def replay(self, file: Path) -> None:
         self._round, saved = events.load(file.read_bytes())
-        self._play(saved)
+        self._run_events(saved)
 
     def counts(self) -> dict[str, int]:
         self._session.subject.count()
@@ -77,32 +80,37 @@ class Run:
     def explain(self, finding: Finding) -> None:
         """Print and save the failed round, and then the smallest part of it that fails in the same way."""
         subject, failed = self._session.subject, self._done
-        print(f"FAILED in round {self._round}, event {len(failed)}: {finding}", *subject.alarms()[:5], sep="\n")
-        (self._directory / "round").write_bytes(events.save(self._round, failed))
-        end_all(subject.cluster)
+        print(
+            f"FAILED in round {self._round}, event {len(failed)}: {finding}", *subject.crash_log_lines()[:5], sep="\n"
+        )
+        (self._directory / "round").write_bytes(events.encode_round(self._round, failed))
+        subject.end()
         Path(subject.cluster.directory).rename(self._directory / "failed")
         print(f"the nodes' data and logs are in {self._directory}/failed; --replay {self._directory}/round", flush=True)
         deadline = time.monotonic() + self._options.shrink_seconds
         self._session.patience_s = SHRINK_PATIENCE_S
         smallest = shrink(
-            failed, finding.command, lambda some: self._attempt(some, finding), lambda: time.monotonic() < deadline
+            failed,
+            finding.command,
+            lambda some: self._try_to_reproduce(some, finding),
+            lambda: time.monotonic() < deadline,
         )
         if smallest is None:
             print("not shrunk: the failure did not come again in time")
             return
-        (self._directory / "shrunk").write_bytes(events.save(self._round, smallest))
-        lines = list(events.describe(smallest))
+        (self._directory / "shrunk").write_bytes(events.encode_round(self._round, smallest))
+        lines = list(events.describe_events(smallest))
         print(f"shrunk to {len(lines)} lines; --replay {self._directory}/shrunk", *lines[-LINES_SHOWN:], sep="\n")
 
-    def _attempt(self, some: list[Event], wanted: Finding) -> list[Event] | None:
+    def _try_to_reproduce(self, some: list[Event], wanted: Finding) -> list[Event] | None:
         subject = self._session.subject
         try:
-            if not subject.cluster.pid(1) or subject.alarms():
+            if not subject.cluster.pid(1) or subject.crash_log_lines():
                 subject.create(random.Random(self._options.seed))
-            self._play(some)
+            self._run_events(some)
         except Finding as finding:
             if not self._done:  # an earlier attempt has damaged the node
-                end_all(subject.cluster)
+                subject.end()
             return self._done if finding.kind == wanted.kind and self._done else None
         except (Inconclusive, Failed):
             return None
@@ -110,13 +118,15 @@ class Run:
 
 
 @contextlib.contextmanager
-def started(options: argparse.Namespace, directory: Path, checkout: Path = ROOT) -> Iterator[Run]:
+def run_with_servers(options: argparse.Namespace, directory: Path, checkout: Path = ROOT) -> Iterator[TortureRun]:
     """A run whose servers have started; they end with the context. The node runs the code of `checkout`."""
-    with witnesses(directory / "witness", options.redis) as both:
-        subject = Subject(directory / "nodes", options.nodes, options.workers, checkout)
+    with running_reference_servers(directory / "witness", options.redis) as both:
+        subject = ClusterUnderTest(directory / "nodes", options.nodes, options.workers, checkout)
+        subject.delays = InjectedDelays(directory, options.sync_ms).settings if options.sync_ms else {}
+        subject.mirror = LocalMirror(subject.cluster) if options.mirror else None
         try:
             subject.create(random.Random(options.seed))
-            with contextlib.closing(Session(subject, both)) as session:
-                yield Run(options, session, directory)
+            with contextlib.closing(RoundExecutor(subject, both, options.hot)) as session:
+                yield TortureRun(options, session, directory)
         finally:
-            end_all(subject.cluster)
+            subject.end()

@@ -12,18 +12,22 @@ from tools.torturing.bulk import COLOURS
 from tools.torturing.client import RETRY_PAUSE_S, Client
 from tools.torturing.derived import Rows
 from tools.torturing.events import Command, Finding, Inconclusive
-from tools.torturing.witness import Witnesses
+from tools.torturing.witness import ReferenceServers
 
 STATEMENTS = 3  # on each table in an audit
 NEW_ROWS = 4
 RETRYABLE = ("40001", "57P03", "57014", "53200")
 
 
-class SqlWrites:
+class RandomSqlWrites:
     """The statements of one round."""
 
-    def __init__(self, number: int, witnesses: Witnesses) -> None:
-        self._rng, self._families, self._witnesses = random.Random(number), keys.families(number), witnesses
+    def __init__(self, number: int, witnesses: ReferenceServers) -> None:
+        self._rng, self._families, self._witnesses = (
+            random.Random(number),
+            keys.key_families_for_round(number),
+            witnesses,
+        )
         self._inserted = 0
 
     def run(self, client: Client, sql_port: int, patience_s: float) -> None:
@@ -32,14 +36,16 @@ class SqlWrites:
         for table in (b"hashes", b"documents"):
             for verb in self._rng.sample(("INSERT", "COPY", "UPDATE", "UPDATE", "DELETE"), STATEMENTS):
                 if verb in ("UPDATE", "DELETE"):
-                    statement, commands = self._change(table, verb)
+                    statement, commands = self._random_change_statement(table, verb)
                     reply = client.call(b"SQL", statement)
                 else:
                     rows = self._new_rows(table)
-                    commands = [_insertion(table, *row) for row in rows]
+                    commands = [_insert_row_command(table, *row) for row in rows]
                     if verb == "COPY" and sql_port:
                         statement = b"COPY %s FROM STDIN" % table
-                        reply = _copy(sql_port, statement, b"".join(b"%s\t%s\t%d\n" % row for row in rows), patience_s)
+                        reply = _run_copy_statement(
+                            sql_port, statement, b"".join(b"%s\t%s\t%d\n" % row for row in rows), patience_s
+                        )
                     else:
                         values = b", ".join(b"('%s', '%s', %d)" % row for row in rows)
                         reply = client.call(b"SQL", statement := b"INSERT INTO %s VALUES %s" % (table, values))
@@ -53,9 +59,9 @@ class SqlWrites:
         names = (b"%ssql%d" % (family, number) for number in range(first, self._inserted))
         return [(key, self._rng.choice(COLOURS), self._rng.randrange(1000)) for key in names]
 
-    def _change(self, table: bytes, verb: str) -> tuple[bytes, list[Command]]:
+    def _random_change_statement(self, table: bytes, verb: str) -> tuple[bytes, list[Command]]:
         """The statement, and one command for each of its rows."""
-        condition, rows = self._some(derived.table_rows(self._witnesses, table))
+        condition, rows = self._random_condition_with_rows(derived.expected_table_rows(self._witnesses, table))
         if verb == "DELETE":
             return b"DELETE FROM %s WHERE %s" % (table, condition), [(b"DEL", key) for key in rows]
         name, field = (b"HSET", b"price") if table == b"hashes" else (b"JSON.SET", b"$.price")
@@ -64,23 +70,23 @@ class SqlWrites:
         ]
         return b"UPDATE %s SET price = (abs(coalesce(price, 0)) + 7) %% 1000 WHERE %s" % (table, condition), commands
 
-    def _some(self, rows: Rows) -> tuple[bytes, Rows]:
+    def _random_condition_with_rows(self, rows: Rows) -> tuple[bytes, Rows]:
         """A condition, and the rows that meet it."""
         if rows and self._rng.random() < 0.5:
             chosen = self._rng.sample(sorted(rows), min(len(rows), self._rng.randint(1, 3)))
-            return b"key IN (%s)" % derived.listed(chosen), {key: rows[key] for key in chosen}
+            return b"key IN (%s)" % derived.sql_string_list(chosen), {key: rows[key] for key in chosen}
         colour = self._rng.choice(COLOURS)
         condition = b"colour = '%s' AND contains(key, '%s')" % (colour, self._families.round)
         return condition, {key: row for key, row in rows.items() if row[0] == colour}
 
 
-def _insertion(table: bytes, key: bytes, colour: bytes, price: int) -> Command:
+def _insert_row_command(table: bytes, key: bytes, colour: bytes, price: int) -> Command:
     if table == b"hashes":
         return b"HSET", key, b"colour", colour, b"price", b"%d" % price
     return b"JSON.SET", key, b"$", json.dumps({"colour": colour.decode(), "price": price}).encode()
 
 
-def _copy(port: int, statement: bytes, data: bytes, patience_s: float) -> bytes:
+def _run_copy_statement(port: int, statement: bytes, data: bytes, patience_s: float) -> bytes:
     """The number of rows or the error, as the SQL command would give it."""
     deadline = time.monotonic() + patience_s
     while True:

@@ -14,11 +14,22 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.cli.ask import Asked
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.cli.ask import AdminClient
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.partition import VSHARDS
-from nodedb_node.rpc.orders import Done, MoveVShard, SplitGroup, Splitting, Transfer
-from tools.support.cluster import HOST, ROOT, SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, alive, run_verb, wait_for
+from nodedb_node.rpc.orders import MoveVShard, SplitGroup, SplitStarted, SuccessReply, TransferLeadership
+from tools.support.cluster import (
+    HOST,
+    ROOT,
+    SQL_PORT_OFFSET,
+    SQL_PORTS,
+    Failed,
+    LocalCluster,
+    alive,
+    run_verb,
+    wait_for,
+)
+from tools.support.mirrors import LocalMirror
 from tools.support.ports import free_ports
 from tools.support.tiny import tiny_limits
 from tools.torturing.events import Finding
@@ -41,31 +52,31 @@ _ALARM = re.compile(r'^.*(level=fatal|Traceback|group halted|child killed|cannot
 _KILLED = re.compile(r'msg="child died".* code=-9 ')
 
 
-def slow_disk(rng: random.Random) -> dict[str, str]:
+def slow_disk_settings(rng: random.Random) -> dict[str, str]:
     """Settings that make rows from disk come late and out of order. Without a delay, most are not fetched at all."""
     delay_us, threads = rng.choice((0, 200, 500, 2000)), rng.choice((4, 32))
     return {"NODEDB_STORE_FETCH_DELAY_US": str(delay_us), "NODEDB_STORE_FETCH_THREADS": str(threads)}
 
 
-def start_all(cluster: Local) -> None:
+def start_all(cluster: LocalCluster) -> None:
     """Start the nodes that do not run, and wait until all serve. New nodes join the first one."""
     deadline = time.monotonic() + START_S
     for node in cluster.numbers:
         if not cluster.pid(node):
             joins = node > 1 and not (cluster.data_dir(node) / "node.json").exists()
             if joins:
-                cluster.wait_serves(1, deadline)
+                cluster.wait_until_serving(1, deadline)
             token = run_verb("token", "create", "--data-dir", str(cluster.data_dir(1))) if joins else ""
             cluster.spawn(node, *token.split()[2:])
     for node in cluster.numbers:
-        cluster.wait_serves(node, deadline)
-    wait_whole(cluster)
+        cluster.wait_until_serving(node, deadline)
+    wait_for_all_replicas(cluster)
 
 
-def wait_whole(cluster: Local) -> None:
+def wait_for_all_replicas(cluster: LocalCluster) -> None:
     """Wait until every replica serves, so that any node may be the next to fail."""
 
-    def lacking() -> list[str]:
+    def readiness_problems() -> list[str]:
         try:
             found = cluster.missing()
             for node in () if found else cluster.numbers:
@@ -74,39 +85,51 @@ def wait_whole(cluster: Local) -> None:
             return [str(error)]
         return found
 
-    wait_for(lambda: not lacking(), lambda: "; ".join(lacking()), time.monotonic() + START_S)
+    wait_for(lambda: not readiness_problems(), lambda: "; ".join(readiness_problems()), time.monotonic() + START_S)
 
 
-def end(cluster: Local, number: int, *nodes: int) -> None:
+def stop_nodes(cluster: LocalCluster, number: int, *nodes: int) -> None:
     """Send SIGTERM to the nodes' supervisors, or SIGKILL to all their processes, and wait until they are gone."""
     pids = [pid for node in nodes for pid in cluster.pids(node)]
     for pid in pids if number == signal.SIGKILL else filter(None, map(cluster.pid, nodes)):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
 
-    def gone() -> bool:
+    def have_exited() -> bool:
         return not any(map(alive, pids)) and not any(map(cluster.pid, nodes))
 
-    wait_for(gone, lambda: "a node does not end", time.monotonic() + START_S)
+    wait_for(have_exited, lambda: "a node does not end", time.monotonic() + START_S)
 
 
-def end_all(cluster: Local) -> None:
-    end(cluster, signal.SIGKILL, *cluster.numbers)
+def kill_all_nodes(cluster: LocalCluster) -> None:
+    stop_nodes(cluster, signal.SIGKILL, *cluster.numbers)
 
 
-class Subject:
+class ClusterUnderTest:
     """One node, three or four, with tiny limits that change at each start."""
 
     def __init__(self, directory: Path, nodes: int, workers: int, checkout: Path = ROOT) -> None:
-        self.cluster = Local(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout))
+        self.cluster = LocalCluster(
+            str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout)
+        )
         self.counts: Counter[str] = Counter()  # of COUNTED, over all starts
+        self.delays: dict[str, str] = {}  # settings that slow its syncs
+        self.mirror: LocalMirror | None = None
         self._workers = workers
         self._just_before: Callable[[], None] = lambda: None
         self._seen: dict[tuple[int, str], int] = {}  # the last value of each metric of each running node
 
+    def end(self) -> None:
+        kill_all_nodes(self.cluster)
+        self._kill_mirror()
+
+    def _kill_mirror(self) -> None:
+        if self.mirror:
+            kill_all_nodes(self.mirror.node)
+
     def create(self, rng: random.Random) -> None:
         """Start with empty directories."""
-        end_all(self.cluster)
+        self.end()
         shutil.rmtree(self.cluster.directory, ignore_errors=True)
         Path(self.cluster.directory).mkdir()
         self.cluster.workers = self._workers
@@ -127,24 +150,29 @@ class Subject:
         return self.cluster.port(node, SQL_PORT_OFFSET) if self.cluster.nodes > 1 else 0
 
     def _start(self, rng: random.Random) -> None:
-        self.cluster.settings = PATIENT | tiny_limits(rng) | slow_disk(rng) | (SQL_PORTS if self.sql_port(1) else {})
+        self.cluster.settings = (
+            PATIENT | tiny_limits(rng) | slow_disk_settings(rng) | (SQL_PORTS if self.sql_port(1) else {})
+        )
+        self.cluster.settings |= self.delays
         start_all(self.cluster)
+        if self.mirror and not self.mirror.node.pid(1):
+            self.mirror.start()
 
-    def _end(self, number: int, *nodes: int) -> None:
+    def _stop_nodes(self, number: int, *nodes: int) -> None:
         self.count()
         self._just_before()
-        end(self.cluster, number, *nodes)
-        self.read_logs()  # the next start replaces the log
+        stop_nodes(self.cluster, number, *nodes)
+        self.check_logs_for_crashes()  # the next start replaces the log
         self._seen = {key: value for key, value in self._seen.items() if key[0] not in nodes}
 
     def kill(self, rng: random.Random) -> None:
-        self._end(signal.SIGKILL, rng.choice(self.cluster.numbers))
+        self._stop_nodes(signal.SIGKILL, rng.choice(self.cluster.numbers))
 
     def kill_all(self, rng: random.Random) -> None:
-        self._end(signal.SIGKILL, *self.cluster.numbers)
+        self._stop_nodes(signal.SIGKILL, *self.cluster.numbers)
 
     def stop(self, rng: random.Random) -> None:
-        self._end(signal.SIGTERM, rng.choice(self.cluster.numbers))
+        self._stop_nodes(signal.SIGTERM, rng.choice(self.cluster.numbers))
 
     def kill_worker(self, rng: random.Random) -> None:
         node, name = rng.choice(self.cluster.numbers), f"worker-{rng.randrange(self.cluster.workers)}"
@@ -160,7 +188,7 @@ class Subject:
 
     def resize(self, rng: random.Random) -> None:
         """Change to another number of workers, or back to the one that was asked for."""
-        self._end(rng.choice((signal.SIGKILL, signal.SIGTERM)), 1)
+        self._stop_nodes(rng.choice((signal.SIGKILL, signal.SIGTERM)), 1)
         others = [count for count in (1, 2, 3) if count != self._workers]
         self.cluster.workers = rng.choice(others) if self.cluster.workers == self._workers else self._workers
 
@@ -168,7 +196,8 @@ class Subject:
         """Replace the node by a backup that was taken while it ran."""
         backup, data = str(Path(self.cluster.directory) / "backup"), str(self.cluster.data_dir(1))
         run_verb("backup", backup, "--data-dir", data, "--rate", "0")
-        self._end(signal.SIGKILL, 1)
+        self._stop_nodes(signal.SIGKILL, 1)
+        self._kill_mirror()  # a restored source needs a new one
         shutil.rmtree(data)
         run_verb("restore", backup, "--data-dir", data)
         shutil.rmtree(backup)
@@ -176,36 +205,38 @@ class Subject:
 
     def wipe(self, rng: random.Random) -> None:
         node = rng.choice(self.cluster.numbers)
-        self._end(signal.SIGKILL, node)
+        self._stop_nodes(signal.SIGKILL, node)
         self.cluster.wipe(node)
 
     def transfer(self, rng: random.Random) -> None:
         """Give each group a random leader, so that the rows of former followers are compared too."""
-        document, asked = self.cluster.document(1), Asked(data_dir=str(self.cluster.data_dir(1)))
+        document, asked = self.cluster.document(1), AdminClient(data_dir=str(self.cluster.data_dir(1)))
         for group in range(document.groups):
-            asked.order(Transfer(group, rng.choice(document.nodes).number), Done)
+            asked.send_request(TransferLeadership(group, rng.choice(document.nodes).number), SuccessReply)
 
     def split(self, rng: random.Random) -> None:
         """Split some groups. A cluster does that during the next commands. A node alone has done it when the order
         returns, so it splits under the steps in flight, and is killed before a checkpoint has all the splits."""
         self._just_before()
         self._just_before = lambda: None
-        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
+        asked = AdminClient(data_dir=str(self.cluster.data_dir(1)))
         groups = [row for row in self.cluster.overview(1).groups if row.vshards[0] < row.vshards[1]]
         for row in rng.sample(groups, SPLITS) if len(groups) < GROUPS_MAX else ():
-            self._order_unless_moving(asked, SplitGroup(row.group, rng.randint(row.vshards[0] + 1, row.vshards[1])))
+            self._request_split_unless_moving(
+                asked, SplitGroup(row.group, rng.randint(row.vshards[0] + 1, row.vshards[1]))
+            )
         if self.cluster.nodes == 1:
-            self._end(signal.SIGKILL, 1)
+            self._stop_nodes(signal.SIGKILL, 1)
 
     def move(self, rng: random.Random) -> None:
         """Give some vShards to other nodes; they split off and move during the next commands."""
-        document, asked = self.cluster.document(1), Asked(data_dir=str(self.cluster.data_dir(1)))
+        document, asked = self.cluster.document(1), AdminClient(data_dir=str(self.cluster.data_dir(1)))
         for vshard in rng.sample(range(VSHARDS), SPLITS) if document.groups < GROUPS_MAX else ():
-            self._order_unless_moving(asked, MoveVShard(vshard, rng.choice(document.nodes).number))
+            self._request_split_unless_moving(asked, MoveVShard(vshard, rng.choice(document.nodes).number))
 
-    def _order_unless_moving(self, asked: Asked, order: SplitGroup | MoveVShard) -> None:
+    def _request_split_unless_moving(self, asked: AdminClient, order: SplitGroup | MoveVShard) -> None:
         try:
-            asked.order(order, Splitting)
+            asked.send_request(order, SplitStarted)
         except StartError as error:
             if "is moving" not in str(error):
                 raise
@@ -221,57 +252,65 @@ class Subject:
                     self.counts[name] += max(0, now - self._seen.get((node, name), 0))
                     self._seen[node, name] = now
 
-    def alarms(self) -> list[str]:
+    def crash_log_lines(self) -> list[str]:
         """Lines of the logs that tell of a crash or a halted group."""
         lines = [found[0] for node in self.cluster.numbers for found in _ALARM.finditer(self.cluster.log_of(node))]
         return [line for line in lines if not _KILLED.search(line)]
 
-    def read_logs(self) -> None:
-        if lines := self.alarms():
+    def check_logs_for_crashes(self) -> None:
+        if lines := self.crash_log_lines():
             raise Finding("a process failed", "\n  ".join(lines[:5]))
 
     def settle(self) -> None:
         """Wait until a process that was about to fail has done so, and raise a Finding if one has."""
         time.sleep(FAILING_S)
         with contextlib.suppress(Failed):
-            wait_for(lambda: bool(self.alarms()) or not self.cluster.missing(), str, time.monotonic() + START_S)
-        self.read_logs()
+            wait_for(
+                lambda: bool(self.crash_log_lines()) or not self.cluster.missing(), str, time.monotonic() + START_S
+            )
+        self.check_logs_for_crashes()
 
     def inspect(self) -> None:
         """The node's own checks."""
-        self.read_logs()
+        self.check_logs_for_crashes()
         for node in self.cluster.numbers:
             self._expect_success("nodedb-node check fails", node, "check")
         if self.cluster.nodes > 1:
             self._expect_success("replicas differ", 1, "hash", "compare")
+        if self.mirror:
+            try:
+                self.mirror.verify()
+            except Failed as error:
+                raise Finding("the mirror differs", str(error)) from error
+            self.counts["mirror comparisons"] += 1
 
     def _expect_success(self, kind: str, node: int, *verb: str) -> None:
         """Run a verb of nodedb-node, again while it cannot reach all that it needs."""
         argv = [sys.executable, "-P", "-m", "nodedb_node", *verb, "--data-dir", str(self.cluster.data_dir(node))]
         deadline = time.monotonic() + START_S
         while (done := subprocess.run(argv, capture_output=True, text=True, check=False)).returncode:
-            if done.returncode != Exit.UNAVAILABLE.value or time.monotonic() > deadline:
+            if done.returncode != ExitCode.UNAVAILABLE.value or time.monotonic() > deadline:
                 raise Finding(kind, done.stdout + done.stderr)
 
 
-DISRUPTIONS: dict[int, dict[str, Callable[[Subject, random.Random], None]]] = {
+DISRUPTIONS: dict[int, dict[str, Callable[[ClusterUnderTest, random.Random], None]]] = {
     1: {
-        "kill": Subject.kill,
-        "resize": Subject.resize,
-        "restore": Subject.restore,
-        "stop": Subject.stop,
-        "kill-worker": Subject.kill_worker,
-        "split": Subject.split,
+        "kill": ClusterUnderTest.kill,
+        "resize": ClusterUnderTest.resize,
+        "restore": ClusterUnderTest.restore,
+        "stop": ClusterUnderTest.stop,
+        "kill-worker": ClusterUnderTest.kill_worker,
+        "split": ClusterUnderTest.split,
     },
     3: {
-        "wipe": Subject.wipe,
-        "kill": Subject.kill,
-        "transfer": Subject.transfer,
-        "kill-worker": Subject.kill_worker,
-        "stop": Subject.stop,
-        "kill-all": Subject.kill_all,
-        "split": Subject.split,
-        "move": Subject.move,
+        "wipe": ClusterUnderTest.wipe,
+        "kill": ClusterUnderTest.kill,
+        "transfer": ClusterUnderTest.transfer,
+        "kill-worker": ClusterUnderTest.kill_worker,
+        "stop": ClusterUnderTest.stop,
+        "kill-all": ClusterUnderTest.kill_all,
+        "split": ClusterUnderTest.split,
+        "move": ClusterUnderTest.move,
     },
 }
 DISRUPTIONS[4] = DISRUPTIONS[3]  # only among four nodes does a move copy rows

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from nodedb_node.errors import NOT_APPLIED
 from tools.support.raw import ARRAY, ERROR, elements
 from tools.torturing import keys
-from tools.torturing.events import DATABASES, Command, Finding, Inconclusive, Step, Way, spell
+from tools.torturing.events import DATABASES, Command, Finding, Inconclusive, Step, Way, format_command
 from workers.commands import table
 from workers.commands.row import Flag
 
@@ -39,7 +39,7 @@ OK, NILS = b"+OK\r\n", (b"*-1\r\n", b"_\r\n")
 _FLAGS = {row.name.upper().encode(): row.flags for row in table.ROWS}
 
 
-class Ran(NamedTuple):
+class ExecutedCommand(NamedTuple):
     """A command that the node ran."""
 
     command: Command
@@ -49,38 +49,38 @@ class Ran(NamedTuple):
     resp: int = 2  # the version of the protocol in which the command made its reply
 
 
-class Retry(Exception):
+class RetryStep(Exception):
     """The node did nothing of the step, and asks for it again."""
 
 
-def writes(command: Command) -> bool:
+def is_write_command(command: Command) -> bool:
     return bool(_FLAGS.get(command[0].upper(), 0) & Flag.WRITE)
 
 
-def only_reads(command: Command) -> bool:
-    return bool(_FLAGS.get(command[0].upper(), 0) & Flag.READ) and not writes(command)
+def is_read_only_command(command: Command) -> bool:
+    return bool(_FLAGS.get(command[0].upper(), 0) & Flag.READ) and not is_write_command(command)
 
 
-def requests(step: Step, db: int) -> list[Command]:
-    way, commands = step.way, _visiting(step, db)
+def requests_for_step(step: Step, db: int) -> list[Command]:
+    way, commands = step.way, _with_database_switch(step, db)
     if way in (Way.PLAIN, Way.UNCHECKED):
         return commands
     if way is Way.ONCE:
-        return [(b"ONCE", _token(), *commands[0])] * 2
+        return [(b"ONCE", _new_once_token(), *commands[0])] * 2
     if way is Way.SCRIPT_IN_MULTI:
-        first, end = _scripted_part(step)
-        commands[first:end] = [_script(Way.SCRIPT, commands[first:end], step.salt)]
+        first, end = _script_command_range(step)
+        commands[first:end] = [_build_script_call(Way.SCRIPT, commands[first:end], step.salt)]
     elif way not in (Way.MULTI, Way.WATCHED, Way.ABORTED):
-        return [_script(way, commands, step.salt)]
+        return [_build_script_call(way, commands, step.salt)]
     before: list[Command] = []
     if way in (Way.WATCHED, Way.ABORTED):
-        before.append((b"WATCH", keys.GUARD, *keys.keys_of(step.commands[0])[:2]))
+        before.append((b"WATCH", keys.GUARD, *keys.key_arguments(step.commands[0])[:2]))
     if way is Way.ABORTED:
         before.append((b"INCR", keys.GUARD))
     return [*before, (b"MULTI",), *commands, (b"EXEC",)]
 
 
-def _token() -> bytes:
+def _new_once_token() -> bytes:
     bits = time.time_ns() // 10**6 << 80 | 7 << 76 | 2 << 62 | int.from_bytes(os.urandom(7), "big")
     return str(uuid.UUID(int=bits)).encode()
 
@@ -92,66 +92,68 @@ def _other_database(step: Step) -> int | None:
     return DATABASES[step.salt // 23 % len(DATABASES)]
 
 
-def _visiting(step: Step, db: int) -> list[Command]:
+def _with_database_switch(step: Step, db: int) -> list[Command]:
     other = _other_database(step)
     if other is None:
         return list(step.commands)
     return [*step.commands[:-1], (b"SELECT", b"%d" % other), step.commands[-1], (b"SELECT", b"%d" % db)]
 
 
-def _scripted_part(step: Step) -> tuple[int, int]:
+def _script_command_range(step: Step) -> tuple[int, int]:
     first = step.salt // 16 % len(step.commands)
     return first, first + 1 + step.salt // 256 % (len(step.commands) - first)
 
 
-def _script(way: Way, commands: list[Command], salt: int) -> Command:
-    named = list(dict.fromkeys(key for command in commands for key in keys.keys_of(command) if b"*" not in key))
+def _build_script_call(way: Way, commands: list[Command], salt: int) -> Command:
+    named = list(dict.fromkeys(key for command in commands for key in keys.key_arguments(command) if b"*" not in key))
     declared = (named, named, named[-1:], [])[salt % 4]
     arguments = [word for command in commands for word in (b"%d" % len(command), *command)]
     # The node tries a script as a read if its last run changed nothing, so readers and writers mostly have their own.
-    reads = all(map(only_reads, commands)) != (salt % 7 == 0)
+    reads = all(map(is_read_only_command, commands)) != (salt % 7 == 0)
     endings = {Way.FAILING_SCRIPT: FAILURES[salt % len(FAILURES)], Way.UNDONE_SCRIPT: EXCEEDS}
     text = RUN + endings.get(way, b"return replies") + (b" -- reads" if reads else b"")
     call = (b"FCALL", b"run") if way is Way.FUNCTION else (b"EVAL_RO" if way is Way.READ_SCRIPT else b"EVAL", text)
     return (*call, b"%d" % len(declared), *declared, *arguments)
 
 
-def outcome(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
-    """What the node ran, by the replies to `requests`. Raises Retry, Inconclusive or Finding."""
+def executed_commands(step: Step, db: int, replies: list[bytes]) -> list[ExecutedCommand]:
+    """What the node ran, by the replies to `requests_for_step`. Raises RetryStep, Inconclusive or Finding."""
     if step.way is Way.ONCE:
-        return _once(step, db, replies)
+        return _check_once_replies(step, db, replies)
     last = replies[-1]
     if last[0] == ERROR:
         _raise_if_undecided(last)
         if any(words in last for words in LIMITS):
             return []
     if step.way is Way.PLAIN:
-        return [Ran(step.commands[0], db, last)]
+        return [ExecutedCommand(step.commands[0], db, last)]
     if step.way is Way.UNCHECKED:
         return []
     if step.way in (Way.MULTI, Way.WATCHED, Way.ABORTED, Way.SCRIPT_IN_MULTI):
-        return _transaction(step, db, replies)
+        return _parse_exec_replies(step, db, replies)
     if step.way is Way.FAILING_SCRIPT and last[0] == ERROR and any(words in last for words in FAILED):
-        return unanswered(step, db)
+        return executed_without_replies(step, db)
     if step.way in (Way.FAILING_SCRIPT, Way.UNDONE_SCRIPT) or last[0] != ARRAY:
-        raise _unexpected(step, replies)
-    return _without_oom(_paired(step, db, elements(last), range(len(step.commands))))
+        raise _unexpected_reply_finding(step, replies)
+    return _without_oom(_pair_commands_with_replies(step, db, elements(last), range(len(step.commands))))
 
 
-def _without_oom(called: list[Ran]) -> list[Ran]:
+def _without_oom(called: list[ExecutedCommand]) -> list[ExecutedCommand]:
     """The calls of a script that maxmemory did not refuse. It may refuse them only until one has written."""
-    ran: list[Ran] = []
+    ran: list[ExecutedCommand] = []
     for one in called:
         if not (one.reply or b"").startswith(OOM):
             ran.append(one)
-        elif any(writes(earlier.command) and earlier.reply and earlier.reply[0] != ERROR for earlier in ran):
-            raise Finding("a script is cut in half", "\n  ".join(spell(one.command) for one in called), one.command)
+        elif any(is_write_command(earlier.command) and earlier.reply and earlier.reply[0] != ERROR for earlier in ran):
+            raise Finding(
+                "a script is cut in half", "\n  ".join(format_command(one.command) for one in called), one.command
+            )
     return ran
 
 
-def unanswered(step: Step, db: int) -> list[Ran]:
+def executed_without_replies(step: Step, db: int) -> list[ExecutedCommand]:
     """The commands of a step that ran, but whose replies the client did not get."""
-    return _paired(step, db, None, range(0))
+    return _pair_commands_with_replies(step, db, None, range(0))
 
 
 def _raise_if_undecided(reply: bytes) -> None:
@@ -162,21 +164,21 @@ def _raise_if_undecided(reply: bytes) -> None:
     if b"applied only in part" in reply:
         raise Finding("a write was refused after its commit", reply.decode().strip())
     if reply.startswith(RETRYABLE):
-        raise Retry(reply.decode().strip())
+        raise RetryStep(reply.decode().strip())
 
 
-def _once(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
+def _check_once_replies(step: Step, db: int, replies: list[bytes]) -> list[ExecutedCommand]:
     first, second = replies
     if first.startswith((b"-UNKNOWN", *RETRYABLE)) and not second.startswith(RETRYABLE):
         raise Inconclusive(first.decode().strip())  # the command may have run between other steps of the pipeline
     _raise_if_undecided(first)
     if first != second and not second.startswith((b"-UNKNOWN", *RETRYABLE)):
-        raise _unexpected(step, replies)
+        raise _unexpected_reply_finding(step, replies)
     refused = first[0] == ERROR and (first.startswith(b"-CROSSSLOT") or b"ONCE" in first or b"'once'" in first)
-    return [] if refused else [Ran(step.commands[0], db, first)]
+    return [] if refused else [ExecutedCommand(step.commands[0], db, first)]
 
 
-def _transaction(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
+def _parse_exec_replies(step: Step, db: int, replies: list[bytes]) -> list[ExecutedCommand]:
     *before, last = replies
     errors = [reply for reply in before if reply[0] == ERROR]
     for reply in errors:
@@ -191,27 +193,32 @@ def _transaction(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
     if last.startswith(RULE_APART) and any(one[0] in (b"RENAME", b"COPY") for one in step.commands):
         return []  # the whole transaction is refused, where a witness refuses that command alone
     if errors or last[0] != ARRAY or step.way is Way.ABORTED:
-        raise _unexpected(step, replies)
+        raise _unexpected_reply_finding(step, replies)
     found = elements(last)
     if step.way is not Way.SCRIPT_IN_MULTI:
-        return _paired(step, db, found, range(0))
-    first, end = _scripted_part(step)
+        return _pair_commands_with_replies(step, db, found, range(0))
+    first, end = _script_command_range(step)
     if len(found) <= first or found[first][0] != ARRAY:
-        raise _unexpected(step, replies)
+        raise _unexpected_reply_finding(step, replies)
     found[first : first + 1] = elements(found[first])
-    return _paired(step, db, found, range(first, end))
+    return _pair_commands_with_replies(step, db, found, range(first, end))
 
 
-def _paired(step: Step, db: int, replies: list[bytes] | None, scripted: range) -> list[Ran]:
+def _pair_commands_with_replies(
+    step: Step, db: int, replies: list[bytes] | None, scripted: range
+) -> list[ExecutedCommand]:
     other, last = _other_database(step), len(step.commands) - 1
     if replies and other is not None and replies[-3::2] == [OK, OK]:
         replies = [*replies[:-3], replies[-2]]
     if replies is not None and len(replies) != len(step.commands):
-        raise _unexpected(step, replies)
+        raise _unexpected_reply_finding(step, replies)
     dbs = [*[db] * last, db if other is None else other]
-    return [Ran(one, dbs[at], replies[at] if replies else None, at in scripted) for at, one in enumerate(step.commands)]
+    return [
+        ExecutedCommand(one, dbs[at], replies[at] if replies else None, at in scripted)
+        for at, one in enumerate(step.commands)
+    ]
 
 
-def _unexpected(step: Step, replies: list[bytes]) -> Finding:
-    lines = [f"{step.way.value}", *map(spell, step.commands), *(f"got {reply[:300]!r}" for reply in replies)]
+def _unexpected_reply_finding(step: Step, replies: list[bytes]) -> Finding:
+    lines = [f"{step.way.value}", *map(format_command, step.commands), *(f"got {reply[:300]!r}" for reply in replies)]
     return Finding("unexpected reply", "\n  ".join(lines), step.commands[0])

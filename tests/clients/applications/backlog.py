@@ -16,6 +16,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from typing import NoReturn
 
@@ -134,5 +135,25 @@ def bullmq(role: str) -> None:
         )
 
 
+def docket(role: str) -> None:
+    from docket import Docket, Worker
+
+    async def run(number: int, data: str) -> None:
+        job(number, data)
+
+    async def consume(queue: Docket) -> None:
+        async with Worker(queue, concurrency=4, redelivery_timeout=timedelta(seconds=10)) as worker:
+            await worker.run_forever()
+
+    with asyncio.Runner() as loop:
+        queue = loop.run(Docket("backlog", URL).__aenter__())
+        queue.register(run)
+        if role != "produce":
+            loop.run(consume(queue))  # never returns
+        produce(
+            lambda n: loop.run(queue.add(run)(n, payload(n))), lambda: redis.Redis.from_url(URL).xlen(queue.stream_key)
+        )
+
+
 if __name__ == "__main__":
-    {"rq": rq, "celery": celery, "dramatiq": dramatiq, "bullmq": bullmq}[sys.argv[1]](sys.argv[2])
+    {"rq": rq, "celery": celery, "dramatiq": dramatiq, "bullmq": bullmq, "docket": docket}[sys.argv[1]](sys.argv[2])

@@ -12,7 +12,7 @@ from typing import Protocol
 import pytest
 
 from nodedb_node.native.ringset import MESSAGE_BYTES_MAX, NativeRingSet, PeerDown
-from nodedb_node.native.shm import DOWN, STARTING, SharedMemory, create, ring_all
+from nodedb_node.native.shm import DOWN, STARTING, SharedMemory, create, wake_all_processes
 from tests.sim.rings import SimMemory, SimRingSet
 
 # One for the whole run: parallel test processes must collect the same tests.
@@ -45,11 +45,11 @@ class RealNode:
 
     def started(self, process: int) -> None:
         self.shm.started(process, 1)
-        ring_all(self.bells)
+        wake_all_processes(self.bells)
 
     def died(self, process: int) -> int:
         generation = self.shm.died(process)
-        ring_all(self.bells)
+        wake_all_processes(self.bells)
         return generation
 
     def rung(self, process: int) -> bool:

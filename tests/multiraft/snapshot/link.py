@@ -5,7 +5,7 @@ import random
 
 from nodedb_node.multiraft.snapshot import receiver, sender
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
-from nodedb_node.multiraft.snapshot.messages import Chunk, Manifest, Offer, Reason
+from nodedb_node.multiraft.snapshot.messages import Chunk, Manifest, Offer, RefusalReason
 
 LIMITS = SnapshotLimits(
     chunk_bytes=1000,
@@ -24,7 +24,7 @@ def manifest_of(data: bytes, group: int = 1, index: int = 100, chunk_bytes: int 
 
 
 class Link:
-    """Node 1 sends to node 2. Faults are chances per message."""
+    """A snapshot transfer from node 1 to node 2. `chances` gives each fault's probability per message."""
 
     def __init__(self, data: bytes, seed: int = 0, limits: SnapshotLimits = LIMITS, **chances: float) -> None:
         self.data, self.manifest, self.limits = data, manifest_of(data), limits
@@ -34,7 +34,7 @@ class Link:
         self.network: list[tuple[int, object]] = []  # destination, message
         self.disk: dict[int, bytes] | None = None
         self.installed: list[Manifest] = []
-        self.finished: list[sender.Finished] = []
+        self.finished: list[sender.TransferFinished] = []
         self.sent_chunks: list[int] = []
         self.applied_index = 0
 
@@ -45,7 +45,7 @@ class Link:
         assert self.sender.start(self.now_us, 2, 0, self.term, self.manifest)
 
     def run(self, steps: int = 5000) -> None:
-        """Until the transfer has ended or the steps are used up."""
+        """Runs until the transfer has ended, for at most `steps` steps."""
         for _ in range(steps):
             self.step()
             if self.finished:
@@ -54,7 +54,7 @@ class Link:
                 self.crash_receiver()
 
     def step(self) -> None:
-        """One message, or the passing of time when there is none."""
+        """Delivers one message, or advances time if none is in flight."""
         self.drain()
         if self.network:
             self.deliver()
@@ -67,37 +67,37 @@ class Link:
     def drain(self) -> None:
         for output in self.sender.take_outputs():
             match output:
-                case sender.Send(_, message):
+                case sender.SendMessage(_, message):
                     self.post(2, message)
-                case sender.Read(transfer, manifest, number):
+                case sender.ReadChunk(transfer, manifest, number):
                     begin = number * manifest.chunk_bytes
                     data = self.data[begin : begin + manifest.chunk_length(number)]
                     self.sent_chunks.append(number)
                     self.sender.chunk_read(self.now_us, transfer, number, data)
-                case sender.Finished():
+                case sender.TransferFinished():
                     self.finished.append(output)
         for action in self.receiver.take_outputs():
             self.carry_out(action)
 
     def carry_out(self, action: receiver.Output) -> None:
         match action:
-            case receiver.Send(_, message):
+            case receiver.SendMessage(_, message):
                 self.post(1, message)
-            case receiver.Begin():
+            case receiver.CreateFile():
                 self.disk = {}
-            case receiver.Write(manifest, number, data):
+            case receiver.WriteChunk(manifest, number, data):
                 assert self.disk is not None
                 self.disk[number] = data
                 self.receiver.written(self.now_us, manifest, number)
-            case receiver.Install(manifest):
+            case receiver.InstallFile(manifest):
                 assert self.disk is not None
                 self.install(manifest, b"".join(self.disk[number] for number in range(manifest.chunks)))
-            case receiver.Discard():
+            case receiver.DiscardFile():
                 self.disk = None
 
     def install(self, manifest: Manifest, data: bytes) -> None:
         if hashlib.blake2b(data, digest_size=32).digest() != manifest.digest:
-            self.receiver.install_failed(self.now_us, manifest, Reason.CORRUPT)
+            self.receiver.install_failed(self.now_us, manifest, RefusalReason.CORRUPT)
             return
         self.installed.append(manifest)
         self.applied_index = manifest.index
@@ -124,7 +124,7 @@ class Link:
             self.sender.on_message(self.now_us, 2, message)
 
     def crash_receiver(self) -> None:
-        """What is on its disk stays; a prefix of whole chunks is found again."""
+        """Restarts the receiver, which recovers the leading complete chunks from its disk."""
         self.drain()
         self.receiver = receiver.SnapshotReceiver(self.limits)
         if self.disk is not None:

@@ -18,9 +18,9 @@ from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import OutcomeUnknown, Unsupported
 from nodedb_node.rpc.verbs import RdmaError
-from nodedb_node.transport.interface import Answer, Arrival
-from nodedb_node.transport.rdma.channel import Writer, reply_of
-from nodedb_node.transport.rdma.windows import IDLE_TICKS, WINDOWS_MAX, Windows
+from nodedb_node.transport.interface import Answer, ReceivedMessage
+from nodedb_node.transport.rdma.channel import Writer, decode_reply_or_raise
+from nodedb_node.transport.rdma.windows import IDLE_TICKS, WINDOWS_MAX, ReceiveWindows
 from tests.multiraft.snapshot.link import LIMITS, Link, manifest_of
 from tests.seeds import run_seed
 from tests.transport.rdma import twin
@@ -31,7 +31,7 @@ decode = msgspec.msgpack.Decoder(list[Message]).decode
 
 
 def arrival(body):
-    return Arrival(PEER, LANE, 1, Kind.QUERY, Type.RDMA, body, 7, 0, 1)
+    return ReceivedMessage(PEER, LANE, 1, Kind.QUERY, Type.RDMA, body, 7, 0, 1)
 
 
 def no_device(*_):
@@ -49,7 +49,9 @@ class RdmaLink(Link):
         self.directory, self.readers, self.lane, self.ways, self.lane_chunks = directory, {}, deque(), [], []
         sending, receiving = (no_device if without == side else self.open_pair for side in ("sender", "receiver"))
         self.carrier = SnapshotCarrier(self.limits, self, sending, self, self.sent, lambda: self.now_us)
-        self.windows = Windows(receiving, self, self.received, self.rng.randbytes, lambda got: self.receive(got.body))
+        self.windows = ReceiveWindows(
+            receiving, self, self.received, self.rng.randbytes, lambda got: self.receive(got.body)
+        )
         self.answer = lambda body: Answer(self.windows.answer(arrival(body)))
 
     def add_reader(self, fd, callback):
@@ -76,7 +78,7 @@ class RdmaLink(Link):
 
     def deliver(self):
         if self.network[0][0] == 1:
-            self.carrier.heard(2, self.network[0][1])
+            self.carrier.on_receiver_reply(2, self.network[0][1])
         super().deliver()
 
     def drain(self):
@@ -84,7 +86,7 @@ class RdmaLink(Link):
             super().drain()
         while self.lane or (ready := self._ready()):
             (self.lane.popleft() if self.lane else self.readers[ready])()
-        if (way := self.carrier.way(1, self.manifest.group)).carrier and way not in self.ways[-1:]:
+        if (way := self.carrier.transport_in_use(1, self.manifest.group)).carrier and way not in self.ways[-1:]:
             self.ways.append(way)
 
     def _ready(self):
@@ -187,7 +189,7 @@ def test_a_snapshot_arrives_through_any_mix_of_faults(tmp_path):
         (None, Unsupported(Type.RDMA), "node 1 runs a version without RDMA"),
         (None, OutcomeUnknown(), "node 1 did not answer"),
         (None, Answer(b"\xc1"), "node 1 sent a malformed reply"),
-        (None, Answer(rdma.encode(rdma.Counted(1))), "has no window"),
+        (None, Answer(rdma.encode(rdma.ReceivedBytes(1))), "has no window"),
     ],
 )
 def test_without_rdma_on_either_side_the_lane_carries_all_and_the_reason_is_known(tmp_path, without, answer, reason):
@@ -236,7 +238,7 @@ def test_windows_refuse_what_they_cannot_hold_or_understand(tmp_path):
 
     def refusal(**changes):
         with pytest.raises(RdmaError) as caught:
-            reply_of(link.answer(rdma.encode(msgspec.structs.replace(writer.request, **changes))), "peer")
+            decode_reply_or_raise(link.answer(rdma.encode(msgspec.structs.replace(writer.request, **changes))), "peer")
         return str(caught.value)
 
     assert "do not travel by RDMA" in refusal(carries=Type.COMMANDS)
@@ -244,9 +246,13 @@ def test_windows_refuse_what_they_cannot_hold_or_understand(tmp_path):
     assert "too large" in refusal(slots=1000)
     assert "malformed" in refusal(slots=0)
     assert "malformed" in refusal(writer=msgspec.structs.replace(writer.request.writer, gid=b"short"))
-    assert link.answer(rdma.encode(rdma.Count(9))).body == rdma.encode(rdma.Refused("the RDMA window has been closed"))
+    assert link.answer(rdma.encode(rdma.GetReceivedBytes(9))).body == rdma.encode(
+        rdma.ChannelRefused("the RDMA window has been closed")
+    )
     for channel in range(1, WINDOWS_MAX + 1):
-        reply_of(link.answer(rdma.encode(msgspec.structs.replace(writer.request, channel=channel))), "peer")
+        decode_reply_or_raise(
+            link.answer(rdma.encode(msgspec.structs.replace(writer.request, channel=channel))), "peer"
+        )
     assert "in use" in refusal()
     link.windows.close()
     writer.pair.close()

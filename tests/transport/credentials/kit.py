@@ -26,8 +26,8 @@ ABSENT: Any = object()
 KEY = SigningKey.make()
 """The key of NODE in every test: making keys is the slow part."""
 
-AUTHORITY = authority.make_authority(CLUSTER, SigningKey.make(), NOW_S - 10 * DAY_S)
-OTHER_AUTHORITY = authority.make_authority(CLUSTER, SigningKey.make(), NOW_S - 10 * DAY_S)
+AUTHORITY = authority.create_self_signed_ca(CLUSTER, SigningKey.make(), NOW_S - 10 * DAY_S)
+OTHER_AUTHORITY = authority.create_self_signed_ca(CLUSTER, SigningKey.make(), NOW_S - 10 * DAY_S)
 
 
 def uri(node: str = NODE, cluster: str = CLUSTER) -> str:
@@ -105,8 +105,8 @@ def trusting(
     made_s: int = NOW_S,
     generation: int = 1,
 ) -> Trust:
-    """What a node of CLUSTER believes; NODE is a member with KEY unless `pins` says otherwise."""
+    """Returns the Trust of a node of CLUSTER. NODE is a member with KEY unless `pins` says otherwise."""
     rows = [(serial, NOW_S - DAY_S) for serial in revoked]
-    pairs = [(signer.der, authority.make_list(signer, 1, rows, made_s)) for signer in authorities]
+    pairs = [(signer.der, authority.make_crl(signer, 1, rows, made_s)) for signer in authorities]
     known = {NODE: frozenset({KEY.spki_sha256}), OTHER_NODE: frozenset({b"\0" * 32})} if pins is None else pins
-    return trust.trust(CLUSTER, generation, pairs, Membership(known, frozenset(removed)))
+    return trust.build_trust(CLUSTER, generation, pairs, Membership(known, frozenset(removed)))

@@ -5,19 +5,19 @@ from pathlib import Path
 
 from nodedb_node.ids import NodeId
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.metadata.security import EMPTY, Change, SecurityState, SecurityStore, apply_all
+from nodedb_node.metadata.security import EMPTY, Change, SecurityState, SecurityStore, apply_changes
 from nodedb_node.transport.credentials.authority import DAY_S
 from nodedb_node.transport.credentials.files import CredentialFiles
 from nodedb_node.transport.credentials.reasons import Refusal
-from nodedb_node.transport.credentials.renewal import Renewal
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.renewal import CertificateRenewer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 from tests.transport.credentials.kit import CLUSTER, NODE, NOW_S
 
 LEAF_S = 30 * DAY_S
 
 
 class Cut(BaseException):
-    """The power went."""
+    """A simulated power cut."""
 
 
 class MemoryStore:
@@ -35,7 +35,7 @@ class MemoryStore:
 
     def change(self, expected: int, changes: Sequence[Change]) -> SecurityState:
         self.steps.step()
-        self.state = apply_all(self.state, expected, changes)
+        self.state = apply_changes(self.state, expected, changes)
         self.steps.step()
         return self.state
 
@@ -53,9 +53,9 @@ class Steps:
             raise Cut
 
 
-def renewal(store: SecurityStore, directory: Path, node: NodeId = NODE) -> Renewal:
+def renewal(store: SecurityStore, directory: Path, node: NodeId = NODE) -> CertificateRenewer:
     directory.mkdir(exist_ok=True)
-    return Renewal(store, CredentialFiles(str(directory)), CLUSTER, node, LEAF_S)
+    return CertificateRenewer(store, CredentialFiles(str(directory)), CLUSTER, node, LEAF_S)
 
 
 def shown(directory: Path) -> bytes:
@@ -67,10 +67,10 @@ def shown(directory: Path) -> bytes:
 
 
 def judged(judge: Path, chain: Sequence[bytes], now_s: int = NOW_S, node: NodeId = NODE) -> PeerIdentity | Refusal:
-    """What the processes of the judging node make of a chain, by the trust that they were given."""
+    """Verifies a certificate chain against the trust file of the node in the directory `judge`."""
     trusted = CredentialFiles(str(judge)).trust()
     assert trusted is not None
-    return verify_peer(chain, trusted, now_s, Expected(node))
+    return verify_peer(chain, trusted, now_s, ExpectedPeer(node))
 
 
 def on_disk(path: Path) -> Catalog:

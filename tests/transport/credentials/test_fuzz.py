@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 
 from cryptography import x509
 
-from nodedb_node.transport.credentials.authority import RequestError, SigningKey, requested_key
+from nodedb_node.transport.credentials.authority import RequestError, SigningKey, public_key_from_csr
 from nodedb_node.transport.credentials.reasons import Refusal
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 from tests.seeds import rounds
 from tests.transport.credentials.kit import AUTHORITY, BOTH, KEY, NOW_S, leaf, trusting, uri
 
@@ -103,7 +103,7 @@ def test_whatever_the_bytes_there_is_an_answer() -> None:
     for random_ in rounds(MUTATIONS):
         der = mutated(random_)
         chain = [der] if random_.random() < 0.9 else [leaf(), der]
-        found = verify_peer(chain, trust, NOW_S, Expected(unknown=True))
+        found = verify_peer(chain, trust, NOW_S, ExpectedPeer(unknown=True))
         assert isinstance(found, Refusal | PeerIdentity)
         if isinstance(found, PeerIdentity):
             assert signed_part(der) in issued, "a changed certificate passed"
@@ -111,8 +111,8 @@ def test_whatever_the_bytes_there_is_an_answer() -> None:
 
 def test_whatever_the_request_there_is_a_proven_key_or_a_refusal() -> None:
     good = [KEY.request("node"), SigningKey.make().request("x" * 60)]
-    keys = [requested_key(der).public_numbers() for der in good]
+    keys = [public_key_from_csr(der).public_numbers() for der in good]
     for random_ in rounds(MUTATIONS):
         der = mutated(random_, good)
         with contextlib.suppress(RequestError):
-            assert requested_key(der).public_numbers() in keys, "a key that nobody proved to hold"
+            assert public_key_from_csr(der).public_numbers() in keys, "a key that nobody proved to hold"

@@ -12,12 +12,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from nodedb_node.errors import StartError
 from nodedb_node.ids import ClusterId
 from nodedb_node.transport.credentials import trust
-from nodedb_node.transport.credentials.authority import DAY_S, SigningKey, make_list
+from nodedb_node.transport.credentials.authority import DAY_S, SigningKey, make_crl
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.live import InsecureCredentials, LiveCredentials, succeeds
-from nodedb_node.transport.credentials.reasons import Reason, Refusal
+from nodedb_node.transport.credentials.live import InsecureCredentials, LiveCredentials, may_replace_trust
+from nodedb_node.transport.credentials.reasons import Refusal, RefusalReason
 from nodedb_node.transport.credentials.trust import Membership, Trust, TrustError
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity
 from tests.transport.credentials.kit import (
     AUTHORITY,
     CLUSTER,
@@ -48,7 +48,7 @@ def shown(one: LiveCredentials) -> list[bytes]:
     return [one.own().certificate.public_bytes(Encoding.DER)]
 
 
-def reason(found: PeerIdentity | Refusal) -> Reason | None:
+def reason(found: PeerIdentity | Refusal) -> RefusalReason | None:
     return found.reason if isinstance(found, Refusal) else None
 
 
@@ -60,7 +60,7 @@ def test_a_process_has_nothing_before_control_wrote_it(tmp_path: Path) -> None:
     assert one.reload()
     assert not one.reload()
     assert clock.now_s == NOW_S
-    found = one.judge(shown(one), Expected(NODE))
+    found = one.verify_peer_chain(shown(one), ExpectedPeer(NODE))
     assert isinstance(found, PeerIdentity)
     key = one.own().key.public_key()
     assert key == one.own().certificate.public_key(), "the key that is shown is the certificate's"
@@ -77,8 +77,8 @@ def test_a_certificate_is_replaced_with_the_trust_that_knows_it(tmp_path: Path) 
     node.tick(NOW_S + 1)
     assert one.reload()
     assert shown(one) != before
-    assert reason(one.judge(shown(one), Expected(NODE))) is None
-    assert reason(one.judge(before, Expected(NODE))) is None, "the old one, for a while"
+    assert reason(one.verify_peer_chain(shown(one), ExpectedPeer(NODE))) is None
+    assert reason(one.verify_peer_chain(before, ExpectedPeer(NODE))) is None, "the old one, for a while"
 
 
 def test_peers_judged_again_fall_to_a_revocation_a_removal_and_their_end(tmp_path: Path) -> None:
@@ -90,18 +90,18 @@ def test_peers_judged_again_fall_to_a_revocation_a_removal_and_their_end(tmp_pat
     node.tick(NOW_S)
     one.reload()
     chains = [[row.certificate] for row in rows]
-    assert [reason(one.judge(chain, Expected())) for chain in chains] == [None, None]
+    assert [reason(one.verify_peer_chain(chain, ExpectedPeer())) for chain in chains] == [None, None]
     node.authority.revoke(rows[0].serial, NOW_S)
     node.tick(NOW_S)
     assert one.reload()
-    assert [reason(one.judge(chain, Expected())) for chain in chains] == [Reason.REVOKED, None]
+    assert [reason(one.verify_peer_chain(chain, ExpectedPeer())) for chain in chains] == [RefusalReason.REVOKED, None]
     clock.now_s = rows[1].not_after_s + 1
-    assert reason(one.judge(chains[1], Expected())) is Reason.EXPIRED
+    assert reason(one.verify_peer_chain(chains[1], ExpectedPeer())) is RefusalReason.EXPIRED
     clock.now_s = NOW_S
     node.authority.remove(OTHER_NODE, NOW_S)
     node.tick(NOW_S)
     assert one.reload()
-    assert reason(one.judge(chains[1], Expected())) is Reason.REMOVED_NODE
+    assert reason(one.verify_peer_chain(chains[1], ExpectedPeer())) is RefusalReason.REMOVED_NODE
 
 
 # Proves: N16
@@ -119,10 +119,10 @@ def test_a_revocation_that_could_not_be_read_is_read_once_it_can_be(tmp_path: Pa
     for _ in range(2):
         with pytest.raises(StartError, match="read by others"):
             one.reload()
-    assert reason(one.judge([row.certificate], Expected())) is None
+    assert reason(one.verify_peer_chain([row.certificate], ExpectedPeer())) is None
     path.chmod(0o600)
     assert one.reload()
-    assert reason(one.judge([row.certificate], Expected())) is Reason.REVOKED
+    assert reason(one.verify_peer_chain([row.certificate], ExpectedPeer())) is RefusalReason.REVOKED
 
 
 def test_the_reset_key_outlives_the_process_and_is_not_another_nodes(tmp_path: Path) -> None:
@@ -142,31 +142,33 @@ def test_insecure_credentials_are_of_nobody() -> None:
     assert not one.reload()
     assert len(one.reset_key()) == 32
     with pytest.raises(AssertionError, match="ask `insecure` first"):
-        one.judge([], Expected())
+        one.verify_peer_chain([], ExpectedPeer())
     assert isinstance(own.certificate, x509.Certificate)
 
 
 def test_an_older_trust_does_not_succeed() -> None:
-    assert succeeds(trusting(generation=1), trusting(generation=2, authorities=[OTHER_AUTHORITY]))
-    assert not succeeds(trusting(generation=3), trusting(generation=3, removed=[NODE]))
-    assert not succeeds(trusting(generation=3), trusting(generation=2, removed=[NODE]))
+    assert may_replace_trust(trusting(generation=1), trusting(generation=2, authorities=[OTHER_AUTHORITY]))
+    assert not may_replace_trust(trusting(generation=3), trusting(generation=3, removed=[NODE]))
+    assert not may_replace_trust(trusting(generation=3), trusting(generation=2, removed=[NODE]))
 
 
 def test_a_trust_that_contradicts_the_one_in_use_is_refused() -> None:
-    foreign = trust.trust(ClusterId("f" * 32), 9, [(AUTHORITY.der, make_list(AUTHORITY, 1, [], NOW_S))], Membership({}))
+    foreign = trust.build_trust(
+        ClusterId("f" * 32), 9, [(AUTHORITY.der, make_crl(AUTHORITY, 1, [], NOW_S))], Membership({})
+    )
     with pytest.raises(TrustError, match="cluster"):
-        succeeds(trusting(), foreign)
+        may_replace_trust(trusting(), foreign)
     with pytest.raises(TrustError, match="smaller number"):
-        succeeds(trusting(), with_list(0))
-    assert succeeds(trusting(), with_list(2))
+        may_replace_trust(trusting(), with_list(0))
+    assert may_replace_trust(trusting(), with_list(2))
 
 
 def with_list(number: int) -> Trust:
-    pairs = [(AUTHORITY.der, make_list(AUTHORITY, number, [], NOW_S))]
-    return trust.trust(CLUSTER, 9, pairs, Membership({NODE: frozenset({KEY.spki_sha256})}))
+    pairs = [(AUTHORITY.der, make_crl(AUTHORITY, number, [], NOW_S))]
+    return trust.build_trust(CLUSTER, 9, pairs, Membership({NODE: frozenset({KEY.spki_sha256})}))
 
 
-LIST = make_list(AUTHORITY, 1, [], NOW_S)
+LIST = make_crl(AUTHORITY, 1, [], NOW_S)
 
 
 @pytest.mark.parametrize(
@@ -176,7 +178,7 @@ LIST = make_list(AUTHORITY, 1, [], NOW_S)
         ([(AUTHORITY.der, LIST)] * 2, "named twice"),
         ([(AUTHORITY.der, LIST)] * 5, "5 authorities"),
         ([(AUTHORITY.der, b"")], "not a revocation list"),
-        ([(AUTHORITY.der, make_list(OTHER_AUTHORITY, 1, [], NOW_S))], "did not sign"),
+        ([(AUTHORITY.der, make_crl(OTHER_AUTHORITY, 1, [], NOW_S))], "did not sign"),
         ([(AUTHORITY.der, LIST[:-1] + bytes([LIST[-1] ^ 1]))], "did not sign"),
         ([(b"", LIST)], "not an authority"),
         ([(leaf(), LIST)], "not an authority"),
@@ -185,4 +187,4 @@ LIST = make_list(AUTHORITY, 1, [], NOW_S)
 )
 def test_a_trust_that_does_not_hold_is_not_made(pairs: list[tuple[bytes, bytes]], words: str) -> None:
     with pytest.raises(TrustError, match=words):
-        trust.trust(CLUSTER, 1, pairs, Membership({}))
+        trust.build_trust(CLUSTER, 1, pairs, Membership({}))

@@ -17,14 +17,14 @@ from nodedb_node.host.datadir import replace_file
 from nodedb_node.metadata.limits import PIN_OVERLAP_S, TRUST_READ_S
 from nodedb_node.metadata.security import ChangeRefused, RegisterSealingKey
 from nodedb_node.transport.credentials import files
-from nodedb_node.transport.credentials.authority import DAY_S, LIST_S, RequestError, SigningKey, requested_key
-from nodedb_node.transport.credentials.certificate_authority import CertificateAuthority, trust_of
+from nodedb_node.transport.credentials.authority import DAY_S, LIST_S, RequestError, SigningKey, public_key_from_csr
+from nodedb_node.transport.credentials.certificate_authority import CertificateAuthority, trust_from_security_state
 from nodedb_node.transport.credentials.files import CredentialFiles
-from nodedb_node.transport.credentials.reasons import Reason, Refusal
-from nodedb_node.transport.credentials.renewal import LOOK_S, Renewal
-from nodedb_node.transport.credentials.schedule import list_due_s, renewal_due_s
+from nodedb_node.transport.credentials.reasons import Refusal, RefusalReason
+from nodedb_node.transport.credentials.renewal import CHECK_S, CertificateRenewer
+from nodedb_node.transport.credentials.schedule import crl_reissue_due_s, renewal_due_s
 from nodedb_node.transport.credentials.sealing import SealError, SealingKey, seal
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 from tests.transport.credentials.kit import CLUSTER, NODE, NOW_S, OTHER_NODE, leaf
 from tests.transport.credentials.stage import LEAF_S, Cut, MemoryStore, Steps, judged, on_disk, renewal, shown
 
@@ -44,7 +44,7 @@ def next_update(directory: Path) -> int:
     return trusted.authorities[0].revocations.next_update_s
 
 
-def run(one: Renewal, begin_s: int, seconds: int) -> list[str]:
+def run(one: CertificateRenewer, begin_s: int, seconds: int) -> list[str]:
     """Tick once a second; the reasons of renewals."""
     return [reason for at in range(seconds) if (reason := one.tick(begin_s + at))]
 
@@ -110,7 +110,7 @@ def test_the_authoritys_key_is_nowhere_in_the_clear(tmp_path: Path) -> None:
         one.open(NOW_S)
         state = catalog.security().read()
         (row,) = state.authorities.values()
-        secret = one.authority._signer(row).key
+        secret = one.authority._decrypt_ca_key(row).key
         scalar = secret.private.private_numbers().private_value.to_bytes(32, "big")
         assert set(row.wrapped) == {NODE}
     for path in [path for path in tmp_path.rglob("*") if path.is_file()]:
@@ -157,7 +157,7 @@ def test_the_schedule_is_spread_and_the_same_every_time() -> None:
     assert max(dues) - min(dues) > LEAF_S // 24
     assert renewal_due_s(NOW_S, NOW_S, "1") == NOW_S
     assert renewal_due_s(NOW_S, NOW_S - 5, "ff") == NOW_S
-    assert list_due_s(NOW_S + LIST_S) == NOW_S + DAY_S
+    assert crl_reissue_due_s(NOW_S + LIST_S) == NOW_S + DAY_S
 
 
 def test_a_certificate_is_renewed_in_time_and_the_old_one_passes_a_little_longer(
@@ -169,17 +169,17 @@ def test_a_certificate_is_renewed_in_time_and_the_old_one_passes_a_little_longer
     (row,) = store.state.leaves.values()
     due_s = renewal_due_s(row.issued_s, row.not_after_s, row.serial)
     assert not one.tick(due_s - 1)
-    assert one.tick(due_s - 1 + LOOK_S) == "it is due"
+    assert one.tick(due_s - 1 + CHECK_S) == "it is due"
     new = shown(tmp_path)
-    now_s = due_s + LOOK_S
+    now_s = due_s + CHECK_S
     assert new != old
     assert passes(tmp_path, [new], now_s)
     assert passes(tmp_path, [old], now_s)
-    one.tick(now_s + PIN_OVERLAP_S + LOOK_S)
-    found = judged(tmp_path, [old], now_s + PIN_OVERLAP_S + LOOK_S)
+    one.tick(now_s + PIN_OVERLAP_S + CHECK_S)
+    found = judged(tmp_path, [old], now_s + PIN_OVERLAP_S + CHECK_S)
     assert isinstance(found, Refusal)
-    assert found.reason is Reason.PIN_MISMATCH
-    assert passes(tmp_path, [new], now_s + PIN_OVERLAP_S + LOOK_S)
+    assert found.reason is RefusalReason.PIN_MISMATCH
+    assert passes(tmp_path, [new], now_s + PIN_OVERLAP_S + CHECK_S)
 
 
 # Proves: T8
@@ -207,7 +207,7 @@ def test_a_certificate_from_another_life_is_replaced(store: MemoryStore, tmp_pat
     stranger = SigningKey.make()
     renewal(store, tmp_path).open(NOW_S)
     CredentialFiles(str(tmp_path)).install(leaf(key=stranger.public), stranger)
-    assert "refuse" in renewal(store, tmp_path).renewal(NOW_S)
+    assert "refuse" in renewal(store, tmp_path).renewal_reason(NOW_S)
     renewal(store, tmp_path).open(NOW_S + 1)
     assert passes(tmp_path, [shown(tmp_path)], NOW_S + 1)
 
@@ -239,9 +239,9 @@ def test_a_node_that_was_made_by_a_clock_ahead_starts_once_that_is_right(
     renewal(store, tmp_path).open(NOW_S + days * DAY_S)
     one = renewal(store, tmp_path)
     one.keeps_key = keeps_key
-    assert "valid in" in one.renewal(NOW_S)
+    assert "valid in" in one.renewal_reason(NOW_S)
     one.open(NOW_S)
-    assert passes(tmp_path, [shown(tmp_path)], NOW_S) and not one.renewal(NOW_S + 1)
+    assert passes(tmp_path, [shown(tmp_path)], NOW_S) and not one.renewal_reason(NOW_S + 1)
 
 
 # ---- requests ----
@@ -272,7 +272,7 @@ def test_a_request_without_proof_or_form_is_refused() -> None:
         (bytes(5000), "at most 4096"),
     ):
         with pytest.raises(RequestError, match=words):
-            requested_key(request)
+            public_key_from_csr(request)
 
 
 @pytest.mark.parametrize("kind", ["p-384", "rsa"])
@@ -280,7 +280,7 @@ def test_a_request_for_another_kind_of_key_is_refused(kind: str) -> None:
     key = ec.generate_private_key(ec.SECP384R1()) if kind == "p-384" else rsa.generate_private_key(65537, 2048)
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
     with pytest.raises(RequestError, match="not of P-256"):
-        requested_key(request.public_bytes(Encoding.DER))
+        public_key_from_csr(request.public_bytes(Encoding.DER))
 
 
 def test_the_key_of_another_node_is_refused(store: MemoryStore, tmp_path: Path) -> None:
@@ -304,7 +304,7 @@ def test_a_revoked_certificate_is_refused_and_its_node_makes_another(store: Memo
     assert "revoked" in one.tick(NOW_S + 5)
     found = judged(tmp_path, [old], NOW_S + 5)
     assert isinstance(found, Refusal)
-    assert found.reason is Reason.REVOKED
+    assert found.reason is RefusalReason.REVOKED
     assert passes(tmp_path, [shown(tmp_path)], NOW_S + 5)
     with pytest.raises(ChangeRefused, match="revoked already"):
         one.authority.revoke(row.serial, NOW_S + 6)
@@ -328,7 +328,7 @@ def test_a_removed_node_is_refused_and_gets_no_certificate(store: MemoryStore, t
     one.tick(NOW_S + 1)
     found = judged(tmp_path, [row.certificate], NOW_S + 1, OTHER_NODE)
     assert isinstance(found, Refusal)
-    assert found.reason is Reason.REMOVED_NODE
+    assert found.reason is RefusalReason.REMOVED_NODE
     with pytest.raises(ChangeRefused, match="was removed"):
         one.authority.issue(SigningKey.make().request("x"), OTHER_NODE, NOW_S)
     with pytest.raises(ChangeRefused, match="does not remove itself"):
@@ -358,9 +358,9 @@ class Two:
         )
 
     def both_pass(self, now_s: int) -> bool:
-        trusted = trust_of(CLUSTER, self.store.state)
+        trusted = trust_from_security_state(CLUSTER, self.store.state)
         chains = {NODE: [shown(self.paths[0])], OTHER_NODE: [self.leaf]}
-        found = [verify_peer(chain, trusted, now_s, Expected(node)) for node, chain in chains.items()]
+        found = [verify_peer(chain, trusted, now_s, ExpectedPeer(node)) for node, chain in chains.items()]
         return all(isinstance(one, PeerIdentity) for one in found)
 
 
@@ -422,11 +422,11 @@ def test_a_key_is_sealed_for_the_keepers_alone(store: MemoryStore, tmp_path: Pat
     with pytest.raises(ChangeRefused, match="does not hold the authority's key"):
         second.issue(request, OTHER_NODE, NOW_S)
     with pytest.raises(ChangeRefused, match="no sealing key"):
-        two.one.authority.rewrap([NODE, OTHER_NODE])
+        two.one.authority.reseal_ca_keys([NODE, OTHER_NODE])
     store.change(store.generation(), [RegisterSealingKey(OTHER_NODE, sealing.public)])
-    two.one.authority.rewrap([NODE, OTHER_NODE])
+    two.one.authority.reseal_ca_keys([NODE, OTHER_NODE])
     assert second.issue(request, OTHER_NODE, NOW_S).node_id == OTHER_NODE
-    second.rewrap([OTHER_NODE])
+    second.reseal_ca_keys([OTHER_NODE])
     with pytest.raises(ChangeRefused, match="does not hold"):
         two.one.authority.issue(SigningKey.make().request("y"), NODE, NOW_S)
 
@@ -443,15 +443,15 @@ def life(store: MemoryStore, path: Path, begin_s: int = NOW_S) -> int:
     one.open(now_s)
     if store.state.generation and len(store.state.authorities) == 1 and max_added(store) < 3:
         one.authority.begin_rotation(now_s)
-    one.tick(now_s + LOOK_S)
-    one.tick(now_s + LOOK_S + TRUST_READ_S)
-    one.tick(now_s + 2 * LOOK_S)
-    one.tick(now_s + 2 * LOOK_S + 1)
+    one.tick(now_s + CHECK_S)
+    one.tick(now_s + CHECK_S + TRUST_READ_S)
+    one.tick(now_s + 2 * CHECK_S)
+    one.tick(now_s + 2 * CHECK_S + 1)
     if len(store.state.authorities) > 1:
-        one.authority.finish_rotation(now_s + 3 * LOOK_S + PIN_OVERLAP_S)
-    one.tick(now_s + 4 * LOOK_S + PIN_OVERLAP_S)
-    one.tick(now_s + 5 * LOOK_S + 2 * PIN_OVERLAP_S)
-    return now_s + 5 * LOOK_S + 2 * PIN_OVERLAP_S
+        one.authority.finish_rotation(now_s + 3 * CHECK_S + PIN_OVERLAP_S)
+    one.tick(now_s + 4 * CHECK_S + PIN_OVERLAP_S)
+    one.tick(now_s + 5 * CHECK_S + 2 * PIN_OVERLAP_S)
+    return now_s + 5 * CHECK_S + 2 * PIN_OVERLAP_S
 
 
 def max_added(store: MemoryStore) -> int:

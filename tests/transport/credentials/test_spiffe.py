@@ -62,7 +62,7 @@ def test_other_spellings_are_not_names(text: str) -> None:
 
 @given(CLUSTERS, NODES)
 def test_what_is_spelled_is_read_back(cluster: str, node: str) -> None:
-    assert spiffe.parse(str(spiffe.spell(cluster, node))) == spiffe.spell(cluster, node)
+    assert spiffe.parse(str(spiffe.make_spiffe_id(cluster, node))) == spiffe.make_spiffe_id(cluster, node)
 
 
 @given(st.one_of(st.text(), st.text(string.printable), st.text(HEX)))
@@ -82,4 +82,4 @@ def test_one_changed_character_is_another_name_or_none(position: int, character:
 @pytest.mark.parametrize(("cluster", "node"), [("c1", NODE), (CLUSTER, "n1"), (CLUSTER.upper(), NODE), (NODE, CLUSTER)])
 def test_ids_that_could_not_be_read_back_are_not_spelled(cluster: str, node: str) -> None:
     with pytest.raises(ValueError, match="lower-case hex digits"):
-        spiffe.spell(cluster, node)
+        spiffe.make_spiffe_id(cluster, node)

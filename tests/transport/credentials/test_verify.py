@@ -16,9 +16,9 @@ from nodedb_node.ids import NodeId
 from nodedb_node.transport.credentials import authority, spiffe
 from nodedb_node.transport.credentials.authority import DAY_S, LIST_S, Signer, SigningKey
 from nodedb_node.transport.credentials.certificate import CERTIFICATE_BYTES_MAX
-from nodedb_node.transport.credentials.reasons import Reason, Refusal
+from nodedb_node.transport.credentials.reasons import Refusal, RefusalReason
 from nodedb_node.transport.credentials.trust import Authority, Trust
-from nodedb_node.transport.credentials.verify import Expected, PeerIdentity, verify_peer
+from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity, verify_peer
 from tests.transport.credentials.kit import (
     ABSENT,
     AUTHORITY,
@@ -43,11 +43,11 @@ OURS = trusting()
 
 def refused(
     chain: Sequence[bytes],
-    reason: Reason,
+    reason: RefusalReason,
     *,
     trust: Trust = OURS,
     now_s: int = NOW_S,
-    expected: Expected = Expected(NODE),  # noqa: B008 - frozen
+    expected: ExpectedPeer = ExpectedPeer(NODE),  # noqa: B008 - frozen
 ) -> str:
     """The detail of the refusal, which must have this reason."""
     found = verify_peer(chain, trust, now_s, expected)
@@ -57,15 +57,15 @@ def refused(
     return found.detail
 
 
-def passes(chain: Sequence[bytes], trust: Trust = OURS, expected: Expected | None = None) -> PeerIdentity:
-    found = verify_peer(chain, trust, NOW_S, Expected(NODE) if expected is None else expected)
+def passes(chain: Sequence[bytes], trust: Trust = OURS, expected: ExpectedPeer | None = None) -> PeerIdentity:
+    found = verify_peer(chain, trust, NOW_S, ExpectedPeer(NODE) if expected is None else expected)
     assert isinstance(found, PeerIdentity), found
     return found
 
 
 def test_a_member_passes_in_both_directions() -> None:
     ours = leaf(serial=77)
-    dialled, accepted = passes([ours]), passes([ours], expected=Expected())
+    dialled, accepted = passes([ours]), passes([ours], expected=ExpectedPeer())
     assert dialled == accepted
     assert (dialled.node_id, dialled.name.cluster_id, dialled.serial) == (NODE, CLUSTER, 77)
     assert (dialled.until_s, dialled.known, dialled.generation) == (NOW_S + DAY_S, True, 1)
@@ -73,45 +73,45 @@ def test_a_member_passes_in_both_directions() -> None:
 
 
 def test_what_the_authority_issues_passes_alone_and_with_its_authority() -> None:
-    issued = authority.issue(AUTHORITY, KEY.public, spiffe.spell(CLUSTER, NODE), NOW_S, 30 * DAY_S)
+    issued = authority.issue(AUTHORITY, KEY.public, spiffe.make_spiffe_id(CLUSTER, NODE), NOW_S, 30 * DAY_S)
     assert passes([issued]).until_s == NOW_S + 30 * DAY_S
     assert passes([issued, AUTHORITY.der]).node_id == NODE
 
 
 def test_no_certificate() -> None:
-    refused([], Reason.NO_CERTIFICATE)
-    refused([b""], Reason.NO_CERTIFICATE)
+    refused([], RefusalReason.NO_CERTIFICATE)
+    refused([b""], RefusalReason.NO_CERTIFICATE)
 
 
 @pytest.mark.parametrize("der", [b"\0", b"hello", leaf()[:-1], leaf() + b"\0", b"\x30\x80" + leaf()[2:]])
 def test_what_is_not_a_certificate(der: bytes) -> None:
-    refused([der], Reason.MALFORMED)
+    refused([der], RefusalReason.MALFORMED)
 
 
 def test_a_certificate_larger_than_any_of_ours_is_not_parsed() -> None:
     comment = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.3.6.1.4.1.99999.1"), bytes(CERTIFICATE_BYTES_MAX))
-    assert "at most" in refused([leaf(extra=[(comment, False)])], Reason.MALFORMED)
+    assert "at most" in refused([leaf(extra=[(comment, False)])], RefusalReason.MALFORMED)
 
 
 def test_another_authority() -> None:
     foreign = leaf(signer=OTHER_AUTHORITY.key, issuer=OTHER_AUTHORITY.certificate.subject)
-    assert "not of our" in refused([foreign], Reason.OTHER_AUTHORITY)
-    assert "signature" in refused([leaf(signer=OTHER_AUTHORITY.key)], Reason.OTHER_AUTHORITY)
-    refused([foreign, OTHER_AUTHORITY.der], Reason.OTHER_AUTHORITY)
+    assert "not of our" in refused([foreign], RefusalReason.OTHER_AUTHORITY)
+    assert "signature" in refused([leaf(signer=OTHER_AUTHORITY.key)], RefusalReason.OTHER_AUTHORITY)
+    refused([foreign, OTHER_AUTHORITY.der], RefusalReason.OTHER_AUTHORITY)
     assert passes([foreign], trusting(authorities=[AUTHORITY, OTHER_AUTHORITY])).authority != AUTHORITY.der
 
 
 def test_a_leaf_that_signs_for_itself() -> None:
-    refused([leaf(signer=KEY, issuer=common_name("node"))], Reason.OTHER_AUTHORITY)
+    refused([leaf(signer=KEY, issuer=common_name("node"))], RefusalReason.OTHER_AUTHORITY)
 
 
 def test_a_leaf_signed_by_a_leaf() -> None:
     upper = leaf(subject="upper")
     below = leaf(signer=KEY, issuer=common_name("upper"))
-    refused([below, upper], Reason.OTHER_AUTHORITY)
-    refused([below, upper, AUTHORITY.der], Reason.OTHER_AUTHORITY)
+    refused([below, upper], RefusalReason.OTHER_AUTHORITY)
+    refused([below, upper, AUTHORITY.der], RefusalReason.OTHER_AUTHORITY)
     upper = leaf(key=SigningKey.make().public, subject=_cn(AUTHORITY))
-    refused([leaf(signer=KEY), upper], Reason.OTHER_AUTHORITY)
+    refused([leaf(signer=KEY), upper], RefusalReason.OTHER_AUTHORITY)
 
 
 def _cn(signer: Signer) -> str:
@@ -124,28 +124,28 @@ def _cn(signer: Signer) -> str:
     ids=["authority", "leaf", "nothing", "twice", "more"],
 )
 def test_a_chain_with_certificates_that_do_not_belong_to_it(more: list[bytes]) -> None:
-    refused([leaf(), *more], Reason.WRONG_CHAIN)
+    refused([leaf(), *more], RefusalReason.WRONG_CHAIN)
 
 
 def test_dates_are_judged_to_the_second() -> None:
     ours = [leaf(begins_s=NOW_S, ends_s=NOW_S + 10)]
-    refused(ours, Reason.NOT_YET_VALID, now_s=NOW_S - 1)
+    refused(ours, RefusalReason.NOT_YET_VALID, now_s=NOW_S - 1)
     assert passes(ours)
     assert isinstance(verify_peer(ours, OURS, NOW_S + 10), PeerIdentity)
-    assert "expired 1 s" in refused(ours, Reason.EXPIRED, now_s=NOW_S + 11)
+    assert "expired 1 s" in refused(ours, RefusalReason.EXPIRED, now_s=NOW_S + 11)
 
 
 def test_an_authority_that_is_over_takes_its_leaves_with_it_and_one_made_by_a_clock_ahead_does_not() -> None:
-    soon = authority.make_authority(CLUSTER, SigningKey.make(), NOW_S + DAY_S)
+    soon = authority.create_self_signed_ca(CLUSTER, SigningKey.make(), NOW_S + DAY_S)
     early = leaf(signer=soon.key, issuer=soon.certificate.subject)
     assert isinstance(verify_peer([early], trusting(authorities=[soon]), NOW_S), PeerIdentity)
     past_s = NOW_S + 20 * 365 * DAY_S
-    assert "authority" in refused([leaf(ends_s=past_s)], Reason.EXPIRED, now_s=past_s - 1)
+    assert "authority" in refused([leaf(ends_s=past_s)], RefusalReason.EXPIRED, now_s=past_s - 1)
 
 
 def test_revoked() -> None:
     ours = [leaf(serial=4711)]
-    assert "1267" in refused(ours, Reason.REVOKED, trust=trusting(revoked=[1, 4711]))
+    assert "1267" in refused(ours, RefusalReason.REVOKED, trust=trusting(revoked=[1, 4711]))
     assert passes(ours, trusting(revoked=[4712]))
 
 
@@ -156,7 +156,7 @@ def test_a_serial_revoked_by_one_authority_is_not_revoked_for_the_other() -> Non
     mixed = msgspec.structs.replace(both, authorities=(first, second))
     assert passes([leaf(serial=5)], mixed)
     foreign = leaf(serial=5, signer=OTHER_AUTHORITY.key, issuer=OTHER_AUTHORITY.certificate.subject)
-    refused([foreign], Reason.REVOKED, trust=mixed)
+    refused([foreign], RefusalReason.REVOKED, trust=mixed)
 
 
 def _with_serials(found: Authority, serials: frozenset[int]) -> Authority:
@@ -166,7 +166,7 @@ def _with_serials(found: Authority, serials: frozenset[int]) -> Authority:
 def test_a_list_past_its_time_still_counts() -> None:
     old = trusting(revoked=[9], made_s=NOW_S - 2 * LIST_S)
     assert passes([leaf(serial=8)], old)
-    refused([leaf(serial=9)], Reason.REVOKED, trust=old)
+    refused([leaf(serial=9)], RefusalReason.REVOKED, trust=old)
 
 
 WRONG_USAGES: dict[str, Callable[[], bytes]] = {
@@ -191,11 +191,11 @@ WRONG_USAGES: dict[str, Callable[[], bytes]] = {
 
 @pytest.mark.parametrize("make", WRONG_USAGES.values(), ids=WRONG_USAGES)
 def test_wrong_usage(make: Callable[[], bytes]) -> None:
-    refused([make()], Reason.WRONG_USAGE)
+    refused([make()], RefusalReason.WRONG_USAGE)
 
 
 def test_the_authority_itself_is_no_node() -> None:
-    refused([AUTHORITY.der], Reason.WRONG_USAGE)
+    refused([AUTHORITY.der], RefusalReason.WRONG_USAGE)
 
 
 def test_an_unknown_extension_that_is_not_critical_is_skipped() -> None:
@@ -228,24 +228,24 @@ def _sha1() -> bytes:
 
 @pytest.mark.parametrize("make", WRONG_ALGORITHMS.values(), ids=WRONG_ALGORITHMS)
 def test_wrong_algorithm(make: Callable[[], bytes]) -> None:
-    refused([make()], Reason.WRONG_ALGORITHM)
+    refused([make()], RefusalReason.WRONG_ALGORITHM)
 
 
 @pytest.mark.parametrize("names", [[], [x509.DNSName("nodedb")], [x509.RFC822Name("a@b.c")]])
 def test_a_common_name_or_another_kind_of_name_is_no_name(names: list[x509.GeneralName]) -> None:
-    refused([leaf(names=names, subject=uri()[:60])], Reason.NO_NAME)
+    refused([leaf(names=names, subject=uri()[:60])], RefusalReason.NO_NAME)
 
 
 def test_several_uris() -> None:
-    refused([leaf(uris=[uri(), uri(OTHER_NODE)])], Reason.SEVERAL_NAMES)
-    refused([leaf(uris=[uri(), uri()])], Reason.SEVERAL_NAMES)
-    refused([leaf(uris=["https://example.test/", uri()])], Reason.SEVERAL_NAMES)
+    refused([leaf(uris=[uri(), uri(OTHER_NODE)])], RefusalReason.SEVERAL_NAMES)
+    refused([leaf(uris=[uri(), uri()])], RefusalReason.SEVERAL_NAMES)
+    refused([leaf(uris=["https://example.test/", uri()])], RefusalReason.SEVERAL_NAMES)
 
 
 def test_another_name_beside_the_uri() -> None:
     address = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
     for other in (x509.DNSName("nodedb"), address, x509.RegisteredID(x509.ObjectIdentifier("1.2.3.4"))):
-        refused([leaf(names=[x509.UniformResourceIdentifier(uri()), other])], Reason.MALFORMED_NAME)
+        refused([leaf(names=[x509.UniformResourceIdentifier(uri()), other])], RefusalReason.MALFORMED_NAME)
 
 
 @pytest.mark.parametrize(
@@ -259,42 +259,42 @@ def test_another_name_beside_the_uri() -> None:
     ],
 )
 def test_a_name_spelled_otherwise(text: str) -> None:
-    refused([leaf(uris=[text])], Reason.MALFORMED_NAME)
+    refused([leaf(uris=[text])], RefusalReason.MALFORMED_NAME)
 
 
 def test_another_cluster() -> None:
-    detail = refused([leaf(uris=[uri(cluster=OTHER_CLUSTER)])], Reason.OTHER_CLUSTER)
+    detail = refused([leaf(uris=[uri(cluster=OTHER_CLUSTER)])], RefusalReason.OTHER_CLUSTER)
     assert CLUSTER not in detail, "a refusal may be sent back"
 
 
 def test_another_node_than_dialled() -> None:
-    refused([leaf()], Reason.OTHER_NODE, expected=Expected(OTHER_NODE))
+    refused([leaf()], RefusalReason.OTHER_NODE, expected=ExpectedPeer(OTHER_NODE))
 
 
 def test_a_removed_node_is_refused_whatever_else_is_known_of_it() -> None:
     gone = trusting(removed=[NODE])
-    refused([leaf()], Reason.REMOVED_NODE, trust=gone)
-    refused([leaf()], Reason.REMOVED_NODE, trust=gone, expected=Expected(None, unknown=True))
-    refused([leaf()], Reason.REMOVED_NODE, trust=gone, expected=Expected(OTHER_NODE))
+    refused([leaf()], RefusalReason.REMOVED_NODE, trust=gone)
+    refused([leaf()], RefusalReason.REMOVED_NODE, trust=gone, expected=ExpectedPeer(None, unknown=True))
+    refused([leaf()], RefusalReason.REMOVED_NODE, trust=gone, expected=ExpectedPeer(OTHER_NODE))
 
 
 def test_an_unknown_node_is_let_in_only_where_that_is_asked_for() -> None:
     key = SigningKey.make()
     chain = [leaf(uris=[uri(STRANGER)], key=key.public)]
-    refused(chain, Reason.UNKNOWN_NODE, expected=Expected())
-    refused(chain, Reason.UNKNOWN_NODE, expected=Expected(STRANGER))
-    found = passes(chain, expected=Expected(unknown=True))
+    refused(chain, RefusalReason.UNKNOWN_NODE, expected=ExpectedPeer())
+    refused(chain, RefusalReason.UNKNOWN_NODE, expected=ExpectedPeer(STRANGER))
+    found = passes(chain, expected=ExpectedPeer(unknown=True))
     assert (found.node_id, found.known) == (STRANGER, False)
 
 
 def test_a_member_with_another_key_than_it_was_issued() -> None:
     stolen = SigningKey.make()
-    refused([leaf(key=stolen.public)], Reason.PIN_MISMATCH)
-    refused([leaf(key=stolen.public)], Reason.PIN_MISMATCH, expected=Expected(None, unknown=True))
+    refused([leaf(key=stolen.public)], RefusalReason.PIN_MISMATCH)
+    refused([leaf(key=stolen.public)], RefusalReason.PIN_MISMATCH, expected=ExpectedPeer(None, unknown=True))
     both = {NODE: frozenset({KEY.spki_sha256, stolen.spki_sha256})}
     assert passes([leaf(key=stolen.public)], trusting(pins=both))
 
 
 def test_a_member_without_any_pin_is_not_let_in() -> None:
     nothing: dict[NodeId, frozenset[bytes]] = {NODE: frozenset()}
-    refused([leaf()], Reason.PIN_MISMATCH, trust=trusting(pins=nothing))
+    refused([leaf()], RefusalReason.PIN_MISMATCH, trust=trusting(pins=nothing))

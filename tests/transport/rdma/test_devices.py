@@ -8,20 +8,20 @@ from pathlib import Path
 import pytest
 
 from nodedb_node.config import Config, NodeSection, RdmaSection
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.rpc.verbs import Gid, RdmaError
 from nodedb_node.supervisor import run
 from nodedb_node.transport.rdma import devices
-from nodedb_node.transport.rdma.devices import Devices, choose, gid_of
+from nodedb_node.transport.rdma.devices import Devices, choose_gid, gid_for_ip_address
 from tests.transport.rdma import twin
 
 GIDS = [
-    Gid("ib0", 1, 0, 0, gid_of("fe80::1")),
-    Gid("roce0", 1, 0, 1, gid_of("fe80::2")),
-    Gid("roce0", 1, 1, 2, gid_of("fe80::2")),
-    Gid("roce0", 1, 2, 1, gid_of("10.0.0.2")),
-    Gid("roce0", 1, 3, 2, gid_of("10.0.0.2")),
-    Gid("roce0", 1, 4, 2, gid_of("fd00::2")),
+    Gid("ib0", 1, 0, 0, gid_for_ip_address("fe80::1")),
+    Gid("roce0", 1, 0, 1, gid_for_ip_address("fe80::2")),
+    Gid("roce0", 1, 1, 2, gid_for_ip_address("fe80::2")),
+    Gid("roce0", 1, 2, 1, gid_for_ip_address("10.0.0.2")),
+    Gid("roce0", 1, 3, 2, gid_for_ip_address("10.0.0.2")),
+    Gid("roce0", 1, 4, 2, gid_for_ip_address("fd00::2")),
 ]
 
 
@@ -40,7 +40,7 @@ GIDS = [
 )
 def test_the_choice_of_a_port(settings, host, wanted):
     try:
-        found = choose(GIDS, RdmaSection(**settings), host, {gid_of(host)})
+        found = choose_gid(GIDS, RdmaSection(**settings), host, {gid_for_ip_address(host)})
     except RdmaError as error:
         found = error
         assert error.advice
@@ -86,4 +86,4 @@ def test_mode_on_refuses_a_start_without_the_device(tmp_path):
     config = Config(node=NodeSection(str(tmp_path / "data")), rdma=RdmaSection("on", "gone0"))
     with pytest.raises(StartError, match=r'\[rdma\] mode is "on", but: .*the mode to "auto"') as caught:
         run.run(config, 0)
-    assert caught.value.code is Exit.CONFIG and not (tmp_path / "data").exists()
+    assert caught.value.code is ExitCode.CONFIG and not (tmp_path / "data").exists()

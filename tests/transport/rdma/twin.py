@@ -16,7 +16,7 @@ from nodedb_node.rpc.verbs import Completion, Gid, PairAddress, RdmaError
 from nodedb_node.transport.rdma import devices
 
 HOST = "127.0.0.2"
-GID = Gid("twin0", 1, 1, 2, devices.gid_of(HOST))
+GID = Gid("twin0", 1, 1, 2, devices.gid_for_ip_address(HOST))
 COMPLETION = struct.Struct("<?II31s")
 OPEN, READ_ONLY, STOPPED = range(3)  # the byte behind a window
 FLUSHED, UNANSWERED, FORBIDDEN = "Work Request Flushed Error", "retry counter exceeded", "remote access error"

@@ -25,7 +25,7 @@ HOST = "127.0.0.1"
 CLIENTS = 8
 KEYS = 10_000
 VALUE = b"x" * 100
-WAITING_MAX = 100  # jobs by which producers may lead consumers
+WAITING_MAX = 100  # producers pause when this many jobs are unfinished
 
 
 class Client:
@@ -44,7 +44,7 @@ class Client:
             operation()
             self.count()
 
-    def feed(self, add_job: Callable[[], object]) -> None:
+    def produce_jobs(self, add_job: Callable[[], object]) -> None:
         while True:
             if sum(self._counters[CLIENTS:]) - sum(self._counters[:CLIENTS]) < WAITING_MAX:
                 add_job()
@@ -81,7 +81,7 @@ def send_multi(client: Client) -> None:
 
 
 def list_producer(client: Client) -> None:
-    client.feed(lambda: client.redis.lpush("waiting", os.urandom(len(VALUE))))
+    client.produce_jobs(lambda: client.redis.lpush("waiting", os.urandom(len(VALUE))))
 
 
 def list_consumer(client: Client) -> None:
@@ -92,7 +92,7 @@ def list_consumer(client: Client) -> None:
 def rq_producer(client: Client) -> None:
     import rq
 
-    client.feed(functools.partial(rq.Queue(connection=client.redis).enqueue, "time.time"))
+    client.produce_jobs(functools.partial(rq.Queue(connection=client.redis).enqueue, "time.time"))
 
 
 def rq_consumer(client: Client) -> None:
@@ -116,7 +116,7 @@ def celery_task(client: Client) -> Any:
 
 
 def celery_producer(client: Client) -> None:
-    client.feed(celery_task(client).delay)
+    client.produce_jobs(celery_task(client).delay)
 
 
 def celery_consumer(client: Client) -> None:
@@ -132,7 +132,7 @@ def dramatiq_actor(client: Client) -> Any:
 
 
 def dramatiq_producer(client: Client) -> None:
-    client.feed(dramatiq_actor(client).send)
+    client.produce_jobs(dramatiq_actor(client).send)
 
 
 def dramatiq_consumer(client: Client) -> None:

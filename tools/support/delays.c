@@ -1,4 +1,4 @@
-/* delays.c: a preloaded library that delays syncs and datagrams, for rounds.py. The file that ROUNDS_DELAYS names has
+/* delays.c: a preloaded library that delays syncs and datagrams, for delays.py. The file that ROUNDS_DELAYS names has
  * both delays in microseconds, and may change while the process runs. */
 #define _GNU_SOURCE
 #include <fcntl.h>

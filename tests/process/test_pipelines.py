@@ -1,0 +1,200 @@
+"""The operations of one connection share log appends, and keep their order, their replies and their failures."""
+
+import os
+import random
+import signal
+from itertools import count
+
+import pytest
+from redis.crc import key_slot
+
+from tests.process.metrics import metric
+from tests.process.node import PATIENT, Node, wait_for
+from tools.support.raw import RawConnection, encode
+
+pytestmark = pytest.mark.process
+
+INCR = "return redis.call('incr', KEYS[1])"
+TRANSFER = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])"
+TOO_LARGE = "redis.call('incr', KEYS[1]) redis.call('setrange', KEYS[1], 2^25, 'x')"
+SLOW = "for i = 1, 1e6 do end " + INCR
+NESTED = "return {KEYS[1], {}, {false, {ok = 'a'}, {err = 'b'}}, {map = {k = 'v'}}, {set = {x = 1}}, {double = 1.5}}"
+OK = b"+OK\r\n"
+SETUPS = {"one-worker": (1, "default"), "two-workers": (2, "default"), "strict": (2, "strict")}
+
+
+@pytest.fixture(scope="module", params=SETUPS)
+def node(request, tmp_path_factory):
+    workers, order = SETUPS[request.param]
+    settings = PATIENT | {"clients.pipeline_order": order, "clients.output_bytes_max": 20 << 20}
+    with Node(tmp_path_factory.mktemp("node"), settings, workers=workers) as running:
+        yield running.start()
+
+
+@pytest.fixture
+def link(node):
+    with connect(node) as connection:
+        assert connection.run(b"FLUSHALL") == OK
+        yield connection
+
+
+def connect(node):
+    """Returns a connection to the shared port that worker 0 serves."""
+    for _ in range(100):
+        connection = RawConnection(node.port)
+        if b"nodedb_worker:0" in connection.run(b"INFO", b"server"):
+            return connection
+        connection.close()
+    raise AssertionError("worker 0 accepts no connection")
+
+
+def is_strict(node):
+    return node.settings["clients.pipeline_order"] == "strict"
+
+
+def as_bytes(commands):
+    return [[str(word).encode() for word in command] for command in commands]
+
+
+def run(link, commands):
+    return link.pipeline(as_bytes(commands))
+
+
+def multi(*commands):
+    return [("MULTI",), *commands, ("EXEC",)]
+
+
+def key_at(worker, prefix):
+    return next(key for n in count() if key_slot((key := f"{prefix}{n}").encode()) // 8192 == worker)
+
+
+OPERATIONS = {
+    "multi": lambda a, b: multi(("INCR", a), ("EXPIRE", a, 3600)),
+    "multi with a script": lambda a, b: multi(("INCR", a), ("EVAL", INCR, 1, b)),
+    "mset": lambda a, b: [("MSET", a, 1, b, 2)],
+    "set, mget": lambda a, b: [("SET", a, 1), ("MGET", a, b)],
+    "set, publish": lambda a, b: [("SET", a, 1), ("PUBLISH", "changes", a)],
+    "script": lambda a, b: [("EVAL", INCR, 1, a)],
+    "script, get, publish": lambda a, b: [("EVAL", TRANSFER, 2, a, b), ("GET", a), ("PUBLISH", "changes", a)],
+    "hset, sadd": lambda a, b: [("HSET", "h" + a, b, 1), ("SADD", "s" + b, a)],
+    "del, rpush, expire": lambda a, b: [("DEL", a), ("RPUSH", a, b), ("EXPIRE", a, 3600)],
+    "rpush, lmove": lambda a, b: [("RPUSH", a, 1, 2), ("LMOVE", a, b, "LEFT", "RIGHT")],
+    "set, rename": lambda a, b: [("SET", a, b), ("RENAME", a, b)],
+    "sadd, sunion": lambda a, b: [("SADD", "u" + a, 1), ("SUNION", "u" + a, "u" + b)],
+}
+ODDITIES = (
+    lambda a, b: [("EVAL", TOO_LARGE, 1, a)],
+    lambda a, b: [("EVAL", "redis.call('incr', KEYS[1]) error('on purpose')", 1, a)],
+    lambda a, b: [("EVAL", NESTED, 1, a)],
+    lambda a, b: [("HGETALL", "h" + a), ("SMEMBERS", "s" + b), ("DEL", a, b)],
+    lambda a, b: multi(("INCR", a), ("NOSUCH",)),
+    lambda a, b: [("WATCH", a), ("INCR", b), *multi(("INCR", a))],
+    lambda a, b: [("COPY", a, b), ("RPOP", b)],
+)
+
+
+@pytest.mark.parametrize("name", OPERATIONS)
+def test_operations_share_appends(node, link, name):
+    before = metric(node, "wal_appends_total")
+    replies = run(link, [command for n in range(200) for command in OPERATIONS[name](f"a{n}", f"b{n}")])
+    assert not [reply for reply in replies if reply.startswith(b"-")]
+    assert metric(node, "wal_appends_total") - before < 100
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_pipeline_replies_as_single_commands_do(link, protocol):
+    rng, commands = random.Random(protocol), []
+    for _ in range(20):
+        kinds = [*rng.sample(list(OPERATIONS.values()), 3), rng.choice(ODDITIES)]
+        for kind in rng.choices(kinds, k=12):
+            commands += kind(*rng.choices("abcdef", k=2))
+    run(link, [("HELLO", protocol)])
+    together = run(link, commands)
+    link.run(b"FLUSHALL")
+    assert together == [link.run(*command) for command in as_bytes(commands)]
+
+
+def test_slow_scripts_run_once_each(link):
+    replies = run(link, [("SET", "a", 0), *[("EVAL", SLOW, 1, key) for key in "ab" * 10]])
+    assert replies[1:] == [b":%d\r\n" % (1 + n // 2) for n in range(20)]
+
+
+@pytest.mark.parametrize("write", [("MSET", "a", 1, "b", 1), ("EVAL", INCR, 1, "a")], ids=["mset", "script"])
+def test_replies_may_exceed_the_output_limit_together(link, write):
+    value = b"v" * (2 << 20)
+    link.run(b"SET", b"large", value)
+    replies = run(link, [write, ("GET", "large")] * 16)
+    assert [len(reply) > len(value) for reply in replies[1::2]] == [True] * 16
+
+
+def test_messages_keep_their_order_and_count_their_receivers(node, link):
+    rng = random.Random(1)
+    ways = (
+        lambda n: [("SET", n, 1), ("PUBLISH", "news", n)],
+        lambda n: multi(("SET", n, 1), ("PUBLISH", "news", n)),
+        lambda n: [("EVAL", "redis.call('set', KEYS[1], 1) redis.call('publish', 'news', KEYS[1]) return 1", 1, n)],
+    )
+    with RawConnection(node.port) as subscriber:
+        subscriber.run(b"SUBSCRIBE", b"news")
+        replies = run(link, [command for n in range(150) for command in rng.choices(ways, (8, 1, 4))[0](n)])
+        assert set(replies) == {OK, b"+QUEUED\r\n", b":1\r\n", b"*2\r\n+OK\r\n:1\r\n"}
+        assert [int(subscriber.next().split()[-1]) for _ in range(150)] == list(range(150))
+
+
+def test_keys_that_merged_operations_read_are_tracked(node, link):
+    run(link, [("HELLO", 3), ("CLIENT", "TRACKING", "ON")])
+    run(link, [("MSET", "x", 1, "y", 1), ("GET", "a"), *multi(("GET", "b"), ("INCR", "x")), ("MGET", "c", "d")] * 4)
+    with RawConnection(node.port) as writer:
+        for key in (b"a", b"b", b"c", b"d"):
+            writer.run(b"INCR", key)
+            assert link.next() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n%s\r\n" % key
+
+
+@pytest.fixture
+def stopped_worker(node, link):
+    """Stops worker 1, and yields its process id and a second connection to worker 0."""
+    if node.workers == 1:
+        pytest.skip("needs a second worker")
+    pid = node.pids()["worker-1"]
+    with connect(node) as observer:
+        os.kill(pid, signal.SIGSTOP)
+        yield pid, observer
+    if node.pids().get("worker-1") == pid:
+        os.kill(pid, signal.SIGCONT)
+
+
+def send_behind_stalled_write(link, observer, command):
+    """Returns when the command would have been applied, if it did not wait."""
+    mark = key_at(0, "mark")
+    link.send(map(encode, as_bytes([("SET", mark, 1), ("HSET", key_at(1, "job"), "state", "new"), command])))
+    assert link.next() == OK
+    assert run(observer, [("INCR", mark)]) == [b":2\r\n"]
+
+
+@pytest.mark.parametrize("words", ["LPUSH x", "SADD x", "ZADD 1 x", "XADD * f v", "DEL", "SET x"])
+def test_a_write_waits_for_earlier_ones(node, link, stopped_worker, words):
+    pid, observer = stopped_worker
+    name, *arguments = words.split()
+    key = key_at(0, "jobs")
+    if name == "DEL":
+        run(observer, [("SET", key, 1)])
+    before = run(observer, [("EXISTS", key)])
+    send_behind_stalled_write(link, observer, (name, key, *arguments))
+    assert (run(observer, [("EXISTS", key)]) == before) == (name != "SET" or is_strict(node))
+    os.kill(pid, signal.SIGCONT)
+    assert link.next() == b":1\r\n" and not link.next().startswith(b"-")
+    assert run(observer, [("EXISTS", key)]) != before
+
+
+def test_only_strict_order_ends_a_pipeline_at_a_lost_write(node, link, stopped_worker):
+    (pid, observer), key = stopped_worker, key_at(0, "jobs")
+    send_behind_stalled_write(link, observer, ("LPUSH", key, "job"))
+    os.kill(pid, signal.SIGKILL)
+    assert link.next().startswith((b"-UNKNOWN", b"-TRYAGAIN"))
+    if is_strict(node):
+        assert link.next().startswith(b"-TRYAGAIN an earlier write")
+        assert link.answers(as_bytes([("LPUSH", key, "job")])) == [b""]
+    else:
+        assert link.next() == b":1\r\n"
+    assert run(observer, [("LLEN", key)]) == [b":%d\r\n" % (not is_strict(node))]
+    wait_for(lambda: run(observer, [("EXISTS", key_at(1, "job"))]) == [b":0\r\n"], "the worker to restart")
