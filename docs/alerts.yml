@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: 'Raft groups of worker {{ $labels.core }} are stuck: no leader, halted, or an unresponsive disk'
           runbook: docs/runbook.md#nodedbgroupsstuck
+      - alert: NodedbDiskDamaged
+        expr: 'nodedb_store_damaged_vshards + nodedb_store_file_damaged > 0'
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'the store of worker {{ $labels.core }} is damaged on disk'
+          runbook: docs/runbook.md#nodedbdiskdamaged
       - alert: NodedbNoSpareNode
         expr: 'nodedb_groups_without_spare > 0'
         for: 15m
@@ -132,6 +139,13 @@ groups:
         annotations:
           summary: 'tls_crl expires within a day: worker {{ $labels.core }} will refuse client certificates'
           runbook: docs/runbook.md#nodedbclientrevocationsend
+      - alert: NodedbNodeSlow
+        expr: 'nodedb_slow_disk + nodedb_slow_links > 0'
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'the node''s disk or links are much slower than its peers'', so they lead its groups'
+          runbook: docs/runbook.md#nodedbnodeslow
       - alert: NodedbClockWrong
         expr: 'nodedb_clock_ahead_seconds + nodedb_clock_behind_seconds > 0.5'
         for: 1m

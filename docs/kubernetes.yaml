@@ -1,7 +1,4 @@
-# Three nodes on Kubernetes, one database. docs/deploy.md#kubernetes has the details.
-#   kubectl create secret generic nodedb --from-file=password --from-literal=cluster-secret=$(openssl rand -hex 32) \
-#     --from-literal=admin-token=$(openssl rand -hex 32)
-#   kubectl apply -f kubernetes.yaml
+# Three nodes on Kubernetes, one database. docs/deploy.md#kubernetes has the commands, and the secret that they need.
 apiVersion: v1
 kind: Service
 metadata: {name: nodes}  # a name for each pod, nodedb-0.nodes and so on, which stays when its address changes
