@@ -291,13 +291,10 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
     uint32_t done = b->before;
     nd_placed near[LOOK_AHEAD];
     e->entry_level = b->level;
-    if (__builtin_expect(b->is_part, 0)) {
-        txns_apply(e, b);
-        e->entry_level = 0;
-        return;
-    }
     advance_read_stamp(e, b);
     g->now_ms = b->now_ms;
+    if (__builtin_expect(b->is_part, 0))
+        txns_apply(e, b); /* reads may wait for this batch too, as for any other that is in flight */
     for (uint32_t k = 0; k < b->n_ops && !e->fatal; k++) {
         const op *o = &b->ops[k];
         if (k % LOOK_AHEAD == 0)

@@ -62,7 +62,7 @@ struct batch {
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
     /* The remaining fields are for transactions (txn.h), and are 0 in other batches. */
-    bool is_part;         /* holds transactions' commands for this group; `ops` is empty; never in group.sealed */
+    bool is_part;         /* holds this group's transactions; `ops` has only reads; never in group.sealed */
     bool joined;          /* part of a multi-group transaction, whose batches the log must accept all or none */
     uint32_t done;        /* number of the batch's commands that have run so far */
     uint32_t place;       /* the batch's position among the records of its log append */

@@ -171,6 +171,36 @@ static void writes_of_a_group_wait_behind_its_transaction_and_others_go_on(void)
     end_both(ws);
 }
 
+/* The read waits for the group's newest log entry, which here belongs to another client's transaction. */
+static void a_read_behind_a_write_and_a_transaction_is_answered(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    ws[0].has_members = true;
+    const char *a = keys[0][0];
+    uint32_t group = 0;
+    client c = connect_to(&ws[0]), other = connect_to(&ws[0]);
+    ws[0].stopped = true;
+    lines(&c, "incr %s\n", a);
+    listen_only(&ws[0], &c);
+    ND_ASSERT(propose(&ws[0], &group) == 1);
+    lines(&other, "multi\nincr {%s}x\nexec\n", a);
+    listen_only(&ws[0], &other);
+    ND_ASSERT(propose(&ws[0], &group) == 1);
+    lines(&c, "get %s\nincr %s\n", a, a);
+    listen_only(&ws[0], &c);
+    const nd_commit both = {group, ws[0].index[group] - 1, ws[0].index[group]};
+    ND_ASSERT(nd_engine_commit(ws[0].engine, &both, 1, now_us) == ND_TURN_PROPOSE);
+    ws[0].stopped = false;
+    ws[0].more = true;
+    expect(ws, &c, ":1\r\n$1\r\n1\r\n:2\r\n");
+    expect(ws, &other, "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == 0);
+    client_end(&c);
+    client_end(&other);
+    end_both(ws);
+}
+
 static void what_the_log_refuses_is_refused_as_a_whole(void)
 {
     worker ws[WORKERS];
@@ -379,6 +409,7 @@ int main(void)
     of_two_that_watch_a_key_one_goes_on();
     with_members_elsewhere_its_groups_are_locked();
     writes_of_a_group_wait_behind_its_transaction_and_others_go_on();
+    a_read_behind_a_write_and_a_transaction_is_answered();
     what_the_log_refuses_is_refused_as_a_whole();
     messages_reach_the_subscribers_of_both_workers();
     a_worker_whose_disk_hangs_keeps_no_keys_of_others();

@@ -57,7 +57,7 @@ class Load:
                 while not done.is_set():
                     work()
             except (redis.RedisError, AssertionError) as error:
-                self.errors.append(repr(error)[:500])
+                self.errors.append(f"{work.__name__}: {type(error).__name__}: {error}"[:500])
 
         threads = [threading.Thread(target=repeat, args=(work,)) for work in (self.count, self.pay, self.look)]
         for thread in threads:
