@@ -244,6 +244,10 @@ class EngineProcess(Process):
                 self.leave(client)
                 self.world.after(self.world.between(50, 500), client.lose, client.link)
 
+    def unanswered(self) -> int:
+        assert self.engine is not None
+        return self.engine.pending()
+
     def close(self) -> None:
         """The run is over."""
         self._close_engine()

@@ -283,6 +283,10 @@ class Process:
         self.cluster.parted(self)
         self.world.trace(DIED, self.node, self.worker)
 
+    def unanswered(self) -> int:
+        """The number of commands that the engine has accepted and not answered; 0 without an engine."""
+        return 0
+
     def close(self) -> None:
         """The run is over."""
 

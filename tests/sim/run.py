@@ -118,7 +118,11 @@ class Run:
                 if log.quarantined:
                     return f"group {group}: node {node} is in quarantine"
         busy = [client.number for workload in self.workloads for client in workload.clients if client.busy]
-        return f"clients {busy} wait" if busy else ""
+        if busy:
+            return f"clients {busy} wait"
+        # Clients retry after DEADLINE, so only the engine's own count shows that it has lost a command.
+        owing = [one.node for one in self.cluster.processes.values() if one.alive and one.unanswered()]
+        return f"nodes {owing} have commands that nobody answers" if owing else ""
 
     def check(self, steps: int) -> None:
         """At the end: equal states, histories that are linearizable, faults that happened."""

@@ -163,6 +163,8 @@ def _raise_if_undecided(reply: bytes) -> None:
         raise Finding("a group is halted", reply.decode().strip())
     if b"applied only in part" in reply:
         raise Finding("a write was refused after its commit", reply.decode().strip())
+    if reply.startswith(b"-DEADLINE not done within"):  # the deadline is long, and a retry would hide the loss
+        raise Finding("a command is never answered", reply.decode().strip())
     if reply.startswith(RETRYABLE):
         raise RetryStep(reply.decode().strip())
 
