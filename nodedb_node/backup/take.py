@@ -199,9 +199,14 @@ class _Backup:
             path = os.path.join(self._dir, name)
             found = [os.path.join(name, inner) for inner in sorted(os.listdir(path))] if os.path.isdir(path) else [name]
             for relative in found:
-                if os.path.isfile(os.path.join(self._dir, relative)):
-                    with open(os.path.join(self._dir, relative), "rb") as file:
-                        self._add_file(relative, file)
+                if not os.path.isfile(source := os.path.join(self._dir, relative)):
+                    continue
+                with ExitStack() as stack:
+                    try:
+                        file = stack.enter_context(open(source, "rb"))
+                    except FileNotFoundError:  # a certificate renewal has just deleted or renamed it
+                        continue
+                    self._add_file(relative, file)
 
     def _add_file(self, path: str, source: BinaryIO, length: int = 0) -> None:
         """Adds a file to the backup in parts. `length` is its full size if zeros follow the source's data."""

@@ -175,6 +175,23 @@ def test_a_log_that_goes_on_while_it_is_copied_has_no_gap(tmp_path, monkeypatch)
     assert first == 4 or not second
 
 
+def test_a_key_that_a_renewal_deletes_meanwhile_is_left_out(taken, tmp_path, monkeypatch):
+    data = taken[0].parent / "data"
+    (data / "tls").mkdir(0o700, exist_ok=True)
+    (pending := data / "tls/next.key").touch(0o600)
+
+    def open_after_renewal(path, mode):
+        if path == str(pending):
+            pending.unlink()
+        return open(path, mode)
+
+    monkeypatch.setattr("nodedb_node.backup.take.open", open_after_renewal, raising=False)
+    others = SimpleNamespace(find=lambda _: (), with_all_replicas=lambda _: nullcontext())
+    take_backup(str(data), DirectoryTarget(str(tmp_path / "x")), 0, lambda *_: None, others)
+    verify_backup(members_of_directory(str(tmp_path / "x")))
+    assert not pending.exists() and not (tmp_path / "x/tls/next.key").exists()
+
+
 def test_a_full_disk_leaves_no_backup(taken, tmp_path):
     """The limit of a file's size stands for the disk's."""
     copy, _, _ = taken
