@@ -17,7 +17,7 @@ from typing import TypeVar
 
 import redis
 
-from tools.support import starts
+from tools.support import live, starts
 from tools.support.cluster import SHARED_DISK, alive, poll_interval
 from tools.support.ports import free_ports
 
@@ -48,10 +48,6 @@ def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
         if waited > seconds:
             raise AssertionError(f"not within {seconds} s: {what}")
         time.sleep(poll_interval(waited))
-
-
-def children(pid: int) -> list[int]:
-    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 class Node:
@@ -173,13 +169,8 @@ class Node:
 
     def pids(self) -> dict[str, int]:
         """Returns the ids of the supervisor's children by name: control, worker-0 and so on."""
-        found = {}
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for word in Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split():
-                name = Path(f"/proc/{word}/comm").read_text().strip()
-                if name.startswith("nodedb-"):
-                    found[name.removeprefix("nodedb-")] = int(word)
-        return found
+        found = live.children(self.pid).items()
+        return {name.removeprefix("nodedb-"): pid for pid, name in found if name.startswith("nodedb-")}
 
     def log(self) -> str:
         """What the node has logged since its last start."""

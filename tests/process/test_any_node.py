@@ -7,19 +7,19 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 
 import pytest
 import redis
 
 from tests.clients import hunt, reference
 from tests.process.cluster import EQUAL, three_nodes
-from tests.process.node import children, wait_for
+from tests.process.node import wait_for
 from tests.process.test_sql import check_totals_during_transfers, sql
 from tests.process.test_tracking import cached, seen, written
 from tests.seeds import run_seed
 from tests.sql import statements
 from tools.drilling import queries
+from tools.support import live
 from tools.support.cluster import LocalCluster, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -309,8 +309,8 @@ def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Loc
     try:
         for turn, node in enumerate(cluster.numbers, 1):
             wait_for(lambda turn=turn: asking.done >= 4 * turn or asking.strange, "some more answers", 120)
-            beside = (pid for worker in cluster.pids(node) for pid in children(worker))
-            os.kill(next(pid for pid in beside if "sql" in Path(f"/proc/{pid}/comm").read_text()), signal.SIGKILL)
+            beside = (child for worker in cluster.pids(node) for child in live.children(worker).items())
+            os.kill(next(pid for pid, name in beside if "sql" in name), signal.SIGKILL)
         wait_for(lambda: asking.done >= 16 or asking.strange, "the last answers", 120)
     finally:
         asking.stop()

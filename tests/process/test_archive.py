@@ -26,6 +26,7 @@ from tests.process.accounts import balance, some_more, transfer, transfers
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
 from tests.seeds import run_seed
+from tools.support import live
 
 pytestmark = [pytest.mark.process]
 LIBRARY = "#!lua name=kept\nredis.register_function('seven', function() return 7 end)"
@@ -113,7 +114,7 @@ def archived(tmp_path_factory):
         status = json.loads(verb("archive", "status", "--json", *here))
         assert 0 < status["from_ms"] <= min(moments)
         assert "it ends at" in verb("archive", "stop", *here)
-        wait_for(lambda: not list(node.data_dir.glob("layout-*/worker-*/wal/kept")), "the kept segments to go")
+        wait_for(lambda: not live.files(node.data_dir, "layout-*/worker-*/wal/kept"), "the kept segments to go")
     return url, moments
 
 
@@ -198,8 +199,8 @@ def test_an_emptied_archive_is_reported_and_begins_again_and_a_failing_one_is_no
 
 
 def mirror_process(node):
-    control = node.pids()["control"]
-    return int(Path(f"/proc/{control}/task/{control}/children").read_text())
+    (pid,) = live.children(node.pids()["control"])
+    return pid
 
 
 def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_expire(tmp_path):
@@ -211,14 +212,15 @@ def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_ex
         client.set("first", 1)
         for _ in range(25):
             client.set("large", rng.randbytes(1 << 20))
-        kept = partial(node.data_dir.glob, "layout-*/worker-*/wal/kept/*")
-        wait_for(lambda: list(kept()), "a segment to be kept")
+        kept = partial(live.files, node.data_dir, "layout-*/worker-*/wal/kept/*")
+        manifests = partial(live.files, tmp_path, "archive/*/base/*/manifest")
+        wait_for(kept, "a segment to be kept")
         os.kill(paused, signal.SIGCONT)
-        wait_for(lambda: len(list(tmp_path.glob("archive/*/base/*/manifest"))) == 2, "a second base", 60)
-        wait_for(lambda: not list(kept()), "the kept segments to be released")
+        wait_for(lambda: len(manifests()) == 2, "a second base", 60)
+        wait_for(lambda: not kept(), "the kept segments to be released")
         expected = contents(client)
         await_archived(node)  # so it has checked the new base, and does not miss the part
-        part = max(tmp_path.glob("archive/*/base/*/000000"))
+        part = max(live.files(tmp_path, "archive/*/base/*/000000"))
         part.rename(tmp_path / "part")
         with restored(tmp_path / "new", url) as other:  # by the first base
             assert contents(other.client()) == expected
@@ -228,9 +230,7 @@ def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_ex
         node.stop()
         node.workers = 2  # its logs begin anew
         node.start()
-        wait_for(
-            lambda: len({path.parents[2] for path in tmp_path.glob("archive/*/base/*/manifest")}) == 2, "a base", 60
-        )
+        wait_for(lambda: len({path.parents[2] for path in manifests()}) == 2, "a base", 60)
         assert verb("archive", "list", url).count("from") == 2
         shorten = "archive", "start", url, "--keep", "1s", *here
         assert "would delete the moments from" in verb(*shorten, fails=True)

@@ -11,7 +11,6 @@ import sysconfig
 import venv
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
-from pathlib import Path
 
 import httpx
 import numpy as np
@@ -27,6 +26,7 @@ from nodedb_node.arrays.dataset import ANY, NEWEST, Dataset
 from tests.process.node import node, wait_for
 from tests.seeds import SEED
 from tools.drilling.array_model import NumpyModelChecker
+from tools.support import live
 from tools.support.cluster import ROOT, run_verb
 from tools.support.wire import Connection, ErrorReply
 
@@ -532,8 +532,8 @@ def test_the_array_process_restarts_and_shows_in_status_and_metrics(server, ask)
     ask("ARRAY.CREATE @/t int8 SHAPE 64 TILE 1"), ask("ARRAY.SET @/t : 1")
     assert ask("ARRAY.AGG @/t : sum") == [b"64"]
     for worker in (pid for name, pid in server.pids().items() if name.startswith("worker")):
-        for child in Path(f"/proc/{worker}/task/{worker}/children").read_text().split():
-            os.kill(int(child), signal.SIGKILL)
+        for child in live.children(worker):
+            os.kill(child, signal.SIGKILL)
     wait_for(lambda: ask("ARRAY.AGG @/t : sum") == [b"64"], "an answer", 90)
     status = f"http://127.0.0.1:{server.http_port}/status"
     wait_for(lambda: (httpx.get(status, timeout=60).json()["arrays"] or {}).get("starts") == 4, "four starts")
@@ -550,7 +550,7 @@ def test_a_node_without_zarr_stores_and_prunes_datasets_and_refuses_commands(tmp
     with node(tmp_path) as bare, Connection(bare.port, 60) as link:
         assert refused(link.call("ARRAY.INFO", "w"), "package zarr on every node: run pip install '.[arrays]'")
         worker = bare.pids()["worker-0"]
-        assert Path(f"/proc/{worker}/task/{worker}/children").read_text() == ""
+        assert not live.children(worker)
         store = Store(f"redis://127.0.0.1:{bare.port}", "w")
         array = counters(store, 1)
         array[0], array[0] = 1, 2

@@ -1,22 +1,24 @@
 """Which threads of a running node share a core with a loop."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.process.node import node
+from tools.support import live
 
 pytestmark = pytest.mark.process
 
 
 def threads(pid: int) -> dict[str, set[int]]:
     """Cores by thread name; the process's first thread is `main`."""
-    tasks = Path(f"/proc/{pid}/task")
-    return {
-        "main" if int(task.name) == pid else (task / "comm").read_text().strip(): os.sched_getaffinity(int(task.name))
-        for task in tasks.iterdir()
-    }
+    found = {}
+    for thread, name in live.thread_files(pid, "comm").items():
+        with suppress(*live.GONE):
+            found["main" if thread == pid else name.strip()] = os.sched_getaffinity(thread)
+    return found
 
 
 def test_the_checkpoint_thread_of_a_pinned_worker_is_on_the_other_cores(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from tests.process.node import wait_for
 from tests.process.test_archive import contents, verb
 from tests.process.test_mirror import at, founded, is_equal, new_node
 from tests.process.test_once import new_token
+from tools.support import live
 from tools.support.cluster import Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply, slot
@@ -155,7 +156,7 @@ def test_backups_archives_and_mirrors_carry_the_table(node, tmp_path):
     verb("backup", tmp_path / "backup", *at(node))
     assert json.loads((tmp_path / "backup/backup.json").read_text())["format"] == 4
     verb("archive", "start", url, *at(node))
-    wait_for(lambda: [*tmp_path.glob("archive/*/base/*/manifest")], "a base", 120)
+    wait_for(lambda: live.files(tmp_path, "archive/*/base/*/manifest"), "a base", 120)
     verb("archive", "stop", *at(node))
     for name, source in (("from-backup", tmp_path / "backup"), ("from-archive", url)):
         with new_node(tmp_path / name, workers=2) as copy:

@@ -15,10 +15,11 @@ import redis
 
 from tests.process.cluster import three_nodes
 from tests.process.metrics import metric
-from tests.process.node import children, node, wait_for
+from tests.process.node import node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
 from tools.drilling.graphs import GRAPH, GraphClients
+from tools.support import live
 from tools.support.cluster import run_verb
 from workers.engines.graph.storage.layout import home_vshard
 
@@ -52,8 +53,7 @@ def query(client, text, *options, name="g"):
 
 
 def graph_processes(pids):
-    found = [child for pid in pids for child in children(pid)]
-    return [pid for pid in found if Path(f"/proc/{pid}/comm").read_text().startswith("nodedb-graph")]
+    return [child for pid in pids for child, name in live.children(pid).items() if name.startswith("nodedb-graph")]
 
 
 def kill(pids):
@@ -72,7 +72,7 @@ def table(name, keys, rows):
 
 def test_listing_graphs_and_tables_starts_no_process(server, client):
     def sidecars():
-        return {child for pid in server.pids().values() for child in children(pid)}
+        return {child for pid in server.pids().values() for child in live.children(pid)}
 
     before = sidecars()
     assert client.execute_command("GRAPH.LIST") == []

@@ -14,6 +14,7 @@ from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_once import new_token
 from tests.seeds import run_seed
+from tools.support import live
 from tools.support.wire import Connection, ErrorReply
 from workers.engines.vectors import service
 
@@ -38,8 +39,7 @@ def node(running: Node) -> Iterator[Node]:
 
 
 def vector_processes(node: Node) -> list[int]:
-    children = (Path(f"/proc/{pid}/task/{pid}/children").read_text().split() for pid in node.pids().values())
-    return [int(pid) for some in children for pid in some if "vector" in Path(f"/proc/{pid}/comm").read_text()]
+    return [pid for parent in node.pids().values() for pid, name in live.children(parent).items() if "vector" in name]
 
 
 def vector(rng: random.Random, dimension: int = 8) -> Command:
@@ -227,7 +227,7 @@ def test_graphs_outlast_a_restart_and_go_with_their_owners(tmp_path: Path) -> No
     )
 
     def saved() -> list[str]:
-        return sorted(path.parent.name for path in tmp_path.glob("data/*/*/hnsw/*/*") if not path.suffix)
+        return sorted(path.parent.name for path in live.files(tmp_path, "data/*/*/hnsw/*/*") if not path.suffix)
 
     with Node(tmp_path, SETTINGS) as node:
         with Connection(node.start().port) as link:

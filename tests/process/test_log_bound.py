@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.node import Node, node, wait_for
+from tools.support import live
 
 pytestmark = pytest.mark.process
 
@@ -13,7 +14,7 @@ SEGMENT = {"wal.segment_bytes": 20 * MIB}
 
 
 def log_bytes(one: Node) -> int:
-    return sum(file.stat().st_size for file in one.data_dir.glob("layout-*/worker-*/wal/wal-*"))
+    return sum(found.st_size for found in live.files(one.data_dir, "layout-*/worker-*/wal/wal-*").values())
 
 
 def overwrite(one: Node, mib: int) -> None:

@@ -23,6 +23,7 @@ from tests.process.node import Node, wait_for
 from tests.process.test_archive import LIBRARY, await_archived, contents, restored, verb, write_some
 from tests.seeds import run_seed
 from tests.storage.rows import checkpoint_now, open_store
+from tools.support import live
 
 pytestmark = [pytest.mark.process]
 SHORT_LOG = {"store.log_bytes_max": 1 << 20, "wal.segment_bytes": 20 << 20, "mirror.log_bytes_max": 1}
@@ -162,7 +163,7 @@ def test_a_mirror_loads_before_it_serves_recovers_from_a_gap_and_refuses_a_resto
         one.delete("key:1")
         (log,) = source.data_dir.glob("layout-*/worker-0/wal")
         needed = {path.name for path in log.glob("wal-*")}
-        while needed & {path.name for path in log.rglob("wal-*")}:
+        while needed & {path.name for path in live.files(log, "**/wal-*")}:
             one.set("large", rng.randbytes(1 << 20))
         assert is_equal(source, mirror.start()) and mirror.find_log("too far behind.*rolled back")
 

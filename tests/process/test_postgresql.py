@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -12,6 +11,7 @@ import psycopg
 import pytest
 
 from tests.process.node import Node, wait_for
+from tools.support import live
 
 pytestmark = pytest.mark.process
 
@@ -160,9 +160,8 @@ def test_samples_are_instants_in_every_time_zone(node: Node) -> None:
 
 def test_the_port_is_back_after_its_process_has_died(node: Node) -> None:
     client, worker = connected(node), node.pids()["worker-0"]
-    children = Path(f"/proc/{worker}/task/{worker}/children").read_text().split()
-    (process,) = (pid for pid in children if Path(f"/proc/{pid}/comm").read_text().strip() == "nodedb-sql-0")
-    os.kill(int(process), signal.SIGKILL)
+    (process,) = (pid for pid, name in live.children(worker).items() if name == "nodedb-sql-0")
+    os.kill(process, signal.SIGKILL)
     with pytest.raises(psycopg.OperationalError):
         client.execute("SELECT 1")
     with connected(node) as client:

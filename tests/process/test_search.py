@@ -21,8 +21,9 @@ from redis.commands.search.field import GeoField, GeoShapeField, NumericField, T
 from redis.commands.search.index_definition import IndexDefinition, IndexType
 from redis.commands.search.query import Query
 
-from tests.process.node import Node, children, wait_for
+from tests.process.node import Node, wait_for
 from tests.seeds import run_seed
+from tools.support import live
 from tools.support.wire import Connection
 
 pytestmark = pytest.mark.process
@@ -131,12 +132,12 @@ def test_an_index_survives_a_restart_and_the_death_of_its_process(tmp_path: Path
         node.start()
         found = node.client().ft("idx")
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 10
-        process = next(pid for pid in children(node.pids()["worker-0"]))
+        process = next(iter(live.children(node.pids()["worker-0"])))
         assert not set(descriptors(process)) & set(descriptors(node.pids()["worker-0"]))
         os.kill(process, signal.SIGKILL)
         patiently(lambda: node.client().hset("a:new", mapping={"title": "word", "price": 5}))
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 11
-        (process,) = children(node.pids()["worker-0"])
+        (process,) = live.children(node.pids()["worker-0"])
         os.kill(process, signal.SIGSTOP)
         assert node.client().hset("a:newer", mapping={"title": "word", "price": 5}) == 2
         with pytest.raises(redis.ResponseError, match=r"DEADLINE|did not answer"):

@@ -15,8 +15,9 @@ from typing import Any
 import pytest
 import redis
 
-from tests.process.node import Node, children, wait_for
+from tests.process.node import Node, wait_for
 from tests.seeds import run_seed
+from tools.support import live
 
 pytestmark = pytest.mark.process
 
@@ -113,7 +114,7 @@ def test_totals_are_those_of_all_rows_while_a_process_dies(node: Node) -> None:
         found = sql(client, "SELECT n % 2, count(*), sum(n), max(key) FROM many GROUP BY 1 ORDER BY 1")
         assert found == [[0, 12_000, 143_988_000, b"many:9998"], [1, 12_000, 144_000_000, b"many:9999"]]
         if turn % 2:
-            os.kill(children(node.pids()[f"worker-{turn // 2 % 2}"])[0], signal.SIGKILL)
+            os.kill(next(iter(live.children(node.pids()[f"worker-{turn // 2 % 2}"]))), signal.SIGKILL)
 
 
 def check_totals_during_transfers(ports: list[int], turns: int, disturb: Callable[[], None]) -> None:
@@ -199,7 +200,7 @@ def test_tables_survive_the_death_of_their_process_and_flushall(tmp_path: Path) 
             client.hset(f"user:{number}", mapping={"plan": "free"})
         sql(client, USERS)
         assert sql(client, "SELECT count(*) FROM users") == [[50]]
-        os.kill(children(node.pids()["worker-0"])[0], signal.SIGKILL)
+        os.kill(next(iter(live.children(node.pids()["worker-0"]))), signal.SIGKILL)
         client.hset("user:new", "plan", "free")
         assert sql(client, "SELECT count(*) FROM users") == [[51]]
         node.kill_all()

@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import asyncpg
@@ -16,6 +16,7 @@ from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
 from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_owned import PARENT, rows, state
+from tools.support import live
 from tools.support.cluster import SQL_PORT_OFFSET
 
 pytestmark = pytest.mark.process
@@ -47,11 +48,12 @@ def assert_waits(session, text):
 
 
 def kill_sql_processes(pid, number=signal.SIGKILL):
-    for child in map(int, " ".join(one.read_text() for one in Path(f"/proc/{pid}/task").glob("*/children")).split()):
-        if b"engines.sql" in Path(f"/proc/{child}/cmdline").read_bytes():
-            os.kill(child, number)
-        else:
-            kill_sql_processes(child, number)
+    for child in live.children(pid):
+        with suppress(*live.GONE):
+            if b"engines.sql" in Path(f"/proc/{child}/cmdline").read_bytes():
+                os.kill(child, number)
+            else:
+                kill_sql_processes(child, number)
 
 
 # ---- locks ----

@@ -26,6 +26,7 @@ from nodedb_node.client import command
 from tools.bench import proc
 from tools.bench.scrape import scrape
 from tools.bench.servers import NodeServer, benchmark_key, fill_keys
+from tools.support import live
 
 MIB = 1 << 20
 TIMES_THE_BUDGET = 10
@@ -78,7 +79,7 @@ class NodeUnderTest:
         return redis.Redis(port=self.node.port, db=db, socket_timeout=200)
 
     def store_files(self) -> list[Path]:
-        return list(self.node.directory.rglob("store/data.mdb"))
+        return list(live.files(self.node.directory, "**/store/data.mdb"))
 
     def restart_cold(self, delay_us: int = 0) -> None:
         """Starts again with nothing of the store in memory or in the page cache."""
@@ -115,11 +116,8 @@ class NodeUnderTest:
         return self.gauge(name + "_total")
 
     def disk_bytes(self, files: Iterable[Path] | None = None) -> int:
-        total = 0
-        for path in self.node.directory.rglob("*") if files is None else files:
-            with contextlib.suppress(FileNotFoundError):  # a log segment that has just gone
-                total += path.stat().st_blocks * 512
-        return total
+        found = live.files(self.node.directory, "**/*").values() if files is None else map(Path.stat, files)
+        return sum(one.st_blocks * 512 for one in found)
 
 
 @contextlib.contextmanager

@@ -11,6 +11,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from tools.support import live
+
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 CORES = os.cpu_count() or 1
 KTHREADD_PID = 2
@@ -140,5 +142,4 @@ def tree_pss_bytes(root: int) -> int:
 
 def process_cpu_seconds(pid: int) -> float:
     """CPU time of a process's living threads, to the nanosecond."""
-    tasks = Path(f"/proc/{pid}/task")
-    return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks.iterdir()) / 1e9
+    return sum(int(text.split()[0]) for text in live.thread_files(pid, "schedstat").values()) / 1e9

@@ -25,6 +25,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from tools.support import live
 from tools.support.cluster import Failed, LocalCluster, run_verb, wait_for
 
 ACCOUNTS = [f"account:{number}" for number in range(40)]
@@ -111,10 +112,10 @@ class BankWorkload:
 def kill_mirror_process(cluster: LocalCluster) -> str:
     for node in cluster.numbers:
         for parent in cluster.pids(node)[1:]:
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                for pid in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
-                    if Path(f"/proc/{pid}/comm").read_text().strip() == "nodedb-mirror":
-                        os.kill(int(pid), signal.SIGKILL)
+            for pid, name in live.children(parent).items():
+                if name == "nodedb-mirror":
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
     return "all mirror processes killed"
 
 

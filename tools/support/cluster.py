@@ -43,7 +43,7 @@ from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import REPLICAS, Cluster, Node
 from nodedb_node.placement.overview import Overview
 from nodedb_node.system import read_text
-from tools.support import starts
+from tools.support import live, starts
 
 ROOT = Path(__file__).resolve().parents[2]
 LAST = ROOT / "build" / "last-cluster"
@@ -226,12 +226,7 @@ class LocalCluster:
     def pids(self, node: int) -> list[int]:
         """Returns the process ids of the node's supervisor and its children, in that order."""
         supervisor = self.pid(node)
-        if not supervisor:
-            return []
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            children = Path(f"/proc/{supervisor}/task/{supervisor}/children").read_text().split()
-            return [supervisor, *(int(pid) for pid in children)]
-        return []
+        return [supervisor, *live.children(supervisor)] if supervisor and alive(supervisor) else []
 
     def spawn(self, node: int, *more: str) -> None:
         """Start the node, with more options; it may not serve yet."""
