@@ -18,8 +18,9 @@ from typing import TypeVar
 import redis
 
 from tools.support import live, starts
-from tools.support.cluster import SHARED_DISK, alive, poll_interval
+from tools.support.cluster import SHARED_DISK, Failed, alive, poll_interval
 from tools.support.ports import free_ports
+from tools.support.wire import ErrorReply
 
 ROOT = Path(__file__).resolve().parents[2]
 READY_S = 60.0
@@ -48,6 +49,24 @@ def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
         if waited > seconds:
             raise AssertionError(f"not within {seconds} s: {what}")
         time.sleep(poll_interval(waited))
+
+
+def retried(call: Callable[[], T], errors: str = "^(UNKNOWN|DEADLINE|OVERLOAD)") -> T:
+    """Repeats an idempotent call while it raises or returns an error that matches `errors`, and returns its result.
+
+    One slow sync of a busy machine is enough to miss a deadline that a test has shortened.
+    """
+
+    def attempt() -> list[T]:
+        try:
+            reply = call()
+        except (redis.ResponseError, Failed) as error:
+            if re.search(errors, str(error)):
+                return []
+            raise
+        return [] if isinstance(reply, ErrorReply) and re.search(errors, str(reply)) else [reply]
+
+    return wait_for(attempt, f"a reply other than {errors}", REPLY_S)[0]
 
 
 class Node:

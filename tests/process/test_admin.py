@@ -59,9 +59,14 @@ def test_what_clients_do_is_counted(running: Node) -> None:
     wait_for(lambda: gained("nodedb_read_commands_total") == 30, "30 reads to be counted")
     wait_for(lambda: gained("nodedb_wal_sync_seconds_count") > 0, "syncs to be counted")
     wait_for(lambda: gained("nodedb_store_rows") == 50, "50 rows to be counted")
-    replicas = json.loads(get(running, "/status")[1])["replicas"]
-    assert all(group["commands_per_second"] > 0 for group in replicas)  # 50 keys, 8 groups
     assert gained("nodedb_received_bytes_total") > 50 * 100
+
+    def all_groups_have_a_rate() -> bool:
+        for number in range(50):  # 50 keys, 8 groups
+            client.get(f"key:{number}")
+        return all(group["commands_per_second"] for group in json.loads(get(running, "/status")[1])["replicas"])
+
+    wait_for(all_groups_have_a_rate, "a rate of commands for each group")
 
 
 def test_status_verb(running: Node) -> None:

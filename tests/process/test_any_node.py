@@ -13,7 +13,7 @@ import redis
 
 from tests.clients import hunt, reference
 from tests.process.cluster import EQUAL, three_nodes
-from tests.process.node import wait_for
+from tests.process.node import REPLY_S, wait_for
 from tests.process.test_sql import check_totals_during_transfers, sql
 from tests.process.test_tracking import cached, seen, written
 from tests.seeds import run_seed
@@ -103,7 +103,7 @@ def test_a_fence_tells_listeners_of_any_node_once(cluster: LocalCluster) -> None
 
 def test_a_blocked_client_is_woken_by_a_push_on_another_node(cluster: LocalCluster) -> None:
     """`python -m tools.bench pauses` checks how soon."""
-    clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
+    clients = [redis.Redis(port=cluster.port(node), socket_timeout=REPLY_S) for node in cluster.numbers]
     with ThreadPoolExecutor(1) as pool:
         for number in range(24):
             waiting, pushing, key = clients[number % 3], clients[(number + 1) % 3], f"queue:{number}"
@@ -114,7 +114,7 @@ def test_a_blocked_client_is_woken_by_a_push_on_another_node(cluster: LocalClust
 
 
 def test_consumers_of_all_nodes_share_a_stream(cluster: LocalCluster) -> None:
-    clients = [redis.Redis(port=cluster.port(node)) for node in cluster.numbers]
+    clients = [redis.Redis(port=cluster.port(node), socket_timeout=REPLY_S) for node in cluster.numbers]
     for number in range(6):
         key, got = f"stream:{number}", list[tuple[str, bytes]]()
         clients[0].xgroup_create(key, "g", mkstream=True)
@@ -324,7 +324,7 @@ def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(clu
     taken: list[object] = []
 
     def wait(key: str, port: int) -> None:
-        with redis.Redis(port=port) as one:
+        with redis.Redis(port=port, socket_timeout=REPLY_S) as one:
             taken.append(one.blpop([key], timeout=60))
 
     waiters = [threading.Thread(target=wait, args=(key, cluster.port(1))) for key in keys]

@@ -85,7 +85,7 @@ def test_a_revoked_certificate_is_replaced_by_the_running_node(tmp_path: Path) -
         assert f"the running node (process {one.pid}) applies this" in said
         wait_for(lambda: shown(one) != before, "another certificate")
         wait_for(lambda: "accept" in verdict(one), "it to be accepted")
-        assert one.find_log("has a new certificate.*revoked")
+        one.wait_log("has a new certificate.*revoked")
 
 
 LATER = """

@@ -13,7 +13,7 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.process.node import Node, node, wait_for
+from tests.process.node import Node, node, retried, wait_for
 from tests.process.pem import Authority
 from tests.seeds import run_seed
 from tools.support.wire import Connection, encode
@@ -158,7 +158,7 @@ def test_a_client_that_does_not_read_is_cut_off(tmp_path: Path, authority: Autho
     limits = {"output_bytes_max": 17 * MIB, "deadline_ms": 500}
     with node(tmp_path, settings(authority, **limits)) as one:
         with TlsConnection(one.port, context(authority)) as link:
-            assert link.call("SET", "large", b"v" * MIB) == b"OK"
+            assert retried(lambda: link.call("SET", "large", b"v" * MIB)) == b"OK"
             with contextlib.suppress(OSError):
                 link.send(*[("GET", "large")] * 200)
             one.wait_log("it does not read its replies", 20)

@@ -49,10 +49,14 @@ def fill(link: redis.Redis, model: Model, rng: random.Random, samples: int, name
         times = model.setdefault(key, {})
         begin = max(times, default=0)
         new = {begin + 1000 * at: round(rng.uniform(0, 99), 2) for at in range(1, samples + 1)}
-        pipe = link.pipeline(transaction=False)
-        for ts, value in new.items():
-            pipe.execute_command("TS.ADD", key, ts, value, "ON_DUPLICATE", "LAST", "LABELS", "kind", "test")
-        patient(pipe.execute)
+
+        def add(key: str = key, new: dict[int, float] = new) -> None:
+            pipe = link.pipeline(transaction=False)  # a new one, because a pipeline that fails is emptied
+            for ts, value in new.items():
+                pipe.execute_command("TS.ADD", key, ts, value, "ON_DUPLICATE", "LAST", "LABELS", "kind", "test")
+            pipe.execute()
+
+        patient(add)
         times |= new
 
 

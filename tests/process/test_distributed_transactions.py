@@ -124,16 +124,18 @@ def test_the_sum_of_accounts_stays_whichever_node_is_killed(tmp_path: Path) -> N
         threads = [threading.Thread(target=work, args=(cluster, node, n)) for node in cluster.numbers for n in range(2)]
         for thread in threads:
             thread.start()
-        for node in cluster.numbers:  # one of them leads the orders
+        try:
+            for node in cluster.numbers:  # one of them leads the orders
+                go_on(cluster)
+                cluster.signal(node, 9)
+                go_on(cluster, gone=node)
+                cluster.spawn(node)
+                wait_for(lambda: not cluster.missing(), "the lost node to be back", 60)
             go_on(cluster)
-            cluster.signal(node, 9)
-            go_on(cluster, gone=node)
-            cluster.spawn(node)
-            wait_for(lambda: not cluster.missing(), "the lost node to be back", 60)
-        go_on(cluster)
-        stop.set()
-        for thread in threads:
-            thread.join()
+        finally:
+            stop.set()
+            for thread in threads:
+                thread.join()
         with redis.Redis(port=cluster.port(2)) as one:
             assert sum(map(int, one.mget(KEYS))) == ACCOUNTS * OPENING
         assert not wrong

@@ -70,9 +70,10 @@ def test_restore_says_what_redis_says(node: Node, redis_port: int) -> None:
             (b"RESTORE", b"b", b"1000000", text, b"IDLETIME", b"5"),
             (b"RESTORE", b"a", b"1", text, b"REPLACE", b"ABSTTL"),
         ]
-        sent += [(b"EXISTS", b"a"), (b"TTL", b"b"), (b"GET", b"b"), (b"DUMP", b"none"), (b"RESTORE", b"b", b"0")]
+        sent += [(b"EXISTS", b"a"), (b"GET", b"b"), (b"DUMP", b"none"), (b"RESTORE", b"b", b"0")]
         for command in sent:
             assert pair[0].run(*command) == pair[1].run(*command), command
+        assert all(900 < int(one.run(b"TTL", b"b")[1:]) <= 1000 for one in pair)
 
 
 def test_damaged_values_are_refused_whole(node: Node, redis_port: int) -> None:

@@ -14,7 +14,7 @@ from nodedb_node.families import BUILT_IN
 from tests.clients import reference
 from tests.old_data import unpack
 from tests.process import test_import
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.test_archive import contents, verb
 from tests.process.test_mirror import at, founded, is_equal, new_node
 from tests.process.test_once import new_token
@@ -188,7 +188,8 @@ def test_old_data_keeps_its_places(node, tmp_path):
 
 @pytest.mark.cluster
 def test_nodes_that_join_take_the_table(tmp_path):
-    cluster = LocalCluster(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", {"NODEDB_KEYS_FAMILIES": ",".join(OWN)})
+    settings = BUSY_MACHINE | {"NODEDB_KEYS_FAMILIES": ",".join(OWN)}
+    cluster = LocalCluster(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", settings)
     try:
         cluster.spawn(1)
         cluster.wait_until_serving(1, time.monotonic() + 120)

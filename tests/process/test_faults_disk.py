@@ -101,10 +101,10 @@ def test_full_disk_refuses_writes_serves_reads_and_recovers(disk: LoopFilesystem
 @pytest.mark.parametrize("by", ["DEL", "FLUSHALL"])
 def test_a_disk_full_of_own_rows_takes_writes_again_without_them(disk: LoopFilesystem, node: Node, by: str) -> None:
     value, rows = b"x" * MIB, 0
-    with Connection(node.port) as link:
-        while link.call("SET", f"big:{rows}", value) == b"OK":
+    with Connection(node.port, timeout_s=30.0) as link:
+        while (reply := link.call("SET", f"big:{rows}", value)) == b"OK":
             rows += 1
-        assert rows > IMAGE_MIB // 4
+        assert rows > IMAGE_MIB // 4, reply
         for number in range(rows):
             assert by != "DEL" or link.call("DEL", f"big:{number}") == 1
         assert by != "FLUSHALL" or link.call("FLUSHALL") == b"OK"

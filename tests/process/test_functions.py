@@ -87,12 +87,14 @@ def test_they_run_over_keys_of_all_workers_and_outlive_deaths(two_workers: Node,
 
         def again() -> bool:
             try:
-                return client.fcall("both", 2, "a:0", "b:0") == 4
+                client.fcall("both", 2, "a:9", "b:9")  # other keys, because a call that fails may have counted
+                return client.dbsize() == 24
             except redis.RedisError as error:
                 assert "Function not found" not in str(error)
                 return False
 
         wait_for(again, "the functions of before")
+        assert client.fcall("both", 2, "a:0", "b:0") == 4
     done = run("backup", tmp_path / "copy", "--data-dir", two_workers.data_dir)
     assert done.returncode == 0, done.stderr
     done = run("restore", tmp_path / "copy", "--data-dir", tmp_path / "data")

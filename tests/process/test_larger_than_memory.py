@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from tests.process.metrics import total, values
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, retried, wait_for
 
 pytestmark = pytest.mark.process
 
@@ -46,7 +46,7 @@ def test_writes_wait_for_a_checkpoint_that_is_slower_than_they_are(tmp_path: Pat
     slow = {**SETTINGS, "store.txn_rows_max": 100, "store.pause_us": 200_000, "clients.deadline_ms": 1000}
     with Node(tmp_path, slow) as one:
         client = one.start().client(retry=None)
-        client.set("old", 1)
+        retried(lambda: client.set("old", 1))
         refused = 0
         for first in range(0, 160_000, 4_000):
             pipe = client.pipeline(transaction=False)

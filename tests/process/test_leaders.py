@@ -70,6 +70,7 @@ def test_a_replica_takes_over_from_its_master(cluster: LocalCluster) -> None:
 
         wait_for(lambda: replica() is not None, "a node to lead nothing")
         with redis.Redis(port=place[3]) as third:
+            wait_for(lambda: third.execute_command("ROLE")[0] == b"slave", "that node to know it")
             master_port = third.execute_command("ROLE")[2]
             taken = [g for g, leader in leaders(cluster, 1).items() if place[leader] == master_port]
             assert third.execute_command("CLUSTER FAILOVER") is True

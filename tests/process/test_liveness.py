@@ -17,7 +17,7 @@ from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
@@ -26,12 +26,7 @@ from tools.support.ports import free_ports
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 PERIOD_S = 0.5
-SETTINGS = {
-    "NODEDB_SWIM_PERIOD_MS": "500",
-    "NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100",
-    "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100",
-    "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20),
-}
+SETTINGS = BUSY_MACHINE | {"NODEDB_SWIM_PERIOD_MS": "500"}
 WAIT_S = 90
 
 
@@ -97,7 +92,7 @@ def test_control_lanes_close_at_rest_and_open_for_a_status(cluster):
 
     wait_for(lambda: sessions() <= 2 * 4, "all lanes but the planner's to close", WAIT_S)
     wait_for(lambda: cluster.document(4).nodes_to_lose == 1, "reports of all nodes", WAIT_S)
-    assert node_list(cluster, 4).count("alive for") == 5
+    wait_for(lambda: node_list(cluster, 4).count("alive for") == 5, "all nodes to be alive", WAIT_S)
 
 
 def test_bad_datagrams_are_counted_and_change_nothing(cluster):

@@ -19,11 +19,12 @@ from nodedb_node.mirror.stream.records import DATA_DOCUMENTS
 from nodedb_node.rpc.orders import GetMirroringStatus
 from tests.process.accounts import balance, some_more, transfers
 from tests.process.cluster import three_nodes
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, retried, wait_for
 from tests.process.test_archive import LIBRARY, await_archived, contents, restored, verb, write_some
 from tests.seeds import run_seed
 from tests.storage.rows import checkpoint_now, open_store
 from tools.support import live
+from tools.support.cluster import run_verb
 
 pytestmark = [pytest.mark.process]
 SHORT_LOG = {"store.log_bytes_max": 1 << 20, "wal.segment_bytes": 20 << 20, "mirror.log_bytes_max": 1}
@@ -59,6 +60,11 @@ def founded(node, *line):
 def is_equal(source, mirror):
     verb("mirror", "wait", "--timeout", 120, *at(mirror))
     return contents(mirror.client()) == contents(source.client())
+
+
+def switch(data_dir):
+    """On a busy machine the mirror may lag for longer than the command waits."""
+    retried(lambda: run_verb("mirror", "switch", "--data-dir", str(data_dir)), "does not follow within a second")
 
 
 def refuses_writes(client):
@@ -112,11 +118,11 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
         refuses_writes(other)
         assert "mirror switch" in verb("mirror", "promote", *at(mirror), fails=True)
         assert "1024 of 1024" in verb("mirror", "verify", *at(mirror))
-        assert [row["state"] for row in status(source)["mirrors"]] == ["following"]
+        wait_for(lambda: [row["state"] for row in status(source)["mirrors"]] == ["following"], "the mirror's report")
         assert status(source)["mirrors"][0]["transport"] == status(mirror)["transport"] != ""
 
         for old, new in ((source, mirror), (mirror, source)):
-            verb("mirror", "switch", *at(old))
+            switch(old.data_dir)
             write_some(new.client(), rng, 40)
             new.client().function_load(LIBRARY.replace("7", str(new.workers)), replace=True)
             assert is_equal(new, old) and old.client().fcall("seven", 0) == new.workers
@@ -276,7 +282,7 @@ def test_a_node_mirrors_a_cluster_that_splits_and_loses_a_node(tmp_path):
                 verb("mirror", "verify", *at(mirror))
                 cluster.signal(1, 9)
                 some_more(done)
-                verb("mirror", "switch", "--data-dir", cluster.data_dir(2))
+                switch(cluster.data_dir(2))
                 some_more(done)
             finally:
                 stop.set()

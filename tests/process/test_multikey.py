@@ -7,7 +7,7 @@ import urllib.request
 import pytest
 import redis
 
-from tests.process.node import Node, wait_for
+from tests.process.node import PATIENT, Node, wait_for
 
 pytestmark = pytest.mark.process
 
@@ -17,7 +17,7 @@ OTHERS = list("abcdefgh")  # on two workers, a script that names these keys is d
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one-worker", "two-workers"])
 def node(request, tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("node"), workers=request.param) as running:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT, workers=request.param) as running:
         yield running.start()
 
 

@@ -75,6 +75,7 @@ def test_control_may_die_without_a_client_noticing(node: Node) -> None:
     with node.start().client() as client:
         pid = node.pids()["control"]
         os.kill(pid, signal.SIGKILL)
+        assert client.incr("count") == 1
         while node.pids().get("control", pid) == pid:
             assert client.incr("count")
         assert client.incr("count") > 1

@@ -16,19 +16,17 @@ import redis
 from redis.crc import key_slot
 
 from nodedb_node.cli.http import http_get
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, REPLY_S, wait_for
 from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.raw import RawConnection, encode
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-SETTINGS = {
-    "NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100",
-    "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100",
+SETTINGS = BUSY_MACHINE | {
+    "NODEDB_CLIENTS_DEADLINE_MS": "15000",
     "NODEDB_PLACEMENT_TARGET_SILENT_MS": "6000",
     "NODEDB_STORE_DIRTY_BYTES_MAX": str(1 << 20),
-    "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20),
 }
 KEYS = 400
 WAIT_S = 90
@@ -71,7 +69,7 @@ def writing(cluster, searches=0):
     stop, errors = threading.Event(), []
 
     def write():
-        with redis.Redis(port=cluster.port(3), retry=None) as one:
+        with redis.Redis(port=cluster.port(3), retry=None, socket_timeout=REPLY_S) as one:
             counts = [int(one.get(f"counter{n}") or 0) for n in range(32)]
             while not stop.wait(0.01):
                 for n in range(32):
@@ -110,10 +108,14 @@ def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster)
     verb(cluster, "placement pause")
     with writing(cluster):
         verb(cluster, f"group move {group} --from 1 --to 4")
-        row = json.loads(verb(cluster, "group list --json", 5))[group]
+
+        def moved():
+            row = json.loads(verb(cluster, "group list --json", 5))[group]
+            return row["pinned"] and not row["learners"] and 1 not in row["voters"] and row
+
+        row = wait_for(moved, "node 5 to hear of it")
         assert list(row) == ["group", "vshards", "leader", "voters", "learners", "pinned"]
-        assert row["vshards"] == list(groups[group].vshards) and row["pinned"] and row["learners"] == []
-        assert 4 in row["voters"] and 1 not in row["voters"]
+        assert row["vshards"] == list(groups[group].vshards) and 4 in row["voters"]
         with pytest.raises(Failed, match="two copies in zone b"):
             verb(cluster, f"group move {group} --from 4 --to {2 if 5 in row['voters'] else 5}")
         assert re.search(r"count: node 4 holds 57\d vShards, node 1 holds 44\d", verb(cluster, "placement plan"))
@@ -161,7 +163,7 @@ def test_planned_hand_overs_of_group_0_fail_no_transaction(cluster):
     stop, errors = threading.Event(), []
 
     def pay(node):
-        with redis.Redis(port=cluster.port(node), retry=None) as one:
+        with redis.Redis(port=cluster.port(node), retry=None, socket_timeout=REPLY_S) as one:
             while not stop.is_set():
                 try:
                     one.pipeline().decr(f"payer{node}").incr(f"payee{node}").execute()
@@ -189,7 +191,10 @@ def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster
     target = next(node for node in (4, 1) if any(row.leader == node for row in groups[1:]))
     own = tag_of(next(row for row in groups[1:] if row.leader == target))
     group = a_group(groups, 5 - target)
-    with redis.Redis(port=cluster.port(3), retry=None) as one, redis.Redis(port=cluster.port(target)) as there:
+    with (
+        redis.Redis(port=cluster.port(3), retry=None, socket_timeout=REPLY_S) as one,
+        redis.Redis(port=cluster.port(target)) as there,
+    ):
         one.execute_command("FT.CREATE", "moving", "PREFIX", 1, "doc", "SCHEMA", "word", "TAG")
         for n in range(100):
             one.hset(f"doc{n}", "word", "yes")
@@ -255,7 +260,9 @@ def knows_user(cluster, node):
 
 def can_log_in(cluster, node):
     try:
-        with redis.Redis(port=cluster.port(node), username="anna", password="pw", retry=None) as one:
+        with redis.Redis(
+            port=cluster.port(node), username="anna", password="pw", retry=None, socket_timeout=REPLY_S
+        ) as one:
             return one.ping()
     except redis.AuthenticationError:
         return False
@@ -283,7 +290,8 @@ def test_a_sixth_node_has_no_replica_of_group_0_and_fetches_the_shared_documents
     wait_for(lambda: knows_user(cluster, 2), "a user of the sixth node to arrive")
     first = settled(cluster)[0]
     assert (first.voters, first.learners) == ((1, 2, 3, 4, 5), ())
-    assert b"seven" in (cluster.data_dir(6) / "documents" / "3").read_bytes()
+    copy = cluster.data_dir(6) / "documents" / "3"
+    wait_for(lambda: copy.exists() and b"seven" in copy.read_bytes(), "the functions to be stored")
 
 
 def test_a_node_is_not_removed_while_its_groups_need_another_one_that_is_down(cluster):

@@ -14,7 +14,7 @@ import redis
 from redis.exceptions import NoScriptError, ResponseError
 
 from nodedb_node.config import ENTRY_BYTES_MAX
-from tests.process.node import Node, wait_for
+from tests.process.node import PATIENT, Node, wait_for
 from tests.seeds import chosen
 from tools.support.cluster import run_verb
 from tools.support.raw import RawConnection, elements
@@ -301,7 +301,7 @@ def test_commands_beside_a_script_count_toward_its_limit(node: Node) -> None:
 
 
 def test_scripts_that_exceed_an_entry_together_are_logged_apart(tmp_path: Path) -> None:
-    with Node(tmp_path) as own, RawConnection(own.start().port) as one:
+    with Node(tmp_path, PATIENT) as own, RawConnection(own.start().port) as one:
         for _ in range(6):  # they meet in one append only if the first is quick
             assert one.pipeline([(b"EVAL", FILL, b"1", b"{k}3", b"10"), FILL_AN_ENTRY]) == [b"$-1\r\n"] * 2
         assert one.run(b"EXISTS", b"{k}1", b"{k}2", b"{k}3") == b":3\r\n"

@@ -13,7 +13,7 @@ import pytest
 import redis
 
 from tests.process.cluster import three_nodes
-from tests.process.node import node, wait_for
+from tests.process.node import PATIENT, node, wait_for
 from tools.support.cluster import Failed, LocalCluster, run_verb
 
 pytestmark = pytest.mark.process
@@ -83,7 +83,7 @@ def ranges(directory: Path) -> list[list[int]]:
 
 
 def test_a_lone_node_splits_and_keeps_its_groups(tmp_path: Path) -> None:
-    with node(tmp_path, workers=2) as one:
+    with node(tmp_path, PATIENT, workers=2) as one:
         at = ("--data-dir", str(one.data_dir))
         load = Load(one.client())
         with load.running():
@@ -119,7 +119,7 @@ def restart(cluster: LocalCluster, *numbers: int) -> None:
 @pytest.mark.cluster
 def test_a_cluster_splits_and_moves_a_vshard_under_load(tmp_path: Path) -> None:
     """The fourth node has no replica of some parents, and gets a child by a snapshot. A backup has all groups."""
-    with three_nodes(tmp_path, nodes=4) as cluster:
+    with three_nodes(tmp_path, nodes=4, CLIENTS_DEADLINE_MS="30000") as cluster:
         at = ("--data-dir", str(cluster.data_dir(2)))
         wait_for(lambda: cluster.overview(1).status.settled, "placement settles", 90)
         run_verb("placement", "pause", *at)
@@ -129,8 +129,11 @@ def test_a_cluster_splits_and_moves_a_vshard_under_load(tmp_path: Path) -> None:
             run_verb("group", "split", "0", *at)
             run_verb("group", "split", str(parent.group), *at)
             moved = run_verb("vshard", "move", str(parent.vshards[0] + 9), "--to", "4", *at)
-        row = cluster.overview(1).groups[int(moved.split()[-1])]
-        assert (row.vshards, row.leader, row.pinned) == ((parent.vshards[0] + 9,) * 2, 4, True)
+        child = int(moved.split()[-1]), (parent.vshards[0] + 9,) * 2, 4, True
+        wait_for(
+            lambda: child in [(row.group, row.vshards, row.leader, row.pinned) for row in cluster.overview(1).groups],
+            "node 1 to hear of the move",
+        )
         restart(cluster, *cluster.numbers)
         load.check(client_of(cluster, 3))
         load.count()

@@ -16,7 +16,7 @@ import psycopg
 import pytest
 import redis
 
-from tests.process.node import Node, wait_for
+from tests.process.node import PATIENT, Node, wait_for
 from tests.process.postgresql import programs
 from tests.process.test_postgresql import again, connected
 from workers.engines.sql.service import SqlService
@@ -30,7 +30,7 @@ COLUMNS = "name text, n bigint, price numeric(6, 2), ok boolean, seen timestampt
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT, workers=2) as running:
         running.settings["sql.port"] = running.port + 9
         yield running.start()
 

@@ -101,11 +101,7 @@ def test_a_node_says_whom_it_lacks_and_all_find_each_other_at_other_places(tmp_p
             return ""
 
         wait_for(lambda: "needs 2 of 3 nodes, and node 2 and node 3 cannot be reached" in refusal(), "a refusal", 20)
-        wait_for(
-            lambda: "groups have no leader" in cluster.readiness_problem(1),
-            "unready",
-            5,
-        )
+        wait_for(lambda: "groups have no leader" in cluster.readiness_problem(1), "unready")
         cluster.signal(1, 9)
         cluster.base_port += 15  # nobody is where anybody was
         cluster.up()

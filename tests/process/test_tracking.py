@@ -11,7 +11,7 @@ import redis
 from redis.cache import CacheConfig
 
 from tests.clients import reference
-from tests.process.node import Node, wait_for
+from tests.process.node import PATIENT, Node, wait_for
 from tools.support.raw import RawConnection, encode
 
 pytestmark = pytest.mark.process
@@ -153,7 +153,7 @@ class Talk:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node")) as running:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT) as running:
         yield running.start()
 
 

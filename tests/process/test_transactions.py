@@ -15,7 +15,7 @@ import redis
 
 from tests.clients.differential import Command, command, equal, settled
 from tests.process.accounts import ACCOUNTS, OPENING, transfer
-from tests.process.node import Node, wait_for
+from tests.process.node import PATIENT, Node, wait_for
 from tests.seeds import chosen
 from tools.support.raw import RawConnection, elements
 
@@ -26,13 +26,13 @@ SPREAD = [b"key:%d" % i for i in range(12)]  # of different vShards
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node")) as running:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT) as running:
         yield running.start()
 
 
 @pytest.fixture(scope="module")
 def two_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
+    with Node(tmp_path_factory.mktemp("node"), PATIENT, workers=2) as running:
         yield running.start()
 
 

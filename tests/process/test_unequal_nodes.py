@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 import redis
 
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, REPLY_S, retried, wait_for
 from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, slot, slot_ports
@@ -15,7 +15,8 @@ pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 KEYS = [f"key{n}" for n in range(200)]
 WAIT_S = 120
-PATIENT = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20)}
+NOT_YET = "run this again in a moment|has to restart, so"
+PATIENT = BUSY_MACHINE | {"NODEDB_CLIENTS_DEADLINE_MS": "30000"}
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +45,7 @@ def settle(cluster):
 
 def use_all_keys(cluster):
     for node in cluster.numbers:
-        with redis.Redis(port=cluster.port(node)) as one, one.pipeline() as transaction:
+        with redis.Redis(port=cluster.port(node), socket_timeout=REPLY_S) as one, one.pipeline() as transaction:
             before = int(one.hget(KEYS[0], "n"))
             for key in KEYS:
                 transaction.hincrby(key, "n")
@@ -113,12 +114,12 @@ def test_a_node_that_cannot_have_more_workers_keeps_its_number(cluster):
     with pytest.raises(Failed, match="a node has 1 to 64 workers, not 0"):
         verb(cluster, "node workers 2 0")
     with socket.create_server((HOST, cluster.port(2, 11))), pytest.raises(Failed, match="and keeps 1: its log says"):
-        verb(cluster, "node workers 2 2")
+        retried(lambda: verb(cluster, "node workers 2 2"), NOT_YET)
 
 
 def test_a_node_gets_more_workers_than_the_cluster_was_founded_with_groups(cluster, tmp_path):
     settle(cluster)
-    verb(cluster, "node workers 1 9", 2)
+    retried(lambda: verb(cluster, "node workers 1 9", 2), NOT_YET)
     cluster.sizes[0] = 9
     settle(cluster)
     use_all_keys(cluster)

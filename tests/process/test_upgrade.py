@@ -10,7 +10,7 @@ import redis
 
 from nodedb_node.membership import levels
 from tests.process.cluster import Mixed
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tools.support.cluster import ROOT, Failed, down, run_verb
 from tools.support.ports import free_ports
 
@@ -35,7 +35,9 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
     new = version(
         tmp_path / "new", "workers/commands/strings.py", 'function="append"', f'function="append", level={LEVEL + 1}'
     )
-    cluster = Mixed(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", programs=dict.fromkeys(range(1, 5), old))
+    cluster = Mixed(
+        str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", dict(BUSY_MACHINE), programs=dict.fromkeys(range(1, 5), old)
+    )
     first = ["--data-dir", str(cluster.data_dir(1))]
 
     def append() -> object:
@@ -93,7 +95,9 @@ def test_who_waits_for_a_key_that_an_older_version_leads_gets_its_elements(tmp_p
         "found = self._engine.take_remote(",
         "found = 0 if kind == lib.ND_REMOTE_MESSAGES else self._engine.take_remote(",
     )
-    cluster = Mixed(str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", programs=dict.fromkeys((1, 2, 3), deaf))
+    cluster = Mixed(
+        str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", dict(BUSY_MACHINE), programs=dict.fromkeys((1, 2, 3), deaf)
+    )
     try:
         cluster.up()
         wait_for(cluster.leaders_are_balanced, "each node to lead its share", 30)

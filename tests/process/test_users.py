@@ -170,7 +170,7 @@ def test_guessing_is_slowed_down_and_told(tmp_path: Path) -> None:
 # Proves: U7
 def test_a_client_that_never_authenticates_is_closed(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("root\n")
-    settings = {"clients.password_file": str(tmp_path / "password"), "clients.auth_ms": 1500}
+    settings = {"clients.password_file": str(tmp_path / "password"), "clients.auth_ms": 4000}
     with node(tmp_path, settings) as one, Connection(one.port) as silent, Connection(one.port) as good:
         assert good.call("AUTH", "root") == b"OK"
         with pytest.raises(ConnectionResetError):
