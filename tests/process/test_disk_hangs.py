@@ -5,7 +5,9 @@ Needs root: an ext4 of its own is frozen, so that its syncs wait.
 
 import fcntl
 import os
+import re
 import signal
+import subprocess
 import threading
 import time
 import urllib.request
@@ -19,6 +21,7 @@ import redis
 from tests.process.cluster import three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import Node, retried, wait_for
+from tools.support import live
 from tools.support.cluster import LocalCluster
 from tools.support.wire import Connection, ErrorReply
 
@@ -64,6 +67,11 @@ def cluster(cluster_disk: LoopFilesystem, tmp_path_factory: pytest.TempPathFacto
     """Node 1 has its data on cluster_disk."""
     with three_nodes(tmp_path_factory.mktemp("cluster"), disk=cluster_disk.path) as running:
         yield running
+
+
+def waits_for_disk(pid: int, thread_name: str) -> bool:
+    """Whether a thread whose name starts like this is in an uninterruptible sleep."""
+    return any(re.search(rf"\({thread_name}.*\) D ", stat) for stat in live.thread_files(pid, "stat").values())
 
 
 def stuck_groups(node: Node) -> float:
@@ -142,13 +150,17 @@ def test_a_write_that_was_durable_in_time_is_not_unknown_because_the_worker_stoo
         client, worker = one.client(retry=None), one.pids()["worker-0"]
         retried(lambda: client.set("old", "1"))
         wire = client.connection_pool.get_connection()
+        appender = "iou-wrk" if one.find_log("wal=uring") else "nodedb-worker"
         for number in range(3):
             with frozen(disk.path):
-                sent = time.monotonic()
                 wire.send_command("SET", f"key:{number}", "1")
-                assert one.client().get("old") == b"1"  # so the one before it was read, and its append is under way
+                # SIGSTOP also stops io_uring's threads, so an append that has not begun would not end.
+                wait_for(lambda: waits_for_disk(worker, appender), "the append to begin")
                 os.kill(worker, signal.SIGSTOP)
-            wait_for(lambda sent=sent: time.monotonic() > sent + 1.6, "the deadline to pass")
+            wait_for(lambda: not waits_for_disk(worker, appender), "the append to reach the disk")
+            subprocess.run(["sync", "--file-system", disk.path], check=True)
+            end = time.monotonic() + 1.6
+            wait_for(lambda end=end: time.monotonic() > end, "the deadline to pass")
             os.kill(worker, signal.SIGCONT)
             assert wire.read_response() == b"OK"
 
