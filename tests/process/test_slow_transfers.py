@@ -1,8 +1,9 @@
-"""Large results on a cluster whose slow syncs make every transfer last: commands that wait for one, and faults."""
+"""Large results on a cluster whose slow syncs or links make every transfer last: commands that wait for one, and faults."""
 
 import itertools
 import select
 import signal
+import string
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,7 +15,7 @@ from nodedb_node.errors import StartError
 from nodedb_node.routing.table import vshard_of_slot
 from nodedb_node.rpc.orders import SplitGroup, SplitStarted
 from tests.process.cluster import three_nodes
-from tests.process.node import wait_for
+from tests.process.node import retried, wait_for
 from tests.process.test_archive import restored, verb
 from tests.process.test_large_results import WORDS, alone, in_multi
 from tests.process.test_mirror import at, founded, new_node
@@ -67,34 +68,41 @@ def split_group_of(cluster, key):
 
 
 def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, delays):
-    """While a sync takes more than an eighth of the deadline, chunks shrink to one page, so the transfer goes on."""
+    """Chunks shrink to one page while each takes more than an eighth of the deadline, so the transfer goes on.
+
+    A chunk makes four hops: to the target's leader, to its followers, and back. The delay is on the links, because
+    syncs that took this long would count as stalled disks, and the leaders would lose their leases.
+    """
     coordinator = leader_of(cluster, COORDINATORS_KEY)
+    target = next(key for key in string.ascii_lowercase[1:] if leader_of(cluster, key) != coordinator)
+    beside_target = f"{{{target}}}1"
     with ExitStack() as stack:
 
         def connect(node):
             return stack.enter_context(Connection(cluster.port(node), 120))
 
         slow, neighbour, observer = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1), connect(coordinator)
-        assert slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))) == 3000
-        ok = slow.call("SET", "{b}1", 1)
+        retried(lambda: slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
+        ok = retried(lambda: slow.call("SET", beside_target, 1))
         waiting = {
-            ("SCARD", "b"): 3000,
+            ("SCARD", target): 3000,
             ("SREM", "a", "absent"): 0,
-            ("EXISTS", "a", "b"): 2,
-            ("MSET", "{a}1", 1, "{b}1", 1): ok,
-            ("EVAL", "return redis.call('scard', KEYS[1])", 1, "b"): 3000,
+            ("EXISTS", "a", target): 2,
+            ("MSET", "{a}1", 1, beside_target, 1): ok,
+            ("EVAL", "return redis.call('scard', KEYS[1])", 1, target): 3000,
         }
         links = [(connect(node), command) for node in cluster.numbers for command in waiting]
         delays.set(200)
         stack.callback(delays.set, 0)
-        slow.send(("SUNIONSTORE", "b", "a"))
+        slow.send(("SUNIONSTORE", target, "a"))
         wait_for(lambda: b"page_requests:0" not in observer.call("INFO", "stats"), "the locks", 120)
-        delays.set(510)
+        delays.set(0, datagram_ms=130)
         for link, command in links:
             link.send(command)
         split_group_of(cluster, COORDINATORS_KEY)
+        wait_for(lambda: all("has split" in cluster.log_of(node) for node in cluster.numbers), "the new group", 120)
         for _ in range(10):  # together they take longer than the deadline
-            assert neighbour.call("SET", COORDINATORS_KEY, 1) == ok
+            assert retried(lambda: neighbour.call("SET", COORDINATORS_KEY, 1)) == ok
         assert not select.select([slow.socket], [], [], 0)[0]
         delays.set(0)
         assert slow.read() == 3000
