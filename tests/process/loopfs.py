@@ -7,6 +7,7 @@ honours flushes.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
@@ -14,6 +15,8 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
+
+from tests.process.node import wait_for
 
 FS_IOC_SHUTDOWN = 0x8004587D
 SHUTDOWN_WITHOUT_LOG_FLUSH = 2
@@ -49,7 +52,18 @@ class LoopFilesystem:
         self.mount()
 
     def mount(self) -> None:
+        """Mounts the file system afresh. While another mount namespace has a copy, the kernel would reuse that one."""
+        wait_for(self._is_released, f"other mount namespaces to release {self.device}", UMOUNT_SECONDS_MAX)
         run("mount", self.device, str(self.path))
+
+    def _is_released(self) -> bool:
+        try:
+            os.close(os.open(self.device, os.O_RDONLY | os.O_EXCL))
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return False
+        return True
 
     def unmount(self) -> None:
         """Unmounts the file system, retrying until killed processes have released their files."""

@@ -31,7 +31,8 @@ SMALL_HOST = {
     "NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100",
     "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100",
 }
-CONTAIN = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec")
+# With private mounts, which are the default, a pod would keep other tests' loop devices mounted.
+CONTAIN = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "slave", "sh", "-ec")
 RESOLVE = 'for file in hosts nsswitch.conf; do mount --bind "$0/$file" /etc/$file; done; exec "$@"'
 STOP_S = 120
 
