@@ -12,11 +12,11 @@ from contextlib import contextmanager
 import pytest
 import redis
 
-from nodedb_node.cli.http import http_get
 from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
+from tests.process.cluster import metric
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
@@ -56,11 +56,6 @@ def cluster(tmp_path_factory, own_network):
         yield found
     finally:
         down(found)
-
-
-def metric(cluster, node, name):
-    lines = http_get(HOST, cluster.port(node, 1), path="/metrics").decode().splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"nodedb_{name}"))
 
 
 def all_alive(cluster):

@@ -1,4 +1,4 @@
-"""Large results on a cluster whose slow syncs or links make every transfer last: commands that wait for one, and faults."""
+"""Large results on a cluster whose delays make every transfer last: commands that wait for one, and faults."""
 
 import itertools
 import select
@@ -14,7 +14,7 @@ from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
 from nodedb_node.routing.table import vshard_of_slot
 from nodedb_node.rpc.orders import SplitGroup, SplitStarted
-from tests.process.cluster import three_nodes
+from tests.process.cluster import metric, three_nodes
 from tests.process.node import retried, wait_for
 from tests.process.test_archive import restored, verb
 from tests.process.test_large_results import WORDS, alone, in_multi
@@ -81,7 +81,7 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
         def connect(node):
             return stack.enter_context(Connection(cluster.port(node), 120))
 
-        slow, neighbour, observer = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1), connect(coordinator)
+        slow, neighbour = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1)
         retried(lambda: slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
         ok = retried(lambda: slow.call("SET", beside_target, 1))
         waiting = {
@@ -92,10 +92,11 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
             ("EVAL", "return redis.call('scard', KEYS[1])", 1, target): 3000,
         }
         links = [(connect(node), command) for node in cluster.numbers for command in waiting]
-        delays.set(200)
+        delays.set(250)
         stack.callback(delays.set, 0)
         slow.send(("SUNIONSTORE", target, "a"))
-        wait_for(lambda: b"page_requests:0" not in observer.call("INFO", "stats"), "the locks", 120)
+        # Until its result is staged, the command may still give up its locks and start again.
+        wait_for(lambda: metric(cluster, coordinator, "transactions_staged_bytes_total"), "the first chunk", 120)
         delays.set(0, datagram_ms=130)
         for link, command in links:
             link.send(command)
