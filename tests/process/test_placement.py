@@ -118,8 +118,9 @@ def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster)
         assert row["vshards"] == list(groups[group].vshards) and 4 in row["voters"]
         with pytest.raises(Failed, match="two copies in zone b"):
             verb(cluster, f"group move {group} --from 4 --to {2 if 5 in row['voters'] else 5}")
-        assert re.search(r"count: node 4 holds 57\d vShards, node 1 holds 44\d", verb(cluster, "placement plan"))
-        assert max(cluster.overview(3).vshards, key=lambda one: one.commands_per_second).commands_per_second
+        step = r"count: node 4 holds 57\d vShards, node 1 holds 44\d"
+        wait_for(lambda: re.search(step, verb(cluster, "placement plan")), "the move's new leader, and a plan", WAIT_S)
+        wait_for(lambda: any(one.commands_per_second for one in cluster.overview(3).vshards), "the load to be counted")
         verb(cluster, "placement resume")
         groups = settled(cluster)
     assert 4 in groups[group].voters and sum(4 in one.voters for one in groups[1:]) == 8
