@@ -43,7 +43,7 @@
 #define ND_CMD_IDS_MAX 1024
 /* The highest apply level that this version knows. An entry's header has the highest level of its commands. The level
  * rises with each change that older versions would misread: see nodedb_node/membership/levels.py. */
-#define ND_APPLY_LEVEL 10
+#define ND_APPLY_LEVEL 11
 /* From this level on, writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so
  * every entry of a cluster at this level has at least this level. */
 #define ND_LEVEL_LONG_OFFSETS 8
