@@ -175,7 +175,9 @@ class Worker:
         self.sessions.local_admin.check = self.checks.check_local_slice
         self.sessions.local_admin.scrub = self._store_health.scrubber.handle_request
         self.checkpointer = recovery.build_checkpointer(boot, self.store, self.log, self.engine)
-        self.checkpoint_thread = CheckpointThread(self.checkpointer, self.store, self.place, self.metrics)
+        self.checkpoint_thread = CheckpointThread(
+            self.checkpointer, self.store, self.place, self.metrics, self.memory.dirty
+        )
         self._build_messaging()
         self._build_periodic_work()
         watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
@@ -256,9 +258,7 @@ class Worker:
         )
         self._housekeeping = Housekeeping(
             store=self.store,
-            checkpointer=self.checkpointer,
             checkpoint_thread=self.checkpoint_thread,
-            dirty_bytes_max=self.memory.dirty,
             expiry=KeyExpirer(self.engine, self.turns, self.loop),
             reclaimer=Reclaimer(self.store, self.checkpointer),
         )
@@ -377,8 +377,8 @@ class Worker:
             self.log.close(mark=True)
         self.engine.close()
         self._store_health.scrubber.close()
+        self.checkpoint_thread.close()
         self.store.close()
-        self.checkpoint_thread.timer.close()
 
     def _build_engine(self) -> Engine:
         boot, clients, memory = self.boot, self.boot.config.clients, self.memory

@@ -5,7 +5,6 @@
 #include <signal.h>
 #include <sys/eventfd.h>
 #include <sys/prctl.h>
-#include <sys/resource.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -475,8 +474,6 @@ static void *thread_main(void *arg)
     c->thread_id = tid;
     pthread_cond_broadcast(&c->wake);
     pthread_mutex_unlock(&c->lock);
-    setpriority(PRIO_PROCESS, (id_t)tid,
-                19); /* lower the priority only now, because nd_ckpt_start waits for the code above */
     syscall(SYS_ioprio_set, IOPRIO_WHO_PROCESS, tid, IOPRIO_BEST_EFFORT_LOWEST);
     pthread_mutex_lock(&c->lock);
     while (!c->stop) {

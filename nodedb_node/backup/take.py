@@ -42,7 +42,7 @@ from nodedb_node.native.copy import StoreCopy
 
 SMALL = ("node.json", "layout", "cluster.json", "admin.token", "tls")
 """Files and directories that are copied as they are."""
-NICENESS = 19
+NICENESS = 10  # gives about a tenth of a busy core; the lowest priority would starve there
 Progress = Callable[[int, int], None]
 EVERYTHING_MS = 1 << 47  # later than any timestamp
 
@@ -118,8 +118,8 @@ class _Backup:
     def __init__(self, data_dir: str, target: BackupDestination, pace: Throttle, others: ClusterAccess) -> None:
         self._dir, self._target, self._pace, self._others = os.path.abspath(data_dir), target, pace, others
         self._files: list[BackedUpFile] = []
-        # A priority belongs to a thread, and child processes inherit it. Readers that started with the lowest one would
-        # take minutes to load on a busy machine, so only the thread that moves the bytes has it.
+        # A priority belongs to a thread, and child processes inherit it. Readers that started with a low one would
+        # take long to load on a busy machine, so only the thread that moves the bytes has it.
         self._background = ThreadPoolExecutor(1, "backup", os.nice, (NICENESS,))
 
     def run(self) -> tuple[BackupHeader, int, int]:

@@ -19,7 +19,6 @@ from nodedb_node.native import pin
 from nodedb_node.native.kernels import set_key_family_table
 
 BOOT_BYTES_MAX = 1 << 20
-LOWEST = 19  # the niceness of the lowest priority
 
 
 def init_process(argv: list[str], name: str = "") -> BootParams:
@@ -101,13 +100,6 @@ class CpuAffinity:
         if cores:
             with suppress(OSError):
                 os.sched_setaffinity(thread_id, [*cores, own] if own_core and own is not None else cores)
-
-
-def set_thread_priority(thread_id: int, hurry: bool) -> None:
-    """Raises a thread to normal priority, if RLIMIT_NICE allows, or returns it to the lowest. When all cores are busy,
-    the lowest priority gets about 1% of a core."""
-    with suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, thread_id, 0 if hurry else LOWEST)
 
 
 def _read_proc_file(path: str) -> str:

@@ -1,31 +1,28 @@
 """Imports modules at a low CPU priority. Does I/O: a thread and its priority.
 
 A joining node has no clients yet, and its processes start by importing for 100 ms or more without a pause. That would
-repeatedly delay other servers on the same cores. Only a temporary thread lowers its priority, because a process may not
-be allowed to raise its own again.
+repeatedly delay other servers on the same cores. A temporary thread imports, while the main thread limits the time.
 """
 
-import os
 import threading
 from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 
+from nodedb_node.host import priority
+
 NICENESS = 10  # gives about a tenth of a contended core
-SECONDS = 2.0  # after this time the normal priority returns, if RLIMIT_NICE allows
+SECONDS = 2.0  # after this time the normal priority returns
 
 
 def lower_priority() -> None:
-    """Lowers the calling thread's priority."""
-    with suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
+    """Lowers the calling thread's priority, if it can be restored."""
+    priority.lower(threading.get_native_id(), NICENESS)
 
 
 def restore_priority(thread: threading.Thread) -> None:
-    """Gives `thread` the calling thread's priority, if the system allows it."""
-    if thread.native_id is not None:
-        with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, thread.native_id, os.getpriority(os.PRIO_PROCESS, 0))
+    if thread.native_id is not None and thread.is_alive():
+        priority.restore(thread.native_id)
 
 
 def import_at_low_priority(name: str) -> ModuleType:

@@ -273,6 +273,10 @@ class Store:
             row.state, row.state_len = ffi.cast("const uint8_t *", state), len(cut.state)
         check(lib.nd_store_checkpoint_begin(self.handle, groups, len(cuts)), "checkpoint")
 
+    def is_full(self) -> bool:
+        """Whether writes must wait for a checkpoint."""
+        return bool(lib.nd_store_is_full(self.handle))
+
     def checkpoint_thread(self) -> int:
         """Returns the kernel's id of the checkpoint thread."""
         return int(lib.nd_store_checkpoint_thread(self.handle))

@@ -298,7 +298,7 @@ static void op_world(world *w)
     }
 }
 
-/* Filters are built by a thread of low priority. On a busy machine the run would otherwise end without using any. */
+/* Filters are built by another thread. On a busy machine the run would otherwise end without using any. */
 static void await_filters(const nd_store *s)
 {
     while (atomic_load(&s->ckpt.builds_done) != s->ckpt.builds_asked)

@@ -1,6 +1,7 @@
 """Imports at a low priority: only they have it."""
 
 import os
+import resource
 import sys
 from pathlib import Path
 
@@ -16,6 +17,8 @@ def test_a_module_is_imported_at_a_low_priority_that_this_thread_never_has(
 ) -> None:
     (tmp_path / "patience_probe.py").write_text(PROBE)
     monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY,) * 2)
+    monkeypatch.setattr(patience, "SECONDS", 600)
     before = os.getpriority(os.PRIO_PROCESS, 0)
     probe = patience.import_at_low_priority("patience_probe")
     monkeypatch.delitem(sys.modules, "patience_probe")

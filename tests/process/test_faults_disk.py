@@ -71,11 +71,6 @@ def write_until_refused(link: Connection) -> str:
     return "never refused"
 
 
-def write_when_accepted(link: Connection, key: str, value: bytes) -> None:
-    """Retries with pauses. A busy loop would starve the low-priority checkpoint thread, which frees the space."""
-    wait_for(lambda: link.call("SET", key, value) == b"OK", f"space for {key}", 2 * REFUSED_SECONDS_MAX)
-
-
 # Proves: S6
 @pytest.mark.parametrize("leave_mib", [LEFT_MIB, 0])
 def test_full_disk_refuses_writes_serves_reads_and_recovers(disk: LoopFilesystem, node: Node, leave_mib: int) -> None:
@@ -90,7 +85,9 @@ def test_full_disk_refuses_writes_serves_reads_and_recovers(disk: LoopFilesystem
         assert link.call("GET", "kept") == b"value"
         assert link.call("PING") == b"PONG"
         (disk.path / "ballast").unlink()
-        write_when_accepted(link, "kept", b"again")
+        deadline = time.monotonic() + REFUSED_SECONDS_MAX
+        while link.call("SET", "kept", "again") != b"OK":
+            assert time.monotonic() < deadline, "writes stayed refused although space is free"
     recorder.wait_acked(300)
     recorder.stop()
     recorder.verify(node.port)
@@ -112,7 +109,9 @@ def test_a_disk_full_of_own_rows_takes_writes_again_without_them(disk: LoopFiles
             assert by != "DEL" or link.call("DEL", f"big:{number}") == 1
         assert by != "FLUSHALL" or link.call("FLUSHALL") == b"OK"
         for number in range(rows // 2):
-            write_when_accepted(link, f"big:{number}", value)
+            deadline = time.monotonic() + REFUSED_SECONDS_MAX
+            while link.call("SET", f"big:{number}", value) != b"OK":
+                assert time.monotonic() < deadline, f"{disk.free_bytes() // MIB} MiB free, {number} rows"
         assert link.call("GET", "big:0") == value
 
 
@@ -133,7 +132,9 @@ def test_a_disk_full_of_small_rows_takes_writes_again_when_half_of_them_are_dele
         assert len(rows) > 50_000
         for first in range(0, len(rows) // 2, 500):
             link.pipeline(("DEL", f"row:{i}") for i in range(first, first + 500))
-        write_when_accepted(link, "again", b"1")
+        deadline = time.monotonic() + 2 * REFUSED_SECONDS_MAX
+        while link.call("SET", "again", "1") != b"OK":
+            assert time.monotonic() < deadline, f"{disk.free_bytes() // MIB} MiB free"
 
 
 # Proves: S6

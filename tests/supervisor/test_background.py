@@ -84,24 +84,3 @@ def test_what_cannot_be_placed_stays(pins: list[list[int]]) -> None:
     before = os.sched_getaffinity(0)
     child.CpuAffinity(boot(pins)).pin_background_thread(threading.get_native_id(), own_core=False)
     assert os.sched_getaffinity(0) == before
-
-
-def test_a_hurried_thread_has_the_usual_priority_where_that_is_allowed() -> None:
-    told, end, found = threading.Event(), threading.Event(), list[int]()
-
-    def live() -> None:
-        child.set_thread_priority(threading.get_native_id(), False)
-        found.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
-        child.set_thread_priority(threading.get_native_id(), True)
-        found.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
-        told.set()
-        end.wait(WAIT_S)
-
-    thread = threading.Thread(target=live)
-    thread.start()
-    try:
-        assert told.wait(WAIT_S)
-        assert found == [child.LOWEST, 0 if os.geteuid() == 0 else child.LOWEST]
-    finally:
-        end.set()
-        thread.join()

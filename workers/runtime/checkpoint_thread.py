@@ -4,7 +4,7 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
-from nodedb_node.host import child
+from nodedb_node.host import child, priority
 from nodedb_node.native import engine as native
 from nodedb_node.native.store import Store
 from nodedb_node.native.timer import LatenessTimer
@@ -15,10 +15,14 @@ TICK_ROWS = 500  # rows cleaned up per tick, so that one checkpoint's leftovers 
 
 
 class CheckpointThread:
-    def __init__(self, checkpointer: Checkpointer, store: Store, place: child.CpuAffinity, metrics: Any) -> None:
+    def __init__(
+        self, checkpointer: Checkpointer, store: Store, place: child.CpuAffinity, metrics: Any, dirty_bytes_max: int
+    ) -> None:
+        self._dirty_bytes_max = dirty_bytes_max
         self._checkpointer, self._store, self._place, self._metrics = checkpointer, store, place, metrics
         self.timer = LatenessTimer(native.histogram_pointer(metrics, "loop_stall_us"))
         self._hurried = False
+        priority.lower(store.checkpoint_thread())
 
     def on_begin(self) -> None:
         self.timer.start(TICK_US)
@@ -32,17 +36,28 @@ class CheckpointThread:
     def on_readable(self) -> None:
         """Completes the checkpoint if the thread has finished."""
         duration_ms = self._checkpointer.on_thread_wakeup(now_us())
-        if not self._checkpointer.running:
-            self.set_priority_boost(False)
+        self.update_boost()
         if duration_ms is not None:
             native.record_in_histogram(self._metrics, "checkpoint_ms", duration_ms)
             log.info("checkpoint", ms=duration_ms, rows=self._store.read_stats().rows)
 
-    def set_priority_boost(self, hurry: bool) -> None:
-        """Boosts the thread or ends the boost, so that dirty rows do not pile up while the other cores are busy."""
+    def update_boost(self) -> None:
+        """Boosts the thread while writes or other operations wait for it, or the next checkpoint is already due."""
+        self._set_boost(
+            self._checkpointer.is_awaited()
+            or self._store.is_full()
+            or (self._checkpointer.running and self._store.read_stats().dirty_bytes > self._dirty_bytes_max)
+        )
+
+    def close(self) -> None:
+        """Call this before closing the store, which waits for the thread."""
+        self._set_boost(True)
+        self.timer.close()
+
+    def _set_boost(self, hurry: bool) -> None:
         if hurry != self._hurried:
             self._hurried = hurry
-            child.set_thread_priority(self._store.checkpoint_thread(), hurry)
+            (priority.restore if hurry else priority.lower)(self._store.checkpoint_thread())
             self.pin_to_other_cores()
 
     def pin_to_other_cores(self) -> None:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from nodedb_node.native.store import Store
 from workers.runtime.checkpoint_thread import CheckpointThread
 from workers.runtime.expiry import KeyExpirer
-from workers.shard.checkpoint import Checkpointer
 from workers.shard.reclaim import Reclaimer
 
 ROWS = 2_000
@@ -14,9 +13,7 @@ ROWS = 2_000
 @dataclass(kw_only=True)
 class Housekeeping:
     store: Store
-    checkpointer: Checkpointer
     checkpoint_thread: CheckpointThread
-    dirty_bytes_max: int
     expiry: KeyExpirer
     reclaimer: Reclaimer
 
@@ -24,8 +21,7 @@ class Housekeeping:
         """Runs one step of expiry and memory reclamation. Returns true if there may be more to do."""
         stats = self.store.read_stats()
         expiring = stats.rows_with_expiry + stats.answers
-        if self.checkpointer.running and stats.dirty_bytes > self.dirty_bytes_max:
-            self.checkpoint_thread.set_priority_boost(True)  # the next checkpoint is already due
+        self.checkpoint_thread.update_boost()
         if expiring:
             self.expiry.sweep()
         self.reclaimer.reclaim_if_due(now_us, stats.memory_bytes, self.store.data_bytes())

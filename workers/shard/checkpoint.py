@@ -117,6 +117,11 @@ class Checkpointer:
     def running(self) -> bool:
         return bool(self._cut)
 
+    def is_awaited(self) -> bool:
+        """Whether writes wait for disk space, or an operation or an oversized log for the running checkpoint."""
+        log_is_full = self._kept.closed_bytes() - self._closed_cut > self._limits.log_bytes_max
+        return self._kept.nospace() or (self.running and (log_is_full or self._kept.wants_checkpoint()))
+
     def maybe_begin(self, now_us: int) -> bool:
         """Starts a checkpoint if one is due and none is running. Returns whether it did."""
         self._rows.room(self._dirty_bytes_limit())
