@@ -71,7 +71,7 @@ def verify_wheel(wheel: Path) -> None:
     root.shell(
         f"rm -rf /data; python3 -m venv --clear /opt/node; /opt/node/bin/pip install -q '/tmp/{wheel.name}[all]'"
     )
-    with trial.Node(root.command("/opt/node/bin/nodedb-node", env=trial.SETTINGS), "/data") as node:
+    with trial.InstalledNode(root.command("/opt/node/bin/nodedb-node", env=trial.SETTINGS), "/data") as node:
         trial.write_with_every_engine(node.start())
         trial.read_with_every_engine(node)
     root.install("libgnutls30t64", "libibverbs1")

@@ -76,7 +76,7 @@ def test_the_golden_files_are_read(root):
 
 
 def test_a_node_serves_every_engine_and_restarts(root, tmp_path):
-    with trial.Node(program(root), f"{tmp_path}/data") as node:
+    with trial.InstalledNode(program(root), f"{tmp_path}/data") as node:
         trial.write_with_every_engine(node.start())
         node.stop()
         trial.read_with_every_engine(node.start())
@@ -92,7 +92,10 @@ def computed(node):
 def test_backups_move_both_ways_and_results_are_the_same(root, tmp_path):
     outside = root / str(tmp_path)
     outside.mkdir(parents=True, exist_ok=True)
-    with trial.Node(HERE, f"{tmp_path}/x86") as x86, trial.Node(program(root), f"{tmp_path}/arm") as arm:
+    with (
+        trial.InstalledNode(HERE, f"{tmp_path}/x86") as x86,
+        trial.InstalledNode(program(root), f"{tmp_path}/arm") as arm,
+    ):
         x86.start()
         trial.until(lambda: x86.ask("SET", "über", "1"))
         x86.ask("PFADD", "words", *(f"é{n}" for n in range(500)))
@@ -104,14 +107,17 @@ def test_backups_move_both_ways_and_results_are_the_same(root, tmp_path):
         trial.until(lambda: arm.ask("GET", "über"))
         assert computed(arm) == computed(x86)
         arm.verb("backup", f"{tmp_path}/back")
-        with trial.Node(HERE, f"{tmp_path}/again") as again:
+        with trial.InstalledNode(HERE, f"{tmp_path}/again") as again:
             again.verb("restore", f"{outside}/back")
             again.start()
             assert trial.until(lambda: again.ask("GET", "sum")) == x86.ask("GET", "sum")
 
 
 def test_a_cluster_of_another_architecture_refuses_the_node(root, tmp_path):
-    with trial.Node(HERE, f"{tmp_path}/x86") as x86, trial.Node(program(root), f"{tmp_path}/arm") as arm:
+    with (
+        trial.InstalledNode(HERE, f"{tmp_path}/x86") as x86,
+        trial.InstalledNode(program(root), f"{tmp_path}/arm") as arm,
+    ):
         invitation = x86.start().join_options()
-        with pytest.raises(roots.Failed, match="this cluster runs on x86_64, and a node on aarch64 cannot join it"):
+        with pytest.raises(AssertionError, match="this cluster runs on x86_64, and a node on aarch64 cannot join it"):
             arm.start(*invitation)

@@ -22,7 +22,7 @@ def program(root):
 
 
 def test_the_quickstart_serves_and_installs_nothing_for_tests(root, tmp_path):
-    with trial.Node(program(root), f"{tmp_path}/data") as node:
+    with trial.InstalledNode(program(root), f"{tmp_path}/data") as node:
         node.start(by=root.command("tools/quickstart", cwd="/src", env=trial.SETTINGS))
         assert node.ask("SET", "greeting", "hello") and node.ask("GET", "greeting") == "hello"
     assert not root.packages() & {"postgresql", "npm", "valgrind", "cppcheck", "chromium"}
@@ -33,7 +33,9 @@ def test_three_nodes_serve_every_engine_with_one_from_this_system(root, tmp_path
     root.shell("tools/setup", cwd="/src")
     with ExitStack() as stack:
         programs = enumerate([program(root), HERE, program(root)])
-        first, ours, third = nodes = [stack.enter_context(trial.Node(one, f"{tmp_path}/{n}")) for n, one in programs]
+        first, ours, third = nodes = [
+            stack.enter_context(trial.InstalledNode(one, f"{tmp_path}/{n}")) for n, one in programs
+        ]
         first.start()
         ours.start(*first.join_options())
         third.start(*first.join_options())

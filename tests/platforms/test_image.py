@@ -52,7 +52,7 @@ def test_the_image_serves_every_engine():
     assert (image.root / "/etc/ssl/certs/ca-certificates.crt").stat().st_size and "gcc" not in image.root.packages()
     modules = "import nodedb_node._quic, nodedb_node._verbs, obstore"
     roots.run(*image.command(["python", "-c", f"{modules}; {trial.HAS_MENDED_LMDB}"]))
-    with trial.Node(image.command(["nodedb-node"]), image.env["NODEDB_NODE_DATA_DIR"]) as node:
+    with trial.InstalledNode(image.command(["nodedb-node"]), image.env["NODEDB_NODE_DATA_DIR"]) as node:
         node.start("--bind=127.0.0.1", by=image.command(image.start))
         trial.write_with_every_engine(node)
         trial.read_with_every_engine(node)

@@ -25,8 +25,7 @@ from tests.process.node import Node, node, wait_for
 
 
 def cert(one: Node, *args: str) -> str:
-    argv = [sys.executable, "-m", "nodedb_node", "cert", *args, "--data-dir", str(one.data_dir)]
-    done = subprocess.run(argv, capture_output=True, text=True, env=one.environment())
+    done = one.run("cert", *args)
     assert done.returncode == 0, done.stderr
     return done.stdout + done.stderr
 
@@ -37,13 +36,6 @@ def shown(one: Node) -> bytes:
     return held.der
 
 
-def metric(one: Node, name: str) -> float:
-    with urllib.request.urlopen(f"http://127.0.0.1:{one.http_port}/metrics", timeout=5) as answer:
-        found = re.search(rf"^nodedb_{name} (\S+)$", answer.read().decode(), re.M)
-    assert found, name
-    return float(found[1])
-
-
 def verdict(one: Node) -> str:
     return cert(one, "show").splitlines()[1]
 
@@ -52,8 +44,8 @@ def test_a_node_makes_its_certificates_and_keeps_them_over_a_restart(tmp_path: P
     with node(tmp_path) as one:
         assert one.find_log("certificate authority was created")
         assert "its peers accept it" in verdict(one)
-        assert metric(one, "peers_insecure") == 0
-        assert metric(one, "peer_authorities") == 1
+        assert one.metric("peers_insecure") == 0
+        assert one.metric("peer_authorities") == 1
         before = shown(one)
         assert one.stop() == 0
         one.start()
@@ -68,12 +60,12 @@ def test_insecure_is_asked_for_and_loud(tmp_path: Path) -> None:
     with Node(tmp_path) as one:
         one.start("--peers", "insecure")
         assert one.find_log("level=warning .*peers are NOT checked")
-        assert metric(one, "peers_insecure") == 1
-        assert metric(one, "peers_insecure_warnings_total") == 1
+        assert one.metric("peers_insecure") == 1
+        assert one.metric("peers_insecure_warnings_total") == 1
         assert not (one.data_dir / "tls").exists()
         assert one.stop() == 0
         one.start()
-        assert metric(one, "peers_insecure") == 0
+        assert one.metric("peers_insecure") == 0
         assert "its peers accept it" in verdict(one)
 
 
@@ -112,7 +104,7 @@ def test_an_authority_is_rotated_under_a_running_node(tmp_path: Path) -> None:
         second = Second(one, tmp_path / "second").certified()
         wait_for(lambda: "refused" not in second.ping(found["worker-0"]), "the other node to be let in", 20)
         cert(one, "rotate-ca", "begin")
-        wait_for(lambda: metric(one, "peer_authorities") == 2, "both to be trusted")
+        wait_for(lambda: one.metric("peer_authorities") == 2, "both to be trusted")
         code, said = run_cert(one, "rotate-ca", "finish")
         assert code == 69 and "not every node trusts the next one yet" in said
         alone = f"issues once these nodes trust it: {second.node_id[:16]}"
@@ -126,7 +118,7 @@ def test_an_authority_is_rotated_under_a_running_node(tmp_path: Path) -> None:
         again = Second(one, tmp_path / "again", key=SigningKey.make()).certified()
         code, said = run_cert(one, "rotate-ca", "finish", later=True)
         assert code == 0 and "the old authority is retired" in said, said
-        wait_for(lambda: metric(one, "peer_authorities") == 1, "the new one alone to be trusted")
+        wait_for(lambda: one.metric("peer_authorities") == 1, "the new one alone to be trusted")
         for lane in found.values():
             second.refused(lane, "refused .*other-authority")
             assert "refused" not in again.ping(lane)

@@ -51,10 +51,6 @@ def check_data(cluster, number, value):
     assert retried(cluster, number, balance) == 0
 
 
-def verb(cluster, *words):
-    return run_verb(*words, "--data-dir", str(cluster.data_dir(1)))
-
-
 def test_no_reader_sees_half_a_transaction(cluster):
     with transfers([cluster.port(number) for number in cluster.numbers]) as done:
         for number in cluster.numbers:
@@ -81,17 +77,19 @@ def test_a_group_splits_under_transactions(cluster):
     write_keys(cluster, 1, b"split")
     groups = cluster.document(1).groups
     with transfers([cluster.port(2)]) as done:
-        verb(cluster, "group", "split", "1")
+        cluster.node(1).verb("group", "split", "1")
         some_more(done, 10)
     check_data(cluster, 3, b"split")
-    assert f"{groups + 1} of {groups + 1} groups are equal" in verb(cluster, "hash", "compare", "--timeout", "60")
+    assert f"{groups + 1} of {groups + 1} groups are equal" in cluster.node(1).verb(
+        "hash", "compare", "--timeout", "60"
+    )
 
 
 def test_a_backup_under_transactions_restores_whole(cluster, tmp_path):
     write_keys(cluster, 2, b"saved")
     with transfers([cluster.port(2), cluster.port(3)]) as done:
         some_more(done, 10)
-        verb(cluster, "backup", str(tmp_path / "backup"))
+        cluster.node(1).verb("backup", str(tmp_path / "backup"))
     run_verb("restore", str(tmp_path / "backup"), "--data-dir", str(tmp_path / "data"))
     with node(tmp_path, PATIENT, workers=2) as restored, restored.client() as client:
         assert client.mget(KEYS) == [b"saved"] * len(KEYS) and balance(client) == 0

@@ -15,9 +15,8 @@ import pytest
 import redis
 from redis.crc import key_slot
 
-from nodedb_node.cli.http import http_get
 from tests.process.node import BUSY_MACHINE, REPLY_S, wait_for
-from tools.support.cluster import HOST, Failed, LocalCluster, down, run_verb
+from tools.support.cluster import Failed, LocalCluster, down
 from tools.support.ports import free_ports
 from tools.support.raw import RawConnection, encode
 
@@ -46,7 +45,7 @@ def cluster(tmp_path_factory):
 
 
 def verb(cluster, line, node=3):
-    return run_verb(*line.split(), "--data-dir", str(cluster.data_dir(node)))
+    return cluster.node(node).verb(*line.split())
 
 
 def settled(cluster):
@@ -210,7 +209,7 @@ def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster
         # The source keeps the rows for some seconds, but no longer has a vote.
         with redis.Redis(port=cluster.port(5 - target)) as source:
             source.config_set("maxmemory", 1 << 40)
-            wait_for(lambda: 0 < metric(cluster, 5 - target, "maxmemory_counted_bytes") < 1 << 20, "a count")
+            wait_for(lambda: 0 < cluster.node(5 - target).metric("maxmemory_counted_bytes") < 1 << 20, "a count")
             wait_for(lambda: uncounted_bytes(cluster, target) < 1 << 19, "the new copy to count")
             there.config_set("maxmemory", 0)
         one.delete(*(f"{tag_of(groups[group])}large{n}" for n in range(24)))
@@ -220,12 +219,7 @@ def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster
 
 def uncounted_bytes(cluster, node):
     """The store only estimates the size of installed rows, so their count is compared with its own total."""
-    return metric(cluster, node, "store_data_bytes") - metric(cluster, node, "maxmemory_counted_bytes")
-
-
-def metric(cluster, node, name):
-    text = http_get(HOST, cluster.port(node, 1), path="/metrics").decode()
-    return float(next(line for line in text.splitlines() if line.startswith(f"nodedb_{name}")).split()[-1])
+    return cluster.node(node).metric("store_data_bytes") - cluster.node(node).metric("maxmemory_counted_bytes")
 
 
 def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster):
@@ -236,7 +230,7 @@ def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster)
     os.kill(worker, signal.SIGSTOP)  # the copy cannot arrive
     verb(cluster, f"group move {group} --from 2 --to 5 --no-wait")
     cluster.signal(5, signal.SIGKILL)
-    wait_for(lambda: metric(cluster, 3, "moves_blocked") or cluster.overview(3).undone, "the move to be blocked")
+    wait_for(lambda: cluster.node(3).metric("moves_blocked") or cluster.overview(3).undone, "the move to be blocked")
     wait_for(lambda: cluster.overview(3).undone, "the move to be undone", WAIT_S)
     found = cluster.overview(3)
     assert "node 5 did not answer" in found.undone[-1].why and not found.groups[group].pinned

@@ -7,10 +7,7 @@ import os
 import random
 import re
 import signal
-import subprocess
-import sys
 import time
-import urllib.request
 from dataclasses import dataclass, field
 
 import pytest
@@ -47,14 +44,8 @@ class Nodes(LocalCluster):
         return super().environment(node) | self.more | {"PYTHONPATH": f"{self.directory}/site:{self.checkout}"}
 
     def verb(self, line):
-        argv = [sys.executable, "-m", "nodedb_node", *line.split(), "--data-dir", str(self.data_dir(1))]
-        done = subprocess.run(argv, env=self.environment(1), capture_output=True, text=True, timeout=WAIT_S)
+        done = self.node(1).run(*line.split())
         return done.stdout + done.stderr
-
-    def metric(self, node, name):
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port(node, 1)}/metrics", timeout=WAIT_S) as reply:
-            values = re.findall(rf"^nodedb_{name}\S* (\S+)$", reply.read().decode(), re.MULTILINE)
-        return int(sum(map(float, values)))
 
     def join(self, node):
         self.spawn(node, *run_verb("token", "create", "--data-dir", str(self.data_dir(1))).split()[2:])
@@ -67,7 +58,7 @@ class Nodes(LocalCluster):
         print(f"node {node} has joined:\n{hashes}")
         for number in self.numbers:
             for name in ("rdma_bytes_total", "rdma_fallbacks_total"):
-                print(f"node {number}: nodedb_{name} {self.metric(number, name)}")
+                print(f"node {number}: nodedb_{name} {self.node(number).metric(name)}")
 
     def shown(self, text, node):
         """Prints the log lines that show progress, and looks for the text in a node's log."""
@@ -127,13 +118,13 @@ def test_a_node_joins_by_rdma_and_the_next_survives_a_queue_pair_in_the_error_st
     assert re.search(r"^rdma \d+ MB/s$", said, re.MULTILINE)
 
     cluster.join(2)
-    assert cluster.metric(1, "rdma_bytes_total") > 0 and cluster.metric(2, "rdma_bytes_total") > 0
+    assert cluster.node(1).metric("rdma_bytes_total") > 0 and cluster.node(2).metric("rdma_bytes_total") > 0
     assert "carrier=rdma" in cluster.log_of(1)
 
-    before = sum(cluster.metric(node, "rdma_fallbacks_total") for node in (1, 2))
+    before = sum(cluster.node(node).metric("rdma_fallbacks_total") for node in (1, 2))
     cluster.more = {"VERBS_STOP_AT": "5"}
     cluster.join(3)
-    assert cluster.metric(3, "rdma_bytes_total") > 0
+    assert cluster.node(3).metric("rdma_bytes_total") > 0
     # The sender always notices. The receiver may get the request to close before it sees the error itself.
     assert "RDMA failed; the snapshot continues by QUIC" in cluster.log_of(1) + cluster.log_of(2)
-    assert sum(cluster.metric(node, "rdma_fallbacks_total") for node in (1, 2)) > before
+    assert sum(cluster.node(node).metric("rdma_fallbacks_total") for node in (1, 2)) > before

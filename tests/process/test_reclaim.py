@@ -1,8 +1,6 @@
 """Memory and disk space come back after keys are deleted."""
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,11 +17,6 @@ def resident(pid):
     return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) << 10
 
 
-def compact(node):
-    argv = [sys.executable, "-m", "nodedb_node", "compact", "--data-dir", str(node.data_dir)]
-    return subprocess.run(argv, capture_output=True, text=True, env=node.environment())
-
-
 def test_a_node_returns_what_deleted_keys_took_and_compact_shortens_its_file(tmp_path):
     with Node(tmp_path, {"store.dirty_bytes_max": "16MiB"}) as node:
         link, worker = node.start().client(), node.pids()["worker-0"]
@@ -35,10 +28,10 @@ def test_a_node_returns_what_deleted_keys_took_and_compact_shortens_its_file(tmp
         link.delete(*(n for n in range(KEYS) if n % KEPT_EVERY))  # the others keep the heap from shrinking at its end
         wait_for(lambda: file.stat().st_blocks * 512 < 10 * MIB, "the disk space", 120)
         wait_for(lambda: resident(worker) < empty + 50 * MIB, "the memory", 120)
-        assert "is locked" in compact(node).stderr
+        assert "is locked" in node.run("compact").stderr
         link.set("only in the log", 1)
         node.kill_all()
-        done = compact(node)
+        done = node.run("compact")
         assert done.returncode == 0 and file.stat().st_size < 10 * MIB, done.stderr
         link = node.start().client()
         assert link.dbsize() == KEYS // KEPT_EVERY + 1

@@ -53,14 +53,10 @@ def probe(cluster, node, path):
         return 0, str(error)
 
 
-def verb(cluster, node, *words):
-    return run_verb(*map(str, words), "--data-dir", str(cluster.data_dir(node)))
-
-
 def certificate(cluster, node):
     """The node's id, its pin and the serial."""
     node_id = read_node_identity(str(cluster.data_dir(node))).node_id
-    return verb(cluster, 1, "cert", "pins", "--node", node_id).splitlines()[1].split()[:3]
+    return cluster.node(1).verb("cert", "pins", "--node", node_id).splitlines()[1].split()[:3]
 
 
 def test_a_node_that_serves_may_not_be_stopped_while_another_is_down(cluster):
@@ -74,22 +70,22 @@ def test_no_change_of_certificates_cuts_a_needed_node_off(cluster, tmp_path):
     request = x509.load_der_x509_csr(SigningKey.make().request("x")).public_bytes(Encoding.PEM)
     (tmp_path / "csr").write_bytes(request)
     with pytest.raises(Failed, match=r"cuts node 2 off .* groups 0, 1, .* no majority: .*node 3 running.*--force"):
-        verb(cluster, 1, "cert", "revoke", serial)
+        cluster.node(1).verb("cert", "revoke", serial)
     for words in (
         ("remove", node_id, "--yes"),
         ("pins", "--node", node_id, "--drop", pin),
         ("issue", "--node", node_id, "--csr", tmp_path / "csr"),
     ):
         with pytest.raises(Failed, match=r"cuts node 2 off .* this node must run to check"):
-            verb(cluster, 3, "cert", *words)
+            cluster.node(3).verb("cert", *words)
     with pytest.raises(Failed, match="node 1 and node 3 would be cut off when their certificates expire"):
-        verb(cluster, 1, "cert", "keepers", node_id)
+        cluster.node(1).verb("cert", "keepers", node_id)
     assert certificate(cluster, 2) == before
 
 
 def test_a_member_neither_goes_on_alone_nor_cuts_its_log_beside_running_nodes(cluster, tmp_path):
     with pytest.raises(Failed, match="a connection to node 1 and node 2 succeeded"):
-        verb(cluster, 3, "recover", "--yes")
+        cluster.node(3).verb("recover", "--yes")
     copy = shutil.copytree(cluster.data_dir(3), tmp_path / "copy", ignore=shutil.ignore_patterns("store"))
     with min(copy.glob("layout-*/worker-0/wal/wal-*")).open("r+b") as segment:
         segment.write(b"damaged!")
@@ -140,8 +136,8 @@ def test_a_restarted_node_is_ready_only_when_it_has_caught_up(cluster):
 
 def test_of_two_revocations_at_different_nodes_the_second_is_refused(cluster):
     serials = {node: certificate(cluster, node)[2] for node in (1, 3)}
-    assert "is revoked" in verb(cluster, 1, "cert", "revoke", serials[3])
+    assert "is revoked" in cluster.node(1).verb("cert", "revoke", serials[3])
     with pytest.raises(Failed, match="no majority"):
-        verb(cluster, 2, "cert", "revoke", serials[1])
+        cluster.node(2).verb("cert", "revoke", serials[1])
     with redis.Redis(port=cluster.port(2)) as one:
         assert one.mset({f"key{n}": n for n in range(100)})

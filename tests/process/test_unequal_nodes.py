@@ -35,10 +35,6 @@ def cluster(tmp_path_factory):
         down(found)
 
 
-def verb(cluster, line, node=1):
-    return run_verb(*line.split(), "--data-dir", str(cluster.data_dir(node)))
-
-
 def settle(cluster):
     wait_for(lambda: cluster.leaders_are_balanced() and not cluster.missing(), "placement to settle", WAIT_S)
 
@@ -88,7 +84,7 @@ def test_a_split_halves_the_indexed_vectors(cluster):
             one.hset(key, "v", bytes(4))
         wait_for(lambda: sum(row.vectors for row in cluster.overview(1).vshards) == len(keys), "the counts", WAIT_S)
         group = next(row.group for row in cluster.overview(1).groups if row.vshards[1] == 1023)
-        first = int(verb(cluster, f"group split {group} --by vectors").split()[4])
+        first = int(cluster.node(1).verb("group", "split", group, "--by", "vectors").split()[4])
         one.execute_command("FT.DROPINDEX", "vectors", "DD")
     assert first == min(range(1001, 1004), key=lambda at: abs(2 * sum(home < at for home in homes) - len(keys)))
 
@@ -112,20 +108,20 @@ def test_each_subscriber_gets_a_message_once_and_is_counted_once(cluster):
 def test_a_node_that_cannot_have_more_workers_keeps_its_number(cluster):
     settle(cluster)
     with pytest.raises(Failed, match="a node has 1 to 64 workers, not 0"):
-        verb(cluster, "node workers 2 0")
+        cluster.node(1).verb("node", "workers", 2, 0)
     with socket.create_server((HOST, cluster.port(2, 11))), pytest.raises(Failed, match="and keeps 1: its log says"):
-        retried(lambda: verb(cluster, "node workers 2 2"), NOT_YET)
+        retried(lambda: cluster.node(1).verb("node", "workers", 2, 2), NOT_YET)
 
 
 def test_a_node_gets_more_workers_than_the_cluster_was_founded_with_groups(cluster, tmp_path):
     settle(cluster)
-    retried(lambda: verb(cluster, "node workers 1 9", 2), NOT_YET)
+    retried(lambda: cluster.node(2).verb("node", "workers", 1, 9), NOT_YET)
     cluster.sizes[0] = 9
     settle(cluster)
     use_all_keys(cluster)
     assert {cluster.port(1, 10 + n) for n in range(9)} <= set(slot_ports(cluster.port(3)).values())
-    assert "DIFFERS" not in verb(cluster, "hash compare --timeout 60", 2)
-    verb(cluster, f"backup {tmp_path / 'backup'}")
+    assert "DIFFERS" not in cluster.node(2).verb("hash", "compare", "--timeout", 60)
+    cluster.node(1).verb("backup", tmp_path / "backup")
     restored = LocalCluster(str(tmp_path), 1, 9, cluster.base_port + 300, "mtls", PATIENT)
     run_verb("restore", str(tmp_path / "backup"), "--data-dir", str(restored.data_dir(1)))
     try:

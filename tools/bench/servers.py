@@ -18,6 +18,7 @@ from pathlib import Path
 
 from tools.bench import proc
 from tools.support import raw
+from tools.support.node import HOST, Node
 from tools.support.ports import free_ports
 
 READY_DEADLINE_S = 30.0
@@ -71,16 +72,14 @@ class Server:
         if not self.port:
             self.port = free_ports(1)
         begun = time.monotonic()
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [*self.wrapper, *self.argv()],
-                stdout=log,
-                stderr=log,
-                cwd=self.tree,
-                env={**os.environ, **self.environment},
-            )
+        self.process = self.spawn()
         self.wait_ready(begun + READY_DEADLINE_S)
         self.start_seconds = time.monotonic() - begun
+
+    def spawn(self) -> subprocess.Popen[bytes]:
+        with self.log.open("ab") as log:
+            argv, env = [*self.wrapper, *self.argv()], os.environ | self.environment
+            return subprocess.Popen(argv, stdout=log, stderr=log, cwd=self.tree, env=env)
 
     def wait_ready(self, deadline: float) -> None:
         while time.monotonic() < deadline:
@@ -161,25 +160,15 @@ class NodeServer(Server):
     options: list[str] = field(default_factory=list)
     """Further options of `nodedb-node start`."""
 
-    def argv(self) -> list[str]:
+    def spawn(self) -> subprocess.Popen[bytes]:
         if not self.worker_port:
             self.http_port = free_ports(1)
             self.worker_port = free_ports(self.workers)
-        words = ["--data-dir", str(self.directory / "data"), "--bind", "127.0.0.1", "--port", str(self.port)]
-        words += ["--worker-port", str(self.worker_port), "--http-port", str(self.http_port)]
-        if (self.tree / "nodedb_node" / "transport" / "quic.py").exists():  # the oldest checkouts lack these options
-            words += ["--peer-port", "0", "--peer-worker-port", "0"]
-        return [
-            python_executable(self.tree),
-            "-P",
-            "-m",
-            "nodedb_node",
-            "start",
-            *words,
-            "--workers",
-            str(self.workers),
-            *self.options,
-        ]
+        env = os.environ | {"PYTHONPATH": str(self.tree)} | self.environment
+        node = Node(self.directory.absolute(), workers=self.workers, env=env, port=self.port)
+        node.log_file, node.http_port, node.worker_ports = self.log, self.http_port, [self.worker_port]
+        node.python, node.wrapper = python_executable(self.tree), self.wrapper + node.wrapper
+        return node.start("--bind", HOST, *self.options, wait=False).process
 
     @property
     def cluster_port(self) -> int:

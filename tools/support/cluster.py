@@ -40,21 +40,20 @@ from nodedb_node.errors import StartError
 from nodedb_node.host import cgroup
 from nodedb_node.host.datadir import lock_holder, read_node_identity
 from nodedb_node.membership import levels, placement
-from nodedb_node.membership.cluster import REPLICAS, Cluster, Node
+from nodedb_node.membership.cluster import REPLICAS, Cluster
+from nodedb_node.membership.cluster import Node as Member
 from nodedb_node.placement.overview import Overview
 from nodedb_node.system import read_text
-from tools.support import live, starts
+from tools.support import live
+from tools.support.node import HOST, PROGRAM, READY_S, ROOT, Failed, Node, alive, output_of, poll_interval
 
-ROOT = Path(__file__).resolve().parents[2]
 LAST = ROOT / "build" / "last-cluster"
-HOST = "127.0.0.1"
 PORT_END = 32_768  # the kernel's ephemeral ports begin here
 WORKERS_MAX = 30
 SQL_PORT_OFFSET = 5
 SQL_PORTS = {"NODEDB_SQL_PORT": "1"}  # add this to a cluster's settings to give each node an SQL port
 SENTINEL_PORT_OFFSET = 7
 SENTINEL_PORT = "NODEDB_CLIENTS_SENTINEL_PORT"  # with this setting, each node gets its own Sentinel port
-READY_S = 60.0
 JOIN_S = 5.0  # additional start time allowed for each node
 STOP_S = 20.0
 SPREAD_S = 15.0
@@ -62,10 +61,6 @@ MIB = 1 << 20
 # Nodes on one machine share a disk: no move relieves it, and other users of the machine decide how full it is.
 SHARED_DISK = {"NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100", "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100"}
 ROWS_BYTES_MIN = 128 * MIB  # twice the default of [store] dirty_bytes_max
-
-
-class Failed(Exception):
-    """An operation on the cluster has failed. The message is meant for the user."""
 
 
 @dataclass
@@ -191,7 +186,7 @@ class LocalCluster:
         if one.level >= levels.PLACES:
             found = None if one.moves else self.overview(1)
             return [row.leader for row in found.groups] if found and found.status.settled else []
-        nodes = tuple(Node(node.number, node.node_id, HOST, 0, 0, 0, 0) for node in one.nodes)
+        nodes = tuple(Member(node.number, node.node_id, HOST, 0, 0, 0, 0) for node in one.nodes)
         cluster = Cluster(
             one.cluster_id, one.groups - len(one.splits), self.workers, nodes, level=one.level, leaders=one.leaders
         )
@@ -218,6 +213,15 @@ class LocalCluster:
 
     # ---- one node ----
 
+    def node(self, number: int) -> Node:
+        """Returns a member. It has no handle of a process, since another program may have started it: see `pid`."""
+        workers, env = self.workers_of(number), self.environment(number)
+        member = Node(Path(self.directory), workers=workers, env=env, port=self.port(number))
+        member.data_dir, member.log_file = self.data_dir(number), self.log_file(number)
+        member.worker_ports = [self.port(number, 10 + worker) for worker in range(workers)]
+        member.peer_port, member.peer_worker_port = self.port(number, 3), self.port(number, 40)
+        return member
+
     def pid(self, node: int) -> int:
         """The process id of the node's supervisor; 0 = it does not run."""
         found = lock_holder(str(self.data_dir(node)))
@@ -232,23 +236,9 @@ class LocalCluster:
         """Start the node, with more options; it may not serve yet."""
         if self.pid(node):
             raise Failed(f"node {node} runs already")
-        flags = ["--data-dir", str(self.data_dir(node)), "--workers", str(self.workers_of(node)), "--peers", self.peers]
-        offsets = {"port": 0, "http-port": 1, "peer-port": 3, "worker-port": 10, "peer-worker-port": 40}
-        for name, offset in offsets.items():
-            flags += [f"--{name}", str(self.port(node, offset))]
-        flags += ["--zone", self.zones[node - 1]] if node <= len(self.zones) else []
-        flags += more
-        starts.count_node_start()
-        with self.log_file(node).open("wb") as log:
-            subprocess.Popen(
-                [sys.executable, "-P", "-m", "nodedb_node", "start", *flags],
-                cwd=self.directory,
-                env=self.environment(node),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
+        zone = ["--zone", self.zones[node - 1]] if node <= len(self.zones) else []
+        self.log_file(node).write_bytes(b"")
+        self.node(node).start("--peers", self.peers, *zone, *more, wait=False, detached=True)
 
     def environment(self, node: int) -> dict[str, str]:
         """Returns a node's environment. The nodes divide the memory, and pin no workers, since all would pick one
@@ -298,16 +288,6 @@ class LocalCluster:
                 shutil.rmtree(part) if part.is_dir() else part.unlink()
 
 
-def alive(pid: int) -> bool:
-    """Whether any thread of the process runs. Its files, locks and ports stay open until the last one has ended."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    state, threads = fields[0], int(fields[17])
-    return state not in ("Z", "X") or threads > 1
-
-
 def wait_for(condition: Callable[[], bool], what: Callable[[], str], deadline: float, pause_s: float = 0) -> None:
     """Polls `condition`, and raises Failed with the text of `what` at the deadline. `pause_s` fixes the pause between
     checks, for callers that measure the wait."""
@@ -318,18 +298,10 @@ def wait_for(condition: Callable[[], bool], what: Callable[[], str], deadline: f
         time.sleep(pause_s or poll_interval(time.monotonic() - began))
 
 
-def poll_interval(waited_s: float) -> float:
-    """Returns the pause before a condition is checked again. It grows, because each check takes CPU from the nodes."""
-    return min(0.005 + waited_s / 10, 0.2)
-
-
 def run_verb(*words: str, checkout: str = str(ROOT)) -> str:
     """Runs a `nodedb-node` subcommand and returns its output. Raises Failed if it exits with an error."""
-    argv = [sys.executable, "-P", "-m", "nodedb_node", *words]
-    done = subprocess.run(argv, env=os.environ | {"PYTHONPATH": checkout}, capture_output=True, text=True)
-    if done.returncode:
-        raise Failed(done.stderr.strip() or done.stdout.strip())
-    return done.stdout
+    argv, env = [sys.executable, *PROGRAM, *words], os.environ | {"PYTHONPATH": checkout}
+    return output_of(subprocess.run(argv, env=env, capture_output=True, text=True))
 
 
 # ---- the subcommands of tools/cluster ----

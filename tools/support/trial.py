@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TypeVar
 
 import redis
@@ -13,67 +13,44 @@ import zarr
 
 from nodedb_node.arrays import Store
 from tools.support import roots
-from tools.support.ports import free_ports
+from tools.support.node import Node
 
 DEADLINE_S = 600.0  # an emulated node on a busy machine needs minutes
-PORTS = {"port": 0, "http-port": 1, "peer-port": 3, "worker-port": 10, "peer-worker-port": 12}
 HAS_MENDED_LMDB = "from nodedb_node.native.store import lmdb_version; assert lmdb_version() >= (0, 9, 30)"
 SETTINGS = {"NODEDB_CPU_PIN": "false"}
 
 T = TypeVar("T")
 
 
-class Node:
-    """A node with one worker. `program` is the command that runs its `nodedb-node`, in whose file system `data_dir`
-    lies."""
+class InstalledNode(Node):
+    """A node with one worker. `command` runs the installation's `nodedb-node`, in whose file system `data_dir` lies."""
 
-    def __init__(self, program: Sequence[str], data_dir: str) -> None:
-        self.program, self.data_dir, self.port = list(program), data_dir, free_ports(14)
-        self.client = redis.Redis(port=self.port, protocol=2, decode_responses=True, socket_timeout=DEADLINE_S)
-        self._log = tempfile.TemporaryFile("a+")  # noqa: SIM115 - closed by __exit__
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def __enter__(self) -> Node:
-        return self
+    def __init__(self, command: Sequence[str], data_dir: str) -> None:
+        self._command, self._logs = list(command), tempfile.TemporaryDirectory()
+        super().__init__(Path(self._logs.name))
+        self.data_dir, self.peer_port, self.peer_worker_port = Path(data_dir), self.port + 3, self.port + 4
+        self.ask = self.client(protocol=2, decode_responses=True, socket_timeout=DEADLINE_S).execute_command
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        self.stop()
-        if failure:
+        if self.process:
+            self.stop()
+        if failure and self.log_file.exists():
             print(self.log()[-4000:])
-        self._log.close()
+        self._logs.cleanup()
 
-    def log(self) -> str:
-        self._log.seek(0)
-        return self._log.read()
+    def command(self) -> list[str]:
+        return self._command
 
-    def start(self, *options: str, by: Sequence[str] = ()) -> Node:
-        """Starts the node and waits until it is ready. `by` replaces the command `nodedb-node start`."""
-        ports = [f"--{name}={self.port + offset}" for name, offset in PORTS.items()]
-        argv = [*(by or [*self.program, "start"]), f"--data-dir={self.data_dir}", "--workers=1", *ports, *options]
-        self._log.truncate(0)
-        self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=self._log, stderr=self._log)
-        deadline = time.monotonic() + 3 * DEADLINE_S  # tools/quickstart builds first
-        while "process=supervisor msg=ready " not in self.log():
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise roots.Failed(f"the node does not start:\n{self.log()[-4000:]}")
-            time.sleep(0.2)
-        return self
+    def wait_ready(self, seconds: float = 3 * DEADLINE_S) -> None:  # tools/quickstart builds first
+        super().wait_ready(seconds)
 
-    def stop(self) -> None:
-        if self._process:
-            self._process.terminate()
-            self._process.wait(DEADLINE_S)
-
-    def verb(self, *words: str) -> str:
-        return roots.run(*self.program, *words, f"--data-dir={self.data_dir}")
+    def stop(self, seconds: float = DEADLINE_S) -> int:
+        return super().stop(seconds)
 
     def join_options(self) -> list[str]:
         """Returns the options with which another node joins this one."""
         words = self.verb("token", "create").split()
-        return [f"--join=127.0.0.1:{self.port + PORTS['peer-port']}", "--token", words[words.index("--token") + 1]]
-
-    def ask(self, *command: str) -> object:
-        return self.client.execute_command(*command)
+        return [f"--join=127.0.0.1:{self.peer_port}", "--token", words[words.index("--token") + 1]]
 
 
 def until(attempt: Callable[[], T]) -> T:
@@ -91,7 +68,7 @@ def until(attempt: Callable[[], T]) -> T:
         time.sleep(0.5)
 
 
-def write_with_every_engine(node: Node) -> None:
+def write_with_every_engine(node: InstalledNode) -> None:
     until(lambda: node.ask("SET", "greeting", "hello"))
     node.ask("HSET", "user:1", "name", "Ann", "place", "POINT(1 1)")
     node.ask("JSON.SET", "city", "$", '{"name":"Ghent"}')
@@ -104,7 +81,7 @@ def write_with_every_engine(node: Node) -> None:
     zarr.create_array(_dataset(node), shape=(4,), dtype="int32")[:] = [1, 2, 3, 4]
 
 
-def read_with_every_engine(node: Node) -> None:
+def read_with_every_engine(node: InstalledNode) -> None:
     """Raises Failed unless the node has what `write_with_every_engine` wrote."""
     square = "POLYGON((0 0, 0 2, 2 2, 2 0, 0 0))"
     expected = {
@@ -123,5 +100,5 @@ def read_with_every_engine(node: Node) -> None:
         raise roots.Failed(f"the array holds {cells}")
 
 
-def _dataset(node: Node) -> Store:
+def _dataset(node: InstalledNode) -> Store:
     return Store(f"redis://127.0.0.1:{node.port}", "cells")
