@@ -5,12 +5,13 @@
 #include "groups/apply.h"
 #include "groups/batch.h"
 #include "groups/forward.h"
+#include "groups/txn_hooks.h"
 
 deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                            const dest *to)
 {
     const size_t n = args_bytes(argv, argc);
-    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max) {
+    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max && !is_transaction_step(e, row, to)) {
         e->m->overload_refusals++;
         deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;

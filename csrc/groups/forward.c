@@ -231,7 +231,7 @@ static forward_cmd *copy_command(nd_engine *e, const nd_cmdrow *row, uint32_t vs
                                  const dest *to)
 {
     const size_t n = args_bytes(argv, argc);
-    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max) {
+    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max && !is_transaction_step(e, row, to)) {
         e->m->overload_refusals++;
         deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;

@@ -101,6 +101,15 @@ enum {
     ASK_BATCH
 };
 
+/* Whether the request is a step of a transaction that is under way. Such a step frees the write backlog, so it never
+ * waits for room there. */
+static inline bool is_transaction_step(const nd_engine *e, const nd_cmdrow *row, const dest *to)
+{
+    if (to->src & SRC_REMOTE)
+        return row != e->spread_row && coordinator_needs_leader(e, row);
+    return row != e->spread_row && (to->conn & CONN_CALL) && to->seq;
+}
+
 static inline uint32_t call_seq(uint32_t attempt, uint32_t kind, uint32_t part)
 {
     return attempt << 16 | kind << 11 | part;

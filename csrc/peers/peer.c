@@ -375,8 +375,13 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     origin *from = peer_client_state(e, worker, to.conn, to.gen);
     if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
         return true;
-    bool refused = e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row);
-    if (!refused && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
+    const bool is_step = is_transaction_step(e, row, &to);
+    if (is_step && e->store_full && (row->flags & ND_CMD_DENYOOM)) { /* the coordinator sends it again */
+        deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
+        return true;
+    }
+    bool refused = !is_step && e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row);
+    if (!is_step && !refused && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
         if (queue_waiting_command(e, worker, from, q, (size_t)(data + *at - q)))
             return true;
         refused = true;

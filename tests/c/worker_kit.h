@@ -41,6 +41,7 @@ static uint64_t now_us = 1000000;
 static uint64_t output_bytes_max = 1ull << 32; /* of workers started from now on */
 static uint64_t clients_bytes_max;             /* 0 = no bound */
 static uint32_t turn_us;                       /* 0 = no time budget */
+static uint64_t gather_bytes_max = 32 << 20;
 static kit the_kit;
 static char dirs[WORKERS][64];
 
@@ -146,7 +147,7 @@ static inline void worker_start(worker *w, uint32_t number, uint64_t generation)
                          .deadline_ms = 4000,
                          .output_bytes_max = output_bytes_max,
                          .query_bytes_max = 64 << 20,
-                         .gather_bytes_max = 32 << 20,
+                         .gather_bytes_max = gather_bytes_max,
                          .clients_bytes_max = clients_bytes_max,
                          .turn_us = turn_us,
                          .forward_bytes_max = OVERFLOW_BYTES / 2};
