@@ -359,7 +359,7 @@ void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
             return;
         }
         const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
-        if ((refused || *noop_prediction_counter(e, row, vshard, argc)) &&
+        if ((refused || noop_is_likely(e, row, vshard, argc)) &&
             noop_try_without_logging(e, row, vshard, argv, argc, to, from))
             return;
         if (refused) {

@@ -10,10 +10,6 @@
  * exactly-once wrapper, for example stores its reply for retries. */
 #define LOGGED_ALWAYS (ND_CMD_ONCE | ND_CMD_INTERNAL | ND_CMD_GROUP_ALL)
 
-/* Whether the command blocks and must keep its client's place among the waiters, like BLPOP. Such commands go to the
- * log even if they change nothing. XREADGROUP is exempt: each call first checks for entries, and usually finds none. */
-static bool must_keep_queue_position(const nd_cmdrow *row) { return (row->flags & ND_CMD_BLOCKS) && !row->key_streams; }
-
 /* Runs the command while the store refuses changes. Returns true, with the reply in e->reply, if it finished without
  * attempting one. Otherwise returns false, and the attempt has had no effect. */
 static bool changes_nothing(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
@@ -51,8 +47,7 @@ bool noop_try_without_logging(nd_engine *e, const nd_cmdrow *row, uint32_t vshar
     const int64_t now_ms = (int64_t)(e->stamp >> 16);
     const group *g = replicated_group_of(e, vshard);
     const bool tells = e->notify->classes != 0;
-    if ((row->flags & LOGGED_ALWAYS) || must_keep_queue_position(row) ||
-        (from && from->pending && (from->vshards >> (vshard & 63) & 1)))
+    if ((row->flags & LOGGED_ALWAYS) || (from && from->pending && (from->vshards >> (vshard & 63) & 1)))
         return false;
     if (tells)
         notify_before_write(e, row, vshard, argv, argc, now_ms);

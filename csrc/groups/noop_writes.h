@@ -8,6 +8,7 @@
  *
  * A write that does change data would thus run twice, so trial runs are rationed by a counter per command, vShard and
  * argument count. Each write that changed nothing, logged or not, adds one; each trial that tries a change takes one.
+ * Blocking commands always get a trial, because they try their keys one after another, and most of these are empty.
  */
 #ifndef ND_NOOP_WRITES_H
 #define ND_NOOP_WRITES_H
@@ -23,6 +24,11 @@ static inline uint8_t *noop_prediction_counter(nd_engine *e, const nd_cmdrow *ro
 {
     uint32_t kind = row->id | (argc < 63 ? argc : 63) << 10 | vshard << 16;
     return &e->noop_credits[kind * 0x9E3779B1u >> (32 - NOOP_BITS)];
+}
+
+static inline bool noop_is_likely(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, uint32_t argc)
+{
+    return (row->flags & ND_CMD_BLOCKS) || *noop_prediction_counter(e, row, vshard, argc);
 }
 
 static inline void noop_raise_prediction(uint8_t *credit) { *credit += *credit < NOOP_CREDIT_MAX; }

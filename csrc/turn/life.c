@@ -240,6 +240,7 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->txns->exec_row = find_command_by_name(tab, "nd.exec");
     e->txns->watch_row = find_command_by_name(tab, "nd.watch");
     e->blocking->last_id_row = find_command_by_name(tab, "nd.lastid");
+    e->blocking->claim_row = find_command_by_name(tab, "xclaim");
 }
 
 int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_metrics *metrics, nd_engine **out)
@@ -264,6 +265,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->hooks = &HOOKS;
     alloc_components(e);
     e->blocking->keyed = front_route_by_keys;
+    e->blocking->send = coordinator_send_without_reply;
     e->pubsub->hear_lines = wait_queue_receive;
     e->coordinator->forward = peer_forward;
     nd_reply_init(&e->reply);

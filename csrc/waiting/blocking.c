@@ -403,6 +403,26 @@ static bool in_one_vshard(const nd_arg *keys, uint32_t n)
     return true;
 }
 
+static bool reads_new_entries(const conn *c, uint32_t i)
+{
+    const nd_arg *id = &c->py_argv[id_arg_index(c->waiting, i)];
+    return c->waiting->group && id->len == 1 && id->ptr[0] == '>';
+}
+
+/* XREADGROUP writes even to an empty stream if its consumer is new there, or was last seen a second ago. These writes
+ * would each take a sync in the first pass. An XCLAIM of no entry makes the same write, so all streams get one at once. */
+static void mark_consumer_as_seen(nd_engine *e, const conn *c)
+{
+    const waiting *w = c->waiting;
+    const nd_cmdrow *row = e->blocking->claim_row;
+    const nd_arg name = {(const uint8_t *)"xclaim", 6}, zero = {(const uint8_t *)"0", 1};
+    for (uint32_t i = w->first + 1; i < w->end; i++) {
+        const nd_arg argv[6] = {name, c->py_argv[i], c->py_argv[w->group], c->py_argv[w->group + 1], zero, zero};
+        if (reads_new_entries(c, i))
+            e->blocking->send(e, row, nd_vshard_of_key(&argv[1]), argv, 6);
+    }
+}
+
 bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     nd_waits waits = {0};
@@ -447,6 +467,8 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
     if (ends || polls)
         heap_add(e->blocking, w);
     arm_timer(e);
+    if (w->group)
+        mark_consumer_as_seen(e, c);
     bool sent_away = !conn_forwards_commands(e, c);
     for (uint32_t i = w->first; i < w->end; i++) {
         const group *g = replicated_group_of(e, nd_vshard_of_key(&c->py_argv[i]));
@@ -496,12 +518,6 @@ static void resolve_id_from_reply(conn *c, uint32_t i, const uint8_t *p, size_t 
 static bool has_error_code(const uint8_t *p, size_t n, const char *code)
 {
     return n > strlen(code) && memcmp(p, code, strlen(code)) == 0;
-}
-
-static bool reads_new_entries(const conn *c, uint32_t i)
-{
-    const nd_arg *id = &c->py_argv[id_arg_index(c->waiting, i)];
-    return c->waiting->group && id->len == 1 && id->ptr[0] == '>';
 }
 
 /* Whether the error of one stream is the answer of the whole command. If it did nothing and another stream has delivered new entries,

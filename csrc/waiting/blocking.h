@@ -1,8 +1,8 @@
 /* blocking.h: commands that block until a key has something to take, such as BLPOP, BLMOVE and BZPOPMIN.
  *
  * The client's worker keeps the command. For each key, the worker that stores the key adds the client to a wait queue,
- * and wakes it when an element is available. The command then runs for that one key like any other write, through the
- * log; its handler never blocks. If another client was faster, the woken client keeps its place in the queue.
+ * and wakes it when an element is available. The command then runs for that one key like any other write; its
+ * handler never blocks. An attempt that finds nothing is not logged, and the client keeps its place in the queue.
  *
  * Queues are in order of arrival, and as many clients are woken as the key has elements. A client that disconnects or
  * is served by another key leaves its queues, and the next one is woken (wait_queue.h). In a cluster each node has its
@@ -42,9 +42,11 @@ typedef struct blocking { /* one per worker */
     uint32_t in_first_pass; /* blocked clients that are still in the first pass over their streams */
     bytes message;          /* scratch buffer of wait_queue.c */
     nd_reply joined;        /* scratch buffer for the merged reply of several streams */
-    const nd_cmdrow *last_id_row;
+    const nd_cmdrow *last_id_row, *claim_row;
     /* Routes a command whose keys share a vShard (front.c). Returns false if it must stay in the input for now. */
     bool (*keyed)(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+    /* Sends a command to the leader of its vShard, and drops the reply. */
+    void (*send)(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 } blocking;
 
 int blocking_init(nd_engine *e); /* returns -errno if the timer cannot be created */

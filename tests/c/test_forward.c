@@ -474,7 +474,8 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     snprintf(text, sizeof text, "XREADGROUP GROUP g me STREAMS %s %s > >\r\n", first, second);
     say_raw(&one, text);
     one.in_len = 0;
-    for (uint32_t turns = 0; !c.nodes[0].engine->groups[1].away.sent; turns++) {
+    const uint64_t *claims = &c.nodes[1].engine->m->by_command[nd_cmdtab_by_id(c.nodes[1].tab, 490)->number].runs;
+    for (uint32_t turns = 0; !*claims || !c.nodes[0].engine->groups[1].away.sent; turns++) {
         ND_ASSERT(turns < TURNS_MAX);
         client_io(&one);
         carry(&c);

@@ -75,6 +75,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "bitcount", 23, -2, ND_CMD_READ | ND_CMD_TIMED, 1, 1, 1, "bitcount") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "bitop", 24, -4, ND_CMD_WRITE | ND_CMD_TIMED, 2, -1, 1, "bitop") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xread", 25, -4, ND_CMD_READ | ND_CMD_BLOCKS, 0, 0, 0, "xread") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "xclaim", 490, -6, ND_CMD_WRITE, 1, 1, 1, "xclaim") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xreadgroup", 26, -7, ND_CMD_WRITE | ND_CMD_BLOCKS, 0, 0, 0, "xreadgroup") == 0);
     nd_cmdtab_set_keys_after_streams(t, 25);
     nd_cmdtab_set_keys_after_streams(t, 26);

@@ -636,6 +636,12 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
 
 /* ---- replies ---- */
 
+void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                    uint32_t argc)
+{
+    participants_send_request(e, NULL, ASK_OUTCOME, 0, row, vshard, argv, argc);
+}
+
 void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     const uint32_t what = call_kind(to), number = call_participant_index(to);
@@ -651,7 +657,7 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
         transfers_on_reply(e, to, p, n);
         return;
     }
-    if (what == ASK_OUTCOME && number) /* a query has its vShard + 1 there, and a release has 0 */
+    if (what == ASK_OUTCOME && number) /* a query has its vShard + 1 there, and an unwanted reply has 0 */
         slow_locks_take_reply(e, number - 1, p, n);
     if (what == ASK_EPOCH)
         on_new_epoch_reply(e, number, p, n);
@@ -738,8 +744,8 @@ static void handle_outcome_query(nd_engine *e, const nd_arg *argv)
     start_coordinating(e);
     e->coordinator->due = true;
     if (nd_sequencer_is_abandoned(e->coordinator->sequencer, tx, vshard))
-        participants_send_request(
-            e, NULL, ASK_OUTCOME, 0, slice, vshard,
+        coordinator_send_without_reply(
+            e, slice, vshard,
             (nd_arg[]){command_name_arg(slice), {(const uint8_t *)&tx, ND_TX_BYTES}, {(const uint8_t *)"", 0}}, 3);
 }
 

@@ -120,6 +120,9 @@ void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const
 void coordinator_submit_script(nd_engine *e, const struct script_call *call, const nd_arg *found, const dest *to);
 /* Runs WATCH on keys of several workers, and replies with the keys' current versions, encoded as txn_request.watches. */
 void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to);
+/* Sends a command to the leader of its vShard, and drops the reply. */
+void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                    uint32_t argc);
 /* Handles the reply to an internal request of the transaction protocol, which participants_send_request sent. */
 void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 /* Appends one command's reply, from a participant's results or the scratch store, while a distributed transaction's
