@@ -9,13 +9,14 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
 from typing import Any, Self, TypeVar
+
+import hiredis
 
 from nodedb_node.errors import NOT_APPLIED
 
 PATIENCE_S = 30.0  # the timeout of each socket operation, not of a whole request
-SEND_BYTES = 1 << 18
+SEND_BYTES, RECEIVE_BYTES = 1 << 18, 1 << 16
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0  # the first and the longest pause between retries
 
 T = TypeVar("T")
@@ -57,6 +58,39 @@ def command(*arguments: bytes) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join([b"$%d\r\n%s\r\n" % (len(part), part) for part in arguments])
 
 
+def encode_pipeline(commands: Sequence[Sequence[Any]]) -> bytes:
+    """Encodes commands whose arguments are bytes, memory views, texts or numbers."""
+    return b"".join(map(hiredis.pack_command, map(tuple, commands)))
+
+
+def _error_reply(message: str) -> Any:
+    return ErrorReply(b"-" + message.encode())
+
+
+class ReplyParser:
+    """Collects RESP2 replies from pieces of any size."""
+
+    def __init__(self) -> None:
+        self._reader, self._replies = hiredis.Reader(replyError=_error_reply), list[Any]()
+
+    def feed(self, data: bytes) -> None:
+        """Parses more data. Raises ConnectionError if it is not RESP."""
+        self._reader.feed(data)
+        try:
+            while (reply := self._reader.gets()) is not False:
+                self._replies.append(reply)
+        except hiredis.ProtocolError:
+            raise ConnectionError("the server does not speak the Redis protocol") from None
+
+    def take(self, count: int) -> list[Any] | None:
+        """Removes and returns the first `count` replies, or returns None if some have not arrived."""
+        if len(self._replies) < count:
+            return None
+        taken = self._replies[:count]
+        del self._replies[:count]
+        return taken
+
+
 def retry_while_busy(work: Callable[[], T], patience_s: float = PATIENCE_S) -> T:
     """Repeats the work while it raises Busy. After `patience_s` the last Busy is raised, which is a Refused."""
     until, pause_s = time.monotonic() + patience_s, PAUSE_S
@@ -82,12 +116,13 @@ def tls_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
 class Connection:
     """A connection that speaks RESP2."""
 
-    def __init__(self, connected: socket.socket, bytes_max: float = math.inf, timeout_s: float = PATIENCE_S) -> None:
+    def __init__(
+        self, connected: socket.socket, bytes_max: float = math.inf, timeout_s: float | None = PATIENCE_S
+    ) -> None:
         """`bytes_max` limits the total size of all replies."""
         self._socket, self._bytes_left, self._timeout_s = connected, bytes_max, timeout_s
-        self._is_limited = bytes_max < math.inf
         self._socket.settimeout(timeout_s)
-        self._file = self._socket.makefile("rb")
+        self._parser = ReplyParser()
 
     @classmethod
     def to(cls, host: str, port: int, tls: ssl.SSLContext | None = None, timeout_s: float = PATIENCE_S) -> Connection:
@@ -104,31 +139,7 @@ class Connection:
         """Closes the connection. A thread that waits for a reply gets an error."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
-        self._file.close()
         self._socket.close()
-
-    def run(self, commands: bytes, count: int) -> list[bytes]:
-        """Sends encoded commands, and returns the first line of each reply."""
-        self._send(commands)
-        lines = []
-        for _ in range(count):
-            lines.append(line := self._read_line())
-            self._read_value(line)
-        return lines
-
-    def run_integer_commands(self, commands: bytes, count: int) -> list[bytes]:
-        """As `run`, but faster, for commands whose replies are integers or errors. Each line keeps its end."""
-        self._send(commands)
-        lines = list(islice(self._file, count))
-        if len(lines) < count or (lines and not lines[-1].endswith(b"\n")):
-            raise ConnectionResetError("the node closed the connection")
-        return lines
-
-    def call_or_raise(self, *arguments: bytes) -> bytes:
-        (reply,) = self.run(command(*arguments), 1)
-        if reply.startswith(b"-"):
-            raise Refused(str(ErrorReply(reply)))
-        return reply
 
     def call(self, *arguments: bytes) -> Any:
         """Returns the reply as `values` does, but raises Refused for an error."""
@@ -137,57 +148,34 @@ class Connection:
             raise Refused(str(reply))
         return reply
 
-    def values(self, commands: Sequence[Sequence[bytes]]) -> list[Any]:
+    def values(self, commands: Sequence[Sequence[Any]]) -> list[Any]:
         """Sends a pipeline. Each reply is bytes, an integer, None, an ErrorReply or a list of these."""
-        return self.replies(b"".join(command(*one) for one in commands), len(commands))
+        return self.replies(encode_pipeline(commands), len(commands))
 
     def replies(self, commands: bytes, count: int) -> list[Any]:
         """Sends `count` encoded commands, and returns their decoded replies."""
         self._send(commands)
-        return [self._read_value(self._read_line()) for _ in range(count)]
+        return self._receive(count)
 
     def call_without_timeout(self, *arguments: bytes) -> Any:
         """Returns one reply as `values` does. Only the node's own deadline limits the wait for it."""
         self._send(command(*arguments))
         self._socket.settimeout(None)
-        line = self._read_line()
+        (reply,) = self._receive(1)
         self._socket.settimeout(self._timeout_s)
-        return self._read_value(line)
+        return reply
 
     def _send(self, data: bytes) -> None:
         view, at = memoryview(data), 0
         while at < len(view):
             at += self._socket.send(view[at : at + SEND_BYTES])
 
-    def _read_line(self) -> bytes:
-        line = self._file.readline()
-        if line[-1:] != b"\n":
-            raise ConnectionResetError("the node closed the connection")
-        if self._is_limited:
-            self._count_reply_bytes(len(line))
-        return line[:-2]
-
-    def _count_reply_bytes(self, size: int) -> None:
-        self._bytes_left -= size
-        if self._bytes_left < 0:
-            raise TooLong
-
-    def _read_value(self, line: bytes) -> Any:
-        """Reads the rest of the reply that begins with this line."""
-        kind = line[:1]
-        if kind not in (b"$", b":", b"*"):
-            if kind not in (b"+", b"-"):
-                raise ConnectionError("the server does not speak the Redis protocol")
-            return ErrorReply(line) if kind == b"-" else line[1:]
-        number = int(line[1:])
-        if kind == b":":
-            return number
-        if number < 0:
-            return None
-        if kind == b"*":
-            return [self._read_value(self._read_line()) for _ in range(number)]
-        self._count_reply_bytes(number)
-        data = self._file.read(number + 2)
-        if len(data) < number + 2:
-            raise ConnectionResetError("the node closed the connection")
-        return data[:-2]
+    def _receive(self, count: int) -> list[Any]:
+        while (replies := self._parser.take(count)) is None:
+            if not (data := self._socket.recv(RECEIVE_BYTES)):
+                raise ConnectionResetError("the node closed the connection")
+            self._bytes_left -= len(data)
+            if self._bytes_left < 0:
+                raise TooLong
+            self._parser.feed(data)
+        return replies

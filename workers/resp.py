@@ -4,9 +4,7 @@ Invariant: `decode` reads back what `encode` writes. RESP3 types that RESP2 lack
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
-
-from nodedb_node.replies import parse
+from typing import Any, NamedTuple
 
 
 class Flags(NamedTuple):
@@ -144,9 +142,30 @@ def _reply_end(data: bytes, at: int) -> int:
     return at
 
 
+def _decode_at(data: bytes, at: int) -> tuple[Reply, int]:
+    """Returns the reply that begins at `at`, and its end. A null array is read as an empty one."""
+    end = data.index(b"\r\n", at)
+    kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
+    if kind == b"$":
+        size = int(line)
+        return (None, at) if size < 0 else (bytes(data[at : at + size]), at + size + 2)
+    if kind == b"*":
+        items = list[Any]()
+        for _ in range(int(line)):
+            item, at = _decode_at(data, at)
+            items.append(item)
+        return items, at
+    if kind == b":":
+        return int(line), at
+    if kind == b"+":
+        return Simple(line.decode()), at
+    if kind == b"-":
+        return Error(line.decode(errors="replace")), at
+    raise ValueError("the reply is not RESP2")
+
+
 def decode(data: bytes) -> Reply:
-    """Decodes exactly one RESP2 reply."""
-    value: Reply
-    value, end = parse(data, 0, Simple, Error)
+    """Decodes exactly one RESP2 reply. Unlike hiredis, it tells a status from a string."""
+    value, end = _decode_at(data, 0)
     assert end == len(data), "one reply, whole"
     return value

@@ -18,10 +18,11 @@ from nodedb_node.admin import users
 from nodedb_node.admin.door import Connect, LoginRefused
 from nodedb_node.admin.users import HttpError
 from nodedb_node.arrays import documents, layout
-from nodedb_node.arrays.client import Client, Connection, connect_over_socket
+from nodedb_node.arrays.client import Client
 from nodedb_node.arrays.dataset import NEWEST, Dataset, ReadView
 from nodedb_node.arrays.errors import ArrayError, Unavailable
 from nodedb_node.arrays.layout import Blob
+from nodedb_node.async_client import AsyncConnection
 
 PATIENCE_S = 10.0
 PIECE_BYTES = 4 * layout.PART_BYTES  # a response body is read and sent in pieces of this size
@@ -50,8 +51,10 @@ class ArrayRequest:
         self._request, self._connect, self._only_tls = request, connect, only_tls
         self._client = Client(self._connect_as_user, PATIENCE_S)
 
-    async def _connect_as_user(self) -> Connection:
-        return await connect_over_socket(await self._connect(users.parse_credentials(self._request, self._only_tls)))
+    async def _connect_as_user(self) -> AsyncConnection:
+        return await AsyncConnection.from_socket(
+            await self._connect(users.parse_credentials(self._request, self._only_tls))
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:

@@ -10,16 +10,15 @@ import asyncio
 import os
 import ssl
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from socket import socket
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from nodedb_node.arrays.errors import ArrayError, Unavailable, exception_from_reply
+from nodedb_node.async_client import AsyncConnection
+from nodedb_node.client import ErrorReply
 from nodedb_node.errors import NOT_APPLIED
-from nodedb_node.replies import IncompleteReply, parse
 
 Word = bytes | memoryview | str | int
 T = TypeVar("T")
@@ -33,84 +32,21 @@ REDIRECTED = "ERR arrays need a port that forwards commands: use the node's shar
 TLS_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 
 
-class Connection(asyncio.Protocol):
-    """One connection. Replies arrive in the order of the commands."""
-
-    def __init__(self) -> None:
-        self._transport: asyncio.Transport | None = None
-        self._replies = deque[asyncio.Future[Any]]()
-        self._buffer, self._needed = bytearray(), 0
-        self._why = "the node closed the connection"
-
-    @property
-    def is_open(self) -> bool:
-        return self._transport is not None and not self._transport.is_closing()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-        while self._replies:
-            self._resolve_next_reply(ConnectionResetError(str(exc or self._why)))
-
-    def data_received(self, data: bytes) -> None:
-        self._buffer += data
-        while self._buffer and len(self._buffer) >= self._needed:
-            try:
-                reply, end = parse(self._buffer, 0, str, exception_from_reply)
-            except IncompleteReply as incomplete:
-                self._needed = incomplete.size
-                return
-            except ValueError as error:
-                self._why = str(error)
-                self.close()
-                return
-            del self._buffer[:end]
-            self._needed = 0
-            if self._replies:
-                self._resolve_next_reply(reply)
-            else:  # the node says why it refuses the connection
-                self._why = str(reply)
-
-    def _resolve_next_reply(self, reply: Any) -> None:
-        future = self._replies.popleft()
-        if not future.done():
-            future.set_result(reply)
-
-    async def call(self, *words: Word) -> Any:
-        """Sends a command and returns its reply. Raises ArrayError for an error reply, and OSError if the connection
-        ends."""
-        if self._transport is None or not self.is_open:
-            raise ConnectionResetError(self._why)
-        pieces: list[bytes | memoryview] = [b"*%d\r\n" % len(words)]
-        for word in words:
-            data = word if isinstance(word, bytes | memoryview) else str(word).encode()
-            pieces += (b"$%d\r\n" % len(data), data, b"\r\n")
-        future = asyncio.get_running_loop().create_future()
-        self._replies.append(future)
-        self._transport.write(b"".join(pieces))
-        reply = await future
-        if isinstance(reply, Exception):
-            raise reply
-        return reply
-
-    def close(self) -> None:
-        if self._transport is not None:
-            self._transport.abort()
-
-
-async def connect_over_socket(connected: socket) -> Connection:
-    """A connection over a socket that a worker has adopted."""
-    return (await asyncio.get_running_loop().create_unix_connection(Connection, sock=connected))[1]
+async def _call_once(connection: AsyncConnection, *words: Word) -> Any:
+    """Sends a command and returns its reply. Raises ArrayError for an error reply, or OSError."""
+    command = [word if isinstance(word, bytes | memoryview) else str(word) for word in words]
+    (reply,) = await connection.run_pipeline([command])
+    if isinstance(reply, ErrorReply):
+        raise exception_from_reply(str(reply))
+    return reply
 
 
 class Client:
     """Sends commands, and connects again when the connection has ended."""
 
-    def __init__(self, connect: Callable[[], Awaitable[Connection]], patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, connect: Callable[[], Awaitable[AsyncConnection]], patience_s: float = PATIENCE_S) -> None:
         self._connect, self._patience_s = connect, patience_s
-        self._connection: Connection | None = None
+        self._connection: AsyncConnection | None = None
         self._connecting = asyncio.Lock()
         self._room = asyncio.Semaphore(IN_FLIGHT_MAX)
 
@@ -123,7 +59,7 @@ class Client:
                 try:
                     async with asyncio.timeout(self._patience_s):
                         connection = await self._ensure_connected()
-                        return await connection.call(*words)
+                        return await _call_once(connection, *words)
                 except ArrayError as error:
                     if code == "UNKNOWN" and error.code in REFUSED:  # the first attempt may have been applied
                         raise Unavailable(f"UNKNOWN a reply was lost, and the retry was refused: {error}") from None
@@ -141,7 +77,7 @@ class Client:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
-    async def _ensure_connected(self) -> Connection:
+    async def _ensure_connected(self) -> AsyncConnection:
         async with self._connecting:
             if self._connection is None or not self._connection.is_open:
                 self._connection = await self._connect()
@@ -168,17 +104,17 @@ class Address:
         self.user, self.password = unquote(parts.username or ""), unquote(parts.password or "")
         self.shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # the URL without credentials
 
-    async def connect(self) -> Connection:
+    async def connect(self) -> AsyncConnection:
         context = None
         if self.tls:
             context = ssl.create_default_context(cafile=self.options.get("ssl_ca_certs"))
             if "ssl_certfile" in self.options:
                 context.load_cert_chain(self.options["ssl_certfile"], self.options.get("ssl_keyfile"))
         loop = asyncio.get_running_loop()
-        _, connection = await loop.create_connection(Connection, self.host, self.port, ssl=context)
+        _, connection = await loop.create_connection(AsyncConnection, self.host, self.port, ssl=context)
         if self.user or self.password:
             try:
-                await connection.call("AUTH", self.user or "default", self.password)
+                await _call_once(connection, "AUTH", self.user or "default", self.password)
             except BaseException:
                 connection.close()
                 raise

@@ -81,7 +81,7 @@ class DumpImporter:
                 continue
             if entry.db != self._db:
                 self._send_batch()
-                self._connection.call_or_raise(b"SELECT", b"%d" % entry.db)
+                self._connection.call(b"SELECT", b"%d" % entry.db)
                 self._db = entry.db
             size = entry.end - entry.start
             if kind != KIND_STRING and size > (LARGE_STREAM_BYTES if kind == KIND_STREAM else LARGE_BYTES):
@@ -98,7 +98,7 @@ class DumpImporter:
     def _load_function_library(self, library: bytes) -> None:
         """Loads a function library. In a dump, these precede all keys."""
         try:
-            self._connection.call_or_raise(b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replace, library)
+            self._connection.call(b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replace, library)
         except Refused as error:
             hint = "; --replace overwrites it" if str(error).endswith("already exists") else ""
             name = library.partition(b"\n")[0][:80].decode(errors="backslashreplace")
@@ -122,15 +122,15 @@ class DumpImporter:
         def attempt() -> None:
             sent, why = left.copy(), ""
             left.clear()
-            replies = self._connection.run(b"".join(self._restore_command(*one) for one in sent), len(sent))
+            replies = self._connection.replies(b"".join(self._restore_command(*one) for one in sent), len(sent))
             for (entry, replace), reply in zip(sent, replies, strict=True):
-                if not reply.startswith(b"-"):
+                if not isinstance(reply, ErrorReply):
                     self._keys += 1
-                elif (error := ErrorReply(reply)).not_applied or error.unknown:
-                    left.append((entry, replace or error.unknown))
-                    why = why or str(UnsupportedKey(entry.db, entry.key, str(error)))
+                elif reply.not_applied or reply.unknown:
+                    left.append((entry, replace or reply.unknown))
+                    why = why or str(UnsupportedKey(entry.db, entry.key, str(reply)))
                 else:
-                    self._handle_error_reply(entry, reply)
+                    self._handle_error_reply(entry, reply.line)
             if left:
                 raise Busy(why)
 
@@ -168,16 +168,18 @@ class DumpImporter:
         replace = self._replace
 
         def attempt() -> bytes:
-            """Returns the first error, or the reply to the renaming."""
+            """Returns the line of the first error, or nothing if the key is imported."""
             nonlocal replace
-            replies = self._connection.run(b"".join([command(b"DEL", name), pieces, *ends]), 1 + count + len(ends))
-            reply = next((reply for reply in replies if reply.startswith(b"-")), b"")
-            if not reply:  # only a whole value gets the key's name
-                (reply,) = self._connection.run(command(b"RENAME" if replace else b"RENAMENX", name, entry.key), 1)
-                replace |= ErrorReply(reply).unknown
-            if (error := ErrorReply(reply)).not_applied or error.unknown:
-                raise Busy(str(error))
-            return reply
+            replies = self._connection.replies(b"".join([command(b"DEL", name), pieces, *ends]), 1 + count + len(ends))
+            reply: object = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
+            if reply is None:  # only a whole value gets the key's name
+                (reply,) = self._connection.values([(b"RENAME" if replace else b"RENAMENX", name, entry.key)])
+                replace |= isinstance(reply, ErrorReply) and reply.unknown
+            if not isinstance(reply, ErrorReply):
+                return b"-BUSYKEY" if reply == 0 else b""
+            if reply.not_applied or reply.unknown:
+                raise Busy(str(reply))
+            return reply.line
 
         try:
             reply = retry_while_busy(attempt)
@@ -185,12 +187,12 @@ class DumpImporter:
             reply = f"-{busy}".encode()
         if reply == b"-ERR no such key":  # the key has expired meanwhile, or all its fields have
             self._expired += 1
-        elif reply in (b"+OK", b":1"):
+        elif not reply:
             self._keys += 1
             self._tell(ImportProgress(self._keys, self._expired))
         else:
-            self._connection.run(command(b"DEL", name), 1)
-            self._handle_error_reply(entry, b"-BUSYKEY" if reply == b":0" else reply)
+            self._connection.replies(command(b"DEL", name), 1)
+            self._handle_error_reply(entry, reply)
 
 
 def _with_deleted_entries(key: bytes, pieces: bytes) -> tuple[int, bytes]:

@@ -90,7 +90,7 @@ def connect(login: LoginOptions, option: str) -> Connection:
 
 def _authenticate(connection: Connection, user: str, password: bytes | None) -> None:
     try:
-        connection.call_or_raise(*([b"PING"] if password is None else [b"AUTH", user.encode(), password]))
+        connection.call(*([b"PING"] if password is None else [b"AUTH", user.encode(), password]))
     except Refused as error:
         if password is not None or not str(error).startswith(("NOPERM", "LOADING")):
             raise

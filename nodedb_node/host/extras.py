@@ -21,9 +21,9 @@ class OptionalDependency(NamedTuple):
 
 
 SHAPES = OptionalDependency("shapes", "search", ("shapely",))
-SQL = OptionalDependency("sql", "SQL", ("duckdb", "hiredis", "numpy", "postgast", "pyarrow"))
+SQL = OptionalDependency("sql", "SQL", ("duckdb", "numpy", "postgast", "pyarrow"))
 STORAGE = OptionalDependency("storage", "object storage", ("obstore",))
-GRAPH = OptionalDependency("graph", "Cypher", ("hiredis", "numpy", "re2", "scipy"))
+GRAPH = OptionalDependency("graph", "Cypher", ("numpy", "re2", "scipy"))
 ARRAYS = OptionalDependency("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
 XLSX = OptionalDependency("xlsx", "the import of workbooks", ("openpyxl",))
 EXTRAS = (GRAPH, SHAPES, SQL, STORAGE, ARRAYS, XLSX)

@@ -88,7 +88,7 @@ class QueryResult:
         """Frees the node's cursor if the export ends early. It waits for no reply, as an earlier one may be unread."""
         if self._is_open:
             with suppress(OSError):
-                self._connection.run(command(b"SQL", f"CLOSE {self._cursor}".encode()), 0)
+                self._connection.replies(command(b"SQL", f"CLOSE {self._cursor}".encode()), 0)
 
 
 def _decode_text(name: str, value: bytes) -> str:

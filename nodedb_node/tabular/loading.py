@@ -21,7 +21,7 @@ BATCH_ROWS = 1000
 BATCH_CHARACTERS = 1 << 20
 NAME_BYTES_MAX = 63  # the longest name of a table's column
 _EXISTS = b"*2\r\n$6\r\nEXISTS\r\n$%d\r\n%b\r\n"
-_MULTI, _EXEC, _ABSENT = command(b"MULTI"), command(b"EXEC"), b":0\r\n"
+_MULTI, _EXEC = command(b"MULTI"), command(b"EXEC")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,17 +70,14 @@ class RowLoader:
 
     def _write_batch(self, batch: _Batch) -> None:
         count, replace = len(batch.keys), self._target.replace
-        found = self._connection.run_integer_commands(
-            b"".join([_EXISTS % (len(key), key) for key in batch.keys]), count
-        )
-        self._check_reply_lines(batch, found)
-        existing = batch.select_rows([at for at, line in enumerate(found) if line != _ABSENT])
-        new = batch.select_rows([at for at, line in enumerate(found) if line == _ABSENT]) if existing.keys else batch
+        found = self._connection.replies(b"".join([_EXISTS % (len(key), key) for key in batch.keys]), count)
+        self._check_replies(batch, found)
+        existing = batch.select_rows([at for at, exists in enumerate(found) if exists])
+        new = batch.select_rows([at for at, exists in enumerate(found) if not exists]) if existing.keys else batch
         if not replace:
             self._verify_existing_rows(existing)
         self.has_sent = self.has_sent or bool(new.keys) or replace
-        run = self._connection.run if self._target.kind == "json" else self._connection.run_integer_commands
-        self._check_reply_lines(new, run(b"".join(self._encode_writes(new)), len(new.keys)))
+        self._check_replies(new, self._connection.replies(b"".join(self._encode_writes(new)), len(new.keys)))
         if replace:
             self._overwrite(existing)
         present = 0 if replace else len(existing.keys)
@@ -115,10 +112,10 @@ class RowLoader:
             if not same:
                 raise self._key_exists_error(batch, at)
 
-    def _check_reply_lines(self, batch: _Batch, lines: list[bytes]) -> None:
-        if any(line.startswith(b"-") for line in set(lines)):
-            at = next(at for at, line in enumerate(lines) if line.startswith(b"-"))
-            self._check_reply(batch, at, ErrorReply(lines[at].rstrip()))
+    def _check_replies(self, batch: _Batch, replies: list[Any]) -> None:
+        if ErrorReply in map(type, replies):
+            for at, reply in enumerate(replies):
+                self._check_reply(batch, at, reply)
 
     def _check_reply(self, batch: _Batch, at: int, reply: Any) -> None:
         if not isinstance(reply, ErrorReply):

@@ -12,6 +12,7 @@ import psycopg
 import pytest
 import redis
 
+from nodedb_node.async_client import AsyncConnection
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import again, connected
 from workers.engines.sql.errors import SqlError
@@ -20,7 +21,6 @@ from workers.engines.sql.schema.batches import BatchRunner
 from workers.engines.sql.schema.index_check import DUPLICATE, MISSING, STRAY, IndexChecker
 from workers.engines.sql.schema.table import Column, ForeignKey, Index, Table
 from workers.engines.sql.schema.table_statements import truncate_in_batches
-from workers.engines.sql.txn.connection import Connection
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import MARK, ConnectionPool
 
@@ -224,7 +224,7 @@ def test_an_index_is_built_while_the_table_is_written(node, client, keys):
     assert keys.keys("sql:index:t:*") == []
 
 
-class Unguarded(Connection):
+class Unguarded(AsyncConnection):
     """A client's connection in place of a sidecar's. Its marks never change."""
 
     async def run_pipeline(self, commands):

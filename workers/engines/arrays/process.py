@@ -16,9 +16,10 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.arrays import layout
-from nodedb_node.arrays.client import Client, connect_over_socket
+from nodedb_node.arrays.client import Client
 from nodedb_node.arrays.dataset import Dataset
 from nodedb_node.arrays.errors import ArrayError, Unavailable
+from nodedb_node.async_client import AsyncConnection
 from workers.engines.arrays.wire import Command, Prune, Reduce, ToProcess, WorkCounts
 from workers.sidecar import client, dependencies
 from workers.sidecar.link import Link, Refused
@@ -33,7 +34,7 @@ class Process:
 
     def __init__(self, begin: Begin) -> None:
         self.begin, self.counts = begin, WorkCounts()
-        self.client = Client(lambda: connect_over_socket(client.connect(begin)))
+        self.client = Client(lambda: AsyncConnection.from_socket(client.connect(begin)))
         self.ended = asyncio.Event()
         self.link = Link(self._handle_request, lambda _: None, self.ended.set)
         # Separate limits: commands wait for other processes' reductions, which must not wait for commands.

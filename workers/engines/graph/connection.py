@@ -10,28 +10,26 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import hiredis
-
+from nodedb_node.client import Connection, ErrorReply
 from nodedb_node.errors import NOT_APPLIED
 from workers.engines.graph.storage.layout import Command
 from workers.engines.graph.storage.store import CommitOutcome, StoreError
 
 PASSING = (*NOT_APPLIED, "MOVED")  # Error codes after which a command can be retried, because it had no effect.
-BROKEN = "TRYAGAIN the graph process has lost its connection to the worker: try again in a moment"
+BROKEN = ErrorReply(b"-TRYAGAIN the graph process has lost its connection to the worker: try again in a moment")
 PAUSE_S = 0.05
 PATIENCE = 2  # A refused command is retried for this many command deadlines before the client gets the error.
 SILENCE = 10  # The connection is closed if the worker sends nothing for this many command deadlines.
-BUFFER_BYTES = 1 << 16
 
 
 def _first_error(replies: Sequence[Any]) -> StoreError | None:
-    return next((reply for reply in replies if type(reply) is StoreError), None)
+    return next((StoreError(str(reply)) for reply in replies if type(reply) is ErrorReply), None)
 
 
-class Connection:
+class WorkerStore:
     def __init__(self, connect: Callable[[], socket.socket], deadline_ms: int) -> None:
         self._connect, self._deadline_s = connect, deadline_ms / 1000
-        self._open: tuple[socket.socket, hiredis.Reader] | None = None
+        self._open: Connection | None = None
         self._watching = False
 
     def _round_trip(self, commands: Sequence[Command]) -> list[Any]:
@@ -42,18 +40,10 @@ class Connection:
             seconds = max(1, int(SILENCE * self._deadline_s)).to_bytes(16, "little")
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, seconds)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, seconds)
-            self._open = opened, hiredis.Reader(replyError=StoreError)
-        connection, reader = self._open
+            self._open = Connection(opened, timeout_s=None)
+        connection = self._open
         try:
-            connection.sendall(b"".join(map(hiredis.pack_command, commands)))
-            replies: list[Any] = []
-            while len(replies) < len(commands):
-                if not (received := connection.recv(BUFFER_BYTES)):
-                    raise ConnectionError
-                reader.feed(received)
-                while (reply := reader.gets()) is not False:
-                    replies.append(reply)
-            return replies
+            return connection.values(commands)
         except BaseException:
             self._open, self._watching = None, False
             connection.close()
@@ -65,7 +55,7 @@ class Connection:
             try:
                 replies = self._round_trip(commands)
             except OSError:
-                replies = [StoreError(BROKEN)]
+                replies = [BROKEN]
             error = _first_error(replies)
             if error is None:
                 self._watching |= len(commands) > 1 and commands[1][0] == b"WATCH"

@@ -27,7 +27,7 @@ from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import SuperstepServer
-from workers.engines.graph.connection import Connection
+from workers.engines.graph.connection import WorkerStore
 from workers.engines.graph.host import TIMED_OUT, ClusterAccess, QueryHost
 from workers.engines.graph.jobs import Job
 from workers.engines.graph.model import EMPTY_KEY, GraphError, Index
@@ -233,10 +233,10 @@ class Process:
 
     # ---- in threads ----
 
-    def _thread_connection(self) -> Connection:
+    def _thread_connection(self) -> WorkerStore:
         if not hasattr(self._of_thread, "store"):
-            self._of_thread.store = Connection(partial(client.connect, self._begin), self._begin.deadline_ms)
-        store: Connection = self._of_thread.store
+            self._of_thread.store = WorkerStore(partial(client.connect, self._begin), self._begin.deadline_ms)
+        store: WorkerStore = self._of_thread.store
         return store
 
     def _call_worker(self, request: wire.ToWorker, answer: Any) -> Future[Any]:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
 from workers import resp
 from workers.engines.sql import paging, reply
@@ -35,7 +36,6 @@ from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session import CommitMode, Session, SqlError, StatementResult
-from workers.engines.sql.txn.connection import Connection
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
@@ -80,7 +80,7 @@ class Process:
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
-        self.connections = ConnectionPool(lambda: Connection.from_socket(client.connect(begin)))
+        self.connections = ConnectionPool(lambda: AsyncConnection.from_socket(client.connect(begin)))
         self.shelf = TableCache(begin.bytes_max, os.urandom(16), wall_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache
 from typing import Any
 
+from nodedb_node.async_client import AsyncConnection
 from nodedb_node.client import ErrorReply
 from nodedb_node.native.kernels import hash_slot, slot_of_key
 from nodedb_node.partition import VSHARDS
@@ -19,7 +20,6 @@ from nodedb_node.routing.table import vshard_of_slot
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.run.database import to_sql_error
 from workers.engines.sql.schema.table import Command
-from workers.engines.sql.txn.connection import Connection
 from workers.sidecar.link import Refused
 
 Marks = dict[bytes, bytes]  # WATCH versions, by key or by the name of a prefix in one vShard
@@ -57,13 +57,13 @@ def watch_names_for_prefix(prefix: str) -> list[bytes]:
 class ConnectionPool:
     """A process's idle connections to its worker. They may still watch keys."""
 
-    def __init__(self, connect: Callable[[], Awaitable[Connection]]) -> None:
-        self.connect, self._idle = connect, list[Connection]()
+    def __init__(self, connect: Callable[[], Awaitable[AsyncConnection]]) -> None:
+        self.connect, self._idle = connect, list[AsyncConnection]()
 
-    async def take(self) -> Connection:
+    async def take(self) -> AsyncConnection:
         return self._idle.pop() if self._idle else await self.connect()
 
-    def give_back(self, connection: Connection) -> None:
+    def give_back(self, connection: AsyncConnection) -> None:
         if len(self._idle) < IDLE_MAX:
             self._idle.append(connection)
         else:
@@ -75,7 +75,7 @@ class KeyClient:
 
     def __init__(self, connections: ConnectionPool) -> None:
         self._connections = connections
-        self._connection: Connection | None = None
+        self._connection: AsyncConnection | None = None
         self._watched: Marks = {}  # what the connection's next EXEC checks
 
     def release(self) -> None:
