@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from nodedb_node.loadtest.charts import format_duration, format_number
 from nodedb_node.loadtest.result import RateStepResult, Result
+from nodedb_node.loadtest.text import step_warnings
 
 ASKED = ("mix", "commands", "clients", "pipeline", "keys", "data", "order", "cluster")
 SHOWN = ("50", "99", "99.9")
@@ -18,6 +19,8 @@ def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
     for name in ASKED:
         if a.plan.get(name) != b.plan.get(name):
             yield f"NOT ALIKE: {name} is {a.plan.get(name, 'the default')} in A, {b.plan.get(name, 'the default')} in B"
+    if a.knee is not None and b.knee is not None:
+        yield f"knee: A keeps up with {a.knee:,.0f} requests/s, B with {b.knee:,.0f}"
     pairs = list(steps_at_same_rate(a, b))
     if not pairs:
         yield "they have no rate in common"
@@ -35,6 +38,7 @@ def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
                 values = (op.percentiles_ms["99"], others[op.name].percentiles_ms["99"])
                 yield _format_comparison(f"p99 of {op.name}", *values, format_duration)
         yield _format_comparison("errors, no answer", _count_failures(one), _count_failures(two), format_number)
+        yield from (f"  {name}: {text}" for name, step in (("A", one), ("B", two)) for text in step_warnings(step))
 
 
 def steps_at_same_rate(a: Result, b: Result) -> Iterator[tuple[RateStepResult, RateStepResult]]:

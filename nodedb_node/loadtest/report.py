@@ -5,12 +5,14 @@ Invariant: it loads nothing and runs no script; whatever comes from the server o
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from html import escape
 
 from nodedb_node.loadtest.charts import Axis, Line, format_duration, format_number, logarithmic_axis, render_chart
 from nodedb_node.loadtest.latency import decode_histogram
 from nodedb_node.loadtest.result import RateStepResult, Result
+from nodedb_node.loadtest.text import step_warnings
 
 CURVE = (0, 25, 50, 75, 90, 95, 99, 99.5, 99.9, 99.95, 99.99, 99.999)
 CURVE_TICKS = (0, 90, 99, 99.9, 99.99, 99.999)
@@ -34,7 +36,7 @@ def _render_body(result: Result) -> Iterator[str]:
     if not result.steps:
         yield "<p>It was stopped before anything was measured.</p>"
         return
-    best = max(result.steps, key=lambda step: step.per_second)
+    best = headline_step(result)
     yield render_headline(best)
     yield from (f"<p class=note>{escape(text)}</p>" for text in (*summary_sentences(result), *result.notes))
     open_loop = sorted((step for step in result.steps if step.offered), key=lambda step: step.offered or 0)
@@ -45,10 +47,10 @@ def _render_body(result: Result) -> Iterator[str]:
         render_percentile_chart(best)
     )
     yield "<h2>Figures</h2>" + render_card(render_steps_table(result.steps))
-    errors = {text: count for step in result.steps for text, count in step.errors.items()}
+    errors = sum((Counter(step.errors) for step in result.steps), Counter[str]())
     if errors:
         yield "<h2>Errors</h2>" + render_card(
-            render_properties({f"{count:,} times": text for text, count in errors.items()})
+            render_properties({text: f"{count:,} times" for text, count in errors.items()})
         )
     yield "<h2>How it was measured</h2>" + render_card(render_properties(result.plan | result.server))
     yield "<h2>The machine that made the load</h2>" + render_card(render_properties(result.machine))
@@ -58,6 +60,11 @@ def _render_body(result: Result) -> Iterator[str]:
         "<p class=soft><small>Latencies count from when a request was due, not from when it could be sent: a server"
         " that stands still is charged for all who came meanwhile.</small></p>"
     )
+
+
+def headline_step(result: Result) -> RateStepResult:
+    """Returns the step at the knee, or else the fastest one."""
+    return max(result.steps, key=lambda step: (step.per_second == result.knee, step.per_second))
 
 
 def summary_sentences(result: Result) -> Iterator[str]:
@@ -73,6 +80,8 @@ def summary_sentences(result: Result) -> Iterator[str]:
             yield f"Every acknowledged write is there ({found.keys:,} keys)."
         if found.unread:
             yield f"{found.unread:,} keys could not be read."
+    for step in result.steps:
+        yield from (f"At {step.offered or step.per_second:,.0f} requests/s, {text}." for text in step_warnings(step))
 
 
 def render_card(inner: str) -> str:

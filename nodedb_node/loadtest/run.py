@@ -145,6 +145,9 @@ class _LoadTest:
         for when, (kind, text) in happened:
             if 0 <= when - self._began <= self._at + 1:
                 self._marks.append(ServerEvent(round(when - self._began, 2), kind, text))
+        knee = highest_sustained_rate(steps) if plan.knee else None
+        if plan.knee and knee is None:
+            self._notes.append("no knee was found: it kept up with none of the offered rates")
         return Result(
             made=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
             target=f"{plan.door.host}:{plan.door.port}",
@@ -158,7 +161,7 @@ class _LoadTest:
             steps=tuple(steps),
             timeline=tuple(self._timeline),
             marks=tuple(sorted(self._marks, key=lambda mark: mark.at)),
-            knee=highest_sustained_rate(steps) if plan.knee else None,
+            knee=knee,
             verified=verified,
             notes=tuple(self._notes),
         )

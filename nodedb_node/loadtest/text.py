@@ -45,8 +45,13 @@ def _format_step_measurements(step: RateStepResult) -> Iterator[str]:
         )
         hits = f"  {1 - op.totals.missed / op.totals.done:.1%} hits" if op.reads and op.totals.done else ""
         yield f"  {op.name:<{width}} {op.totals.done:>10,}  {shown}{hits}"
-    if step.totals.lost or step.totals.unsent:
-        yield f"  {step.totals.lost:,} never answered, {step.totals.unsent:,} never sent: counted as long as was waited"
     yield from (f"  {count:,} x {error}" for error, count in step.errors.items())
+    yield from (f"  {warning}" for warning in step_warnings(step))
+
+
+def step_warnings(step: RateStepResult) -> Iterator[str]:
+    """Yields the reasons to distrust a step's latencies. The HTML report shows them too."""
+    if step.totals.lost or step.totals.unsent:
+        yield f"{step.totals.lost:,} never answered, {step.totals.unsent:,} never sent: counted as long as was waited"
     if step.offered and step.late_ms_max > max(1.0, step.percentiles_ms["99"]):
-        yield f"  the load itself was up to {step.late_ms_max:.1f} ms late: this machine is too busy"
+        yield f"the load itself was up to {step.late_ms_max:.1f} ms late: this machine is too busy"

@@ -1,12 +1,16 @@
 """The load test against servers that behave in known ways."""
 
 import pytest
+from msgspec.structs import replace
 from redis.crc import key_slot
 
 from nodedb_node.errors import ExitCode
+from nodedb_node.loadtest.compare import format_result_comparison
 from nodedb_node.loadtest.crew import LoadError
+from nodedb_node.loadtest.report import render_headline, render_page
 from nodedb_node.loadtest.run import Plan, run
 from nodedb_node.loadtest.server import Door
+from nodedb_node.loadtest.text import format_text_report
 from tests.loadtest.forgetful import forgetful_server
 from tests.loadtest.slowserver import slow_server
 
@@ -29,6 +33,18 @@ def test_percentiles_are_the_delays_of_the_server():
     found = step.percentiles_ms
     # What the machine adds is above the delay, never below it. `python -m tools.bench pauses` bounds it.
     assert found["50"] >= 5 * 0.98 and found["95"] >= 20 * 0.98 and found["99.9"] >= 50 * 0.98
+
+
+def test_every_form_of_a_result_gives_its_knee_and_its_warnings():
+    with slow_server() as port:
+        result = ping(port, clients=4, rates=(200.0,), requests=20)
+    closed = replace(result.steps[0], offered=None, per_second=4645.0, errors={"ERR a": 1, "ERR b": 3})
+    knee = replace(closed, offered=1400.0, per_second=1392.0, late_ms_max=9e6, errors={"ERR a": 2})
+    result = replace(result, steps=(closed, knee), knee=knee.per_second)
+    page = render_page(result, "")
+    for text in (page, "".join(format_text_report(result)), "".join(format_result_comparison(result, result))):
+        assert "keeps up with 1,392" in text and "this machine is too busy" in text
+    assert render_headline(knee) in page and page.count("3 times") == 2
 
 
 def test_a_stall_is_charged_to_all_who_were_due_meanwhile():
