@@ -24,4 +24,7 @@ The *owner* is the code that drives a replica. It uses these methods of core.Raf
     is_alone, settle                          bypass Raft while the group has one member
 
 The status (role, term, leader, commit and so on) is read from the fields of state.State.
+
+The owner keeps the entries' payloads, attaches them to each AppendEntries, and supplies the heartbeats.
+docs/internals/raft_counter.py is a small owner. Unlike multiraft/ and transport/, this package needs no C extension.
 """
