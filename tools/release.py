@@ -1,4 +1,4 @@
-"""Builds the sdist and the wheel in a bare Debian 12, and installs and tries the wheel in a bare Debian 13."""
+"""Builds the sdist and the wheel in a bare Debian 12, and the client wheel. Tries both wheels in a bare Debian 13."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from csrc.setup_headers import REQUIRED
+from tools import client_wheel
 from tools.support import roots, trial
 
 DIST = roots.CHECKOUT / "dist"
@@ -25,6 +26,8 @@ BUNDLED = {
 COMPILED_IN = ("libxxhash-dev",)
 TOOLS = "/opt/tools/bin"
 LMDB = "/opt/lmdb"  # where a newer LMDB than Debian 12's is built
+READ_ARRAY = """import sys, zarr; from nodedb_node.arrays import Store
+assert zarr.open_array(Store(sys.argv[1], "cells"))[:].tolist() == [1, 2, 3, 4]"""
 
 
 def build() -> Path:
@@ -63,24 +66,27 @@ def add_notices(root: roots.DebianRoot, unpacked: Path) -> None:
         shutil.copyfile(root / f"/usr/share/doc/{package}/copyright", notices / f"{package}.txt")
 
 
-def verify_wheel(wheel: Path) -> None:
-    """Installs the wheel where there is no compiler, and uses every engine."""
+def verify_wheels(wheel: Path, client: Path) -> None:
+    """Installs the wheels where there is no compiler, and uses every engine."""
     root = roots.create_bare_system(13, "release-trial")
     root.install("python3-venv")
     shutil.copy(wheel, root / "/tmp")
     root.shell(
         f"rm -rf /data; python3 -m venv --clear /opt/node; /opt/node/bin/pip install -q '/tmp/{wheel.name}[all]'"
     )
+    shutil.copy(client, root / "/tmp")
+    root.shell(f"python3 -m venv --clear /opt/client; /opt/client/bin/pip install -q /tmp/{client.name}")
     with trial.InstalledNode(root.command("/opt/node/bin/nodedb-node", env=trial.SETTINGS), "/data") as node:
         trial.write_with_every_engine(node.start())
         trial.read_with_every_engine(node)
+        roots.run(*root.command("/opt/client/bin/python", "-c", READ_ARRAY, f"redis://127.0.0.1:{node.port}"))
     root.install("libgnutls30t64", "libibverbs1")
     root.shell(f"/opt/node/bin/python -c 'import nodedb_node._quic, nodedb_node._verbs; {trial.HAS_MENDED_LMDB}'")
-    print("the wheel serves every engine on a bare Debian 13")
+    print(f"{client}\nthe wheel serves every engine on a bare Debian 13, and the client wheel reads from it")
 
 
 if __name__ == "__main__":
     try:
-        verify_wheel(build())
+        verify_wheels(build(), client_wheel.build(DIST))
     except roots.Failed as error:
         sys.exit(f"tools/release: {error}")
