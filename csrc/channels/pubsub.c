@@ -16,6 +16,7 @@
 #include "channels/remote_changes.h"
 #include "clients/backpressure.h"
 #include "clients/clients.h"
+#include "clients/key_names.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
@@ -454,11 +455,12 @@ static void change_subscriptions(nd_engine *e, conn *c, const nd_cmdrow *row, co
 
 /* ---- publishing ---- */
 
-static void send_to_subscribers(nd_engine *e, const list *to, nd_reply *message)
+/* Skips the subscribers that may not see the name of `key`, which the message is about. */
+static void send_to_subscribers(nd_engine *e, const list *to, const nd_arg *key, nd_reply *message)
 {
     for (uint32_t i = 0; i < to->n; i++) {
         conn *c = e->conns[to->v[i]];
-        if (c->cut)
+        if (c->cut || !key_name_is_visible(c->user, key))
             continue;
         if (message->buf[0] != '+')
             message->buf[0] = c->resp == 3 ? '>' : '*';
@@ -485,19 +487,20 @@ static void publish_locally(nd_engine *e, uint8_t kind, const nd_arg *name, cons
 {
     nd_reply *r = &e->pubsub->message;
     topic *t = find_topic(e->pubsub, kind, name);
+    const nd_arg key = key_name_in_event(name, message);
     if (t && t->here.n && kind == PUBSUB_MONITOR) {
         r->len = 0;
         nd_reply_raw(r, message->ptr, message->len);
-        send_to_subscribers(e, &t->here, r);
+        send_to_subscribers(e, &t->here, &key, r);
     } else if (t && t->here.n) {
         format_message(r, kind == PUBSUB_SHARD ? "smessage" : "message", NULL, name, message);
-        send_to_subscribers(e, &t->here, r);
+        send_to_subscribers(e, &t->here, &key, r);
     }
     for (uint32_t i = 0; kind == PUBSUB_CHANNEL && i < e->pubsub->patterns_n; i++) {
         t = e->pubsub->patterns[i];
         if (t->here.n && cmd_glob(t->name, t->len, name->ptr, name->len)) {
             format_message(r, "pmessage", t, name, message);
-            send_to_subscribers(e, &t->here, r);
+            send_to_subscribers(e, &t->here, &key, r);
         }
     }
 }

@@ -16,6 +16,7 @@
 #include "base/database.h"
 #include "clients/backpressure.h"
 #include "clients/clients.h"
+#include "clients/key_names.h"
 #include "engine/entry.h"
 #include "store/rowhash.h"
 
@@ -202,6 +203,7 @@ static void invalidate_key(nd_engine *e, const nd_arg *name, reader by)
     for (uint32_t i = 0; i < t->broadcast.n; i++) {
         conn *c = e->conns[t->broadcast.v[i]];
         if (has_prefix(name, &c->tracker->prefixes) && (!c->user || acl_may_read(c->user, name)) &&
+            key_name_is_visible(c->user, name) &&
             !((c->tracker->flags & ND_TRACK_NOLOOP) && c->idx == by.conn && c->origin.gen == by.gen))
             queue_invalidation(e, c, name);
     }

@@ -10,6 +10,7 @@
 
 #include "base/database.h"
 #include "clients/conn.h"
+#include "clients/key_names.h"
 
 /* ---- a connection's user ---- */
 
@@ -111,6 +112,12 @@ static void record_denial(nd_engine *e, const conn *c, int reason, const uint8_t
     *d = (nd_denial){.conn = c->idx, .gen = c->origin.gen, .reason = (uint32_t)reason};
     d->object_len = (uint32_t)(n < sizeof d->object - 1 ? n : sizeof d->object - 1);
     memcpy(d->object, object, d->object_len);
+}
+
+uint64_t nd_engine_filter_key_names(nd_engine *e, uint32_t idx, uint32_t gen, uint8_t *names, uint64_t *len)
+{
+    const conn *c = conn_find(e, idx, gen);
+    return c ? key_names_filter(c->user, names, len) : 0; /* a closed connection gets no reply */
 }
 
 int nd_engine_denial_next(nd_engine *e, nd_denial *out)

@@ -36,6 +36,8 @@ int nd_engine_set_conn_user(nd_engine *e, uint32_t conn, uint32_t gen,
                             nd_acl_user *u); /* authenticates the connection; returns 0 if it is closed */
 /* Returns 0 if the connection is closed. */
 int nd_engine_conn_auth_info(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_access *out);
+/* Applies key_names_filter for the connection's user. */
+uint64_t nd_engine_filter_key_names(nd_engine *e, uint32_t conn, uint32_t gen, uint8_t *names, uint64_t *len);
 int nd_engine_denial_next(nd_engine *e, nd_denial *out); /* 1 = *out filled, 0 = none */
 /* Sets protected mode's error, which non-loopback clients get while the default user has no password. "" turns the
  * mode off. */

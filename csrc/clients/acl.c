@@ -217,12 +217,21 @@ static bool key_allowed(const acl_selector *s, uint8_t access, const nd_arg *key
     return false;
 }
 
-bool acl_may_read(const nd_acl_user *u, const nd_arg *key)
+static bool selector_with_flags_reads(const nd_acl_user *u, uint8_t flags, const nd_arg *key)
 {
-    for (uint32_t i = 0; i < u->selectors_n; i++)
-        if ((u->selectors[i].flags & ND_ACL_ALL_KEYS) || key_allowed(&u->selectors[i], ND_ACL_READ, key))
+    for (uint32_t i = 0; i < u->selectors_n; i++) {
+        const acl_selector *s = &u->selectors[i];
+        if ((s->flags & flags) == flags && ((s->flags & ND_ACL_ALL_KEYS) || key_allowed(s, ND_ACL_READ, key)))
             return true;
+    }
     return false;
+}
+
+bool acl_may_read(const nd_acl_user *u, const nd_arg *key) { return selector_with_flags_reads(u, 0, key); }
+
+bool acl_may_read_row(const nd_acl_user *u, const nd_arg *key)
+{
+    return selector_with_flags_reads(u, ND_ACL_READS_ROWS, key);
 }
 
 /* A subscription pattern must literally equal one of the user's. The channels that it matches are not examined. */

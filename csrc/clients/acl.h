@@ -7,7 +7,7 @@
  *
  * Byte form, little-endian, unaligned:
  *   user      u8 flags (ND_ACL_ENABLED, ND_ACL_NOPASS), u16 length, name, u16 selectors, then each
- *   selector  u8 flags (ND_ACL_ALL_…), 128 bytes: bit i = command id i,
+ *   selector  u8 flags (ND_ACL_ALL_…, ND_ACL_READS_ROWS), 128 bytes: bit i = command id i,
  *             u32 n, n x {u8 access (ND_ACL_READ | ND_ACL_WRITE, or ND_ACL_CHANNEL), u32 length, glob pattern},
  *             u32 n, n x {u16 command id, u32 length, the only first argument that is allowed}
  */
@@ -22,7 +22,8 @@
 #define ND_ACL_ALL_COMMANDS 1 /* selector flag */
 #define ND_ACL_ALL_KEYS 2
 #define ND_ACL_ALL_CHANNELS 4
-#define ND_ACL_CHANNEL 4 /* access value: the pattern matches channels */
+#define ND_ACL_READS_ROWS 8 /* selector flag: it allows SQL, or a command that returns a hash's values */
+#define ND_ACL_CHANNEL 4    /* access value: the pattern matches channels */
 
 #define ND_ACL_OK 0 /* results of nd_acl_check, in Redis's order of precedence */
 #define ND_ACL_DENIED_COMMAND 1
@@ -53,6 +54,7 @@ nd_acl_user *nd_acl_user_ref(nd_acl_user *u);
 /* Returns what the command does to its n-th key, counted from 0: ND_ACL_READ | ND_ACL_WRITE. */
 uint8_t acl_key_access(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t n);
 bool acl_may_read(const nd_acl_user *u, const nd_arg *key); /* true if any selector allows it, whatever its commands */
+bool acl_may_read_row(const nd_acl_user *u, const nd_arg *key); /* the same, for selectors with ND_ACL_READS_ROWS */
 bool acl_may_subscribe(const nd_acl_user *u, bool is_pattern,
                        const nd_arg *channel); /* true if any selector allows it */
 int acl_check_command(const nd_acl_user *u, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at);

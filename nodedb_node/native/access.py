@@ -91,6 +91,12 @@ class AccessEngine:
         at = ffi.new("uint32_t *")
         return int(lib.nd_acl_check(user.handle, self._table, array, len(argv), at)), int(at[0])
 
+    def filter_key_names(self, conn: int, gen: int, names: bytes) -> tuple[bytes, int]:
+        """Returns the RESP bulk strings whose names the connection's user may see, and the number of the others."""
+        kept, size = bytearray(names), ffi.new("uint64_t *", len(names))
+        removed = lib.nd_engine_filter_key_names(self._engine.handle, conn, gen, ffi.from_buffer(kept), size)
+        return bytes(kept[: size[0]]) if removed else names, removed
+
     def next_denial(self) -> AclDenial | None:
         d = self._denial
         if not lib.nd_engine_denial_next(self._engine.handle, d):

@@ -25,7 +25,8 @@ async def call(worker: int, vshard: int, argv: list[bytes]) -> bytes:
 CTX = SimpleNamespace(
     db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered_groups=lambda: GROUPS, call=call
 )
-CTX.key_families = ()
+CTX.key_families, CTX.conn, CTX.session = (), 0, SimpleNamespace(gen=1)
+CTX.access = SimpleNamespace(filter_key_names=lambda conn, gen, names: (names, 0))
 
 
 def answer(handler, *argv: bytes) -> resp.Reply:

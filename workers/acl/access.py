@@ -239,6 +239,9 @@ class AccessControl:
     def user_of_client(self, conn: int, gen: int) -> tuple[bytes, bool]:
         return self._engine.user_of(conn, gen)
 
+    def filter_key_names(self, conn: int, gen: int, names: bytes) -> tuple[bytes, int]:
+        return self._engine.filter_key_names(conn, gen, names)
+
     def uses_tls(self, conn: int, gen: int) -> bool:
         return self._engine.uses_tls(conn, gen)
 

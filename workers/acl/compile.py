@@ -6,9 +6,12 @@ from workers.acl import commandset
 from workers.acl.user import Selector, User
 
 ENABLED, NOPASS = 1, 2
-ALL_COMMANDS, ALL_KEYS, ALL_CHANNELS = 1, 2, 4
+ALL_COMMANDS, ALL_KEYS, ALL_CHANNELS, READS_ROWS = 1, 2, 4, 8
 CHANNEL = 4
 MAP_BYTES = 128
+ROW_READERS = commandset.allowed_commands(
+    ("+sql", "+hget", "+hmget", "+hgetall", "+hvals", "+hscan", "+hrandfield", "+dump")
+)
 
 
 def compile_user(user: User) -> bytes:
@@ -20,7 +23,7 @@ def compile_user(user: User) -> bytes:
 def _compile_selector(selector: Selector) -> bytes:
     bits = commandset.allowed_commands(selector.commands) & ((1 << MAP_BYTES * 8) - 1)
     flags = ALL_COMMANDS * (commandset.OWN & ~bits == 0) | ALL_KEYS * selector.all_keys
-    flags |= ALL_CHANNELS * selector.all_channels
+    flags |= ALL_CHANNELS * selector.all_channels | READS_ROWS * bool(bits & ROW_READERS)
     patterns = [(pattern.access, pattern.glob) for pattern in selector.patterns]
     patterns += [(CHANNEL, channel) for channel in selector.channels]
     parts = [struct.pack("<B", flags), bits.to_bytes(MAP_BYTES, "little"), struct.pack("<I", len(patterns))]

@@ -1,6 +1,7 @@
 /* multikey.c: see multikey.h. */
 #include "base/num.h"
 #include "base/slot.h"
+#include "clients/key_names.h"
 #include "commands/cmd_staging.h"
 #include "engine/entry.h"
 #include "groups/apply.h"
@@ -336,9 +337,10 @@ static bool scan_one_step(nd_engine *e, listing *l, const nd_arg *options, uint3
     nd_arg next = bulk_contents(&(nd_reply){.buf = piece->buf + 4, .len = piece->len - 4});
     const uint8_t *end = piece->buf + piece->len, *count = next.ptr + next.len + 2;
     const uint8_t *keys = (const uint8_t *)memchr(count, '\n', (size_t)(end - count)) + 1;
-    const size_t size = (size_t)(end - keys);
+    uint64_t size = (uint64_t)(end - keys);
     l->cursor = strtoull((const char *)next.ptr, NULL, 10);
     l->n += strtoull((const char *)count + 1, NULL, 10);
+    l->n -= key_names_filter(e->script->speculation.call->user, piece->buf + (keys - piece->buf), &size);
     if (size)
         memcpy(bytes_reserve(&l->found, size), keys, size);
     l->found.len += size;
@@ -375,6 +377,29 @@ static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint
     free(l.found.p);
 }
 
+/* Draws a key. If the user may not see its name, replies with the first visible key from a random vShard on. */
+static void reply_visible_random_key(nd_engine *e, nd_reply *reply)
+{
+    reply_random_key(e, reply);
+    const nd_arg drawn = reply->len && reply->buf[0] == '$' ? bulk_contents(reply) : (nd_arg){0};
+    if (key_name_is_visible(e->script->speculation.call->user, &drawn))
+        return;
+    listing l = {.cursor = random_seed_for_read(e) % ND_VSHARDS};
+    bool good = true;
+    for (uint32_t ends = 0; good && l.n == 0 && ends < 2; ends += l.cursor == 0)
+        good = scan_one_step(e, &l, NULL, 0, reply);
+    if (good) {
+        reply->len = 0;
+        if (l.n) {
+            const nd_arg first = bulk_contents(&(nd_reply){.buf = l.found.p, .len = l.found.len});
+            nd_reply_bulk(reply, first.ptr, first.len);
+        } else {
+            nd_reply_nil(reply);
+        }
+    }
+    free(l.found.p);
+}
+
 /* Returns the value of SCAN's COUNT option, or the default of 10. */
 static uint64_t parse_scan_count(const nd_arg *options, uint32_t n)
 {
@@ -397,7 +422,7 @@ nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, cons
     if (row->name[0] == 'd')
         reply_key_count(e, reply);
     else if (row->name[0] == 'r')
-        reply_random_key(e, reply);
+        reply_visible_random_key(e, reply);
     else if (row->name[0] == 'k')
         list_keys(e, 0, (const nd_arg[]){string_arg("match"), argv[1], string_arg("count"), string_arg(SCAN_STEP)}, 4,
                   UINT64_MAX, false, reply);

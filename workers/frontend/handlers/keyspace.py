@@ -122,7 +122,20 @@ async def randomkey(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if not drawn:
         return resp.encode(None, ctx.resp)
     rows = [row[0] if isinstance(row[0], int) else 0 for row in drawn]
-    return resp.encode(random.choices(drawn, weights=rows)[0][1], ctx.resp)
+    key = resp.encode(random.choices(drawn, weights=rows)[0][1], ctx.resp)
+    return _visible_keys(ctx, EncodedKeys(1, key)).encoded or await _any_visible_key(ctx)
+
+
+async def _any_visible_key(ctx: HandlerContext) -> bytes:
+    """Replies with the first key that the user may see, from a random vShard on."""
+    start, groups = random.randrange(VSHARDS), ctx.covered_groups()
+    after = [range(max(start, group.start), group.stop) for group in groups]
+    before = [range(group.start, min(start, group.stop)) for group in groups]
+    for vshards in filter(None, after + before):
+        for piece in await _matching_keys_in_group(ctx, vshards, [], 1, ctx.output_bytes_max):
+            if piece.number:
+                return piece.encoded
+    return resp.encode(None, ctx.resp)
 
 
 def _groups_to_flush(ctx: HandlerContext, argv: list[bytes]) -> Sequence[range] | bytes:
@@ -218,13 +231,19 @@ class EncodedKeys(NamedTuple):
         return EncodedKeys(limit, self.encoded[:at])
 
 
+def _visible_keys(ctx: HandlerContext, found: EncodedKeys) -> EncodedKeys:
+    """Leaves out the names that hold values which the user may not read (csrc/clients/key_names.h)."""
+    encoded, removed = ctx.access.filter_key_names(ctx.conn, ctx.session.gen, found.encoded)
+    return EncodedKeys(found.number - removed, encoded)
+
+
 async def _scan_step(ctx: HandlerContext, start: int, options: list[bytes]) -> tuple[int, EncodedKeys]:
     """Scans one group from the cursor `start`, and returns the next cursor and the keys. After the group's last key,
     the cursor is the first vShard of the next group, or 0."""
     argv = [b"nd.scan", b"%d" % start, *options, b"nd.db", b"%d" % ctx.db]
     reply = await _call_leader(ctx, start & CURSOR_VSHARD_MASK, argv)
     _, _, cursor, count, encoded = reply.split(b"\r\n", 4)
-    return int(cursor), EncodedKeys(int(count[1:]), encoded)
+    return int(cursor), _visible_keys(ctx, EncodedKeys(int(count[1:]), encoded))
 
 
 async def _scan_group(
