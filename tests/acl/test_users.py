@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -197,3 +198,19 @@ def test_words_of_selectors_are_joined_as_redis_joins_them(words: list[bytes], j
 def test_an_open_selector_is_named_by_its_last_beginning() -> None:
     with pytest.raises(rules.UnmatchedParenthesis, match=r"^\($"):
         rules.join_selector_words([b"(%W~w2 +set +copy) ", b"("])
+
+
+@pytest.mark.parametrize(
+    ("category", "name"),
+    [(b"json", "json.get"), (b"SEARCH", "ft.search"), (b"timeseries", "ts.add"), (b"bloom", "bf.add")],
+)
+def test_the_category_of_a_module_has_its_commands_also_for_older_nodes(category: bytes, name: str) -> None:
+    user = rules.apply_rules(User(b"u"), [b"+@" + category, b"(+@all -@%s)" % category], Plain())
+    wanted = commandset.allowed_commands(user.selectors[0].commands)
+    assert wanted >> commandset.COMMANDS[name].bit & 1 and not wanted >> commandset.COMMANDS["get"].bit & 1
+    assert decode(encode(user)) == user
+    _, older = msgspec.msgpack.decode(encode(user), type=tuple[int, User])
+    assert b"@" + category.lower() not in older.acl_list_line().lower()
+    for one in user, older:
+        allowed = [commandset.allowed_commands(selector.commands) for selector in one.selectors]
+        assert allowed == [wanted, commandset.EVERYTHING & ~wanted]

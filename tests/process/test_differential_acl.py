@@ -168,6 +168,9 @@ def test_words(pair: Pair, sent: tuple[bytes, ...], resp: bytes) -> None:
     if sent[:3] == (b"HELLO", b"3", b"AUTH") and sent[3] == b"default":
         replies = [re.sub(rb":\d+\r|cluster|standalone|\$\d+\r|7\.\d+\.\d+", b"", one.run(*sent)) for one in pair]
         assert replies[0] == replies[1]
+    elif sent == (b"ACL", b"CAT"):
+        ours, theirs = (one.run(*sent).split()[2::2] for one in pair)
+        assert ours == [*theirs, b"json", b"search", b"timeseries", b"bloom"]  # those of Redis 8
     elif sent in ((b"ACL", b"LOAD"), (b"ACL", b"SAVE")):  # Redis goes on to recommend CONFIG REWRITE, which is refused
         (ours, advice), (theirs, _) = (one.run(*sent).split(b". ", 1) for one in pair)
         assert ours == theirs and b"CONFIG REWRITE" not in advice

@@ -5,7 +5,7 @@ fresh user, make the same user again. Pure.
 """
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from nodedb_node.native.kernels import glob_matches
 from workers.acl import commandset
@@ -107,11 +107,24 @@ def default_user() -> User:
 RECORD = 1  # the format version of a stored user
 
 
+class StoredUser(User, frozen=True):
+    """A user whose rules name a module's category. Versions up to 0.6.0 cannot read such a rule, so `selectors` lists
+    its commands instead. They skip the last field."""
+
+    selectors_as_given: tuple[Selector, ...] = ()
+
+
 def encode(user: User) -> bytes:
+    expanded = tuple(
+        structs.replace(one, commands=commandset.expand_module_categories(one.commands)) for one in user.selectors
+    )
+    if expanded != user.selectors:
+        user = StoredUser(**structs.asdict(user) | {"selectors": expanded}, selectors_as_given=user.selectors)
     return msgspec.msgpack.encode((RECORD, user))
 
 
 def decode(record: bytes) -> User:
-    form, user = msgspec.msgpack.decode(record, type=tuple[int, User])
+    form, stored = msgspec.msgpack.decode(record, type=tuple[int, StoredUser])
     assert form == RECORD, f"a user's record has form {form}, this version reads {RECORD}"
-    return user
+    selectors = stored.selectors_as_given or stored.selectors
+    return User(stored.name, stored.enabled, stored.nopass, stored.sanitize, stored.passwords, selectors)
