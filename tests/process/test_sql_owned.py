@@ -338,25 +338,21 @@ def test_a_table_does_not_take_over_keys_or_other_users_tables(client, keys, nod
                 bob.execute_command("SQL", text)
 
 
-def test_dropping_a_table_needs_the_right_to_delete_its_rows(client, keys, node):
-    client.execute(PARENT)
-    keys.execute_command("ACL", "SETUSER", "adder", "on", ">pw", "~sql:table:p:*", "+@all", "-del")
-    with redis.Redis(port=node.port, username="adder", password="pw") as adder:
-        assert adder.execute_command("SQL", "INSERT INTO p VALUES (1)") == 1
-        with pytest.raises(redis.exceptions.NoPermissionError):
-            adder.execute_command("SQL", "DROP TABLE p")
-    assert rows(client, "SELECT id FROM p") == [(1,)]
-
-
-def test_dropping_a_column_needs_the_right_to_delete_fields(client, keys, node):
-    client.execute(f"{PARENT}; INSERT INTO p VALUES (1, 'a')")
-    keys.execute_command("ACL", "SETUSER", "setter", "on", ">pw", "~sql:table:p:*", "+@all", "-hdel")
-    with redis.Redis(port=node.port, username="setter", password="pw") as setter:
-        for changes in ("DROP COLUMN code", "ADD n int, DROP code"):
-            with pytest.raises(redis.exceptions.NoPermissionError):
-                setter.execute_command("SQL", f"ALTER TABLE p {changes}")
-        setter.execute_command("SQL", "ALTER TABLE p ADD m int DEFAULT 2")
-    assert rows(client, "SELECT * FROM p") == [(1, "a", 2)]
+@pytest.mark.parametrize("lacking", ["-del", "-hdel"])
+def test_changing_a_definition_needs_all_rights_to_the_rows(client, keys, node, lacking):
+    client.execute("CREATE TABLE p (id serial PRIMARY KEY, code text UNIQUE); CREATE INDEX i ON p (code)")
+    client.execute("CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE t (a int) WITH (prefix = 't:')")
+    keys.execute_command(f"ACL SETUSER adder reset on nopass ~* +@all {lacking}")
+    changes = "DROP code|ADD id int|RENAME code TO old|RENAME TO c|DROP CONSTRAINT p_code_key|ALTER code SET DEFAULT ''"
+    others = "DROP TABLE p|DROP TABLE t|DROP INDEX i|CREATE INDEX ON p (id)|CREATE TABLE c (a int REFERENCES p)"
+    others += "|ALTER SEQUENCE p_id_seq RESTART|COMMENT ON TABLE p IS 'x'|ALTER TYPE mood ADD VALUE 'x'|DROP TYPE mood"
+    with connected(node, user="adder") as adder:
+        adder.execute("INSERT INTO p (code) VALUES ('a')")
+        for text in *(f"ALTER TABLE p {one}" for one in changes.split("|")), *others.split("|"):
+            assert state(adder, text) == "42501", text
+        adder.execute("CREATE TABLE c (a mood)")
+    assert rows(client, "SELECT * FROM p") == [(1, "a")]
+    client.execute("DROP TABLE c, t; DROP TYPE mood")
 
 
 @pytest.mark.parametrize("options", ["", "WITH (prefix = 't:')"])

@@ -27,7 +27,7 @@ from workers.engines.sql.parse.scanner import (
     scan,
 )
 from workers.engines.sql.schema import claims
-from workers.engines.sql.schema.table import Table
+from workers.engines.sql.schema.table import ENUM, Table
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import (
     CatalogChange,
@@ -49,6 +49,7 @@ from workers.sidecar.dependencies import SQL, missing_package_error
 from workers.sidecar.link import Refused
 
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
+ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
 
 
@@ -168,6 +169,10 @@ class AuthorizedCatalog:
             raise SqlError("0A000", message, "finish the upgrade")
         for table in (*asked.tables, *asked.removed):
             self._require_read_write_access(asked.user, table)
+        declared = {(one.name, one.origin): one for one in self._service.declared}
+        for table in asked.tables:
+            if _changes_existing_definition(declared.get((table.name, table.origin)), table):
+                self._require_all_rights(asked.user, table)
         names = [table.name for table in (*asked.tables, *asked.removed)]
         if asked.is_trial:
             claims.check_unclaimed(asked.block, names, self._service.claims)
@@ -207,6 +212,15 @@ class AuthorizedCatalog:
             message = f"permission denied: you need read and write access to all keys {prefix}*"
             raise SqlError("42501", message, "", f"{prefix}*")
 
+    def _require_all_rights(self, user: bytes, table: Table) -> None:
+        """Raises SqlError unless the user may insert, update and delete all rows, as a new definition can."""
+        known, commands = self._access.find_user(user), table.required_acl_commands(ALL_WRITES)
+        for command in commands:
+            if known is None or not known.user.may_access_prefix(table.prefix.encode(), WRITE, command):
+                message = f"permission denied for {table.object_kind_name} {table.name}"
+                hint = f"changing its definition needs {command.upper()} on all keys {table.prefix}*"
+                raise SqlError("42501", message, hint, table.name, *ALL_WRITES)
+
     def _catalog_after_create(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
         table = wanted.table
         self._require_read_write_access(user, table)
@@ -235,9 +249,17 @@ class AuthorizedCatalog:
                 raise SqlError("40001", f'table "{name}" was just created: try again')
             if table is not None:
                 self._require_read_write_access(user, table)
+                self._require_all_rights(user, table)
             elif not wanted.if_there:
                 raise SqlError("42P01", f'table "{name}" does not exist')
         return schemas.without_tables(wanted.names)
+
+
+def _changes_existing_definition(old: Table | None, new: Table) -> bool:
+    """False for a new table, the cleanup of a dropped one, and the new version that an enum gets with each use."""
+    if old is None:
+        return new.version > 1  # this worker's catalog may lag
+    return not old.is_dropped and not (old.kind == ENUM and structs.replace(new, version=old.version) == old)
 
 
 def _catalog_with_claims(schemas: EngineCatalog, asked: ClaimTables | RestoreTables | EndClaims) -> EngineCatalog:

@@ -48,8 +48,6 @@ from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_
 from workers.engines.sql.write.owned_writes import GIVEN
 from workers.engines.sql.write.writes import QueryScope, Select
 
-Permitted = Callable[[str, list[str]], Awaitable[object]]  # raises unless the user may use these verbs on a table
-
 
 class Catalog(Protocol):
     """The definitions that all nodes share. Methods raise SqlError."""
@@ -134,7 +132,7 @@ class SchemaChanger:
             return
         draft.create(wanted)
         table = draft.require_owned_table(wanted.name)
-        await self._catalog.redefine(Redefine(self._user, [table], is_trial=True))
+        await self._catalog.redefine(Redefine(self._user, [after for _, after in draft.changes], is_trial=True))
         await self._check_expressions(None, table)
         await self._check_prefix_unused(table)
         parents = [after for before, after in draft.changes if before is not None]
@@ -159,8 +157,8 @@ class SchemaChanger:
                     raise SqlError("42710", message, f"delete the keys {prefix}*, or choose another name")
                 return
 
-    async def drop(self, wanted: NamedObjectsStatement, may_delete: Callable[[str], Awaitable[object]]) -> list[str]:
-        """Returns the names that are not those of owned tables. may_delete: raises unless the user may empty one."""
+    async def drop(self, wanted: NamedObjectsStatement) -> list[str]:
+        """Returns the names that are not those of owned tables."""
         tables = await retry_transient(
             partial(self._catalog.latest_definitions, frozenset(map(str.lower, wanted.names)))
         )
@@ -175,8 +173,6 @@ class SchemaChanger:
             elif (table is None or self._in_transaction_block) and not wanted.if_there:
                 raise SqlError("42704" if noun == ENUM else "42P01", f'{noun} "{name}" does not exist')
         owned = [table for table in named.values() if table is not None and table.is_owned]
-        for name in (table.name for table in owned if table.is_table and not table.is_dropped):
-            await may_delete(name.lower())
         draft = await self._load_draft() if owned else SchemaDraft([])
         draft.drop([table.name for table in owned if not table.is_dropped], wanted.cascades)
         changes = draft.changes + [(table, table) for table in owned if table.is_dropped]
@@ -207,21 +203,19 @@ class SchemaChanger:
 
     # ---- changes ----
 
-    async def drop_indexes(self, wanted: NamedObjectsStatement, permitted: Permitted) -> None:
+    async def drop_indexes(self, wanted: NamedObjectsStatement) -> None:
         draft = await self._load_draft()
-        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted), permitted)
+        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
 
-    async def alter(self, wanted: Alter, permitted: Permitted) -> None:
+    async def alter(self, wanted: Alter) -> None:
         draft = await self._load_draft()
-        if wanted.destroys_values and (table := draft.find_definition(wanted.table)) and table.is_owned:
-            await permitted(table.name.lower(), ["UPDATE"])
-        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted), permitted)
+        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
 
-    async def _apply_all_actions(
-        self, draft: SchemaDraft, actions: list[tuple[str, Action]], permitted: Permitted
-    ) -> None:
+    async def _apply_all_actions(self, draft: SchemaDraft, actions: list[tuple[str, Action]]) -> None:
         """Checks all actions against the definitions, and then applies them. During an upgrade, earlier actions stay if
         a later one fails."""
+        for name, _ in actions[:1]:  # missing rights are reported before other errors
+            await self._catalog.redefine(Redefine(self._user, [draft.require_owned_table(name)], is_trial=True))
         for name, action in actions:
             draft.alter(name, action)
             draft.mark_indexes_built(name)
@@ -230,14 +224,14 @@ class SchemaChanger:
             await self._settle([table.name for table in tables], True)
         for done, (name, action) in enumerate(actions):
             try:
-                await self._run_action(name, action, permitted)
+                await self._run_action(name, action)
             except SqlError as error:
                 if done and not self._in_transaction_block:
                     message = f"{error.message}; the first {done} of the statement's changes stay"
                     raise SqlError(error.code, message, error.hint).with_fields(**error.fields) from None
                 raise
 
-    async def _run_action(self, name: str, action: Action, permitted: Permitted) -> None:
+    async def _run_action(self, name: str, action: Action) -> None:
         if isinstance(action, Rename) and not action.part:
             await self.purge_dropped_table(action.new)
         draft = await self._load_draft()
@@ -254,8 +248,6 @@ class SchemaChanger:
                 [(before, after) for before, after in draft.changes if before is not None]
             )
             return
-        for changed in (*draft.conversions, *(draft.moved.values() if table.is_table else ())):
-            await permitted(changed.lower(), ["UPDATE" if changed in draft.conversions else "DELETE"])
         await self._rebuild_table(draft)
 
     async def _rebuild_table(self, draft: SchemaDraft) -> None:

@@ -33,13 +33,11 @@ async def run_ddl(host: DdlSession, changer: SchemaChanger, statement: Statement
         case CreateTable():
             await changer.create(statement)
         case Alter():
-            await changer.alter(statement, host.require_table_access)
+            await changer.alter(statement)
         case NamedObjectsStatement("DROP INDEX"):
-            await changer.drop_indexes(statement, host.require_table_access)
+            await changer.drop_indexes(statement)
         case NamedObjectsStatement():
-            await drop_prefix_tables(
-                host, await changer.drop(statement, lambda name: host.require_table_access(name, ["DELETE"]))
-            )
+            await drop_prefix_tables(host, await changer.drop(statement))
     return statement.tag
 
 
