@@ -42,6 +42,7 @@ PROGRESS_S = 0.5
 @click.option("--sheet", metavar="NAME", help="Workbook: the sheet, if several have values.")
 @click.option("--stored-results", is_flag=True, help="Workbook: accept results of formulas that may be placeholders.")
 @click.option("--rows-in", metavar="PATH", help="JSON: the array with the rows inside an object, such as data.items.")
+@click.option("--binary", type=click.Choice(["hex", "base64"]), help="Parquet: how to store binary values as text.")
 @click.option("--encoding", metavar="NAME", help="CSV, JSON: such as windows-1251 (default: detected).")
 @click.option("--separator", metavar="CHAR", help="CSV: the character between cells (default: detected).")
 @click.option("--quotes", type=click.Choice(["yes", "no"]), help="CSV: whether double quotes enclose cells.")
@@ -51,7 +52,7 @@ PROGRESS_S = 0.5
 @click.option("--dates", type=click.Choice(["dmy", "mdy"]), help="CSV: how to read dates such as 01/02/2026.")
 @click.option("--text", metavar="COLUMN", multiple=True, help="CSV: keep this column as it is written.")
 @click.option("--null", metavar="TEXT", multiple=True, help="CSV: a value that means none, such as n/a.")
-@click.option("--all-rows", is_flag=True, help="CSV: take no row for units, totals or a repeated header.")
+@click.option("--all-rows", is_flag=True, help="CSV: take no row for units, totals or a further header.")
 def command(
     path: str | None,
     follow: str | None,
@@ -66,7 +67,7 @@ def command(
 ) -> int:
     """Import a Redis dump, a running Redis, or the rows of a CSV, TSV, JSON, Parquet or .xlsx file.
 
-    A dump is an RDB file from Redis (up to 8.8) or Valkey (up to 9), with all databases, expiry times and functions.
+    A dump is an RDB file from Redis (up to 8.10) or Valkey (up to 9), with all databases, expiry times and functions.
     Rows need --prefix; each becomes a hash or a JSON document, and the file may be gzipped.
 
     The whole file is checked first. The node keeps serving meanwhile, and each key appears atomically."""

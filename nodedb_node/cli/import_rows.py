@@ -55,7 +55,7 @@ def parse_options(path: str, replace: bool, given: dict[str, Any]) -> ImportOpti
     decisions = tuple(f"--{name} {given[name]}" for name in ("decimal", "dates") if given[name])
     quotes = None if given["quotes"] is None else given["quotes"] == "yes"
     header, all_rows = given["header"] or 0, given["all_rows"]
-    not_for_csv = given["stored_results"], given["rows_in"]
+    not_for_csv = given["stored_results"], given["rows_in"], given["binary"] or ""
     hints = ParseHints(
         separator, header, columns, given["text"], given["null"], decisions, quotes, all_rows, *not_for_csv
     )

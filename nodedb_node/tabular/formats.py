@@ -26,6 +26,8 @@ class WrongOption(Exception):
 def open_source(
     file: SourceFile, hints: ParseHints, encoding: str | None = None, sheet: str | None = None
 ) -> RowSource:
+    if hints.binary and not file.head.startswith(b"PAR1"):
+        raise WrongOption("--binary applies only to Parquet")
     if file.head.startswith(b"PK\x03\x04"):
         return _open_workbook(file, hints, encoding, sheet)
     if file.head.startswith(b"\xd0\xcf\x11\xe0"):
@@ -35,12 +37,12 @@ def open_source(
     if sheet is not None or hints.stored_results:
         raise WrongOption(f"{'--stored-results' if sheet is None else '--sheet'} applies only to .xlsx workbooks")
     if file.head.startswith(b"PAR1"):
-        _reject_csv_options("Parquet", hints, encoding)
+        _reject_csv_options("Parquet", replace(hints, binary=""), encoding)
         if not find_spec("pyarrow"):
             raise FileError(f"Parquet needs the package pyarrow: {extras.SQL.advice}")
         from nodedb_node.tabular.parquet import ParquetSource
 
-        return ParquetSource(file)
+        return ParquetSource(file, hints.binary)
     used = encoding or file.detect_encoding()
     source = _open_text_source(file, hints, used)
     source.dialect += f", encoding {used}"

@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Protocol, cast
 
-from nodedb_node.tabular.header import SAMPLE_ROWS, Record, find_header
+from nodedb_node.tabular.header import SAMPLE_ROWS, Record, find_header, further_header_rows, join_header_rows
 from nodedb_node.tabular.inference import ColumnTypeInferrer
 from nodedb_node.tabular.rows import FLOAT, INTEGER, TEXT, BadRow, FileError, Row, quote_value
 from nodedb_node.tabular.spellings import Convert, ValueFormat
@@ -43,6 +43,7 @@ class ParseHints:
     all_rows: bool = False  # no row is taken for units, totals or a repeated header
     stored_results: bool = False  # accept the stored results of formulas, even possible placeholders
     rows_in: str | None = None  # the path of the array within a JSON object
+    binary: str = ""  # how Parquet's binary values are spelled; by default they must be UTF-8
 
 
 class Grid(Protocol):
@@ -65,7 +66,10 @@ class GridSource:
         self.unit, self.notes = grid.unit, list(grid.notes)
         self._header: Record = (0, []) if hints.columns else self._find_header()
         self.dialect = f"{grid.dialect}, {'no header' if hints.columns else f'header in {self.unit} {self._header[0]}'}"
-        names = list(hints.columns) or [re.sub(r"\s*[\r\n]\s*", " ", cell.strip()) for cell in self._header[1]]
+        further = [] if hints.columns or hints.all_rows else self._find_further_header_rows()
+        self._header_end = further[-1][0] if further else 0
+        cells = join_header_rows([self._header, *further]) if further else self._header[1]
+        names = list(hints.columns) or [re.sub(r"\s*[\r\n]\s*", " ", cell.strip()) for cell in cells]
         self._required = max((number for number, name in enumerate(names, 1) if name), default=0)
         self._named = [bool(name) for name in names]
         self._names = [name or f"column{number}" for number, name in enumerate(names, 1)]
@@ -91,6 +95,10 @@ class GridSource:
             self.notes.append(f"{self.unit} {line} is above the header and was left out: {title}; see --header")
         return sample[at]
 
+    def _find_further_header_rows(self) -> Sequence[Record]:
+        sample = islice(self._grid.records(self._header[0]), SAMPLE_ROWS)
+        return further_header_rows(list(sample), self._hints.nulls)
+
     def _rows_below_header(self) -> Iterator[Record | BadRow]:
         """Rows below the header, with one cell for each column."""
         first, header = self._header
@@ -99,6 +107,9 @@ class GridSource:
         records = islice(self._grid.records(first, with_empty=width == 1), bool(header), None)
         for record in self._skip_blank_rows(records) if width == 1 else records:
             line, cells = record
+            if line <= self._header_end:
+                yield BadRow(line, f"it looks like a further row of a pivot table's header; {ALL_ROWS}")
+                continue
             if len(cells) != width:
                 if len(cells) < self._required or any(map(str.strip, cells[width:])):
                     yield BadRow(line, f"the number of its cells is {len(cells)}, not {self._required}")

@@ -5,14 +5,17 @@ Invariant: a row is left out as a title only if an empty row or the types of the
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from nodedb_node.tabular.rows import FileError
-from nodedb_node.tabular.spellings import is_typed
+from nodedb_node.tabular.spellings import is_number, is_typed
 
 SAMPLE_ROWS = 100
 TITLE_CELLS_MAX = 2
+HEADER_ROWS_MAX = 5
+_YEAR = re.compile(r"(19|20)\d\d")
 
 Record = tuple[int, list[str]]  # the first line of a row, and its cells
 
@@ -57,6 +60,56 @@ def find_header(sample: Sequence[Record], unit: str) -> int:
     if later := _find_later_header(cells, body):
         raise _ambiguous_header_error(line, later, unit)
     return at
+
+
+def further_header_rows(sample: Sequence[Record], nulls: Collection[str]) -> Sequence[Record]:
+    """The rows after the first that belong to the header of a pivot table. Such a table has labels on the left and
+    numbers on the right. Its header has a row for each level of the columns, and pandas adds one that names the labels:
+
+               ,sales,sales
+        product,tea  ,rice
+        region ,     ,
+        north  ,1    ,2
+    """
+    rows = [["" if cell.strip() in nulls else cell.strip() for cell in cells] for _, cells in sample]
+    if len({*map(len, rows)}) == 1:
+        for height in range(min(HEADER_ROWS_MAX, len(rows) - 1), 1, -1):
+            if _is_pivot_header(rows[:height], rows[height:], follows_title=sample[0][0] > 1):
+                return sample[1:height]
+    return []
+
+
+def _is_pivot_header(head: list[list[str]], body: list[list[str]], follows_title: bool) -> bool:
+    used = [at for row in body for at, cell in enumerate(row) if cell]
+    end, last = max(used, default=0) + 1, head[-1]
+    names_labels = not last[end - 1]
+    texts = (at + 1 for row in body for at, cell in enumerate(row) if cell and not is_number(cell))
+    start = last.index("") if names_labels else max(texts, default=1)  # the first column of numbers
+    numbers = [cell for row in body for cell in row[start:end] if cell]
+    if not (start and numbers and all(map(is_number, numbers))):
+        return False
+    top, levels = head[0][start:end], [[*filter(None, row[start:end])] for row in head[1 : len(head) - names_labels]]
+    has_groups = "" in top or len({*top}) < len(top)  # a name spans several columns
+    has_years = all(map(_YEAR.fullmatch, numbers))
+    are_names = all(not is_number(cell) or (_YEAR.fullmatch(cell) and not has_years) for row in levels for cell in row)
+    if not names_labels:
+        return has_groups and are_names and all(levels)
+    if any(last[start:]) or looks_like_data(last) or not all(levels):
+        return False
+    if levels:
+        return has_groups or are_names
+    return (follows_title or "" in head[0][1:start]) and all(any(row[start:]) for row in body)
+
+
+def join_header_rows(header: Sequence[Record]) -> list[str]:
+    """Names each column of a pivot table by its levels. A name spans the empty cells to its right."""
+    rows = [[cell.strip() for cell in cells] for _, cells in header]
+    end = max(at + 1 for row in rows for at, cell in enumerate(row) if cell)
+    labels = [] if rows[-1][end - 1] else [*filter(None, rows.pop())]
+    for upper in rows[:-1]:
+        for at in range(max(len(labels), 1) + 1, end):
+            upper[at] = upper[at] or upper[at - 1]
+    return labels + [" ".join(filter(None, parts)) for parts in zip(*rows, strict=True)][len(labels) :]
 
 
 def _find_later_header(header: list[str], body: Sequence[Record]) -> int:

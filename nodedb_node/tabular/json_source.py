@@ -26,6 +26,7 @@ from nodedb_node.tabular.rows import (
     common_column_type,
     fits_double,
     quote_value,
+    without_empty_rows,
 )
 from nodedb_node.tabular.spellings import SPELLINGS, STANDARD
 
@@ -229,6 +230,9 @@ class JsonSource:
             self.notes.append(note)
 
     def rows(self) -> Iterator[Row | BadRow]:
+        return without_empty_rows(self, self._read_rows())
+
+    def _read_rows(self) -> Iterator[Row | BadRow]:
         last: tuple[object, object] = (), ()
         for number, text in self._objects():
             self._is_wide = False

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import math
 import re
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
 
 import pyarrow as pa
@@ -21,6 +22,13 @@ READ_ROWS = 1024
 GROUP_ROWS, GROUP_BYTES = 65_536, 32 << 20
 DIGITS_MAX = 38
 _SQL_TIME = r"^\d{4}-\d\d-\d\d( \d\d:\d\d:\d\d(\.\d{1,6}0*)?(Z|[+-]\d{4})?)?$"  # times that SQL can hold
+_NANOSECONDS = r"(:\d\d\.\d{6})\d{3}"
+_BINARY_SPELLINGS: dict[str, Callable[[bytes], str]] = {  # by the value of --binary
+    "": bytes.decode,
+    "hex": bytes.hex,
+    "base64": lambda value: base64.b64encode(value).decode(),
+}
+_BINARY_TYPES = {kind.id for kind in (pa.binary(), pa.binary(1), pa.large_binary(), pa.binary_view())}
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 _ARROW_TYPES = {  # keyed by DuckDB's type names
     "BOOLEAN": pa.bool_(),
@@ -71,32 +79,38 @@ def _with_text_leaves(kind: pa.DataType) -> pa.DataType:
     return pa.string() if types.is_temporal(kind) and not types.is_duration(kind) else kind
 
 
-def _as_json(value: Any) -> Any:
+def _as_json(value: Any, spell: Callable[[bytes], str]) -> Any:
     """Converts a nested value for JSON. Values that JSON cannot hold exactly, such as NaN and decimals, become
     strings."""
     if isinstance(value, dict):
-        return {name: _as_json(member) for name, member in value.items()}
+        return {name: _as_json(member, spell) for name, member in value.items()}
     if isinstance(value, list | tuple):
-        return list(map(_as_json, value))
+        return [_as_json(member, spell) for member in value]
     if isinstance(value, int | float):
         return value if (value < 1 << 63 if isinstance(value, int) else math.isfinite(value)) else str(value)
-    return value.decode() if isinstance(value, bytes) else None if value is None else str(value)
+    return spell(value) if isinstance(value, bytes) else None if value is None else str(value)
 
 
-def _column_as_text(name: str, column: pa.Array) -> pa.Array:
+def _column_as_text(name: str, column: pa.Array, spell: Callable[[bytes], str]) -> pa.Array:
     """Converts a column to strings. Arrow spells a time beyond the year 32767 as "<value out of range: N>", with its
     stored number."""
     try:
         if isinstance(column.type, pa.UuidType):
             values = [value and str(uuid.UUID(bytes=value)) for value in column.storage.to_pylist()]
         elif isinstance(column.type, pa.BaseExtensionType):
-            return _column_as_text(name, column.storage)
+            return _column_as_text(name, column.storage, spell)
+        elif pa.types.is_dictionary(column.type):
+            return _column_as_text(name, column.dictionary_decode(), spell)
+        elif column.type.id in _BINARY_TYPES:
+            values = [None if value is None else spell(value) for value in column.to_pylist()]
         elif pa.types.is_nested(column.type):
             nested = column.cast(_with_text_leaves(column.type)).to_pylist()
-            values = [None if value is None else _ENCODER.encode(_as_json(value)) for value in nested]
+            values = [None if value is None else _ENCODER.encode(_as_json(value, spell)) for value in nested]
         else:
             return column.cast(pa.large_string())
         return pa.array(values, pa.large_string())
+    except UnicodeDecodeError:
+        raise FileError(f"column {quote_value(name)} has binary data: add --binary hex or --binary base64") from None
     except (pa.ArrowException, ValueError, OverflowError) as error:
         raise FileError(f"column {quote_value(name)} of type {column.type} cannot be stored as text: {error}") from None
 
@@ -118,27 +132,51 @@ class ParquetSource:
 
     unit, dialect = "row", "Parquet"
 
-    def __init__(self, file: SourceFile) -> None:
-        self._file = file
+    def __init__(self, file: SourceFile, binary: str) -> None:
+        self._file, self._spell = file, _BINARY_SPELLINGS[binary]
         self.notes: list[str] = []
         self.columns: dict[str, str] = {}
 
     def rows(self) -> Iterator[Row | BadRow]:
         with self._file.open_binary() as binary:
             try:
-                yield from self._read_rows(pq.ParquetFile(binary))
+                yield from rows.without_empty_rows(self, self._read_rows(binary))
             except (pa.ArrowException, OSError) as error:
                 raise FileError(f"its Parquet data is damaged or cut off: {error}") from None
 
-    def _read_rows(self, file: pq.ParquetFile) -> Iterator[Row]:
+    def _text_batches(self, file: pq.ParquetFile) -> Iterator[list[pa.Array]]:
+        for batch in file.iter_batches(READ_ROWS):
+            yield [_column_as_text(name, batch[name], self._spell) for name in batch.schema.names]
+
+    def _exact_batches(self, source: pa.NativeFile, file: pq.ParquetFile) -> Iterator[list[pa.Array]]:
+        """Arrow reads INT96 times either in nanoseconds, which overflow outside the years 1677 to 2262, or in a
+        coarser unit. So a file with such times is read in both ways."""
+        if all(column.physical_type != "INT96" for column in file.schema):
+            return self._text_batches(file)
+        in_microseconds = pq.ParquetFile(source, coerce_int96_timestamp_unit="us")
+        pairs = zip(self._text_batches(file), self._text_batches(in_microseconds), strict=True)
+        return ([*map(self._without_overflow, file.schema_arrow.names, *pair)] for pair in pairs)
+
+    def _without_overflow(self, name: str, fine: pa.Array, coarse: pa.Array) -> pa.Array:
+        if fine == coarse:
+            return fine
+        agree = pc.equal(*(pc.replace_substring_regex(texts, _NANOSECONDS, r"\1") for texts in (fine, coarse)))
+        note = f"in column {quote_value(name)}, times outside the years 1677 to 2262 were read to the microsecond"
+        if agree.false_count and note not in self.notes:
+            self.notes.append(note)
+        return pc.if_else(agree, fine, coarse)
+
+    def _read_rows(self, binary: IO[bytes]) -> Iterator[Row]:
+        source = pa.PythonFile(binary, "r")  # its lock lets two readers share the file
+        file = pq.ParquetFile(source, page_checksum_verification=True)
         index = _pandas_range_index(file)
         if not self.columns:
             self._read_schema(file.schema_arrow)
             self.columns = dict.fromkeys(index, rows.INTEGER) | self.columns
         names, kinds, number = list(self.columns), list(self.columns.values()), 0
-        for batch in file.iter_batches(READ_ROWS):
-            numbers = [pa.array(values[number : number + len(batch)], pa.int64()) for values in index.values()]
-            columns = list(map(_column_as_text, names, numbers + batch.columns))
+        for batch in self._exact_batches(source, file):
+            end = number + max(map(len, batch), default=0)
+            columns = [pa.array(map(str, values[number:end]), pa.string()) for values in index.values()] + batch
             for name, texts in zip(names, columns, strict=True):
                 if self.columns[name] in (rows.DATE, rows.TIMESTAMP, rows.ZONED):
                     self._use_text_for_unsupported_times(name, texts, number)

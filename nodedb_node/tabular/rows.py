@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from json.encoder import encode_basestring
@@ -64,6 +64,19 @@ class RowSource(Protocol):
     unit: str  # what Row.line counts
 
     def rows(self) -> Iterator[Row | BadRow]: ...
+
+
+def without_empty_rows(source: RowSource, rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
+    """Leaves out the rows that have no value, which no hash could hold, and tells of them in the source's notes."""
+    first = count = 0
+    for row in rows:
+        if isinstance(row, Row) and row.texts.count(None) == len(row.texts):
+            first, count = first or row.line, count + 1
+        else:
+            yield row
+    note = f"empty rows were left out: {count}, first {source.unit} {first}"
+    if count and note not in source.notes:
+        source.notes.append(note)
 
 
 def common_column_type(one: str, other: str) -> str:

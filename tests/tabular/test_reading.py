@@ -486,3 +486,58 @@ def test_rows_inside_a_json_object(read):
         read(json.dumps(answer)[:-1], rows_in="data.items")
     with pytest.raises(FileError, match="spans several lines"):
         read(json.dumps({"id": 1}, indent=2) * 2)
+
+
+def test_parquet_keeps_far_and_fine_times_of_spark(read):
+    far = [datetime.datetime(9999, 12, 31), datetime.datetime(1, 1, 1), None]
+    table = pa.table({"far": far, "listed": [[one] for one in far], "fine": pa.array([1] * 3, pa.timestamp("ns"))})
+    pq.write_table(table, file := io.BytesIO(), store_schema=False, use_deprecated_int96_timestamps=True)
+    found = read(file.getvalue(), key=None)
+    for key, text in ("1", "9999-12-31 00:00:00.000000"), ("2", "0001-01-01 00:00:00.000000"):
+        assert json.loads(found.rows[key]) == {"far": text, "listed": [text], "fine": "1970-01-01 00:00:00.000000001"}
+    assert found.columns["far"] == "timestamp"
+
+
+def test_a_parquet_page_must_match_its_checksum(read):
+    pq.write_table(pa.table({"id": ["1111"]}), file := io.BytesIO(), compression="none", write_page_checksum=True)
+    with pytest.raises(FileError, match="damaged"):
+        read(file.getvalue().replace(b"1111", b"1131"))
+
+
+def test_binary_values_need_an_option_unless_they_are_text(read):
+    assert read(parquet(id=[b"a"])).rows == {"a": '{"id":"a"}'}
+    plain = pa.array([b"\xff\0"])
+    for column in plain, plain.cast(pa.binary(2)), plain.dictionary_encode(), [plain.to_pylist()]:
+        with pytest.raises(FileError, match="--binary hex"):
+            read(data := parquet(id=[1], digest=column))
+        assert '"ff00"' in read(data, binary="hex").rows["1"] and '"/wA="' in read(data, binary="base64").rows["1"]
+
+
+@pytest.mark.parametrize("data", [parquet(id=[1, None, 3]), '{"id":1}\n{"id":null}\n{"id":3}'], ids=["parquet", "json"])
+def test_a_row_of_nulls_is_an_empty_row(read, data):
+    found = read(data)
+    assert ([*found.rows], found.bad, len(found.notes)) == (["1", "3"], {}, 1)
+
+
+@pytest.mark.parametrize("as_workbook", [False, True])
+@pytest.mark.parametrize(
+    ("pivot", "names"),
+    [
+        ({"columns": "product", "values": ["n", "m"]}, "region,m rice,m tea,n rice,n tea"),
+        ({"columns": "month", "values": ["n"]}, "region,n 1,n 2"),
+        ({"columns": ["product", "year"], "values": "n"}, "region,rice 2021,tea 2020"),
+        ({"values": "n", "aggfunc": ["sum", "max"]}, "region,sum n,max n"),
+        ({"index": ["region", "year"], "columns": "product", "values": ["n"]}, "region,year,n rice,n tea"),
+    ],
+)
+def test_the_header_rows_of_a_pivot_table_are_no_data(read, pivot, names, as_workbook):
+    sales = {"region": [*"nnss"], "product": ["tea", "rice"] * 2, "year": [2020, 2021] * 2, "month": [1, 2] * 2}
+    table = pd.DataFrame(sales | {"n": range(4), "m": range(4)}).pivot_table(**{"index": "region"} | pivot)
+    (table.to_excel if as_workbook else table.to_csv)(file := io.BytesIO())
+    found = read(file.getvalue(), key=None)
+    assert (",".join(found.columns), len(found.rows), [*found.bad]) == (names, len(table), [2, 3])
+
+
+@pytest.mark.parametrize("text", [",a,b\nx,1,2\ny,,\nz,3,4", "a,b\nx,\ny,1\nz,2", "a,born\nx,1990\ny,\nz,1985"])
+def test_rows_with_missing_values_are_no_header(read, text):
+    assert len(read(text, key=None).rows) == 3
