@@ -161,3 +161,9 @@ def test_a_url_that_cannot_work_is_refused(url):
 def test_processes_import_only_what_they_need(modules, unwanted):
     code = f"import sys, {modules}; print(*sorted(set(sys.modules) & set({unwanted.split()})))"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "\n"
+
+
+def test_tiles_keep_their_places_with_any_version_of_the_hilbert_curve():
+    tiles = [(5,), (0, 1), (1, 0), (700, 1023), (1500, 3), (3, 2, 1), (9, 80, 700, 6)]
+    tags = [placement.hash_tag_for_tile("a/b", tile, [2000] * len(tile)) for tile in tiles]
+    assert tags == [613, 1624, 3156, 106, 920, 1547, 128]
