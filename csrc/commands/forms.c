@@ -31,6 +31,9 @@ static uint8_t min_apply_level_for_restore_payload(const nd_arg *argv, uint32_t 
     (void)argc;
     if (argv[3].len == 0)
         return 0;
+    const uint8_t of_version = nd_rdb_apply_level_of_payload(&argv[3]);
+    if (of_version)
+        return of_version;
     if (argv[3].ptr[0] == RDB_MODULE && rdb_is_bloom(argv[3].ptr + 1, argv[3].len - 1))
         return BLOOM_LEVEL;
     const bool vectors = argv[3].ptr[0] == RDB_MODULE && rdb_is_vset(argv[3].ptr + 1, argv[3].len - 1);

@@ -14,6 +14,7 @@ from nodedb_node.native.rdb import (
     RdbReader,
     row_type_for_rdb_type,
     supports_version,
+    unsupported_type_name,
 )
 
 MAGICS = b"REDIS", b"VALKEY"
@@ -29,6 +30,7 @@ MODULE_TYPES = {
     "vectorset": "a vector set of Redis",
     "MBbloom--": "a Bloom filter of Redis",
 }
+OPCODES_FROM = 0xF0  # opcodes count down from 255, and the types of values up from 0
 CRC_SINCE = 5  # earlier RDB versions have no checksum
 SUM_STEP = 1 << 26
 
@@ -102,7 +104,7 @@ def read_rdb_version(data: bytes) -> int:
     version = int(data[len(magic) : HEAD_BYTES])
     if not supports_version(version):
         raise DumpError(
-            f"format version {version} is newer than this node supports (up to Redis 8.8 and Valkey 9); use a "
+            f"format version {version} is newer than this node supports (up to Redis 8.10 and Valkey 9); use a "
             "tool that copies keys from server to server"
         )
     return version
@@ -143,7 +145,7 @@ def iter_dump_entries(data: RdbReader) -> Iterator[RdbKey | UnsupportedKey | Mod
                     yield ModuleData(module)
                 case _:
                     if row_type_for_rdb_type(kind) == 0 and kind != ARRAY:
-                        raise DumpError(f"at byte {begin}: value type {kind} is not known")
+                        raise DumpError(f"at byte {begin}: {_describe_unknown_record(data, kind, at)}")
                     key, start = data.read_string(at)
                     at, why = _find_value_end(data, kind, start)
                     if db >= DATABASES:
@@ -154,6 +156,16 @@ def iter_dump_entries(data: RdbReader) -> Iterator[RdbKey | UnsupportedKey | Mod
             raise DumpError(
                 f"the file is damaged or cut short: incomplete value at byte {begin} of {data.size}"
             ) from None
+
+
+def _describe_unknown_record(data: RdbReader, kind: int, at: int) -> str:
+    """Such a record has no known length, so the rest of the file cannot be read either."""
+    if name := unsupported_type_name(kind):
+        key = data.read_string(at)[0][:80].decode(errors="backslashreplace")
+        return f"key {key!r} is {name} (type {kind}), which the node cannot read"
+    if kind >= OPCODES_FROM:
+        return f"opcode {kind} is not known; the node cannot read hash templates (HIMPORT) or the metadata of keys"
+    return f"value type {kind} is not known"
 
 
 def _find_value_end(data: RdbReader, kind: int, at: int) -> tuple[int, str]:

@@ -110,6 +110,12 @@ def row_type_for_rdb_type(kind: int) -> int:
     return int(lib.nd_rdb_row_type(kind))
 
 
+def unsupported_type_name(kind: int) -> str:
+    """Describes a type of Redis that cannot be read; "" for all other bytes."""
+    name = lib.nd_rdb_unsupported_type_name(kind)
+    return ffi.string(name).decode() if name else ""
+
+
 def _check_result(code: int) -> int:
     if code < 0:
         raise Malformed

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from nodedb_node.native.rdb import dump_payload_crc64
 from tests.clients import reference
 from tests.clients.differential_streams import untimed
 from tests.process.node import ROOT, Node
@@ -113,6 +114,17 @@ def test_dumps_of_newer_servers_are_taken(node: Node, name: str) -> None:
         assert ours.run(b"HLEN", b"hash") == b":2\r\n"
         assert ours.run(b"LINDEX", b"list", b"0") == b"$16378\r\n" + b"y" * 16378 + b"\r\n"
         assert ours.run(b"PEXPIRETIME", b"mortal") == b":4000000000001\r\n"
+
+
+@pytest.mark.parametrize(("kind", "error"), [(b"\0", ""), (b"\x1f", "a hash with a template")])
+def test_format_15_is_read_unless_its_type_is_new(node: Node, tmp_path: Path, kind: bytes, error: str) -> None:
+    (dump := tmp_path / "dump.rdb").write_bytes(b"REDIS0015" + kind + b"\1a\1v\xff" + bytes(8))
+    payload = kind + b"\1v\x0f\0"
+    with RawConnection(node.port) as ours:
+        ours.run(b"FLUSHALL")
+        reply = ours.run(b"RESTORE", b"b", b"0", payload + dump_payload_crc64(payload).to_bytes(8, "little"))
+        assert error in run(node, dump).stderr and error in reply.decode()
+        assert ours.run(b"GET", b"a") == ours.run(b"GET", b"b") == (b"$-1\r\n" if error else b"$1\r\nv\r\n")
 
 
 def test_keys_that_cannot_be_taken_are_named_and_can_be_skipped(node: Node) -> None:

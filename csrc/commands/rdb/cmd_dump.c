@@ -13,6 +13,7 @@
 #include "commands/zset.h"
 #include "json/json.h"
 
+#define LEVEL_OF_NAMED_TYPES 11
 #define FOOTER_BYTES 10 /* u16 version, u64 checksum of all before it */
 
 /* ---- DUMP ---- */
@@ -356,8 +357,17 @@ static void read_value(nd_cmd *c, restored_value *r)
         memcpy(&version, dump->ptr + dump->len - FOOTER_BYTES, 2);
         memcpy(&crc, dump->ptr + dump->len - 8, 8);
     }
-    if (!nd_rdb_supports_version(version) || crc != nd_crc64(0, dump->ptr, dump->len - 8)) {
+    if (!nd_rdb_supports_version(version) || c->level < nd_rdb_apply_level_of_payload(dump) ||
+        crc != nd_crc64(0, dump->ptr, dump->len - 8)) {
         cmd_error(c, "ERR DUMP payload version or checksum are wrong");
+        return;
+    }
+    /* Older versions reply "Bad data format", and ONCE stores replies. */
+    const char *unsupported = c->level >= LEVEL_OF_NAMED_TYPES ? nd_rdb_unsupported_type_name(dump->ptr[0]) : NULL;
+    if (unsupported && version > ND_RDB_VERSION) {
+        char text[96];
+        snprintf(text, sizeof text, "ERR the payload is %s, which the node cannot read", unsupported);
+        cmd_refuse(c, text);
         return;
     }
     r->type = nd_rdb_row_type(dump->ptr[0]);

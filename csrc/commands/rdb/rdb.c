@@ -35,12 +35,28 @@ enum {
     HASH_LISTPACK_WITH_TIMES = 25,
     STREAM_4 = RDB_STREAM_4,
     STREAM_5 = RDB_STREAM_5,
+    ARRAY = 28,
+    HASH_TEMPLATE_FIRST = 29, /* four encodings of Redis 8.10 */
+    HASH_TEMPLATE_LAST = 32,
 };
-#define VERSION_REDIS_MAX 14          /* Redis 8.8 */
+#define VERSION_REDIS_MAX 15          /* Redis 8.10 */
 #define VERSION_VALKEY 80             /* Valkey numbers its formats from 80 on, starting with Valkey 9 */
 #define STRING_BYTES_MAX (1ull << 32) /* lengths are u32 here; Redis allows 512 MiB */
 
 bool nd_rdb_supports_version(uint32_t version) { return version <= VERSION_REDIS_MAX || version == VERSION_VALKEY; }
+
+uint8_t nd_rdb_apply_level_of_payload(const nd_arg *dump)
+{
+    const uint8_t *version = dump->len > 10 ? dump->ptr + dump->len - 10 : NULL; /* a checksum of 8 bytes follows */
+    return version && version[0] == 15 && version[1] == 0 ? 11 : 0;
+}
+
+const char *nd_rdb_unsupported_type_name(uint32_t type)
+{
+    return type == ARRAY                                               ? "an array"
+           : type >= HASH_TEMPLATE_FIRST && type <= HASH_TEMPLATE_LAST ? "a hash with a template"
+                                                                       : NULL;
+}
 
 uint32_t nd_rdb_row_type(uint32_t type)
 {

@@ -15,6 +15,8 @@
 uint32_t nd_rdb_row_type(uint32_t type);
 /* Returns the lowest apply level (cmd.h) that supports values of this type. */
 uint8_t nd_rdb_required_apply_level(uint32_t type);
+/* Describes a type of Redis that cannot be read, as in "an array"; NULL for all other bytes. */
+const char *nd_rdb_unsupported_type_name(uint32_t type);
 /* Whether values of this version of the format can be read. */
 bool nd_rdb_supports_version(uint32_t version);
 /* Returns the size of the value at p, or -EBADMSG if it is malformed or truncated. */
@@ -29,6 +31,9 @@ int64_t nd_rdb_to_commands(uint32_t type, const uint8_t *p, uint64_t n, const ui
                            uint64_t bytes_max, uint8_t **out, uint64_t *len);
 void nd_rdb_free(uint8_t *p);
 /* cffi:end */
+
+/* Returns the lowest apply level that accepts the format version of a DUMP payload. */
+uint8_t nd_rdb_apply_level_of_payload(const nd_arg *dump);
 
 /* Receives one element, valid during the call. List, set or string: a. Hash: a → b, with its expiry or 0 in `score`.
  * Sorted set: a and its score. Return false to stop. */
