@@ -549,6 +549,15 @@ static bool is_valid_record(const nd_index *x, const uint8_t *p, uint32_t size, 
     return true;
 }
 
+static void set_expiry(nd_index *x, uint32_t number, int64_t expire_ms)
+{
+    x->documents[number].expire_ms = expire_ms;
+    x->timed[number / 64] &= ~(1ull << number % 64);
+    x->timed[number / 64] |= (uint64_t)(expire_ms != 0) << number % 64;
+    if (expire_ms && expire_ms < x->soonest_ms)
+        x->soonest_ms = expire_ms;
+}
+
 /* Applies one record. Returns 1 if the document is in the index, 0 if it is not, or -EBADMSG. A value that does not fit
  * its field keeps the document out, and is counted. only_deletes: the old version of the document goes, and the new one
  * is left out. */
@@ -569,6 +578,12 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
         rebuild_key_table(x);
     uint32_t *slot = key_slot(x, key, key_len);
     const uint32_t gone = *slot != NONE && has_bit(x->alive, *slot) ? *slot : NONE;
+    const uint64_t hash = record_fields_hash(p + fields, size - fields);
+    const int64_t expire_ms = (int64_t)nd_load64(p + 8);
+    if (gone != NONE && x->documents[gone].hash == hash) { /* no indexed field has changed */
+        set_expiry(x, gone, expire_ms);
+        return 1;
+    }
     if (gone != NONE)
         mark_deleted(x, gone);
     x->full |= only_deletes && fields < size;
@@ -588,8 +603,8 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
     *d = (document){.key = *slot == NONE ? x->keys.len : x->documents[*slot].key,
                     .key_len = key_len,
                     .size = size,
+                    .hash = hash,
                     .vshard = vshard};
-    memcpy(&d->expire_ms, p + 8, 8);
     if (*slot == NONE) {
         search_buffer_append(&x->keys, key, key_len);
         x->bytes += key_len;
@@ -598,9 +613,7 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
     if (gone != NONE)
         index_reuse_nodes(x, gone, n);
     x->words[n] = index_terms(x, p, size, fields);
-    x->timed[n / 64] |= (uint64_t)(d->expire_ms != 0) << n % 64;
-    if (d->expire_ms && d->expire_ms < x->soonest_ms)
-        x->soonest_ms = d->expire_ms;
+    set_expiry(x, n, expire_ms);
     *slot = x->documents_n++;
     x->alive[n / 64] |= 1ull << n % 64;
     if (x->vshards[vshard / 8] >> vshard % 8 & 1)

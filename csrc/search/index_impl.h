@@ -43,6 +43,7 @@ typedef struct document {
     uint32_t key_len;
     uint32_t size; /* size of the document's record, as an estimate of its memory */
     int64_t expire_ms;
+    uint64_t hash; /* record_fields_hash of its record */
     uint32_t vshard;
 } document;
 

@@ -99,6 +99,7 @@ bool nd_index_field_had_arrays(const nd_index *x, uint32_t field);
 
 /* These fetch one value for each of n hits (values.c). */
 void nd_hits_numeric_values(const nd_index *x, const nd_hit *hits, uint32_t n, uint32_t field, double *out);
+void nd_hits_fingerprints(const nd_index *x, const nd_hit *hits, uint32_t n, double *out); /* see record.h */
 void nd_hits_scores(const nd_hit *hits, uint32_t n, double *out);
 /* Numbers the distinct texts of a kept field from 1, and returns how many there are. codes: of each hit, 0 = it has no text; firsts: the
  * first hit with each text, which needs room for n. */

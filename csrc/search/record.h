@@ -9,7 +9,7 @@
  */
 #ifndef ND_RECORD_H
 #define ND_RECORD_H
-#include "base/nd.h"
+#include "base/hash.h"
 
 #define RECORD_HEADER 20
 #define RECORD_FIELD_HEADER 8
@@ -21,4 +21,13 @@
 #define RECORD_NUMBERS 2 /* doubles: a number of a JSON document, or an array of them */
 #define RECORD_WRONG 3   /* a JSON value of a type that no field takes */
 #define RECORD_NONE 4    /* the only field of a document that exists, but has none of the declared ones */
+
+/* Returns the hash of a record's fields, which is the same on every node. */
+static inline uint64_t record_fields_hash(const uint8_t *fields, size_t len)
+{
+    return nd_sip13(&(nd_sip){0, 0}, fields, len);
+}
+
+/* Returns a document's fingerprint, given that hash. It is never 0, and a double holds it exactly. */
+static inline uint64_t record_fingerprint(uint64_t hash) { return (hash >> 12) + 1; }
 #endif

@@ -4,6 +4,7 @@
 
 #include "base/hash.h"
 #include "search/query_impl.h"
+#include "search/record.h"
 
 #define SLOTS_MIN 256u
 
@@ -15,6 +16,12 @@ void nd_hits_numeric_values(const nd_index *x, const nd_hit *hits, uint32_t n, u
     ND_ASSERT(numbers || !n);
     for (uint32_t i = 0; i < n; i++)
         out[i] = numbers[hits[i].document];
+}
+
+void nd_hits_fingerprints(const nd_index *x, const nd_hit *hits, uint32_t n, double *out)
+{
+    for (uint32_t i = 0; i < n; i++)
+        out[i] = (double)record_fingerprint(x->documents[hits[i].document].hash);
 }
 
 void nd_hits_scores(const nd_hit *hits, uint32_t n, double *out)

@@ -25,6 +25,7 @@ COLD = 7  # time series samples in object storage: csrc/commands/series/cold.h
 SCORERS = 7  # search scorers (workers/engines/search/scorers.py), and Chinese text
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
 SEARCH_COLUMNS = 10  # index processes that run the first steps of FT.AGGREGATE: workers/engines/search/aggregate.py
+SEARCH_RECHECK = 11  # hits that are compared with their documents: workers/engines/search/recheck.py
 VECTOR_TYPES = 8  # vector fields of BFLOAT16, INT8 and UINT8: workers/engines/search/schema.py
 SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time: csrc/commands/series/cmd_series_find.c
 GATHERING = 7  # nodes that follow every group for a while: placement.py

@@ -63,6 +63,13 @@ class ChangeFeed:
         lib.nd_engine_read_documents(self._handle, keys, len(keys), names, len(names), self._bytes, self._len)
         return bytes(ffi.buffer(self._bytes[0], self._len[0]))
 
+    def changed_records(self, place: int, keys: bytes, fingerprints: list[float]) -> bytes:
+        """The current records of those of the first keys whose indexed fields no longer have these fingerprints."""
+        lib.nd_engine_feed_changed_records(
+            self._handle, self._of, place, keys, fingerprints, len(fingerprints), self._bytes, self._len
+        )
+        return bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b""
+
     def take(self, rows: int, now_ms: int) -> ChangedRows:
         """Returns the records of about `rows` more rows. They are empty if no change is pending."""
         taken = lib.nd_engine_feed_next_records(self._handle, self._of, rows, now_ms, self._bytes, self._len)

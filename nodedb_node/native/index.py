@@ -97,6 +97,12 @@ class SearchHits:
         lib.nd_hits_scores(self._hits, self._n, out)
         return bytes(ffi.buffer(out))
 
+    def fingerprints(self) -> bytes:
+        """Returns the fingerprints of the hits' indexed fields (csrc/search/record.h) as an array of doubles."""
+        out = _uninitialized("double[]", self._n)
+        lib.nd_hits_fingerprints(self._index, self._hits, self._n, out)
+        return bytes(ffi.buffer(out))
+
     def numeric_field_values(self, field: int) -> bytes:
         """Returns the hits' values in a numeric field as an array of doubles, with NaN for missing ones."""
         out = _uninitialized("double[]", self._n)

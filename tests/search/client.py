@@ -7,12 +7,22 @@ from typing import Any
 
 import msgspec
 
+from nodedb_node._native import lib
 from nodedb_node.membership import levels
+from nodedb_node.native.index import QueryCondition, ResultOptions
 from workers import resp
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.process import Process
-from workers.engines.search.schema import Schema, parse_create
-from workers.engines.search.wire import FetchDocuments, PeerQuery, Question, RunCommand, Scatter
+from workers.engines.search.schema import Schema, length_prefixed, parse_create
+from workers.engines.search.wire import (
+    DocumentBatch,
+    FetchDocuments,
+    FindHits,
+    PeerQuery,
+    Question,
+    RunCommand,
+    Scatter,
+)
 from workers.sidecar.wire import Begin, Share
 
 NOBODY, EVERYBODY = bytes(128), b"\xff" * 128
@@ -36,6 +46,8 @@ class Client:
         self.level = level
         self.questions, self.answers = list[Any](), list[Any]()  # the first process's requests, and the replies to them
         self.documents = dict[bytes, dict[str, bytes]]()
+        self.records = dict[bytes, bytes]()
+        self.before_request = lambda: None  # lets a test write between the rounds of a query
         self.processes = [Process(Begin("index", 1, n, 60_000, "info", "text", 1 << 40, [])) for n in range(processes)]
         for process in self.processes:
             process.indexes.open({0: self.schema})
@@ -53,9 +65,11 @@ class Client:
         )
         vshard = sum(key.encode()) % 1024
         head = struct.pack("<IHHqI", 20 + len(key.encode()) + len(body), 0, vshard, 0, len(key.encode()))
+        self.records[key.encode()] = head + key.encode() + body
         self.processes[vshard % len(self.processes)].indexes.apply_changes(head + key.encode() + body)
 
     async def call(self, asked: Any, answer: Any) -> Any:
+        self.before_request()
         if isinstance(asked, Scatter):
             self.questions.append(msgspec.msgpack.decode(asked.question, type=Question))
             body = msgspec.msgpack.encode(PeerQuery(asked.question, EVERYBODY))
@@ -65,7 +79,17 @@ class Client:
             return [msgspec.msgpack.encode(part) for part in parts]
         assert isinstance(asked, FetchDocuments)
         self.questions.append(asked)
-        return [([*range(len(asked.keys))], [self.content(key, asked.names) for key in asked.keys])]
+        contents = [
+            msgspec.msgpack.encode([self.content(key, names) for key in asked.keys]) for names in asked.selections
+        ]
+        seen = zip(asked.keys, asked.fingerprints, strict=False)
+        changed = b"".join(self.records[key] for key, fingerprint in seen if self.fingerprint(key) != fingerprint)
+        return [([*range(len(asked.keys))], DocumentBatch(len(asked.keys), contents, changed))]
+
+    def fingerprint(self, key: bytes) -> float:
+        question = FindHits(1, [QueryCondition(lib.ND_NODE_KEYS, text=length_prefixed([key]))], ResultOptions())
+        indexes = self.processes[sum(key) % 1024 % len(self.processes)].indexes
+        return indexes.answer(question, 1 << 62, EVERYBODY).hits[0].fingerprint
 
     def content(self, key: bytes, names: list[bytes] | None) -> list[bytes | None] | None:
         row = self.documents[key]

@@ -1,10 +1,12 @@
 """Expressions, steps and cursors of FT.AGGREGATE."""
 
+import random
+
 import pytest
 
 from workers.engines.search import steps as all_steps
 from workers.engines.search.aggregation import Parser
-from workers.engines.search.cursors import CursorRegistry
+from workers.engines.search.cursors import CursorRegistry, cursor_owner
 from workers.engines.search.evaluation import evaluate
 from workers.engines.search.expression import Value, parse
 from workers.engines.search.query import QueryError
@@ -97,9 +99,9 @@ def test_steps_come_in_their_order() -> None:
 
 
 def test_cursors_end_and_are_forgotten() -> None:
-    cursors, rows = CursorRegistry(5), [{"n": float(n)} for n in range(5)]
+    cursors, rows = CursorRegistry(2, 5, random.Random(1).getrandbits), [{"n": float(n)} for n in range(5)]
     first, number = cursors.open(1, rows, 2, 100, now_ms=0)
-    assert first == rows[:2] and number % 1024 == 5
+    assert first == rows[:2] and cursor_owner(number) == (2, 5) and number < 2**53 and not cursor_owner(1029)
     assert cursors.read(1, number, 0, 50) == (rows[2:4], number)
     assert cursors.read(1, number, 0, 149) == (rows[4:], 0)
     _, number = cursors.open(1, rows, 2, 100, now_ms=0)

@@ -37,7 +37,7 @@ ENDED = "TRYAGAIN the helper process has ended and is restarting: try again in a
 _decoder = cache(msgspec.msgpack.Decoder)
 
 
-def decode(body: bytes, kind: Any) -> Any:
+def decode(body: bytes | msgspec.Raw, kind: Any) -> Any:
     """Decodes MessagePack with a cached decoder, because building one for a union takes longer than most messages."""
     return _decoder(kind).decode(body)
 

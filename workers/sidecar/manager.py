@@ -154,7 +154,7 @@ class Sidecar(Generic[D]):
 
     def vshards_left_to_scan(self, number: int) -> int:
         """VShards still to be scanned for one declaration."""
-        return self._feed.left(self._feed_slot(number))
+        return self._feed.left(self.feed_slot(number))
 
     # ---- declarations ----
 
@@ -190,7 +190,7 @@ class Sidecar(Generic[D]):
 
     def rescan(self, number: int) -> None:
         """Sends all rows of one declaration again. Requests about it wait for that."""
-        self._feed.open(self._feed_slot(number), self._declared[number].feed())
+        self._feed.open(self.feed_slot(number), self._declared[number].feed())
         self.send_changes()
 
     def _send_declarations(self) -> None:
@@ -336,7 +336,7 @@ class Sidecar(Generic[D]):
                 left.append(waiting)
         self._waiting = left
 
-    def _feed_slot(self, number: int) -> int:
+    def feed_slot(self, number: int) -> int:
         """Returns the feed place of a declaration. Raises Refused if it cannot be queried."""
         if self._why:
             raise Refused(self._why)
@@ -347,7 +347,7 @@ class Sidecar(Generic[D]):
     async def wait_caught_up(self, numbers: Sequence[int], vshards: bytes) -> Link:
         """Waits until the process has been sent all earlier changes in these vShards, which must be led here. Raises
         Refused at the deadline."""
-        places = [self._feed_slot(number) for number in numbers]
+        places = [self.feed_slot(number) for number in numbers]
         if not self._feed.leads(vshards):
             raise Refused(MOVED)
         ready = self._host.loop.create_future()

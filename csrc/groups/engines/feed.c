@@ -5,6 +5,7 @@
 
 #include "base/database.h"
 #include "base/hash.h"
+#include "base/slot.h"
 #include "commands/hash.h"
 #include "engine/entry.h"
 #include "groups/apply.h"
@@ -455,6 +456,24 @@ static void append_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard
     p = d->out.p + begun;
     put32(p, (uint32_t)(d->out.len - begun));
     memcpy(p + 8, &expire_ms, 8);
+}
+
+void nd_engine_feed_changed_records(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *keys,
+                                    const double *fingerprints, uint32_t count, const uint8_t **p, uint64_t *n)
+{
+    feed *d = &e->feed[of];
+    const int64_t now_ms = read_ms(e);
+    d->out.len = 0;
+    for (uint32_t i = 0; i < count; i++, keys += 4 + get32(keys)) {
+        const nd_arg key = {keys + 4, get32(keys)};
+        const size_t begun = d->out.len, fields = begun + RECORD_HEADER + key.len;
+        append_record(e, d, place, nd_vshard_of_key(&key), &key, now_ms);
+        put16(d->out.p + begun + 4, 0);
+        if ((double)record_fingerprint(record_fields_hash(d->out.p + fields, d->out.len - fields)) == fingerprints[i])
+            d->out.len = begun;
+    }
+    *p = d->out.p;
+    *n = d->out.len;
 }
 
 /* ---- scans ---- */

@@ -29,6 +29,11 @@ uint64_t nd_engine_feed_change_count(const nd_engine *e,
  * nothing to send. The result is the total number of queued key changes that have been returned so far. */
 uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
                                      uint64_t *n);
+/* Compares the first `count` of the keys {u32 length, bytes} with their fingerprints (search/record.h) in the index at
+ * position `place`. Returns in *p and *n the current records of those that differ, valid until the next call. The
+ * records have the position 0. This worker must have the keys' vShards. */
+void nd_engine_feed_changed_records(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *keys,
+                                    const double *fingerprints, uint32_t count, const uint8_t **p, uint64_t *n);
 /* Pauses or resumes the worker's writes, as backpressure while the feed's sidecar process is too far behind. */
 void nd_engine_feed_pause_writes(nd_engine *e, uint32_t of, bool held);
 /* Whether this worker leads all vShards in the 1024-bit set, with a lease. If so, no other node can have acknowledged a

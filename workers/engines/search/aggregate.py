@@ -7,7 +7,7 @@ documents as late as possible. Invariant: the rows are those of all processes, o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import NamedTuple, Protocol, TypeVar
@@ -21,7 +21,6 @@ from workers.engines.search import scorers, steps
 from workers.engines.search.aggregation import SCORE, Aggregation, ColumnSources, Parser
 from workers.engines.search.evaluation import Check
 from workers.engines.search.execute import (
-    QueryContext,
     collect_term_stats,
     nearest_neighbours,
     range_search,
@@ -32,16 +31,19 @@ from workers.engines.search.execute import (
 from workers.engines.search.expression import Value, to_number, to_text
 from workers.engines.search.indexes import MatchedColumns
 from workers.engines.search.lexicon import Synonyms
+from workers.engines.search.page import Document
 from workers.engines.search.plan import QueryPlan, with_synonyms
 from workers.engines.search.query import Node, parse
+from workers.engines.search.recheck import CHANGED, ChangedDocuments, QueryContext
 from workers.engines.search.reducers import SELECTING
 from workers.engines.search.request import field_path
 from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
-from workers.engines.search.steps import INTERNAL, Apply, Group, Step
+from workers.engines.search.steps import INTERNAL, Apply, Group, Limit, Step
 from workers.engines.search.table import Column, Table, column_from_index, column_from_values, concat_tables, from_wire
 from workers.engines.search.wire import NOT_HELD, ROWS_MAX, Aggregate, MatchList
 
 KEY = INTERNAL + "key"  # the column of the documents' keys
+FINGERPRINT = INTERNAL + "fingerprint"
 JSON_NUMBER_CHARS_MAX = 24
 Row = dict[str, Value]
 Computed = Mapping[bytes, Row]  # computed values, such as distances, by document key
@@ -55,12 +57,26 @@ class PartialResult(NamedTuple):
     table: Table
 
 
+class Matches(NamedTuple):
+    """The documents to aggregate."""
+
+    tree: Node
+    beside: Computed  # it also sets the order of the rows
+
+
+Rematch = Callable[[ChangedDocuments], Awaitable[Matches]]  # returns a query for these, and the values of all documents
+
+
 class AggregationContext(QueryContext, Protocol):
     """An aggregation's access to the index processes, the documents and the thread pool."""
 
     @property
     def supports_columnar(self) -> bool:
         """Whether all index processes support the Aggregate request."""
+
+    @property
+    def supports_recheck(self) -> bool:
+        """Whether all nodes know fingerprints."""
 
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[PartialResult]:
         """Returns the partial results of all index processes."""
@@ -91,6 +107,8 @@ def partial_aggregation(
     named = dict(zip(layout.held, columns, strict=True))
     named |= dict.fromkeys((KEY, *layout.keys), keys) if question.keys else {}
     named |= {SCORE: scores} if wanted.scores else {}
+    if question.fingerprints and isinstance(matches, MatchedColumns):
+        named[FINGERPRINT] = column_from_index(matches.fingerprints)
     own, _ = steps.split_shard_and_merge_steps(layout.steps, question.steps)
     return PartialResult(matches.total, steps.run_steps(own, Table(min(matches.total, ROWS_MAX), named), check))
 
@@ -105,66 +123,159 @@ async def aggregate(others: AggregationContext, schema: Schema, wanted: Aggregat
     ranges, options = dict(ranges_yielding_distance(tree)), (wanted.verbatim, wanted.language)
     beside = dict[bytes, Row]()
     if nearest := nearest or required_vector_range(tree):
-        distances = await nearest_neighbours(others, schema, tree, nearest, *options)
-        beside = {key: {nearest.name: distance} for key, distance in distances.items()}
-        tree = restrict_to_keys([*distances], tree)
         ranges.pop(nearest.name, None)
-    for name, node in ranges.items():
-        inside = Node("and", children=(tree, node))
-        for key, distance in (await nearest_neighbours(others, schema, inside, range_search(node), *options)).items():
-            beside.setdefault(key, {})[name] = distance
-    return await aggregate_matches(others, schema, wanted, tree, beside)
+
+    async def match(source: QueryContext) -> Matches:
+        found = tree
+        if nearest:
+            distances = await nearest_neighbours(source, schema, tree, nearest, *options)
+            beside.update({key: {nearest.name: distance} for key, distance in distances.items()})
+            found = restrict_to_keys([*distances], tree)
+        for name, node in ranges.items():
+            inside = Node("and", children=(found, node))
+            distances = await nearest_neighbours(source, schema, inside, range_search(node), *options)
+            for key, distance in distances.items():
+                beside.setdefault(key, {})[name] = distance
+        return Matches(found, beside)
+
+    async def rematch(changed: ChangedDocuments) -> Matches:
+        for key in changed.keys:
+            beside.pop(key, None)
+        found, _ = await match(changed)
+        order = sorted(beside, key=lambda key: to_number(beside[key][nearest.name]) or 0.0) if nearest else beside
+        return Matches(found, {key: beside[key] for key in order})
+
+    return await aggregate_matches(others, schema, wanted, await match(others), rematch)
 
 
 async def aggregate_matches(
-    others: AggregationContext, schema: Schema, wanted: Aggregation, tree: Node, beside: Computed
+    others: AggregationContext, schema: Schema, wanted: Aggregation, matches: Matches, rematch: Rematch
 ) -> list[Row]:
-    """Runs the steps on the matching documents. beside: computed values by key, which also set the rows' order."""
+    """Runs the steps on the matching documents."""
     try:
-        return await _aggregate_with_layout(
-            others, schema, wanted, ColumnSources(schema, wanted, others.supports_columnar), tree, beside
-        )
+        return await AggregateExecution(others, schema, wanted, matches, rematch, others.supports_columnar).run()
     except resp.ReplyError as error:
         if str(error) != NOT_HELD:
             raise
-    return await _aggregate_with_layout(
-        others, schema, wanted, ColumnSources(schema, wanted, json_texts=False), tree, beside
-    )
+    return await AggregateExecution(others, schema, wanted, matches, rematch, json_texts=False).run()
 
 
-async def _aggregate_with_layout(
-    others: AggregationContext, schema: Schema, wanted: Aggregation, layout: ColumnSources, tree: Node, beside: Computed
-) -> list[Row]:
-    made = {name: None for values in beside.values() for name in values}
-    fetched = {label: name for label, name in layout.fetched.items() if label not in made}
-    early = _count_index_only_steps(layout.steps, fetched)
-    is_grouped = any(isinstance(step, Group) for step in layout.steps)
-    reads_documents = early < len(layout.steps) or (not is_grouped and bool(fetched or wanted.everything))
-    pushed = 0 if beside or wanted.scores else early
-    keys = reads_documents or bool(beside or layout.keys)
-    parts = await others.gather_partials(
-        schema, await _build_request(others, schema, wanted, tree, layout, keys, pushed)
-    )
-    if sum(part.total for part in parts) > ROWS_MAX:
-        raise SchemaError(f"ERR more than {ROWS_MAX} documents match, which is too many to aggregate: narrow the query")
-    rest, late = steps.split_shard_and_merge_steps(layout.steps[:early], pushed)[1], layout.steps[early:]
+class AggregateExecution:
+    """One run of an aggregation's steps."""
 
-    def combine(check: Check) -> Table:
-        table = concat_tables([part.table for part in parts])
-        table = _scale_scores(table, wanted.scorer) if wanted.scores else table
-        return steps.run_steps(rest, _add_computed_columns(table, beside, [*made]) if beside else table, check)
+    def __init__(
+        self,
+        others: AggregationContext,
+        schema: Schema,
+        wanted: Aggregation,
+        matches: Matches,
+        rematch: Rematch,
+        json_texts: bool,
+    ) -> None:
+        self._others, self._schema, self._wanted = others, schema, wanted
+        self._matches, self._rematch, self._top_score = matches, rematch, 0.0
+        self._layout = layout = ColumnSources(schema, wanted, json_texts)
+        self._made = [*{name: None for values in matches.beside.values() for name in values}]
+        self._fetched = {label: name for label, name in layout.fetched.items() if label not in self._made}
+        self._applied = {step.name for step in layout.steps if isinstance(step, Apply)}
 
-    table = await others.offload(sum(part.table.size for part in parts), combine)
-    if reads_documents:
-        table = await _add_document_fields(others, schema, table, fetched)
-        table = await others.offload(table.size, partial(steps.run_steps, late, table))
-    whole = await others.fetch_documents(_document_keys(table), None) if wanted.everything and not is_grouped else None
-    applied = {step.name for step in layout.steps if isinstance(step, Apply)}
-    optional = set() if is_grouped else {*layout.optional, *made} - applied
-    shape = RowBuilder(
-        [] if is_grouped else [*layout.names], optional, _full_precision_columns(layout.steps, {*layout.held, *fetched})
-    )
-    return await others.offload(table.size, partial(shape.rows, table, whole))
+    async def run(self) -> list[Row]:
+        others, wanted, layout, fetched = self._others, self._wanted, self._layout, self._fetched
+        early = _count_index_only_steps(layout.steps, fetched)
+        is_grouped = any(isinstance(step, Group) for step in layout.steps)
+        reads_documents = early < len(layout.steps) or (not is_grouped and bool(fetched or wanted.everything))
+        table, whole = await self._run_early_steps(early, reads_documents), None
+        if reads_documents and fetched:
+            table, _ = await self._read_documents(table, layout.steps[:early], fetched, everything=False)
+            table = await others.offload(table.size, partial(steps.run_steps, layout.steps[early:], table))
+        if wanted.everything and not is_grouped:
+            table, whole = await self._read_documents(table, layout.steps, fetched, everything=True)
+        optional = set() if is_grouped else {*layout.optional, *self._made} - self._applied
+        exact = _full_precision_columns(layout.steps, {*layout.held, *fetched})
+        shape = RowBuilder([] if is_grouped else [*layout.names], optional, exact)
+        return await others.offload(table.size, partial(shape.rows, table, whole))
+
+    async def _run_early_steps(self, early: int, reads_documents: bool) -> Table:
+        """Finds the matches, and runs the first `early` steps, which need only the index."""
+        others, (tree, beside) = self._others, self._matches
+        pushed = 0 if beside or self._wanted.scores else early
+        question = await self._build_request(others, tree, reads_documents or bool(beside), pushed)
+        parts = await others.gather_partials(self._schema, question)
+        if sum(part.total for part in parts) > ROWS_MAX:
+            raise SchemaError(
+                f"ERR more than {ROWS_MAX} documents match, which is too many to aggregate: narrow the query"
+            )
+
+        def combine(_: Check) -> Table:
+            table = self._scale_scores(concat_tables([part.table for part in parts]))
+            return _add_computed_columns(table, beside, self._made) if beside else table
+
+        table = await others.offload(sum(part.table.size for part in parts), combine)
+        if beside and question.fingerprints:  # the computed values come from earlier rounds
+            seen = zip(_document_keys(table), _fingerprints(table), strict=True)
+            if keys := [key for key, now in seen if others.fingerprints.get(key, now) != now]:
+                _, changed = await others.fetch_documents(keys, [CHANGED] * len(keys), None)
+                table = await self._recheck(table, changed)
+        _, rest = steps.split_shard_and_merge_steps(self._layout.steps[:early], pushed)
+        return await others.offload(table.size, partial(steps.run_steps, rest, table))
+
+    async def _build_request(self, source: QueryContext, tree: Node, rechecks: bool, pushed: int) -> Aggregate:
+        schema, wanted, layout = self._schema, self._wanted, self._layout
+        by_words = wanted.scores and wanted.scorer in scorers.BY_WORDS
+        plan = QueryPlan(schema, tree, (), by_words, wanted.verbatim, wanted.language, wanted.scorer)
+        totals = await collect_term_stats(source, schema, plan)
+        by = lib.ND_BY_SCORE if wanted.scores else lib.ND_BY_NOTHING
+        limits = ResultOptions(by, hits_max=ROWS_MAX, average=totals.average_length, now_ms=source.now_ms())
+        how, fields = scorers.BY_WORDS.get(wanted.scorer, 0), [*layout.held.values()]
+        keys, fingerprints = rechecks or bool(layout.keys), rechecks and self._others.supports_recheck
+        conditions = plan.conditions(totals)
+        return Aggregate(
+            schema.number, conditions, limits, fields, how, keys, wanted.argv, pushed, layout.json_texts, fingerprints
+        )
+
+    def _scale_scores(self, table: Table) -> Table:
+        if not self._wanted.scores:
+            return table
+        scores = table.column(SCORE).numbers().tolist()
+        self._top_score = max([self._top_score, *scores])
+        scale = scorers.score_scaler(self._wanted.scorer, self._top_score)
+        return table.with_columns({SCORE: column_from_values([*map(scale, scores)])})
+
+    async def _read_documents(
+        self, table: Table, done: Sequence[Step], names: Mapping[str, str], everything: bool
+    ) -> tuple[Table, list[Document]]:
+        """Adds the named fields to a table that has passed the steps `done`. With `everything`, it has them already,
+        and each row's whole document is returned. If documents have changed, the rows pass those steps again."""
+        others, schema, keys = self._others, self._schema, _document_keys(table)
+        paths = [to_bytes(field_path(schema, name)) for name in names.values()]
+        selections: list[list[bytes] | None] = [*[paths] * bool(paths), *[None] * everything]
+        contents, changed = await others.fetch_documents(keys, _fingerprints(table), *selections)
+        if not changed:
+            return await _add_document_fields(
+                others, schema, table, {} if everything else names, contents[0]
+            ), contents[-1]
+        if self._applied & {*self._layout.held, *self._layout.keys, SCORE}:  # the other rows' values are overwritten
+            contents, changed = await others.fetch_documents(keys, [CHANGED] * len(keys), *selections)
+        named, whole = (dict(zip(keys, contents[at], strict=True)) for at in (0, -1))
+        table = await self._recheck(table, changed)
+        table = await _add_document_fields(others, schema, table, names, [named[key] for key in _document_keys(table)])
+        again = [step for step in done if not isinstance(step, Limit)]
+        table = await others.offload(table.size, partial(steps.run_steps, again, table))
+        return table, [whole[key] for key in _document_keys(table)]
+
+    async def _recheck(self, table: Table, records: dict[bytes, bytes]) -> Table:
+        """Replaces the rows of changed documents. The result has the columns that the first step gets."""
+        changed = ChangedDocuments(self._others, self._schema, records)
+        tree, beside = await self._rematch(changed)
+        question = await self._build_request(changed, tree, rechecks=True, pushed=0)
+        (matches,) = await changed.query_all(question, MatchedColumns)
+
+        def merge(check: Check) -> Table:
+            current = self._scale_scores(partial_aggregation(self._schema, question, matches, check).table)
+            kept = table.take(np.flatnonzero([key not in records for key in _document_keys(table)]))
+            return _add_computed_columns(concat_tables([current, kept]), beside, self._made)
+
+        return await self._others.offload(table.size, merge)
 
 
 def _count_index_only_steps(all_steps: Sequence[Step], fetched: Mapping[str, str]) -> int:
@@ -177,35 +288,12 @@ def _count_index_only_steps(all_steps: Sequence[Step], fetched: Mapping[str, str
     return len(all_steps if any(isinstance(step, Group) for step in early) else early)
 
 
-async def _build_request(
-    others: AggregationContext,
-    schema: Schema,
-    wanted: Aggregation,
-    tree: Node,
-    layout: ColumnSources,
-    keys: bool,
-    pushed: int,
-) -> Aggregate:
-    by_words = wanted.scores and wanted.scorer in scorers.BY_WORDS
-    plan = QueryPlan(schema, tree, (), by_words, wanted.verbatim, wanted.language, wanted.scorer)
-    totals = await collect_term_stats(others, schema, plan)
-    by = lib.ND_BY_SCORE if wanted.scores else lib.ND_BY_NOTHING
-    limits = ResultOptions(by, hits_max=ROWS_MAX, average=totals.average_length, now_ms=others.now_ms())
-    how, fields = scorers.BY_WORDS.get(wanted.scorer, 0), [*layout.held.values()]
-    return Aggregate(
-        schema.number, plan.conditions(totals), limits, fields, how, keys, wanted.argv, pushed, layout.json_texts
-    )
-
-
 def _document_keys(table: Table) -> list[bytes]:
     return [to_bytes(to_text(key)) for key in table.column(KEY).tolist()]
 
 
-def _scale_scores(table: Table, scorer: str) -> Table:
-    scores = table.column(SCORE).numbers().tolist()
-    return table.with_columns(
-        {SCORE: column_from_values([*map(scorers.score_scaler(scorer, max(scores, default=0.0)), scores)])}
-    )
+def _fingerprints(table: Table) -> list[float]:
+    return [*table.column(FINGERPRINT).numbers().tolist()]
 
 
 def _add_computed_columns(table: Table, beside: Computed, names: list[str]) -> Table:
@@ -216,14 +304,11 @@ def _add_computed_columns(table: Table, beside: Computed, names: list[str]) -> T
 
 
 async def _add_document_fields(
-    others: AggregationContext, schema: Schema, table: Table, names: Mapping[str, str]
+    others: AggregationContext, schema: Schema, table: Table, names: Mapping[str, str], documents: list[Document]
 ) -> Table:
-    """Adds the fields that the index does not store, by reading the documents. Drops the rows of deleted documents."""
+    """Adds the fields that the index does not store. Drops the rows of deleted documents."""
     if not names:
         return table
-    documents = await others.fetch_documents(
-        _document_keys(table), [to_bytes(field_path(schema, name)) for name in names.values()]
-    )
     texts = {name for of in schema.fields if of.kind != "NUMERIC" for name in (of.name, of.path)}
 
     def extend(check: Check) -> Table:
@@ -278,7 +363,7 @@ class RowBuilder(NamedTuple):
             row |= {name: value for name, value in zip(words[::2], words[1::2], strict=True) if name not in row}
         self._copy_columns(
             rows,
-            table.select_columns(name for name in table.columns if name != KEY and name not in first.columns),
+            table.select_columns(name for name in table.columns if name not in (KEY, FINGERPRINT, *first.columns)),
             check,
         )
         return rows if whole is None else [row for row, pairs in zip(rows, whole, strict=True) if pairs is not None]

@@ -1,10 +1,11 @@
-"""Cursors, through which clients read an aggregation's rows in batches. Pure: the time is an argument.
+"""Cursors, through which clients read an aggregation's rows in batches. Pure: time and randomness are arguments.
 
 Invariant: a cursor expires after its idle time, at most CURSORS_MAX exist, and reading one requires naming its index.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from workers.engines.search.expression import Value
@@ -12,7 +13,8 @@ from workers.engines.search.schema import SchemaError
 
 CURSORS_MAX = 128
 ROWS_MAX = 2_000_000  # the limit for all cursors together; a row takes a few hundred bytes
-WORKER_BITS = 10  # low bits of a cursor id, which identify the worker whose index process has it
+# A cursor's id has 53 bits, so that a double holds it: a 1, random bits, and the node and worker that have the cursor.
+RANDOM_BITS, NODE_BITS, WORKER_BITS = 26, 16, 10
 
 Rows = list[dict[str, Value]]
 
@@ -25,11 +27,17 @@ class Cursor:
     until_ms: int
 
 
+def cursor_owner(number: int) -> tuple[int, int] | None:
+    """Returns the node and the worker of a cursor, or None if this is no cursor's id."""
+    is_valid = number >> RANDOM_BITS + NODE_BITS + WORKER_BITS == 1
+    return divmod(number % (1 << NODE_BITS + WORKER_BITS), 1 << WORKER_BITS) if is_valid else None
+
+
 class CursorRegistry:
     """The cursors of one index process."""
 
-    def __init__(self, worker: int) -> None:
-        self._worker, self._last = worker, 0
+    def __init__(self, node: int, worker: int, random_bits: Callable[[int], int]) -> None:
+        self._owner, self._random_bits = node << WORKER_BITS | worker, random_bits
         self._open = dict[tuple[int, int], Cursor]()  # by index number and cursor id
 
     def drop_expired(self, now_ms: int) -> None:
@@ -46,8 +54,9 @@ class CursorRegistry:
             raise SchemaError(f"ERR open cursors may hold at most {ROWS_MAX} rows in total: read or delete some")
         if len(self._open) == CURSORS_MAX:
             raise SchemaError(f"ERR {CURSORS_MAX} cursors are open, which is the limit: read or delete some")
-        self._last += 1
-        number = self._last << WORKER_BITS | self._worker
+        number = 0
+        while not number or (index, number) in self._open:
+            number = (1 << RANDOM_BITS | self._random_bits(RANDOM_BITS)) << NODE_BITS + WORKER_BITS | self._owner
         self._open[index, number] = Cursor(rows[count:], count, idle_ms, now_ms + idle_ms)
         return rows[:count], number
 

@@ -1,6 +1,7 @@
 """Executes FT.SEARCH: queries all index processes, merges their results, and reads the best documents.
 
-Invariant: the reply is complete, or an error. Documents that were deleted after they matched are left out.
+Invariant: the reply is complete, or an error. Each row matches the query, and is in order, with the values that it
+shows (recheck.py).
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec import structs
 
@@ -20,6 +21,7 @@ from workers.engines.search.lexicon import Synonyms
 from workers.engines.search.page import FieldsToRead, Page, ReplyOptions, Row, format_number
 from workers.engines.search.plan import QueryPlan, merge_term_stats, query_vector, segment_chinese, with_synonyms
 from workers.engines.search.query import KnnClause, Node, QueryError, has_words
+from workers.engines.search.recheck import CHANGED, ChangedDocuments, Fingerprints, QueryContext
 from workers.engines.search.request import Request, field_path
 from workers.engines.search.schema import Schema, to_bytes, to_str
 from workers.engines.search.wire import (
@@ -29,7 +31,6 @@ from workers.engines.search.wire import (
     FindHits,
     Hit,
     Pattern,
-    Question,
     TermStats,
     TopHits,
     Value,
@@ -38,18 +39,7 @@ from workers.engines.search.wire import (
 Distances = dict[str, dict[bytes, float]]  # vector distances by their name in the reply, then by document key
 TOO_MANY = f"ERR more than {HITS_MAX} documents match, which is too many for this query: narrow it"
 ALL_FIELDS = FieldsToRead(None, [])
-
-
-class QueryContext(Protocol):
-    """A query's access to the index processes and the documents of the whole cluster."""
-
-    async def query_all(self, question: Question, answer: Any) -> list[Any]:
-        """Sends a request to all index processes, including this one, and returns their replies."""
-
-    async def fetch_documents(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
-        """Reads each document's fields and values, or only the values of `names`. A deleted document gives None."""
-
-    def now_ms(self) -> int: ...
+REFILLS = 3  # how often a search is repeated because rows of a full page have ceased to match
 
 
 async def collect_term_stats(others: QueryContext, schema: Schema, plan: QueryPlan) -> TermStats:
@@ -71,6 +61,7 @@ async def nearest_neighbours(
     if not nearest.count and sum(part.total for part in parts) > HITS_MAX:
         raise QueryError(TOO_MANY)
     hits = merge_hits(parts, wanted, caseless=False)
+    others.fingerprints.note(hits)
     return {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}
 
 
@@ -173,6 +164,7 @@ class SearchExecution:
 
     def __init__(self, others: QueryContext, schema: Schema, request: Request, synonyms: Synonyms) -> None:
         self._others, self._schema, self._request = others, schema, request
+        self._synonyms, self._top_score = synonyms, 0.0
         tree, knn = request.parse_query(schema)
         tree = with_synonyms(tree, synonyms, schema) if synonyms and request.uses_synonyms else tree
         self._tree = tree if request.keys is None else restrict_to_keys([*map(to_bytes, request.keys)], tree)
@@ -186,7 +178,7 @@ class SearchExecution:
         self._late = unkept or request.sortby in self._ranges  # the index does not have the values to sort by
 
     async def run(self) -> Page:
-        """Runs the search. The page's document fields stay unread, unless HIGHLIGHT or SUMMARIZE needs them."""
+        """Runs the search. The page's document fields stay unread."""
         request, distances = self._request, Distances()
         total, hits = await self._find_hits()
         if self._nearest and not request.nocontent:
@@ -196,19 +188,57 @@ class SearchExecution:
         ]
         if request.scores and self._nearest:
             hits = await self._add_text_scores(hits)
-        shown = ReplyOptions(request.scores, request.payloads, request.sortkeys, not request.nocontent)
+        shown = ReplyOptions(
+            request.scores, request.payloads, request.sortkeys, not request.nocontent, bool(request.sortby)
+        )
         if request.nocontent:
             page = Page(total, [Row(hit.key, hit.score, hit.order, []) for hit in hits], shown)
         else:
             for name in self._ranges:
                 distances[name] = await self._vector_range_distances(name, hits)
-            rows, stored = build_rows(self._schema, request, distances, hits)
-            page = Page(total, rows, shown, stored if rows and stored.names != [] else None)
-            if request.highlight or request.summary:
-                highlight_rows((await read_page_documents(self._others, page)).rows, self._schema, request, self._tree)
-        for row in page.rows if request.sortkeys else ():
-            row.order = hit_sort_value(row.order, self._caseless) if request.sortby else None
+            rows, stored = build_rows(self._schema, request, distances, hits, self._others.fingerprints)
+            page = Page(total, rows, shown, stored if rows and stored.names != [] else None, self._top_score)
+        for row in page.rows if request.sortby and self._caseless else ():
+            row.order = hit_sort_value(row.order, caseless=True)
         return page
+
+    async def complete(self, page: Page) -> Page:
+        """Returns a page of `run` with the fields of its documents."""
+        request = self._request
+        await self._read_documents(page)
+        for _ in range(REFILLS):
+            if len(page.rows) >= min(request.count, page.total - request.offset):
+                break
+            self._others.fingerprints.clear()
+            await self._read_documents(page := await self.run())
+        if request.highlight or request.summary:
+            highlight_rows(page.rows, self._schema, request, self._tree)
+        return page
+
+    async def _read_documents(self, page: Page) -> None:
+        if page.unread is None:
+            return
+        keys = page.keys
+        (documents,), changed = await self._others.fetch_documents(keys, page.fingerprints, page.unread.names)
+        if changed:
+            rows = [row for row in page.rows if row.key not in changed] + await self._recheck(changed, page.top_score)
+            page.total -= len(keys) - len(rows)
+            page.rows, by_key = sorted(rows, key=self._row_sort_key), dict(zip(keys, documents, strict=True))
+            documents = [by_key[row.key] for row in page.rows]
+        page.add_documents(documents)
+
+    async def _recheck(self, records: dict[bytes, bytes], top_score: float) -> list[Row]:
+        """Returns the rows of those changed documents that still match."""
+        fields = [structs.replace(field, sortable=True) for field in self._schema.fields]  # so sorting reads nothing
+        schema, request = structs.replace(self._schema, fields=fields), replace(self._request, offset=0)
+        again = SearchExecution(ChangedDocuments(self._others, schema, records), schema, request, self._synonyms)
+        again._top_score = top_score
+        return (await again.run()).rows
+
+    def _row_sort_key(self, row: Row) -> tuple[bool, Any, bytes]:
+        if self._request.sortby:
+            return hit_sort_key(row.order, self._request.down, row.key)
+        return hit_sort_key(row.order if self._nearest else -row.score, False, row.key)
 
     async def _query_indexes(
         self, tree: Node, request: Request, nearest: KnnClause | None, beside: int
@@ -224,8 +254,10 @@ class SearchExecution:
         question = FindHits(schema.number, plan.conditions(totals), wanted, beside, ef_runtime(schema, nearest), how)
         parts = await others.query_all(question, TopHits)
         hits = merge_hits(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
+        others.fingerprints.note(hits)
         if request.scorer != scorers.USUAL:
-            scale = scorers.score_scaler(request.scorer, max((hit.score for hit in hits), default=0.0))
+            self._top_score = max([self._top_score, *(hit.score for hit in hits)])
+            scale = scorers.score_scaler(request.scorer, self._top_score)
             hits = [structs.replace(hit, score=scale(hit.score)) for hit in hits]
         return sum(part.total for part in parts), hits
 
@@ -256,9 +288,10 @@ class SearchExecution:
             distances = await self._vector_range_distances(name, hits)
             values += [distances.get(hit.key) for hit in hits]
         elif self._late:
-            documents = await self._others.fetch_documents(
-                [hit.key for hit in hits], [to_bytes(field_path(self._schema, name))]
+            (documents,), changed = await self._others.fetch_documents(
+                [hit.key for hit in hits], [hit.fingerprint for hit in hits], [to_bytes(field_path(self._schema, name))]
             )
+            self._others.fingerprints.update(dict.fromkeys(changed, CHANGED))
             values += [document[0] if document else None for document in documents]
         else:
             values += [hit.order if name == self._main else hit.beside for hit in hits]
@@ -284,12 +317,6 @@ class SearchExecution:
         return [structs.replace(hit, score=scores.get(hit.key, 0.0)) for hit in hits]
 
 
-async def search(others: QueryContext, schema: Schema, request: Request, synonyms: Synonyms) -> tuple[int, list[Row]]:
-    """Runs a search, and returns the number of matches and the requested rows with their fields."""
-    page = await read_page_documents(others, await SearchExecution(others, schema, request, synonyms).run())
-    return page.total, page.rows
-
-
 def restrict_to_keys(keys: Sequence[bytes], tree: Node) -> Node:
     """The query restricted to these documents."""
     return Node("and", children=(Node("keys", tuple(map(to_str, keys))), tree))
@@ -310,10 +337,10 @@ def highlight_rows(rows: list[Row], schema: Schema, request: Request, tree: Node
 
 
 def build_rows(
-    schema: Schema, request: Request, distances: Distances, hits: list[Hit]
+    schema: Schema, request: Request, distances: Distances, hits: list[Hit], fingerprints: Fingerprints
 ) -> tuple[list[Row], FieldsToRead]:
     """Builds the result rows with their vector distances. Also returns which fields to read from the documents."""
-    returned, rows = request.returned, [Row(hit.key, hit.score, hit.order, []) for hit in hits]
+    returned, rows = request.returned, [Row(hit.key, hit.score, hit.order, [], fingerprints[hit.key]) for hit in hits]
     for name, label in [(name, name) for name in distances] if returned is None else returned:
         by_key, shown = distances.get(name, {}), to_bytes(label)
         for row in rows if by_key else ():
@@ -331,13 +358,6 @@ def build_rows(
                 row.order if isinstance(row.order, bytes) else format_number(row.order),
             )
     return rows, ALL_FIELDS
-
-
-async def read_page_documents(others: QueryContext, page: Page) -> Page:
-    """Reads the document fields that the page still lacks, and returns the page."""
-    if page.unread is not None:
-        page.add_documents(await others.fetch_documents(page.keys, page.unread.names))
-    return page
 
 
 def ranges_yielding_distance(tree: Node) -> Iterator[tuple[str, Node]]:

@@ -5,17 +5,19 @@ Pure. Both searches cover all nodes, as in FT.SEARCH. The rows are then processe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+import math
+from collections.abc import Callable, Container, Mapping
+from dataclasses import dataclass, field, replace
 
 from workers import resp
 from workers.engines.search import aggregate, scorers
-from workers.engines.search.aggregate import AggregationContext, encode_value
+from workers.engines.search.aggregate import AggregationContext, Matches, encode_value
 from workers.engines.search.aggregation import Aggregation, Parser
-from workers.engines.search.execute import QueryContext, field_number, nearest_neighbours, search
+from workers.engines.search.execute import SearchExecution, field_number, nearest_neighbours
 from workers.engines.search.expression import Value
 from workers.engines.search.lexicon import Synonyms
 from workers.engines.search.query import KnnClause, Node, parse
+from workers.engines.search.recheck import ChangedDocuments, QueryContext
 from workers.engines.search.request import Request
 from workers.engines.search.schema import REACH_MAX, ArgumentReader, Schema, SchemaError, to_bytes, to_str
 from workers.engines.search.scorers import parse_scorer
@@ -149,13 +151,44 @@ async def hybrid_search(
     others: AggregationContext, schema: Schema, wanted: HybridRequest, synonyms: Synonyms
 ) -> tuple[int, list[dict[str, Value]]]:
     """Returns the number of fused documents, and the rows of the last step."""
+
+    async def search(source: QueryContext, asked: HybridRequest) -> list[dict[bytes, float]]:
+        return [await _text_scores(source, schema, asked, synonyms), await _vector_similarities(source, schema, asked)]
+
+    async def rematch(changed: ChangedDocuments) -> Matches:
+        current = await search(changed, replace(wanted, window=len(changed.keys), count=len(changed.keys)))
+        results[:] = [_updated_ranking(*one, changed.keys) for one in zip(results, current, lengths, strict=True)]
+        return _fused_matches(replace(wanted, window=wanted.window + len(matches.beside)), *results)
+
+    lengths = wanted.window, min(wanted.window, wanted.count) if wanted.radius is None else wanted.window
+    results = await search(others, wanted)
+    matches = _fused_matches(wanted, *results)
+    found = await aggregate.aggregate_matches(others, schema, wanted.after, matches, rematch)
+    return len(matches.beside), found if wanted.after.limited else found[:SHOWN]
+
+
+def _updated_ranking(
+    old: dict[bytes, float], new: dict[bytes, float], length: int, changed: Container[bytes]
+) -> dict[bytes, float]:
+    """Gives the changed documents their new scores. One enters a ranking of full length only by reaching its last."""
+    least = [*old.values()][length - 1] if len(old) >= length else -math.inf
+    scores = {key: score for key, score in old.items() if key not in changed}
+    scores |= {key: score for key, score in new.items() if key in old or score >= least}
+    return dict(sorted(scores.items(), key=lambda one: (-one[1], one[0])))
+
+
+async def _text_scores(
+    others: QueryContext, schema: Schema, wanted: HybridRequest, synonyms: Synonyms
+) -> dict[bytes, float]:
+    """Runs the text search, and returns the score of each document found."""
     after = wanted.after
     request = Request(wanted.query, nocontent=True, scores=True, count=wanted.window, parameters=after.parameters)
     request.scorer, request.verbatim, request.language = wanted.scorer, after.verbatim, after.language
-    _, rows = await search(others, schema, request, synonyms)
-    by_text = {row.key: row.score for row in rows}
-    by_vector = await _vector_similarities(others, schema, wanted)
-    scores = fuse_scores(wanted, by_text, by_vector)
+    return {row.key: row.score for row in (await SearchExecution(others, schema, request, synonyms).run()).rows}
+
+
+def _fused_matches(wanted: HybridRequest, by_text: Mapping[bytes, float], by_vector: Mapping[bytes, float]) -> Matches:
+    after, scores = wanted.after, fuse_scores(wanted, by_text, by_vector)
     beside = dict[bytes, dict[str, Value]]()
     for key, score in scores.items():
         beside[key] = {"__key": to_str(key), wanted.score: score} if not after.loaded and not after.read else {}
@@ -164,9 +197,7 @@ async def hybrid_search(
                 beside[key][name] = part[key]
         if wanted.score != SCORE or after.scores or SCORE in after.loaded or SCORE in after.read:
             beside[key][wanted.score] = score
-    tree = Node("keys", tuple(map(to_str, scores)))
-    found = await aggregate.aggregate_matches(others, schema, after, tree, beside)
-    return len(scores), found if after.limited else found[:SHOWN]
+    return Matches(Node("keys", tuple(map(to_str, scores))), beside)
 
 
 async def _vector_similarities(others: QueryContext, schema: Schema, wanted: HybridRequest) -> dict[bytes, float]:

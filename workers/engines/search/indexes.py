@@ -7,6 +7,7 @@ the same slot number.
 from __future__ import annotations
 
 import math
+from array import array
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -50,8 +51,9 @@ class MatchedColumns(NamedTuple):
 
     total: int
     columns: list[bytes | DictionaryColumn]
-    keys: bytes | DictionaryColumn  # empty if not requested, as are the scores
+    keys: bytes | DictionaryColumn  # empty if not requested, as are the next two
     scores: bytes
+    fingerprints: bytes
 
 
 class LoadedIndex:
@@ -242,7 +244,8 @@ class IndexManager:
             hits.numeric_field_values(at) if fields[at].kind == "NUMERIC" else hits.texts(at) for at in question.fields
         ]
         scores = hits.scores() if question.wanted.by == lib.ND_BY_SCORE else b""
-        return MatchedColumns(hits.total, columns, hits.keys() if question.keys else b"", scores)
+        fingerprints = hits.fingerprints() if question.fingerprints else b""
+        return MatchedColumns(hits.total, columns, hits.keys() if question.keys else b"", scores, fingerprints)
 
     def _list_matches(self, held: LoadedIndex, question: ListMatches, until_ms: int) -> MatchList:
         index, found = held.index, self._run_query(held, question, until_ms)
@@ -253,10 +256,10 @@ class IndexManager:
     def _find_top_hits(self, held: LoadedIndex, question: FindHits, until_ms: int) -> TopHits:
         index, hits = held.index, self._run_query(held, question, until_ms)
         wanted, rows = question.wanted, list[Hit]()
-        for document, score, number in hits.to_list():
+        for (document, score, number), fingerprint in zip(hits.to_list(), array("d", hits.fingerprints()), strict=True):
             order = index.text(document, wanted.field) if wanted.by == lib.ND_BY_TEXT else nan_to_none(number)
             beside = stored_field_value(index, document, question.beside) if question.beside >= 0 else None
-            rows.append(Hit(index.key(document), score, order, beside))
+            rows.append(Hit(index.key(document), score, order, beside, fingerprint))
         return TopHits(hits.total, rows)
 
 

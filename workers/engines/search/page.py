@@ -24,6 +24,7 @@ class Row(Struct, array_like=True):
     score: float
     order: Value  # the document's sort value
     fields: list[bytes]  # alternating field names and values
+    fingerprint: float = 0.0  # of its indexed fields when it matched
 
 
 class FieldsToRead(Struct, frozen=True, array_like=True):
@@ -40,6 +41,7 @@ class ReplyOptions(Struct, frozen=True, array_like=True):
     payloads: bool
     sortkeys: bool
     fields: bool
+    is_sorted: bool  # without SORTBY, the sort keys are null
 
 
 class Page(Struct, array_like=True):
@@ -49,10 +51,15 @@ class Page(Struct, array_like=True):
     rows: list[Row]
     shown: ReplyOptions
     unread: FieldsToRead | None = None  # the fields that must still be read from the documents
+    top_score: float = 0.0  # the best score of all matches, before it is scaled
 
     @property
     def keys(self) -> list[bytes]:
         return [row.key for row in self.rows]
+
+    @property
+    def fingerprints(self) -> list[float]:
+        return [row.fingerprint for row in self.rows]
 
     def add_documents(self, documents: Sequence[Document]) -> None:
         """Adds the documents' fields to the rows, and drops the rows of deleted documents."""
@@ -68,6 +75,7 @@ class Page(Struct, array_like=True):
                     if value is not None:
                         row.fields += (label, value)
             rows.append(row)
+        self.total -= len(self.rows) - len(rows)
         self.rows, self.unread = rows, None
 
     def encode_reply(self, version: int) -> bytes:
@@ -98,7 +106,7 @@ def _encode_resp2(page: Page) -> bytes:
         if shown.payloads:
             parts.append(resp.encode(None, 2))  # indexes store no payloads
         if shown.sortkeys:
-            parts.append(resp.encode(sort_key(row.order), 2))
+            parts.append(resp.encode(sort_key(row.order) if shown.is_sorted else None, 2))
         if shown.fields:
             parts.append(resp.encode_array_header(len(row.fields)))
             for value in row.fields:
@@ -120,7 +128,7 @@ def _encode_resp3(page: Page) -> bytes:
         if shown.payloads:
             parts += (b"$7\r\npayload\r\n", resp.encode(None, 3))
         if shown.sortkeys:
-            parts += (b"$7\r\nsortkey\r\n", resp.encode(sort_key(row.order), 3))
+            parts += (b"$7\r\nsortkey\r\n", resp.encode(sort_key(row.order) if shown.is_sorted else None, 3))
         if shown.fields:
             fields = dict(zip(row.fields[::2], row.fields[1::2], strict=True))
             parts.append(b"$16\r\nextra_attributes\r\n%%%d\r\n" % len(fields))

@@ -7,6 +7,7 @@ process exits with its worker. Does I/O: it is a process, with a clock.
 from __future__ import annotations
 
 import asyncio
+import secrets
 import socket
 import sys
 from collections.abc import Callable
@@ -19,7 +20,7 @@ import msgspec
 from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind
-from nodedb_node.membership.levels import SCORERS, SEARCH_COLUMNS
+from nodedb_node.membership.levels import SCORERS, SEARCH_COLUMNS, SEARCH_RECHECK
 from nodedb_node.native.index import QueryCondition
 from workers import resp
 from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck, table
@@ -29,9 +30,10 @@ from workers.engines.search.evaluation import Check
 from workers.engines.search.explain import explain_query
 from workers.engines.search.indexes import LATE, IndexManager, MatchedColumns
 from workers.engines.search.lexicon import Lexicon, Synonyms
-from workers.engines.search.page import Page
+from workers.engines.search.page import Document, Page
 from workers.engines.search.plan import QueryPlan, with_synonyms
 from workers.engines.search.query import QueryError
+from workers.engines.search.recheck import Fetched, Fingerprints, records_by_key
 from workers.engines.search.request import parse_search
 from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
 from workers.engines.search.scorers import scorer_supported_by_cluster
@@ -40,6 +42,7 @@ from workers.engines.search.wire import (
     Aggregate,
     CompletePage,
     CountVectors,
+    DocumentBatch,
     FetchDocuments,
     FindHits,
     ListMatches,
@@ -63,7 +66,8 @@ from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 from workers.tasks import Tasks
 
-Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # fetched documents; a str is an error
+BATCHES = list[tuple[list[int], DocumentBatch]]
+DOCUMENTS = list[Document | str]  # a str is an error
 FETCHED_AT_ONCE = 1000  # documents per request, which takes the worker about a millisecond
 UNREAD_ROWS_MAX = 100  # the largest page whose documents the worker fills in itself
 TEND_MS = 2  # time slice for HNSW work, for which a query may have to wait
@@ -80,7 +84,7 @@ class Process:
 
     def __init__(self, begin: Begin) -> None:
         self.indexes = IndexManager(begin.bytes_max, wall_ms)
-        self.cursors = CursorRegistry(begin.worker)
+        self.cursors = CursorRegistry(begin.node, begin.worker, secrets.randbits)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
         self.link = Link(self._handle_request, self._apply_changes, self.ended.set)
@@ -130,7 +134,7 @@ class Process:
             case RunCommand() as asked:
                 return self._run_command(asked)
             case CompletePage(asked, page):
-                return _add_documents_to_page(DistributedQuery(self, asked.index, asked, 0), page, asked)
+                return self._run_command(asked, page)
             case OpenIndexes(indexes, fences, lexicon):
                 self.indexes.open(indexes, fences)
                 self._files.set_graphs(self.indexes.hnsw_fields())
@@ -169,28 +173,31 @@ class Process:
             return work(check)
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, check)
 
-    async def _run_command(self, asked: RunCommand) -> bytes | Page:
+    async def _run_command(self, asked: RunCommand, page: Page | None = None) -> bytes | Page:
         held = self.indexes.find(asked.index)
         if held is None:
             return resp.error(UNKNOWN)
         try:
             if (run := self._runs.get(asked.argv[0].lower())) is not None:
                 return await run(held.schema, asked.argv[2:], asked)
-            return await self._search_page(held.schema, asked.argv[2:], asked, asked.reads_documents)
+            return await self._search_page(held.schema, asked.argv[2:], asked, asked.reads_documents, page)
         except (QueryError, SchemaError) as error:
             return resp.error(str(error))
 
     async def _search_page(
-        self, schema: Schema, argv: list[bytes], asked: RunCommand, may_be_unread: bool
+        self, schema: Schema, argv: list[bytes], asked: RunCommand, may_be_unread: bool, page: Page | None = None
     ) -> bytes | Page:
-        """The reply to FT.SEARCH, or a page that the worker completes."""
+        """The reply to FT.SEARCH, or a page that the worker completes. `page` is one that it could not."""
         request = parse_search(argv)
         request.scorer = scorer_supported_by_cluster(request.scorer, asked.level)
         others = DistributedQuery(self, schema.number, asked, request.timeout_ms)
-        page = await execute.SearchExecution(others, schema, request, self._synonym_groups(schema)).run()
-        if may_be_unread and page.unread is not None and len(page.rows) <= UNREAD_ROWS_MAX:
-            return page
-        return await _add_documents_to_page(others, page, asked)
+        search = execute.SearchExecution(others, schema, request, self._synonym_groups(schema))
+        if page is None:
+            page = await search.run()
+            is_plain = len(page.rows) <= UNREAD_ROWS_MAX and not (request.highlight or request.summary)
+            if may_be_unread and page.unread is not None and is_plain:
+                return page
+        return (await search.complete(page)).encode_reply(asked.resp)
 
     async def _search(self, schema: Schema, argv: list[bytes], asked: RunCommand) -> bytes:
         return cast(bytes, await self._search_page(schema, argv, asked, may_be_unread=False))
@@ -259,10 +266,6 @@ class Process:
             return resp.error(str(error))
 
 
-async def _add_documents_to_page(others: DistributedQuery, page: Page, asked: RunCommand) -> bytes:
-    return (await execute.read_page_documents(others, page)).encode_reply(asked.resp)
-
-
 def _packed_partial_result(
     schema: Schema, question: Aggregate, matches: MatchedColumns, check: Check
 ) -> PartialAggregate:
@@ -286,7 +289,8 @@ class DistributedQuery:
     def __init__(self, process: Process, index: int, asked: RunCommand, timeout_ms: int) -> None:
         """timeout_ms: the client's TIMEOUT, or 0 for the default."""
         self._process, self._index, self._asked = process, index, asked
-        self._until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
+        self.fingerprints = Fingerprints()
+        self.until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
 
     def now_ms(self) -> int:
         return wall_ms()
@@ -307,11 +311,15 @@ class DistributedQuery:
         return own + parts
 
     async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
-        return await self._process.offload(rows, work, self._until_ms)
+        return await self._process.offload(rows, work, self.until_ms)
 
     @property
     def supports_columnar(self) -> bool:
         return not self._asked.others or self._asked.level >= SEARCH_COLUMNS
+
+    @property
+    def supports_recheck(self) -> bool:
+        return self._asked.level >= SEARCH_RECHECK
 
     async def gather_partials(self, schema: Schema, question: Aggregate) -> list[aggregate.PartialResult]:
         """Collects all processes' partial results. Older nodes only list their matches, so their steps run here."""
@@ -344,21 +352,26 @@ class DistributedQuery:
     def _query_local(self, question: Question) -> list[Any]:
         if not any(self._asked.vshards):
             return []
-        return [self._process.indexes.answer(question, self._until_ms, self._asked.vshards)]
+        return [self._process.indexes.answer(question, self.until_ms, self._asked.vshards)]
 
-    async def fetch_documents(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
+    async def fetch_documents(
+        self, keys: list[bytes], fingerprints: list[float], *selections: list[bytes] | None
+    ) -> Fetched:
         """Reads documents in batches, between which the worker serves other clients."""
-        found = list[list[bytes | None] | None]()
+        found = Fetched([[None] * len(keys) for _ in selections], {})
         for at in range(0, len(keys), FETCHED_AT_ONCE):
-            if wall_ms() > self._until_ms:
+            if wall_ms() > self.until_ms:
                 raise Refused(LATE)
-            some = keys[at : at + FETCHED_AT_ONCE]
-            documents = dict[int, list[bytes | None] | None]()
-            for places, contents in await self._process.link.call(FetchDocuments(some, names), Contents):
-                documents |= zip(places, contents, strict=True)
-            if error := next((one for one in documents.values() if isinstance(one, str)), ""):
-                raise Refused(error)
-            found += [documents[place] for place in range(len(some))]
+            some = slice(at, at + FETCHED_AT_ONCE)
+            compared = fingerprints[some] if self.supports_recheck else []
+            wanted = FetchDocuments(self._index, keys[some], compared, [*selections])
+            for places, batch in await self._process.link.call(wanted, BATCHES):
+                found.changed.update(records_by_key(batch.changed))
+                for documents, contents in zip(found.contents, batch.contents, strict=True):
+                    for place, document in zip(places, decode(contents, DOCUMENTS), strict=False):
+                        if isinstance(document, str):
+                            raise Refused(document)
+                        documents[at + place] = document
         return found
 
 

@@ -12,9 +12,10 @@ from nodedb_node._native import lib
 from nodedb_node.native.index import ResultOptions
 from workers import resp
 from workers.engines.search.aggregation import Parser
-from workers.engines.search.execute import QueryContext, collect_term_stats
+from workers.engines.search.execute import collect_term_stats
 from workers.engines.search.plan import QueryPlan
 from workers.engines.search.query import KnnClause, Node, parse
+from workers.engines.search.recheck import QueryContext
 from workers.engines.search.request import parse_search
 from workers.engines.search.schema import ArgumentReader, Schema, SchemaError, to_str
 from workers.engines.search.wire import FindHits, TopHits

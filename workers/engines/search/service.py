@@ -26,6 +26,8 @@ from workers.engines.search.wire import (
     UNKNOWN,
     CompletePage,
     CountVectors,
+    DocumentBatch,
+    FetchDocuments,
     GetIndexProgress,
     GetIndexStats,
     IndexStats,
@@ -33,7 +35,9 @@ from workers.engines.search.wire import (
     PeerQuery,
     PublishCrossings,
     QueryIndex,
+    ReadCursor,
     ReadDocuments,
+    ReadMatches,
     Rescan,
     ResendRows,
     RunCommand,
@@ -59,11 +63,11 @@ class SearchService:
     """One worker's search service, which passes queries to its index process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SEARCH
-    REQUESTS: ClassVar[tuple[type, ...]] = (QueryIndex, GetIndexProgress, ReadDocuments)
+    REQUESTS: ClassVar[tuple[type, ...]] = (QueryIndex, GetIndexProgress, ReadDocuments, ReadMatches)
 
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
-        self.documents = feed.documents
+        self._feed = feed
         self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._on_process_request, self._build_open_index_request)
         self.schemas = IndexCatalog()
         self.vectors: dict[int, int] = {}  # the number of vectors in each vShard, as of the last poll
@@ -124,21 +128,32 @@ class SearchService:
             return found
         return (
             found.encode_reply(version)
-            if self._fill_page_with_documents(found)
+            if self._fill_page_with_documents(number, found)
             else bytes(await link.call(CompletePage(asked, found), bytes))
         )
 
-    def _fill_page_with_documents(self, page: Page) -> bool:
-        """Reads the page's documents. Returns False if they are large, unreadable, or have moved to another leader."""
+    def _fill_page_with_documents(self, number: int, page: Page) -> bool:
+        """Reads the page's documents. Returns False if they are large or unreadable, or have changed or moved."""
         assert page.unread is not None
-        answer = self.documents(length_prefixed(page.keys), length_prefixed(page.unread.names or ()))
-        documents = decode(answer, DOCUMENTS) if len(answer) <= FILLED_BYTES_MAX else []
+        batch = self._read_batch(FetchDocuments(number, page.keys, page.fingerprints, [page.unread.names]))
+        is_usable = not batch.changed and len(batch.contents[0]) <= FILLED_BYTES_MAX
+        documents = decode(batch.contents[0], DOCUMENTS) if is_usable else []
         if len(documents) < len(page.rows) or str in map(type, documents):
             return False
         page.add_documents(documents)
         return True
 
-    async def answer(self, request: QueryIndex | GetIndexProgress | ReadDocuments) -> Any:
+    def has_worker(self, node: int, worker: int) -> bool:
+        boot = self._host.boot
+        workers = {one.number: one.workers for one in boot.others} | {boot.node_number: boot.workers}
+        return worker < workers.get(node, 0)
+
+    async def read_cursor(self, question: ReadCursor, owner: Share) -> bytes:
+        """Returns the reply of the index process that has the cursor. Raises ReplyError."""
+        asked = QueryIndex(question.index, msgspec.msgpack.encode(question), owner)
+        return msgspec.msgpack.decode(await self._ask(owner.worker, asked), type=bytes)
+
+    async def answer(self, request: QueryIndex | GetIndexProgress | ReadDocuments | ReadMatches) -> Any:
         """The reply to another worker's request about this worker's share; raises Refused."""
         match request:
             case QueryIndex(index, question, share):
@@ -146,7 +161,9 @@ class SearchService:
             case GetIndexProgress(index, share):
                 return await self.local_indexing_progress(index, share)
             case ReadDocuments(keys, names, _):
-                return msgspec.Raw(self.documents(keys, names))
+                return msgspec.Raw(self._feed.documents(keys, names))
+            case ReadMatches(wanted, _):
+                return self._read_batch(wanted)
 
     async def _query_worker_vshards(self, number: int, question: bytes, share: Share) -> bytes:
         self._rebuild_on_level_change()
@@ -200,7 +217,7 @@ class SearchService:
             return asyncio.gather(
                 *(self._ask(share.worker, QueryIndex(index, question, share)) for share in asked.shares)
             )
-        return self._fetch_documents(asked.keys, length_prefixed(asked.names or []))
+        return self._fetch_documents(asked)
 
     async def _resend_rows(self, link: Link, numbers: list[int]) -> None:
         """Sends all rows of these indexes again, unless they are dropped or the process ends meanwhile."""
@@ -212,38 +229,53 @@ class SearchService:
                     await asyncio.sleep(MOVED_S)
                 await link.call(Rescan(number, done=True), None)
 
-    def _fetch_documents(self, keys: list[bytes], names: bytes) -> Any:
-        """Reads documents from their leaders, synchronously if all are local. Each result has its positions
-        in `keys`."""
+    def _read_batch(self, wanted: FetchDocuments) -> DocumentBatch:
+        """Reads the first documents from this worker's rows."""
+        keys, place = length_prefixed(wanted.keys), self.sidecar.feed_slot(wanted.index)
+        batch = _batch_of([self._feed.documents(keys, length_prefixed(names or ())) for names in wanted.selections])
+        changed = self._feed.changed_records(place, keys, wanted.fingerprints[: batch.count])
+        return DocumentBatch(batch.count, batch.contents, changed)
+
+    def _fetch_documents(self, wanted: FetchDocuments) -> Any:
+        """Reads documents from their leaders, synchronously if all are local."""
         routes, places = self._host.page.routes(), dict[tuple[int, int], list[int]]()
-        for at, key in enumerate(keys):
+        for at, key in enumerate(wanted.keys):
             route = routes[vshard_of_slot(slot_of_key(key))]
             places.setdefault((route.node, int(route.worker)), []).append(at)
         if [*places] == [(self._host.boot.node_number, int(self._host.boot.worker))]:
-            answer = self.documents(length_prefixed(keys), names)
-            if int.from_bytes(answer[1:5]) == len(keys):
-                return [([*range(len(keys))], msgspec.Raw(answer))]
-        return self._fetch_from_leaders(keys, names, places)
+            batch = self._read_batch(wanted)
+            if batch.count == len(wanted.keys):
+                return [([*range(batch.count)], batch)]
+        return self._fetch_from_leaders(wanted, places)
 
     async def _fetch_from_leaders(
-        self, keys: list[bytes], names: bytes, places: dict[tuple[int, int], list[int]]
-    ) -> list[tuple[list[int], msgspec.Raw]]:
-        told = (self._fetch_from_leader(Share(*place, b""), keys, names, found) for place, found in places.items())
+        self, wanted: FetchDocuments, places: dict[tuple[int, int], list[int]]
+    ) -> list[tuple[list[int], DocumentBatch]]:
+        told = (self._fetch_from_leader(Share(*place, b""), wanted, found) for place, found in places.items())
         return [part for parts in await asyncio.gather(*told) for part in parts]
 
     async def _fetch_from_leader(
-        self, share: Share, keys: list[bytes], names: bytes, places: list[int]
-    ) -> list[tuple[list[int], msgspec.Raw]]:
+        self, share: Share, wanted: FetchDocuments, places: list[int]
+    ) -> list[tuple[list[int], DocumentBatch]]:
         parts = []
         while places:
-            wanted = length_prefixed(keys[at] for at in places)
+            fingerprints = [wanted.fingerprints[at] for at in places if wanted.fingerprints]
+            some = FetchDocuments(wanted.index, [wanted.keys[at] for at in places], fingerprints, wanted.selections)
             if (share.node, share.worker) == (self._host.boot.node_number, int(self._host.boot.worker)):
-                answer = self.documents(wanted, names)
+                batch = self._read_batch(some)
+            elif fingerprints:
+                batch = decode(await self._ask(share.worker, ReadMatches(some, share)), DocumentBatch)
             else:
-                answer = await self._ask(share.worker, ReadDocuments(wanted, names, share))
-            count = int.from_bytes(answer[1:5])  # csrc/groups/engines/search_documents.h: an array's length
-            if not count:
+                keys = length_prefixed(some.keys)
+                asked = [ReadDocuments(keys, length_prefixed(names or ()), share) for names in some.selections]
+                batch = _batch_of([await self._ask(share.worker, one) for one in asked])
+            if not batch.count:
                 raise Refused(MOVED)
-            parts.append((places[:count], msgspec.Raw(answer)))
-            places = places[count:]
+            parts.append((places[: batch.count], batch))
+            places = places[batch.count :]
         return parts
+
+
+def _batch_of(contents: list[bytes]) -> DocumentBatch:
+    """Each of `contents` is an array with a 32-bit length: csrc/groups/engines/search_documents.h."""
+    return DocumentBatch(min(int.from_bytes(one[1:5]) for one in contents), [*map(msgspec.Raw, contents)])

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from nodedb_node._native import lib
 from nodedb_node.native.index import within_edit_distance
 from workers import resp
-from workers.engines.search.execute import QueryContext
 from workers.engines.search.lexicon import Lexicon
 from workers.engines.search.plan import merge_term_stats
 from workers.engines.search.query import Node, check_pattern_length, parse
+from workers.engines.search.recheck import QueryContext
 from workers.engines.search.schema import ArgumentReader, Schema, SchemaError, to_str
 from workers.engines.search.wire import AS_IT_IS, TERMS_MAX, CountTerms, Pattern, TermStats
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 from nodedb_node.native.index import QueryCondition, ResultOptions
 from workers.engines.search.lexicon import Lexicon
@@ -82,11 +82,20 @@ class Scatter(Struct, frozen=True, tag="scatter"):
 
 
 class FetchDocuments(Struct, frozen=True, tag="fetch"):
-    """Reads documents. Answer: lists of their positions in `keys` and of their contents. A document is its fields and
-    values, or the values of the named fields; null if it was deleted; or a string for an error."""
+    """Reads documents. Answer: lists of their positions in `keys`, each with a DocumentBatch."""
 
+    index: int  # the index's number
     keys: list[bytes]
-    names: list[bytes] | None = None
+    fingerprints: list[float]  # of each key when it matched; empty if the documents are not to be compared
+    selections: list[list[bytes] | None]  # lists of fields to read; None selects all
+
+
+class DocumentBatch(Struct, frozen=True, array_like=True):
+    """The first `count` of the requested documents, read at one instant."""
+
+    count: int
+    contents: list[Raw]  # for each selection, at least `count` documents: csrc/groups/engines/search_documents.h
+    changed: bytes = b""  # the records of those whose fingerprints differ: csrc/search/record.h
 
 
 class FenceCrossing(Struct, frozen=True, array_like=True):
@@ -130,8 +139,15 @@ class GetIndexProgress(Struct, frozen=True, tag="look"):
     share: Share
 
 
+class ReadMatches(Struct, frozen=True, tag="matches"):
+    """Reads documents at the worker that has them. Answer: DocumentBatch."""
+
+    wanted: FetchDocuments
+    share: Share
+
+
 class ReadDocuments(Struct, frozen=True, tag="read"):
-    """Reads documents at their leader. Answer: their contents (csrc/groups/engines/search_documents.h)."""
+    """Replaces ReadMatches below levels.SEARCH_RECHECK. Answer: the contents of one selection."""
 
     keys: bytes
     names: bytes
@@ -197,6 +213,7 @@ class Hit(Struct, frozen=True, array_like=True):
     score: float
     order: Value  # the document's sort value
     beside: Value = None
+    fingerprint: float = 0.0  # of its indexed fields; older nodes neither send nor read it
 
 
 class TopHits(Struct, frozen=True, array_like=True):
@@ -238,6 +255,7 @@ class Aggregate(Struct, frozen=True, tag="aggregate"):
     argv: list[bytes]  # the command's arguments after the query
     steps: int  # the number of steps that may run in each process
     json_texts: bool  # `fields` has texts of JSON documents; the answer may be the error NOT_HELD
+    fingerprints: bool = False  # also load the documents' fingerprints
 
 
 class PackedColumn(Struct, frozen=True, array_like=True):

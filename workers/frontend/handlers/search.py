@@ -12,7 +12,7 @@ from nodedb_node.membership import levels
 from workers import resp
 from workers.acl.user import READ, WRITE
 from workers.engines.registry import EngineCatalog
-from workers.engines.search.cursors import WORKER_BITS
+from workers.engines.search.cursors import cursor_owner
 from workers.engines.search.info import describe_index
 from workers.engines.search.schema import (
     CHINESE,
@@ -188,20 +188,18 @@ async def run_query(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 
 async def cursor_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """FT.CURSOR READ index cursor [COUNT count], FT.CURSOR DEL index cursor. The cursor id encodes its worker."""
+    """FT.CURSOR READ index cursor [COUNT count], FT.CURSOR DEL index cursor. Any node finds the cursor by its id."""
     schema = await require_accessible_index(
         ctx, argv[2], f"ft.cursor|{to_str(argv[1])}", f"{to_str(argv[2])}: no such index"
     )
     number, count = resp.integer(argv[3]), resp.integer(argv[5]) if len(argv) == 6 else 0
     if len(argv) not in (4, 6) or (len(argv) == 6 and argv[4].lower() != b"count") or count is None or count < 0:
         return resp.error(Kind.SYNTAX.value)
-    worker = (number or 0) % (1 << WORKER_BITS)
-    if number is None or worker >= ctx.workers:
+    owner = cursor_owner(number or 0)
+    if number is None or owner is None or not ctx.search.has_worker(*owner):
         return resp.error(f"Cursor not found, id: {argv[3][:32].decode('latin-1')}")
     question = ReadCursor(schema.number, number, -1 if argv[1].lower() == b"del" else count, ctx.resp)
-    asked = QueryIndex(schema.number, msgspec.msgpack.encode(question), Share(ctx.node, worker, NO_VSHARDS))
-    reply: bytes = await ctx.query_worker(worker, asked, bytes)
-    return reply
+    return await ctx.search.read_cursor(question, Share(*owner, NO_VSHARDS))
 
 
 def _remove_fence(ctx: HandlerContext, schemas: EngineCatalog, name: str, command: str) -> EngineCatalog:
