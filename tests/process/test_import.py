@@ -83,7 +83,7 @@ def test_what_is_there_is_kept_unless_asked(node: Node, dump: Path) -> None:
 
 def test_a_file_that_is_not_whole_changes_nothing(node: Node, dump: Path, tmp_path: Path) -> None:
     whole, spoiled = dump.read_bytes(), tmp_path / "spoiled.rdb"
-    newer = whole[:5] + b"0015" + whole[9:]
+    newer = whole[:5] + b"0016" + whole[9:]
     flipped = bytearray(whole)
     flipped[len(whole) // 2] ^= 1
     with RawConnection(node.port) as ours:
@@ -91,7 +91,7 @@ def test_a_file_that_is_not_whole_changes_nothing(node: Node, dump: Path, tmp_pa
         wrong = {
             b"": "empty",
             b"text": "not a Redis or Valkey dump",
-            newer: "version 15",
+            newer: "version 16",
             bytes(flipped): "damaged",
             whole[:-3]: "damaged",
         }
