@@ -5,9 +5,10 @@ import pytest
 from msgspec import msgpack
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.pgwire import catalog_rows
 from workers.engines.sql.pgwire.catalog import CatalogCache
-from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog
+from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.rewrite.result_types import DEFINITION
@@ -73,6 +74,11 @@ def ask():
 def test_the_catalog_answers_what_clients_ask(ask) -> None:
     for text, wanted in ASKED.items():
         assert ask(text) == wanted, text
+
+
+def test_a_ping_needs_no_definitions() -> None:
+    assert not any(needs_definitions(parse(f"SELECT {one}")) for one in ("1", "version(), now()::date"))
+    assert all(needs_definitions(parse(f"SELECT {one}")) for one in ("'a'::mood", "to_regclass('t')", "(TABLE t)"))
 
 
 def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:

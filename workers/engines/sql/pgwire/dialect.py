@@ -15,6 +15,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
+from workers.engines.sql.pgwire.types import BY_OID
 from workers.engines.sql.rewrite.postgres_semantics import LIKE
 from workers.engines.sql.run.database import NO_MATCHES
 from workers.engines.sql.run.sequence_functions import STATEFUL
@@ -25,6 +26,7 @@ SCHEMAS = {"pg_catalog": "pg", "information_schema": "info"}
 VECTORS = ("indkey", "indoption", "indclass", "indcollation")  # columns that PostgreSQL indexes from 0
 # Whether each macro returns a table.
 FUNCTIONS = {macro.strip().partition("(")[0]: " AS TABLE " in macro for macro in MACROS.split(";\n")}
+SESSION_FUNCTIONS = {"version", "current_setting", "current_schema", "current_database", "pg_backend_pid"}
 SCALAR_SOURCES = {"string_to_array", *(name for name, gives_rows in FUNCTIONS.items() if not gives_rows)}
 TYPES = {"oid": "uinteger", "name": "text", "char": "text", "xid": "text"}
 NAME_OF = {"regclass": "class_name", "regtype": "type_name", "regnamespace": "namespace_name"}
@@ -49,6 +51,14 @@ def may_query_catalog(text: str) -> bool:
         )
     words = identifiers_in_text(text)
     return "from" not in words or any(map(is_catalog_name, words))
+
+
+def needs_definitions(statement: Statement) -> bool:
+    """Whether a query may depend on which tables and enums exist. A pool's `SELECT 1` does not."""
+    tree = statement.tree
+    calls = {name_parts(call["funcname"])[-1].removeprefix("to_") for call in find_nodes(tree, "FuncCall")}
+    casts = {*map(_cast_type_name, find_nodes(tree, "TypeCast"))} - {kind.name for kind in BY_OID.values()}
+    return bool(not tree or casts or find_nodes(tree, "RangeVar") or calls & FUNCTIONS.keys() - SESSION_FUNCTIONS)
 
 
 def as_catalog_query(text: str, tables: Tables) -> Statement | None:

@@ -12,9 +12,9 @@ from datetime import UTC, datetime
 import pyarrow as pa
 
 from workers.engines.sql.locks.advisory import AdvisoryQuery
-from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.parse.postgres import Statement, parse
 from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
-from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog
+from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
@@ -104,7 +104,7 @@ class Dispatcher:
         """Returns a catalog query and the visible tables. The query is None if the statement is not for the catalog."""
         if not may_query_catalog(text):
             return None, {}
-        tables = await self._tables()
+        tables = await self._tables() if needs_definitions(parse(text)) else {}
         return await asyncio.to_thread(as_catalog_query, text, tables), tables
 
     async def _query_catalog(
