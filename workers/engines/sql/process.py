@@ -20,6 +20,7 @@ from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
 from workers import resp
 from workers.engines.sql import paging, reply
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import LockReply
 from workers.engines.sql.memory.tables import TableCache
@@ -35,7 +36,7 @@ from workers.engines.sql.run.database import open_database, to_redis_error, to_s
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.session import CommitMode, Session, SqlError, StatementResult
+from workers.engines.sql.session import CommitMode, Session, StatementResult
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (

@@ -855,7 +855,7 @@ class Session:
                 await asyncio.sleep(MOVED_S)
 
     async def _run_in_scope(self, scope: QueryScope, query: Query, level: int) -> pa.Table:
-        query.target = scope.target
+        query.target, query.is_strict = scope.target, not scope.is_definition
         transaction, tables = self._transaction, query.tables()
         if scope.target is not None and scope.target not in tables:
             raise TableRedefined(scope.target)

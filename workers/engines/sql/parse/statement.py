@@ -100,6 +100,7 @@ def prepare_query(
     tables: Mapping[str, pa.Schema],
     now: datetime | None = None,
     enums: Enums | None = None,
+    is_strict: bool = False,
 ) -> PreparedQuery:
     """Checks, binds and rewrites a query. The cursor must have the dialect's settings. now: when the transaction began.
     Raises SqlError and duckdb.Error."""
@@ -133,7 +134,7 @@ def prepare_query(
         changed = _bind_parameters(tree, parameters) | (has_public and _without_public_schema(tree))
         if rewrites:
             changed |= now is not None and freeze_time_functions(tree, query, now, tables.values())
-            changed |= Rewriter(cursor, tables, query, dialect.zone, enums or {}).rewrite(tree)
+            changed |= Rewriter(cursor, tables, query, dialect.zone, enums or {}).rewrite(tree, is_strict)
         return found._replace(query=print_query(cursor, tree) if changed else query, first_names=first, last_names=last)
     except UnanalyzableQuery:
         hint = "write parameters as $1, $2, and list the values of a PIVOT with IN"

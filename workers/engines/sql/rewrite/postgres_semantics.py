@@ -15,6 +15,7 @@ import duckdb
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     cast_node,
@@ -45,6 +46,7 @@ from workers.engines.sql.rewrite.numeric_semantics import (
     NumericRules,
     common_scale,
     decimal_size_of_text,
+    decimal_size_of_type,
     widen_decimal,
 )
 from workers.engines.sql.rewrite.ordering import EXTREMES, OrderRules, enum_type
@@ -93,8 +95,9 @@ class Rewriter:
         self._numerics = NumericRules(tables.values(), text, self._fill_template)
         self._changed = False
 
-    def rewrite(self, tree: Node) -> bool:
+    def rewrite(self, tree: Node, is_strict: bool) -> bool:
         """Changes the tree in place, and returns whether it did. Raises SqlError."""
+        self._is_strict = is_strict
         inner = (item for node in walk_nodes(tree) if node is not tree for item in node.get("select_list", ()))
         calls = [(item, _default_column_name(item)) for item in inner if item["class"] in ("FUNCTION", "WINDOW")]
         self._visit(tree, NameScope())
@@ -133,8 +136,36 @@ class Rewriter:
             self._unify_column_types(node, place)
         if self._has_enums or self._rules.has_json:
             self._changed |= self._order_rules(place).rewrite_sort_keys(node)
+        self._guard_conditions(node, place)
         if (better := self._rewrite_expression(node, place)) is not None:
             self._replace_node(node, better)
+
+    def _guard_conditions(self, node: Node, place: NameScope) -> None:
+        """Mends the conditions that would match other rows than in PostgreSQL."""
+        type_of, kinds = partial(self._types.type_of, place), list[str]()
+        match node:
+            case {"subquery_type": "ANY", "subquery": {"node": query}}:
+                kinds = [kind for _, kind in self._types.columns(place, query)[:1]]
+                kinds += [type_of(node["child"])] * (string_constant_value(node["child"]) is None)
+                call = query.get("select_list", [{}])[0]
+                if call.get("function_name") == "unnest" and not call.get("query_location_length"):
+                    array = call["arguments"][0]
+                    array["expression"] = self._fill_template("coalesce(x, [NULL])", array["expression"])
+                    self._changed = True
+            case {"class": "COMPARISON"} | {"type": "COMPARE_IN" | "COMPARE_NOT_IN"}:
+                operands = node.get("children") or [node["left"], node["right"]]
+                kinds = [type_of(one) for one in operands[:2] if string_constant_value(one) is None]
+            case {"function_name": "count", "arguments": [{"expression": row}]} | {
+                "type": "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL",
+                "children": [row],
+            } if row["class"] == "COLUMN_REF" and type_of(row).startswith("STRUCT"):
+                fields = self._types.struct_fields(place, row)
+                tests = [f"struct_extract(x, {quote_literal(name)}) IS NOT NULL" for name, _ in fields]
+                sign = " AND " if node["type"] == "OPERATOR_IS_NOT_NULL" else " OR "
+                self._replace_node(row, self._fill_template(f"CASE WHEN {sign.join(tests)} THEN x END", row))
+        has_number = any(decimal_size_of_type(kind) or kind in ("FLOAT", "DOUBLE") for kind in kinds)
+        if self._is_strict and has_number and {"VARCHAR", "BOOLEAN"} & {*kinds}:
+            raise SqlError("42883", f"operator does not exist: {' = '.join(kinds).lower()}", "add a cast")
 
     def _enter_scope(self, node: Node, place: NameScope) -> tuple[NameScope, tuple[str, ...]]:
         """Visits the parts that the node's expressions refer to. Returns the expressions' place, and those parts."""

@@ -113,6 +113,7 @@ class Query:
         self.guard: Guard = lambda _, hold: hold()
         self.target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
         self.indexes: IndexLookups | None = None
+        self.is_strict = True  # false for defaults and checks, which may have been stored under laxer rules
         self.reads_store = False  # the rows that an index names come from the store, and not from memory
         self._stored = dict[int, pa.Table]()  # rows read from the store, by table number
         self.now: datetime | None = None  # when its transaction began
@@ -189,6 +190,7 @@ class Query:
                 schemas,
                 self.now,
                 enum_labels_by_name(self._visible.tables),
+                self.is_strict,
             )
 
     def _plan_reads(self, text: str, tables: list[Table]) -> list[TableRead]:

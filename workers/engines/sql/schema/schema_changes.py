@@ -31,12 +31,7 @@ from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
 from workers.engines.sql.schema.batches import BatchRunner, retry_transient
 from workers.engines.sql.schema.definitions import SchemaDraft
-from workers.engines.sql.schema.owned_keys import (
-    index_prefix,
-    key_builder,
-    sequence_keys,
-    sequences_prefix,
-)
+from workers.engines.sql.schema.owned_keys import index_prefix, key_builder, sequence_keys, sequences_prefix
 from workers.engines.sql.schema.rebuild import TableRebuilder
 from workers.engines.sql.schema.sequences import find_sequence
 from workers.engines.sql.schema.table import ENUM, PRESENCE, Column, ForeignKey, Index, Table
