@@ -125,6 +125,27 @@ def test_packages_import_only_lower_ones() -> None:
     assert not bad, f"move the shared part to the lower package: {' < '.join(FLOORS)}"
 
 
+# The same for workers/engines/sql/. Its other modules stand above all of these.
+SQL_FLOORS = ["errors", "schema", "parse", "locks", "wire", "values", "database", "rewrite", "plan", "memory", "run"]
+SQL_FLOORS += ["txn", "read", "write", "ddl", "session", "pgwire"]
+
+
+def test_the_stages_of_sql_import_only_lower_ones() -> None:
+    def stage_of(module: str) -> int:
+        stage = module.split(".")[3]
+        return SQL_FLOORS.index(stage) if stage in SQL_FLOORS else len(SQL_FLOORS)
+
+    assert {path.parent.name for path in (ROOT / "workers/engines/sql").glob("*/__init__.py")} <= {*SQL_FLOORS}
+    bad = [
+        f"{place(path)}:{line}: {name}"
+        for module, path in modules().items()
+        if module.startswith("workers.engines.sql.")
+        for name, line in imports(path)
+        if name.startswith("workers.engines.sql.") and stage_of(name) > stage_of(module)
+    ]
+    assert not bad, f"move the shared part to the lower stage: {' < '.join(SQL_FLOORS)}"
+
+
 def test_shared_support_imports_no_test_and_no_other_tool() -> None:
     bad = [
         f"{place(path)}:{line}: {name}"

@@ -17,9 +17,8 @@ from nodedb_node.partition import VSHARDS
 from tests.clients.command_harness import Harness
 from workers.engines.sql.memory.tables import TableCache
 from workers.engines.sql.run import fragments
-from workers.engines.sql.run.database import open_database
 from workers.engines.sql.run.exchange import SCANS_MAX
-from workers.engines.sql.run.execute import Query
+from workers.engines.sql.run.execute import Query, open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import DUCKDB, Fragment, Gather, PeerReply, Question, Scan, Series, Visible

@@ -4,11 +4,11 @@ import pytest
 
 from tests.sql.shards import Shards, record
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.pgwire.rows import encode_column
-from workers.engines.sql.pgwire.types import postgres_type_for_arrow
 from workers.engines.sql.run import execute
 from workers.engines.sql.schema.column_types import canonical_text, owned_column_type
 from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.values.rows import encode_column
+from workers.engines.sql.values.types import postgres_type_for_arrow
 from workers.engines.sql.wire import Dialect
 
 ID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"

@@ -9,9 +9,9 @@ import pytest
 
 from tests.sql.shards import Shards, record
 from tests.sql.statements import rows_of
-from workers.engines.sql.memory.conversion import convert_texts
 from workers.engines.sql.parse.ddl import parse
 from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.values.conversion import convert_texts
 
 TEN = datetime(2026, 3, 1, 10)
 UNIX = 1_772_359_200  # the same time

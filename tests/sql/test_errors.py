@@ -3,7 +3,7 @@
 import duckdb
 import pytest
 
-from workers.engines.sql.run.database import to_sql_error
+from workers.engines.sql.database import to_sql_error
 
 
 @pytest.mark.parametrize(

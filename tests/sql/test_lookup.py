@@ -10,14 +10,15 @@ import pytest
 
 from tests.seeds import run_seed
 from tests.sql.shards import LOOP, Shards, emptied, record
-from workers.engines.sql import reply, session
+from workers.engines.sql import reply
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory import columns
 from workers.engines.sql.parse.ddl import parse
-from workers.engines.sql.pgwire import rows
 from workers.engines.sql.plan.plans import PlanCache
 from workers.engines.sql.run import execute
 from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.session import session
+from workers.engines.sql.values import rows
 from workers.engines.sql.wire import DUCKDB, Dialect, FetchByKey, TakeSnapshot, Visible
 
 VALUES = {

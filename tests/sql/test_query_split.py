@@ -11,10 +11,10 @@ import pytest
 
 from tests.sql.shards import DB, Shards, holding, record
 from tests.sql.statements import agree, rows_of
+from workers.engines.sql.database import ENGINE
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory import tables
 from workers.engines.sql.run import exchange, execute, fragments
-from workers.engines.sql.run.database import ENGINE
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import Fragment, Input, Piece, Question, Release, RowCounts, Scan, TakeSnapshot

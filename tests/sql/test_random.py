@@ -10,7 +10,7 @@ from tests.seeds import run_seed
 from tests.sql import statements
 from tests.sql.shards import holding
 from workers.engines.sql.memory import series, snapshot
-from workers.engines.sql.parse.statement import default_column_name
+from workers.engines.sql.rewrite.statement import default_column_name
 from workers.engines.sql.run import execute
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.sql.shards import DB, Shards, record
 from tests.sql.statements import rows_of
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.statement import FORBIDDEN
+from workers.engines.sql.rewrite.statement import FORBIDDEN
 from workers.engines.sql.run import execute
 from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import Dialect

@@ -11,8 +11,8 @@ from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
-from workers.engines.sql.rewrite.result_types import DEFINITION
 from workers.engines.sql.schema.table import PRIMARY, REFERENCE, Column, ForeignKey, Index, Table
+from workers.engines.sql.values.result_types import DEFINITION
 
 TABLES = {
     "users": pa.schema([("key", pa.string()), ("age", pa.int64()), ("seen", pa.timestamp("us", "UTC"))]),

@@ -9,9 +9,9 @@ import pytest
 
 from tests.seeds import rounds
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.pgwire import rows, types
 from workers.engines.sql.pgwire.statements import count_parameters, split_statements
-from workers.engines.sql.pgwire.values import parameter_to_text
+from workers.engines.sql.values import rows, types
+from workers.engines.sql.values.parameters import parameter_to_text
 
 TEXTS = {
     "true": b"t",

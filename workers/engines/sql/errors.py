@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Self
 
+CANCELLED = "57014", "canceling statement due to user request"
+NOT_BOOLEAN = "a condition must be of type boolean"
+
 
 class SqlError(Exception):
     """An error for the client: its SQLSTATE, a message, and optionally a hint at what to do."""

@@ -20,6 +20,7 @@ from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
 from workers import resp
 from workers.engines.sql import paging, reply
+from workers.engines.sql.database import to_redis_error, to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import LockReply
@@ -32,11 +33,11 @@ from workers.engines.sql.plan.plans import PlanCache
 from workers.engines.sql.rights_cache import RightsCache
 from workers.engines.sql.run import fragments
 from workers.engines.sql.run.cancellation import exit_for_restart
-from workers.engines.sql.run.database import open_database, to_redis_error, to_sql_error
+from workers.engines.sql.run.execute import open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.session import CommitMode, Session, StatementResult
+from workers.engines.sql.session.session import CommitMode, Session, StatementResult
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (

@@ -9,9 +9,9 @@ import pyarrow as pa
 
 from workers import resp
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.memory.conversion import python_values, with_infinities
-from workers.engines.sql.pgwire.rows import interval_text
-from workers.engines.sql.session import StatementResult
+from workers.engines.sql.session.session import StatementResult
+from workers.engines.sql.values.conversion import python_values, with_infinities
+from workers.engines.sql.values.rows import interval_text
 
 INTEGERS = 1 << 63
 ROWS = 1000  # rows that become Python values at a time

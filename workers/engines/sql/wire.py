@@ -265,7 +265,7 @@ class RowCounts(Struct, frozen=True):
     """The number of rows of each table in a snapshot."""
 
     rows: list[int]
-    engine: str = ""  # the version string ENGINE in workers/engines/sql/run/database.py
+    engine: str = ""  # the version string ENGINE in workers/engines/sql/database.py
     bytes: int = 0  # the approximate size of the rows
 
 

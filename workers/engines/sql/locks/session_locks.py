@@ -12,10 +12,9 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
 from workers.engines.sql.locks.table import Acquire, Outcome, Strength
-from workers.engines.sql.run.cancellation import CANCELLED
 
 Wanted = Mapping[str, Strength]  # lock modes by lock name
 

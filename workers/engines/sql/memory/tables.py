@@ -18,13 +18,12 @@ import pyarrow.compute as pc
 
 from nodedb_node.native.columns import ChangeBatch, ColumnReader, changed_tables
 from nodedb_node.partition import VSHARDS
+from workers.engines.sql.database import ENGINE
 from workers.engines.sql.memory.columns import ColumnStore, MaskedRows
-from workers.engines.sql.memory.conversion import arrow_type, convert_texts
 from workers.engines.sql.memory.snapshot import GONE, PIECE_BYTES, Snapshot, TableRows, serialize_table
 from workers.engines.sql.plan.fixed_keys import KEYS_MAX
-from workers.engines.sql.rewrite.result_types import field_metadata
-from workers.engines.sql.run.database import ENGINE
 from workers.engines.sql.schema.table import Table
+from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
 from workers.engines.sql.wire import FetchByKey, Piece, Release, RowCounts, TableStats, TakeSnapshot
 from workers.sidecar.link import Refused
 
@@ -35,13 +34,6 @@ FULL = "OVERLOAD the table {} is out of memory: delete rows, drop a table, or ra
 # The share of the limit, for live rows: with less room, dead rows would be freed after every few changes.
 HEADROOM = 0.97
 RELOAD_MS, RELOAD_MS_MAX = 1_000, 30_000
-
-
-def arrow_schema_for_table(table: Table) -> pa.Schema:
-    notes = field_metadata(table)
-    return pa.schema(
-        [pa.field(name, arrow_type(kind), metadata=notes.get(name)) for name, kind in table.column_names_and_types]
-    )
 
 
 class CachedTable:

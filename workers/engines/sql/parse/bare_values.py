@@ -9,10 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
 from workers.engines.sql.parse.postgres import Statement, Tree, constant_kind_and_text, walk_nodes
-from workers.engines.sql.run.database import NOT_BOOLEAN
 
 MENTION = re.compile(r"(?<![a-z])or\b", re.IGNORECASE)  # avoids walking the tree of a large INSERT
 

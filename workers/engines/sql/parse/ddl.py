@@ -12,6 +12,7 @@ from workers.engines.sql.schema.table import (
     DIGITS_MAX,
     FIELDS_MAX,
     KEY,
+    NAME_BYTES_MAX,
     NUMERIC_SCALE,
     ROW_TYPES,
     SAMPLE,
@@ -22,7 +23,6 @@ from workers.engines.sql.schema.table import (
 )
 
 COLUMNS_MAX = 200
-NAME_BYTES_MAX = 63  # as in PostgreSQL
 TEXT_BYTES_MAX = 65_535  # the longest size of a prefix or a path
 TYPES = {  # duckdb's types, each with its accepted names
     "VARCHAR": ("text", "varchar", "character varying", "char", "character", "string", "json", "jsonb"),

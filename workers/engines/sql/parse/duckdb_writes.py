@@ -19,8 +19,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres, syntax_tree
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, apply_edits
-from workers.engines.sql.parse.syntax_tree import UNREAD, Node
-from workers.engines.sql.run.database import CLOSED
+from workers.engines.sql.parse.syntax_tree import CLOSED, UNREAD, Node
 
 WRAPPER = "WITH written AS ("  # duckdb gives only the trees of queries
 NOWHERE = (1 << 64) - 1

@@ -10,9 +10,9 @@ import re
 import msgspec
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.ddl import NAME_BYTES_MAX
 from workers.engines.sql.parse.postgres import Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier, strip_quotes, tokens
+from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
 MENTION = re.compile(r"#|\|/|symmetric|(time|(current_|local)timestamp)\s*\(", re.IGNORECASE)
 FUNCTIONS = {"#": "xor", "|/": "sqrt", "||/": "cbrt"}

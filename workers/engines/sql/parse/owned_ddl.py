@@ -12,7 +12,7 @@ from msgspec import structs
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
-from workers.engines.sql.parse.ddl import NAME_BYTES_MAX, is_built_in_type, plain_type
+from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import strip_quotes, tokens
 from workers.engines.sql.parse.stored_expressions import DefinitionSource, referenced_columns
@@ -24,6 +24,7 @@ from workers.engines.sql.schema.table import (
     ENUM,
     INDEX,
     INTEGERS,
+    NAME_BYTES_MAX,
     PRIMARY,
     REFERENCE,
     SEQUENCE,

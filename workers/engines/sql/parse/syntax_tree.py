@@ -12,6 +12,14 @@ import duckdb
 import msgspec
 
 Node = dict[str, Any]  # a part of duckdb's tree of a statement, as JSON
+CLOSED: dict[str, str | bool | int | float | list[str]] = {
+    "threads": 1,  # more threads would compete with the workers
+    "enable_external_access": "false",
+    "python_enable_replacements": "false",
+    "autoinstall_known_extensions": "false",
+    "autoload_known_extensions": "false",
+    "temp_directory": "",
+}
 TEXT_MAX = 16_384  # a longer statement is not analysed
 
 

@@ -18,34 +18,26 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from workers.engines.sql.database import JSONB, LOCK, bind_read_only, connect, fetch_typed_result, to_sql_error
 from workers.engines.sql.parse.duckdb_text import strip_public_schema
 from workers.engines.sql.parse.locking import without_locking_clauses
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import quote_literal
-from workers.engines.sql.parse.statement import prepare_query
+from workers.engines.sql.parse.syntax_tree import CLOSED
 from workers.engines.sql.pgwire import catalog_rows
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, HELPERS, INFORMATION, KINDS, MACROS, PG, VIEWS
 from workers.engines.sql.pgwire.dialect import VECTORS, Tables, name_array_column_positions, translate_query
 from workers.engines.sql.pgwire.settings import SessionSettings
-from workers.engines.sql.pgwire.types import NAMES, TYPES
 from workers.engines.sql.rewrite import functions
+from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.run.cancellation import CancellableTask
-from workers.engines.sql.run.database import JSONB, LOCK, bind_read_only, connect, fetch_typed_result, to_sql_error
 from workers.engines.sql.schema.table import enum_labels_by_name
+from workers.engines.sql.values.types import NAMES, TYPES
 from workers.engines.sql.wire import Dialect
 
 CATALOGS_MAX = 16  # cached catalogs take some megabytes each
 MEMORY = "64MB"
 SEARCH = "SET search_path = 'pg,public'"
-CONFIG: dict[str, str | bool | int | float | list[str]] = {
-    "threads": 1,
-    "memory_limit": MEMORY,
-    "enable_external_access": False,
-    "python_enable_replacements": False,
-    "autoinstall_known_extensions": False,
-    "autoload_known_extensions": False,
-    "temp_directory": "",
-}
 EMPTY = {"INTEGER": 0, "BIGINT": 0, "UINTEGER": 0, "BOOLEAN": False, "VARCHAR": "", "DOUBLE": 0}
 
 
@@ -178,7 +170,7 @@ def _build_database(tables: Tables, qualifier: str) -> Any:
         script.add("pg_class", oid=oid, relname=name, relnamespace=11, **plain)
     for table, row in catalog_rows.build_catalog_rows(tables, qualifier):
         script.add(table, **row)
-    db = duckdb.connect(config=CONFIG)
+    db = duckdb.connect(config=CLOSED | {"memory_limit": MEMORY})
     functions.register_functions(db)
     db.execute(script.text())
     return db

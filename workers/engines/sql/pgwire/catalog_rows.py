@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from workers.engines.sql.memory.conversion import BOOLEANS, arrow_type
 from workers.engines.sql.parse.postgres import constant_kind_and_text, find_nodes
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.stored_expressions import (
@@ -24,10 +23,8 @@ from workers.engines.sql.parse.stored_expressions import (
     relation_name,
     string_constant_value,
 )
-from workers.engines.sql.pgwire import types
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS
 from workers.engines.sql.pgwire.dialect import Tables
-from workers.engines.sql.rewrite.result_types import DEFINITION
 from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences
 from workers.engines.sql.schema.table import (
@@ -47,6 +44,9 @@ from workers.engines.sql.schema.table import (
     Index,
     Table,
 )
+from workers.engines.sql.values import types
+from workers.engines.sql.values.conversion import BOOLEANS, arrow_type
+from workers.engines.sql.values.result_types import DEFINITION
 
 Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that are not empty
 

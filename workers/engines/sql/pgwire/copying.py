@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import wire
-from workers.engines.sql.pgwire.rows import ROWS, encode_column
+from workers.engines.sql.values.rows import ROWS, encode_column
 
 Row = list[str | None]
 

@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from workers.engines.sql.database import NO_MATCHES
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
-from workers.engines.sql.pgwire.types import BY_OID
 from workers.engines.sql.rewrite.postgres_semantics import LIKE
-from workers.engines.sql.run.database import NO_MATCHES
 from workers.engines.sql.run.sequence_functions import STATEFUL
+from workers.engines.sql.values.types import BY_OID
 
 TEXT_MAX = 100_000
 CACHED = 256

@@ -13,8 +13,8 @@ import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, find_nodes, name_parts, parse, walk_nodes
-from workers.engines.sql.pgwire import types
-from workers.engines.sql.pgwire.types import (
+from workers.engines.sql.values import types
+from workers.engines.sql.values.types import (
     BOOL,
     BY_ARRAY,
     BY_OID,

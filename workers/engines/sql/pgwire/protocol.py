@@ -20,7 +20,7 @@ from workers.engines.sql.parse.dml import has_returning
 from workers.engines.sql.parse.locking import without_locking_clauses
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import QUERY_STARTS, STATEMENT_BYTES_MAX, WRITES, quote_identifier
-from workers.engines.sql.pgwire import rows, wire
+from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
 from workers.engines.sql.pgwire.requests import (
@@ -49,10 +49,11 @@ from workers.engines.sql.pgwire.statements import (
     replace_parameters,
     split_statements,
 )
-from workers.engines.sql.pgwire.types import TEXT, duckdb_cast_type, oid_for_arrow_type
-from workers.engines.sql.pgwire.values import may_need_conversion, parameter_to_text
-from workers.engines.sql.session import DEFINING, READS, CommitMode
+from workers.engines.sql.session.session import DEFINING, READS, CommitMode
 from workers.engines.sql.txn.transaction import Isolation
+from workers.engines.sql.values import rows
+from workers.engines.sql.values.parameters import may_need_conversion, parameter_to_text
+from workers.engines.sql.values.types import TEXT, duckdb_cast_type, oid_for_arrow_type
 
 T = TypeVar("T")
 Talk = Generator[Request, Any, T]

@@ -14,8 +14,7 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text
 from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.pgwire import types, zones
-from workers.engines.sql.pgwire.known_settings import (
+from workers.engines.sql.session.known_settings import (
     CHANGEABLE,
     DURATION,
     FIXED,
@@ -27,6 +26,7 @@ from workers.engines.sql.pgwire.known_settings import (
     validate_setting,
 )
 from workers.engines.sql.txn.transaction import Isolation
+from workers.engines.sql.values import types, zones
 from workers.engines.sql.wire import Dialect
 
 REPORTED = {  # settings that are reported to the client, at the start and when they change

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.pgwire.types import is_list, is_nested, postgres_type_for_arrow
+from workers.engines.sql.values.types import is_list, is_nested, postgres_type_for_arrow
 
 VERSION = 3 << 16  # 3.0
 CANCEL, TLS, GSS = 80_877_102, 80_877_103, 80_877_104

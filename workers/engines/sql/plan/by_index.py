@@ -15,18 +15,18 @@ from typing import Any
 
 import pyarrow as pa
 
-from workers.engines.sql.memory.conversion import arrow_type, convert_texts
 from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Update
 from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.plan import values
 from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, Compute, EvaluationInputs
 from workers.engines.sql.plan.fixed_keys import KEYS_MAX
-from workers.engines.sql.plan.text_rows import TextRows, encode_text_value, encoder_for_column
-from workers.engines.sql.plan.values import BOOLEAN, DOUBLE, TEXT, UnsupportedByPlan
-from workers.engines.sql.rewrite.result_types import as_extension_type, is_extension_type
 from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.table import INTEGERS, Column, Index
+from workers.engines.sql.values import scalars
+from workers.engines.sql.values.conversion import arrow_type, convert_texts
+from workers.engines.sql.values.result_types import as_extension_type, is_extension_type
+from workers.engines.sql.values.scalars import BOOLEAN, DOUBLE, TEXT, UnsupportedByPlan
+from workers.engines.sql.values.text_rows import TextRows, encode_text_value, encoder_for_column
 
 Texts = list[str | None]
 Row = tuple[str, Texts]  # a key and its row
@@ -95,7 +95,7 @@ class IndexSearch:
     def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
         """The keys of the index's entries, which for a primary key are those of the rows."""
         texts = [
-            [values.format_value(value) for one in some if (value := one(frame)) is not None] for some in self._values
+            [scalars.format_value(value) for one in some if (value := one(frame)) is not None] for some in self._values
         ]
         if not self.entry_of:
             return [*filter(self.table.may_contain_key, dict.fromkeys(texts[0]))]
@@ -220,7 +220,7 @@ class OutputList:
         column = self._column_at(item)
         if len(texts) <= FEW_ROWS and not is_extension_type(kind):
             with suppress(UnsupportedByPlan):
-                read = values.parser_for_column(column)
+                read = scalars.parser_for_column(column)
                 return pa.array([None if text is None else read(text) for text in texts], kind)
         return as_extension_type(convert_texts(pa.array(texts, pa.string()), column.type, column.unit), kind)
 
@@ -274,7 +274,7 @@ class SingleTableSelect:
     def _sort(self, rows: list[Row], place: Any, descends: bool, null_is_largest: bool) -> None:
         if not isinstance(place, int) or (column := self._compiler.column_at(place)).labels:
             raise UnsupportedByPlan
-        read = values.parser_for_column(column)
+        read = scalars.parser_for_column(column)
 
         def row_sort_key(row: Row) -> tuple[bool, Any]:
             text = row[0] if place == KEY_PLACE else row[1][place]

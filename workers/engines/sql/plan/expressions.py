@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 from workers.engines.sql.parse.dml import EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.plan import values
-from workers.engines.sql.plan.values import BOOLEAN, DECIMAL, DOUBLE, READERS, TEXT, ZONED, UnsupportedByPlan
 from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB, UUID
 from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Table
+from workers.engines.sql.values import scalars
+from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, READERS, TEXT, ZONED, UnsupportedByPlan
 from workers.engines.sql.wire import Dialect
 
 UNKNOWN = "unknown"  # the kind of a string, a parameter and NULL, which take their type from their context
@@ -71,9 +71,9 @@ def literal_kind_and_text(fields: Tree) -> tuple[str, str | None]:
     kind, text = constant_kind_and_text(fields)
     if kind != "fval" or text is None:
         return {"ival": "INTEGER", "boolval": BOOLEAN, "bsval": ""}.get(kind, UNKNOWN), text
-    if values.INTEGER.fullmatch(text):
+    if scalars.INTEGER.fullmatch(text):
         return "BIGINT", text
-    return DECIMAL if values.NUMBER.fullmatch(text) else "", text
+    return DECIMAL if scalars.NUMBER.fullmatch(text) else "", text
 
 
 def _null_propagating_unary(function: Callable[[Any], Any], compute: Compute) -> Compute:
@@ -167,8 +167,8 @@ class Compiler:
                 return TypedExpression(UNKNOWN, partial(_parameter_value, number))
             case {"ColumnRef": _}:
                 column, text = self._stored_text(node)
-                kind = f"enum {column.enum}" if column.labels else values.base_type_name(column)
-                return TypedExpression(kind, _null_propagating_unary(values.parser_for_column(column), text), column)
+                kind = f"enum {column.enum}" if column.labels else scalars.base_type_name(column)
+                return TypedExpression(kind, _null_propagating_unary(scalars.parser_for_column(column), text), column)
             case {"TypeCast": {"arg": inner, "typeName": name}}:
                 return TypedExpression(
                     kind := self._resolve_type(name), self.compile_conversion(self.compile(inner), kind)
@@ -203,12 +203,13 @@ class Compiler:
             return given.compute
         if given.kind == UNKNOWN and column is not None:
             return _null_propagating_unary(
-                partial(_check_enum_label, column) if column.labels else values.parser_for_column(column), given.compute
+                partial(_check_enum_label, column) if column.labels else scalars.parser_for_column(column),
+                given.compute,
             )
         if given.kind == UNKNOWN and kind in READERS:
             return _null_propagating_unary(READERS[kind], given.compute)
         if given.kind in INTEGERS and kind in INTEGERS:
-            return _null_propagating_unary(partial(values.check_number_range, kind), given.compute)
+            return _null_propagating_unary(partial(scalars.check_number_range, kind), given.compute)
         if given.kind in INTEGERS and kind in (DECIMAL, DOUBLE):
             return _null_propagating_unary(Decimal if kind == DECIMAL else float, given.compute)
         if (given.kind, kind) == (DECIMAL, DOUBLE) and given.is_literal:
@@ -254,7 +255,7 @@ class Compiler:
                 if sign in ARITHMETIC and kind in (INTEGERS if UNKNOWN in (left.kind, other.kind) else NUMBERS):
                     result = _null_propagating_binary(ARITHMETIC[sign][kind == DECIMAL], first, second)
                     return TypedExpression(
-                        kind, _null_propagating_unary(partial(values.check_number_range, kind), result)
+                        kind, _null_propagating_unary(partial(scalars.check_number_range, kind), result)
                     )
         raise UnsupportedByPlan
 
@@ -270,7 +271,7 @@ class Compiler:
 
     def compile_assignment(self, node: Tree, target: Column) -> Compute:
         """The text that a column is given, which storing.py then checks and spells in the standard way."""
-        wanted = values.base_type_name(target)
+        wanted = scalars.base_type_name(target)
         match node:
             case {"A_Const": fields}:
                 return self._compile_literal(fields)[1]
@@ -286,9 +287,9 @@ class Compiler:
         if kind in (UNKNOWN, TEXT):
             return compute
         if (kind, wanted, self.dialect.zone) == (ZONED, "TIMESTAMP", "UTC"):
-            return _null_propagating_unary(lambda time: values.format_value(time.replace(tzinfo=None)), compute)
+            return _null_propagating_unary(lambda time: scalars.format_value(time.replace(tzinfo=None)), compute)
         if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
-            return _null_propagating_unary(values.format_value, compute)
+            return _null_propagating_unary(scalars.format_value, compute)
         raise UnsupportedByPlan
 
 

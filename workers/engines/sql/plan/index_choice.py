@@ -16,8 +16,8 @@ from workers.engines.sql.plan.fixed_keys import KEYS_MAX, TableUse, equality_ope
 from workers.engines.sql.schema.column_types import CHAR, UUID
 from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.table import INTEGERS, Column, Table
+from workers.engines.sql.values import storing
 from workers.engines.sql.wire import Dialect
-from workers.engines.sql.write import storing
 
 SPELLINGS = {  # by type: strings that a query and a write read as the same value
     "VARCHAR": re.compile(".*", re.DOTALL),

@@ -19,6 +19,7 @@ from workers.engines.sql.parse.syntax_tree import (
     find_expressions,
     fold_case,
 )
+from workers.engines.sql.rewrite.transaction_time import CLOCKS
 
 NODES_MAX = 5_000  # limits the expansion of nested aliases
 PLAIN = ("CONSTANT", "COMPARISON", "CONJUNCTION", "CASE", "CAST", "OPERATOR", "BETWEEN", "TYPE")
@@ -26,16 +27,6 @@ PLACES = ("query_location", "query_location_length")
 MOMENTS = {"var_samp", "variance", "var_pop", "stddev", "stddev_samp", "stddev_pop", "corr", "covar_pop", "covar_samp"}
 DISTINCT = {"count", "sum", "avg", "min", "max"}  # aggregates that may also be of distinct values
 AGGREGATES = MOMENTS | DISTINCT | {"count_star", "bool_and", "bool_or", "count_if"}
-CLOCKS = {  # time functions that are constant within a query, with their types
-    "now": "TIMESTAMP WITH TIME ZONE",
-    "current_timestamp": "TIMESTAMP WITH TIME ZONE",
-    "get_current_timestamp": "TIMESTAMP WITH TIME ZONE",
-    "transaction_timestamp": "TIMESTAMP WITH TIME ZONE",
-    "localtimestamp": "TIMESTAMP",
-    "current_localtimestamp": "TIMESTAMP",
-    "current_date": "DATE",
-    "today": "DATE",
-}
 FUNCTIONS = """SELECT function_name FROM duckdb_functions() WHERE function_type = 'scalar' GROUP BY 1
 HAVING bool_and(stability = 'CONSISTENT' OR (stability = 'CONSISTENT_WITHIN_QUERY' AND len(parameters) > 0))"""
 MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv", "round_even"}

@@ -18,8 +18,8 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree
 from workers.engines.sql.parse.scanner import HAS_NUL
 from workers.engines.sql.plan.expressions import Compiler, EvaluationInputs, literal_kind_and_text
-from workers.engines.sql.plan.values import UnsupportedByPlan
 from workers.engines.sql.schema.table import Table
+from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect
 
 CHARS_MAX = 16_384  # the plan of a longer statement is not kept

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
+from workers.engines.sql.database import connect
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     TEXT_MAX,
@@ -32,14 +33,8 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.plan.join_placement import Shape
 from workers.engines.sql.plan.joins import JoinInputs, TableSchema, input_name
-from workers.engines.sql.plan.name_resolution import (
-    CLOCKS,
-    MOMENTS,
-    NameResolver,
-    deterministic_functions,
-    is_aggregate,
-)
-from workers.engines.sql.run.database import connect
+from workers.engines.sql.plan.name_resolution import MOMENTS, NameResolver, deterministic_functions, is_aggregate
+from workers.engines.sql.rewrite.transaction_time import CLOCKS
 from workers.engines.sql.wire import Dialect
 
 PARTIALS = "partials"

@@ -12,7 +12,7 @@ import pyarrow as pa
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.syntax_tree import Node, build_select, print_query, walk_nodes
 from workers.engines.sql.rewrite.ordering import enum_type
-from workers.engines.sql.rewrite.result_types import enum_labels
+from workers.engines.sql.values.result_types import enum_labels
 
 
 class NameScope(NamedTuple):

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import pyarrow as pa
 
 from workers.engines.sql.parse.syntax_tree import Node, column_ref_node, find_expressions, fold_case
-from workers.engines.sql.rewrite.result_types import IN_PRIMARY_KEY
+from workers.engines.sql.values.result_types import IN_PRIMARY_KEY
 
 
 def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> bool:

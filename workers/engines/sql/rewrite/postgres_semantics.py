@@ -14,7 +14,8 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.database import NO_MATCHES
+from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     Node,
@@ -28,8 +29,6 @@ from workers.engines.sql.parse.syntax_tree import (
     string_constant_value,
     walk_nodes,
 )
-from workers.engines.sql.pgwire.values import is_array_literal
-from workers.engines.sql.plan.name_resolution import CLOCKS
 from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.expression_types import NameScope, TypeResolver
 from workers.engines.sql.rewrite.functions import (
@@ -50,11 +49,12 @@ from workers.engines.sql.rewrite.numeric_semantics import (
     widen_decimal,
 )
 from workers.engines.sql.rewrite.ordering import EXTREMES, OrderRules, enum_type
-from workers.engines.sql.rewrite.result_types import enum_labels
 from workers.engines.sql.rewrite.row_values import expand_row_comparison
+from workers.engines.sql.rewrite.transaction_time import CLOCKS
 from workers.engines.sql.rewrite.type_semantics import INTEGER_NAMES, TypeOf, TypeRules
-from workers.engines.sql.run.database import NO_MATCHES, NOT_BOOLEAN
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
+from workers.engines.sql.values.parameters import is_array_literal
+from workers.engines.sql.values.result_types import enum_labels
 
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 SUM_TYPES = {"SMALLINT": "BIGINT", "INTEGER": "BIGINT", "BIGINT": "DECIMAL", "HUGEINT": "DECIMAL"}

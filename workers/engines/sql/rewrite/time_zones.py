@@ -12,6 +12,7 @@ from contextlib import suppress
 
 import duckdb
 
+from workers.engines.sql.database import connect
 from workers.engines.sql.parse.syntax_tree import (
     TEXT_MAX,
     UNREAD,
@@ -24,7 +25,6 @@ from workers.engines.sql.parse.syntax_tree import (
     print_query,
     walk_nodes,
 )
-from workers.engines.sql.run.database import connect
 from workers.engines.sql.schema.table import SAMPLE
 from workers.engines.sql.wire import Dialect
 

@@ -16,8 +16,17 @@ from workers.engines.sql.parse.syntax_tree import (
     fold_case,
     walk_nodes,
 )
-from workers.engines.sql.plan.name_resolution import CLOCKS
 
+CLOCKS = {  # time functions that are constant within a query, with their types
+    "now": "TIMESTAMP WITH TIME ZONE",
+    "current_timestamp": "TIMESTAMP WITH TIME ZONE",
+    "get_current_timestamp": "TIMESTAMP WITH TIME ZONE",
+    "transaction_timestamp": "TIMESTAMP WITH TIME ZONE",
+    "localtimestamp": "TIMESTAMP",
+    "current_localtimestamp": "TIMESTAMP",
+    "current_date": "DATE",
+    "today": "DATE",
+}
 CASTS = {name: [kind] for name, kind in CLOCKS.items()}  # the casts from the current instant to each function's type
 CASTS |= {"localtime": ["TIMESTAMP", "TIME"], "current_time": ["TIME WITH TIME ZONE"]}
 # Time functions that need no parentheses.

@@ -17,9 +17,9 @@ from workers.engines.sql.parse.syntax_tree import (
     function_call_node,
     string_constant_value,
 )
-from workers.engines.sql.pgwire import types, values
-from workers.engines.sql.rewrite.result_types import declared_type_from_metadata
 from workers.engines.sql.schema import column_types
+from workers.engines.sql.values import parameters, types
+from workers.engines.sql.values.result_types import declared_type_from_metadata
 
 TypeOf = Callable[[Node], str]  # returns duckdb's name for an expression's type, or an empty string
 Template = Callable[[str, Node], Node]  # an expression with a node in place of x
@@ -66,7 +66,7 @@ class TypeRules:
         name, text = target.get("type_name", "").lower(), string_constant_value(value)
         if node["try_cast"]:
             return None
-        if text is not None and name == "list" and values.is_array_literal(text):
+        if text is not None and name == "list" and parameters.is_array_literal(text):
             return node | {"child": array_constant(text, target["children"][0].get("type_name", "").lower())}
         if text is not None:
             return _typed_constant(text, "BLOB" if name == "bytea" else name.upper())
@@ -129,7 +129,7 @@ def array_constant(text: str, element: str = "text") -> Node:
     """A list of texts for an array literal. element: the name of the type that they will get. Raises SqlError."""
     oid = types.BYTEA.oid if element in ("bytea", "blob") else types.INT8.oid * (element in INTEGER_NAMES)
     try:
-        found = cast_node(constant_node("STRING", values.array_to_list(text, oid)), "list")
+        found = cast_node(constant_node("STRING", parameters.array_to_list(text, oid)), "list")
     except (ValueError, IndexError) as error:
         raise SqlError("22P02", f"malformed array literal: {error}") from None
     found["type_expr"]["children"] = [cast_node(found, "VARCHAR")["type_expr"]]

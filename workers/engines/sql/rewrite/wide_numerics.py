@@ -11,11 +11,11 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from workers.engines.sql.database import UNDERFLOW
 from workers.engines.sql.schema.table import DIGITS_MAX
 
 PRODUCT, QUOTIENT = "wide_product", "wide_quotient"
 SIGNIFICANT_MIN = 6  # digits that a rounded product must keep
-UNDERFLOW = "a product of numerics is too small for its scale"
 
 
 def register_numeric_functions(db: duckdb.DuckDBPyConnection) -> None:

@@ -18,11 +18,10 @@ import duckdb
 
 from nodedb_node import log
 from nodedb_node.errors import ExitCode
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import CANCELLED, SqlError
 
 AGAIN_S = 0.1
 INTERRUPTS_MAX = 100  # interrupts before the process exits; a count, so that suspended time is excluded
-CANCELLED = "57014", "canceling statement due to user request"
 T = TypeVar("T")
 
 

@@ -17,17 +17,17 @@ import duckdb
 import pyarrow as pa
 
 from nodedb_node.partition import VSHARDS
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.database import to_sql_error
+from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.memory import series
 from workers.engines.sql.memory.columns import scan_parts
 from workers.engines.sql.memory.filters import serialize_filter
 from workers.engines.sql.memory.snapshot import deserialize_table
-from workers.engines.sql.memory.tables import arrow_schema_for_table
 from workers.engines.sql.run import shuffle
-from workers.engines.sql.run.cancellation import CANCELLED, CancellableTask
-from workers.engines.sql.run.database import to_sql_error
+from workers.engines.sql.run.cancellation import CancellableTask
 from workers.engines.sql.run.dataset import Dataset, with_row_estimate
 from workers.engines.sql.run.peers import QueryParticipants
+from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.wire import Bucket, Fragment, Input, Piece, Scan
 from workers.sidecar.link import Refused
 

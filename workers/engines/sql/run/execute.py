@@ -16,29 +16,33 @@ import duckdb
 import pyarrow as pa
 from msgspec import structs
 
-from workers.engines.sql.errors import SqlError
-from workers.engines.sql.memory.tables import arrow_schema_for_table
-from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
-from workers.engines.sql.parse.statement import PreparedQuery, prepare_query
-from workers.engines.sql.parse.syntax_tree import UNREAD, fold_case, parse_query
-from workers.engines.sql.plan.fixed_keys import keys_fixed_by_conditions, may_restrict_keys, uses_of_tables
-from workers.engines.sql.plan.index_choice import index_keys_for_query
-from workers.engines.sql.plan.join_placement import choose_placement
-from workers.engines.sql.plan.joins import TableSchema, input_name
-from workers.engines.sql.plan.query_split import PARTIALS, SplitQuery, split_query
-from workers.engines.sql.rewrite.result_types import extension_types, with_declared_types
-from workers.engines.sql.rewrite.time_zones import without_zones
-from workers.engines.sql.run.database import (
+from workers.engines.sql.database import (
     BATCH_ROWS,
+    JSONB,
+    LOCK,
     TRANSIENT,
     bind_read_only,
     connect,
     fetch_typed_result,
     to_sql_error,
 )
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
+from workers.engines.sql.parse.syntax_tree import CLOSED, UNREAD, fold_case, parse_query
+from workers.engines.sql.plan.fixed_keys import keys_fixed_by_conditions, may_restrict_keys, uses_of_tables
+from workers.engines.sql.plan.index_choice import index_keys_for_query
+from workers.engines.sql.plan.join_placement import choose_placement
+from workers.engines.sql.plan.joins import TableSchema, input_name
+from workers.engines.sql.plan.query_split import PARTIALS, SplitQuery, split_query
+from workers.engines.sql.rewrite.functions import register_functions
+from workers.engines.sql.rewrite.statement import PreparedQuery, prepare_query
+from workers.engines.sql.rewrite.time_zones import without_zones
 from workers.engines.sql.run.exchange import RowExchange, Take
 from workers.engines.sql.run.peers import LocalProcess, QueryParticipants, SnapshotSizes
+from workers.engines.sql.run.sequence_functions import register_sequence_functions
 from workers.engines.sql.schema.table import Table, enum_labels_by_name
+from workers.engines.sql.values.conversion import arrow_schema_for_table
+from workers.engines.sql.values.result_types import extension_types, with_declared_types
 from workers.engines.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 from workers.sidecar.link import Refused
 
@@ -47,6 +51,15 @@ SPLIT_BYTES = 4 << 20  # below this size, fetching remote rows is faster than sp
 SERIES_ROWS = 10_000_000  # the row estimate for a series table, whose samples are not counted
 KEPT_MS = 5_000  # a snapshot outlives its query's timeout by this long
 TARGET = "the written table".ljust(64, "_")  # see Query.target; too long to be the name of a table
+
+
+def open_database(bytes_max: int) -> duckdb.DuckDBPyConnection:
+    """Opens the duckdb database that all queries of a process share."""
+    db = duckdb.connect(config=CLOSED | {"memory_limit": f"{max(64, bytes_max >> 20)}MiB"})
+    register_functions(db)
+    register_sequence_functions(db)
+    db.execute(f"{JSONB}; {LOCK}")
+    return db
 
 
 class DistributedPlan(NamedTuple):

@@ -13,12 +13,12 @@ from typing import Any
 
 import pyarrow as pa
 
+from workers.engines.sql.database import BATCH_ROWS, bind_read_only, connect, fetch_all, to_redis_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory.columns import scan_parts
 from workers.engines.sql.memory.snapshot import Snapshot, deserialize_scan_filter
 from workers.engines.sql.run import shuffle
 from workers.engines.sql.run.cancellation import silence_errors
-from workers.engines.sql.run.database import BATCH_ROWS, bind_read_only, connect, fetch_all, to_redis_error
 from workers.engines.sql.run.exchange import RowExchange
 from workers.engines.sql.run.peers import LocalProcess, QueryParticipants
 from workers.engines.sql.wire import Bucket, Fragment, Piece, Question, Scan

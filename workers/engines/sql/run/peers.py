@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, Protocol
 import duckdb
 import msgspec
 
+from workers.engines.sql.database import ENGINE
 from workers.engines.sql.memory.snapshot import Snapshot
 from workers.engines.sql.memory.tables import TableCache
-from workers.engines.sql.run.database import ENGINE
 from workers.engines.sql.wire import (
     Dialect,
     Fragment,

@@ -16,12 +16,12 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
+from workers.engines.sql.database import connect, to_sql_error
 from workers.engines.sql.memory.columns import MaskedRows, scan_parts
 from workers.engines.sql.memory.snapshot import Snapshot, TableRows
-from workers.engines.sql.memory.tables import arrow_schema_for_table
 from workers.engines.sql.run.cancellation import CancellableTask, silence_errors
-from workers.engines.sql.run.database import connect, to_sql_error
 from workers.engines.sql.run.dataset import Dataset
+from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.wire import Bucket, Dialect
 
 THREADS = ThreadPoolExecutor(4, "shuffle")

@@ -1,1 +1,1 @@
-"""The definitions of tables, and the statements that change them."""
+"""The definitions of tables, and the keys that they own."""

@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.ddl import NAME_BYTES_MAX
 from workers.engines.sql.schema.owned_keys import sequence_key
-from workers.engines.sql.schema.table import INTEGERS, Column, SequenceOptions, Table
+from workers.engines.sql.schema.table import INTEGERS, NAME_BYTES_MAX, Column, SequenceOptions, Table
 
 LIMITS = dict(zip(INTEGERS, (1 << 15, 1 << 31, 1 << 63), strict=True))
 SUFFIX = "_seq"

@@ -28,6 +28,7 @@ UNDO_LOGS = "{undo}"  # stands for a table's name in the keys of txn/undo_log.py
 PRESENCE = "(row)"  # the field that keeps a row of an owned table in existence while all its values are NULL
 ALWAYS, BY_DEFAULT, SERIAL = "always", "by default", "serial"  # the kinds of generated columns
 PRIMARY, UNIQUE, INDEX, REFERENCE = "primary key", "unique", "index", "foreign key"  # what an index was made for
+NAME_BYTES_MAX = 63  # as in PostgreSQL
 FIELDS_MAX = 255  # the most fields that the feed can follow for one table
 OWN_KEYS = "\0once\0"  # the prefix of internal keys (csrc/base/database.h)
 INTEGERS = ("SMALLINT", "INTEGER", "BIGINT")

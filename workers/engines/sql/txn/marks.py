@@ -17,8 +17,8 @@ from nodedb_node.client import ErrorReply
 from nodedb_node.native.kernels import hash_slot, slot_of_key
 from nodedb_node.partition import VSHARDS
 from nodedb_node.routing.table import vshard_of_slot
+from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.run.database import to_sql_error
 from workers.engines.sql.schema.table import Command
 from workers.sidecar.link import Refused
 

@@ -31,7 +31,7 @@ from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
 from workers.engines.sql.txn.marks import CONFLICT, ConnectionPool, KeyClient, Marks, watch_names_for_prefix
 from workers.engines.sql.txn.undo_log import UndoLog
-from workers.engines.sql.write.storing import Texts, to_arrow
+from workers.engines.sql.values.storing import Texts, to_arrow
 
 ROWS_MAX = 50_000  # fewer than the keys that a worker can watch
 BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own framing
@@ -389,7 +389,7 @@ class Transaction:
                 self.add_step(last)
                 return
 
-    # ---- tables that a block has claimed (schema/block.py) ----
+    # ---- tables that a block has claimed (ddl/block.py) ----
 
     def involved_tables(self) -> set[str]:
         """The owned tables that have deferred writes, and those whose foreign keys depend on their rows."""

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix, key_builder
 from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
-from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_written
-from workers.engines.sql.write.storing import Texts
+from workers.engines.sql.values.storing import Texts
 
 
 class RowChange(NamedTuple):

@@ -14,6 +14,7 @@ from itertools import chain, compress
 
 import pyarrow as pa
 
+from workers.engines.sql.database import ANSWER_BYTES_MAX, NotInMemory
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.dml import ABSENT, DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
@@ -22,19 +23,19 @@ from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identif
 from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, OutputList, evaluate_rows, inserted_values
 from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.values import UnsupportedByPlan
-from workers.engines.sql.run.database import ANSWER_BYTES_MAX, NotInMemory
+from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Column, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
-from workers.engines.sql.write import assignment, constraints, per_row, storing
+from workers.engines.sql.values import assignment, storing
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
+from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange
-from workers.engines.sql.write.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.write.referential_actions import Children, run_actions
-from workers.engines.sql.write.storing import Texts
 from workers.engines.sql.write.writes import QueryScope, Select, uses_whole_table
 
 # Internal names, too long for a table's name.

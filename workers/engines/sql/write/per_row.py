@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import pyarrow as pa
 
+from workers.engines.sql.database import GROUPING_ERROR
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
 from workers.engines.sql.parse.postgres import parse, walk_nodes
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
-from workers.engines.sql.run.database import GROUPING_ERROR
 from workers.engines.sql.write.writes import QueryScope, Select
 
 GUARD = quote_identifier(

@@ -11,14 +11,14 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.read.owned_reads import CachingRowReader
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
 from workers.engines.sql.schema.table import CASCADE, SET_DEFAULT, Column, Table
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, ForeignKeyChange, StatementStep
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write import constraints
 from workers.engines.sql.write.constraints import RowChange
-from workers.engines.sql.write.owned_reads import CachingRowReader
-from workers.engines.sql.write.storing import Texts
 
 
 class ChildTableWriter(Protocol):

@@ -23,14 +23,14 @@ from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identif
 from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, inserted_values
 from workers.engines.sql.plan.expressions import KEY_COLUMN
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.values import UnsupportedByPlan
-from workers.engines.sql.run import prefix_rows
+from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
-from workers.engines.sql.write import documents, storing
+from workers.engines.sql.values import documents, storing
+from workers.engines.sql.values.documents import Value
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.constraints import violation_error
-from workers.engines.sql.write.documents import Value
-from workers.engines.sql.write.storing import Texts
 
 WANTED = "keys to read again".ljust(64, "_")  # an internal name, too long to be the name of a table
 KEYS_BYTES = 1 << 17  # the size of the keys that one query is restricted to

@@ -9,19 +9,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
+from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
+from workers.engines.sql.ddl.definitions import SequenceCounterChange
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.schema.batches import BatchRunner, retry_transient
-from workers.engines.sql.schema.definitions import SequenceCounterChange
+from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import key_builder, staging_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import ROW_KEY, Table
+from workers.engines.sql.values import storing
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Dialect
-from workers.engines.sql.write import constraints, per_row, storing
+from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange
-from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.write.owned_writes import GIVEN
-from workers.engines.sql.write.storing import Texts
 from workers.engines.sql.write.writes import QueryScope, Select
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.ddl import NAME_BYTES_MAX
 from workers.engines.sql.parse.owned_ddl import ChangeLabels, ChangeType
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.schema.column_types import CHAR
-from workers.engines.sql.schema.table import INTEGERS, Column
+from workers.engines.sql.schema.table import INTEGERS, NAME_BYTES_MAX, Column
 
 LABELS_MAX = 1_000
 TIMES = ("DATE", "TIMESTAMP")

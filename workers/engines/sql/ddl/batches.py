@@ -12,14 +12,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 
+from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.run.database import TRANSIENT
+from workers.engines.sql.read.owned_reads import CachingRowReader
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import UNKNOWN, ConnectionPool
 from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transaction
 from workers.engines.sql.txn.undo_log import Aborted, UndoLog
-from workers.engines.sql.write.owned_reads import CachingRowReader
 
 Work = Callable[[CachingRowReader, list[str]], Awaitable[None]]  # fills the reader's step; it must be safe to repeat
 T = TypeVar("T")

@@ -23,38 +23,35 @@ import pyarrow as pa
 from msgspec import msgpack, structs
 
 from nodedb_node.membership import levels
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.database import TRANSIENT, NotInMemory
+from workers.engines.sql.ddl import table_statements
+from workers.engines.sql.ddl.batches import BatchRunner
+from workers.engines.sql.ddl.block import DdlTransactionBlock, RestartStatement, SharedCatalog
+from workers.engines.sql.ddl.index_check import RESULT
+from workers.engines.sql.ddl.schema_changes import SchemaChanger
+from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.lock_statement import lock_tables
-from workers.engines.sql.locks.locking_reads import RowLocker, Views
 from workers.engines.sql.locks.session_locks import DEADLOCK, SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.memory.tables import arrow_schema_for_table
 from workers.engines.sql.parse import bare_values, ddl, dml, duckdb_writes, owned_ddl, postgres
 from workers.engines.sql.parse.duckdb_text import strip_public_schema
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses, without_locking_clauses
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
-from workers.engines.sql.pgwire.known_settings import WITHOUT_EFFECT
 from workers.engines.sql.plan.by_index import queried_table
 from workers.engines.sql.plan.plans import BoundPlan, PlanCache
-from workers.engines.sql.plan.values import UnsupportedByPlan
-from workers.engines.sql.rewrite.result_types import DEFINITION
-from workers.engines.sql.run.cancellation import CANCELLED
-from workers.engines.sql.run.database import TRANSIENT, NotInMemory
+from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
+from workers.engines.sql.read.lock_statement import lock_tables
+from workers.engines.sql.read.locking_reads import RowLocker, Views
+from workers.engines.sql.read.owned_reads import CachingRowReader
+from workers.engines.sql.read.selections import PlannedQueryRunner
 from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
-from workers.engines.sql.run.index_reads import EntriesChanged, IndexReader
 from workers.engines.sql.run.peers import LocalProcess, SnapshotSizes
-from workers.engines.sql.run.selections import PlannedQueryRunner
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
-from workers.engines.sql.schema import table_statements
-from workers.engines.sql.schema.batches import BatchRunner
-from workers.engines.sql.schema.block import DdlTransactionBlock, RestartStatement, SharedCatalog
 from workers.engines.sql.schema.claims import TableClaimedError
-from workers.engines.sql.schema.index_check import RESULT
-from workers.engines.sql.schema.schema_changes import SchemaChanger
 from workers.engines.sql.schema.table import SERIES, UNDO_LOGS, Table
+from workers.engines.sql.session.known_settings import WITHOUT_EFFECT
 from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import UNKNOWN, KeyClient
 from workers.engines.sql.txn.transaction import (
@@ -66,12 +63,14 @@ from workers.engines.sql.txn.transaction import (
     StatementStep,
     Transaction,
 )
+from workers.engines.sql.values.conversion import arrow_schema_for_table
+from workers.engines.sql.values.result_types import DEFINITION
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import DUCKDB, Changes, Declare, Denied, Dialect, MayWrite, Visible
 from workers.engines.sql.write.constraints import check_foreign_keys, validate_set_constraints
-from workers.engines.sql.write.owned_reads import CachingRowReader
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 from workers.engines.sql.write.sequence_calls import SequenceFunctions
-from workers.engines.sql.write.storing import Texts
 from workers.engines.sql.write.writes import PrefixTableWriter, QueryScope, Select
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import MOVED_S, PATIENCE

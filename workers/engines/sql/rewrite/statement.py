@@ -14,6 +14,7 @@ from typing import NamedTuple
 import duckdb
 import pyarrow as pa
 
+from workers.engines.sql.database import READ_ONLY
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_text import respell_for_duckdb, split_explain
 from workers.engines.sql.parse.missing_syntax import with_known_syntax
@@ -31,14 +32,13 @@ from workers.engines.sql.parse.syntax_tree import (
 )
 from workers.engines.sql.rewrite.json_semantics import with_known_operators
 from workers.engines.sql.rewrite.postgres_semantics import Enums, Rewriter, column_names
-from workers.engines.sql.rewrite.result_types import (
+from workers.engines.sql.rewrite.transaction_time import freeze_time_functions
+from workers.engines.sql.schema.column_types import CHAR, JSONB
+from workers.engines.sql.values.result_types import (
     apply_declared_types,
     declared_type_from_metadata,
     declared_types_by_name,
 )
-from workers.engines.sql.rewrite.transaction_time import freeze_time_functions
-from workers.engines.sql.run.database import READ_ONLY
-from workers.engines.sql.schema.column_types import CHAR, JSONB
 from workers.engines.sql.wire import Dialect
 
 # Table functions that run a string as SQL, change the database, or show other clients' statements. A read-only

@@ -12,10 +12,10 @@ from typing import Any
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.plan.fixed_keys import KEYS_MAX
-from workers.engines.sql.plan.values import UnsupportedByPlan
 from workers.engines.sql.schema.table import Command, Table
-from workers.engines.sql.write import documents
-from workers.engines.sql.write.storing import Texts
+from workers.engines.sql.values import documents
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 
 # The size of the commands that read rows: they must fit into the socket, or large replies block them.
 READ_BYTES_MAX = 1 << 16

@@ -13,15 +13,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.memory.conversion import TIME, convert_texts
-from workers.engines.sql.memory.tables import arrow_schema_for_table
-from workers.engines.sql.pgwire.rows import encode_column
-from workers.engines.sql.plan.values import UnsupportedByPlan, normalize_text
-from workers.engines.sql.rewrite.result_types import extension_type_name
 from workers.engines.sql.schema.column_types import OWNED_TYPES, canonical_text
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, UNITS, Column, Command, Table
+from workers.engines.sql.values import assignment, documents
+from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts
+from workers.engines.sql.values.result_types import extension_type_name
+from workers.engines.sql.values.rows import encode_column
+from workers.engines.sql.values.scalars import UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
-from workers.engines.sql.write import assignment, documents
 
 Texts = list[str | None]
 

@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from workers.engines.sql.plan.by_index import IndexSearch
-from workers.engines.sql.plan.values import UnsupportedByPlan
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import FRAME_BYTES, ROWS_MAX, ForeignKeyChange, StatementStep, Transaction
-from workers.engines.sql.write.storing import Texts
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 
 NOTHING = StatementStep()
 PLANNED_ROWS_MAX = 200  # the most rows that an index names for a plan; duckdb is faster for more

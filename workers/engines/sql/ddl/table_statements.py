@@ -6,16 +6,16 @@ from typing import Protocol
 
 import pyarrow as pa
 
+from workers.engines.sql.ddl.batches import BatchRunner
+from workers.engines.sql.ddl.index_check import IndexChecker
+from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import Alter, CreateTable, NamedObjectsStatement, Statement
 from workers.engines.sql.parse.scanner import quote_identifier
-from workers.engines.sql.schema.batches import BatchRunner
-from workers.engines.sql.schema.index_check import IndexChecker
+from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import sequence_key
-from workers.engines.sql.schema.schema_changes import SchemaChanger
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.transaction import Transaction
-from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 
 

@@ -16,12 +16,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.engines.sql.memory.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
-from workers.engines.sql.pgwire import few_rows, zones
-from workers.engines.sql.pgwire.types import is_bytes, is_list, is_nested, postgres_type_for_arrow
-from workers.engines.sql.plan.text_rows import TextRows
-from workers.engines.sql.rewrite.result_types import extension_type_name, is_extension_type
 from workers.engines.sql.schema.column_types import CHAR, JSONB, jsonb_text
+from workers.engines.sql.values import few_rows, zones
+from workers.engines.sql.values.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
+from workers.engines.sql.values.result_types import extension_type_name, is_extension_type
+from workers.engines.sql.values.text_rows import TextRows
+from workers.engines.sql.values.types import is_bytes, is_list, is_nested, postgres_type_for_arrow
 
 ROWS = 5_000  # rows per batch, which takes a few milliseconds to encode
 BYTES = 32 << 20

@@ -17,9 +17,9 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import structs
 
+from workers.engines.sql.ddl.batches import retry_transient
 from workers.engines.sql.locks.session_locks import WHOLE_TRANSACTION, SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.schema.batches import retry_transient
 from workers.engines.sql.schema.claims import tables_by_name
 from workers.engines.sql.schema.owned_keys import fences_prefix, sequence_keys
 from workers.engines.sql.schema.table import Table

@@ -9,12 +9,12 @@ from __future__ import annotations
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.read.owned_reads import is_row_key, stored_rows
 from workers.engines.sql.run.execute import TableRead
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
 from workers.engines.sql.txn.marks import CONFLICT, KeyClient, Marks
-from workers.engines.sql.write.owned_reads import is_row_key, stored_rows
-from workers.engines.sql.write.storing import to_arrow
+from workers.engines.sql.values.storing import to_arrow
 
 ROWS_MAX = 2_000  # a scan is faster above this number of rows
 

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
+from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.ddl import COLUMNS_MAX, NAME_BYTES_MAX
+from workers.engines.sql.parse.ddl import COLUMNS_MAX
 from workers.engines.sql.parse.owned_ddl import (
     CHECK,
     Action,
@@ -46,6 +47,7 @@ from workers.engines.sql.schema.table import (
     ENUM,
     INDEX,
     INTEGERS,
+    NAME_BYTES_MAX,
     PRESENCE,
     PRIMARY,
     REFERENCE,
@@ -59,7 +61,6 @@ from workers.engines.sql.schema.table import (
     SequenceOptions,
     Table,
 )
-from workers.engines.sql.schema.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
 
 PARTS_MAX = 64  # the most indexes, and the most checks, of one table
 INDEX_COLUMNS_MAX = 32
@@ -83,7 +84,7 @@ class SchemaDraft:
         self._before = {table.name.lower(): table for table in tables}
         self._tables = dict(self._before)
         self._used_enums = set[str]()  # used enums count as changed, which locks their labels
-        # What must be done to keys while no other session uses the tables (schema/rebuild.py):
+        # What must be done to keys while no other session uses the tables (ddl/rebuild.py):
         self.conversions = dict[str, dict[str, str]]()  # the expressions for new values, by table and column
         self.moved = dict[str, str]()  # the old names of tables, by their new ones
         self.counters = list[SequenceCounterChange]()

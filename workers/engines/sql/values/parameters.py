@@ -9,8 +9,8 @@ from collections.abc import Callable
 from datetime import date, datetime, timedelta
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.pgwire import types
 from workers.engines.sql.schema.column_types import bytea_value
+from workers.engines.sql.values import types
 
 NUMBERS = {types.INT2.oid: ">h", types.INT4.oid: ">i", types.INT8.oid: ">q", types.OID.oid: ">I"}
 NUMBERS |= {types.FLOAT4.oid: ">f", types.FLOAT8.oid: ">d"}

@@ -1,7 +1,7 @@
 """A small result whose values are already in PostgreSQL's text format. Pure.
 
 Building an Arrow table and taking it apart again would be almost half the work of a query by index.
-Invariant: the texts are those that pgwire/rows.py gives for that table.
+Invariant: the texts are those that values/rows.py gives for that table.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from workers.engines.sql.plan import values
-from workers.engines.sql.plan.values import BOOLEAN, TEXT, ZONED, UnsupportedByPlan
 from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB, UUID
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, Column
+from workers.engines.sql.values import scalars
+from workers.engines.sql.values.scalars import BOOLEAN, TEXT, ZONED, UnsupportedByPlan
 
 # An owned table stores these types in PostgreSQL's text format.
 SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED)
@@ -45,7 +45,7 @@ def encode_text_value(value: bool | int | str) -> bytes:
 
 
 def _encode_normalized_text(column: Column, text: str) -> bytes:
-    return values.normalize_text(text, column).encode()
+    return scalars.normalize_text(text, column).encode()
 
 
 def encoder_for_column(column: Column, is_owned: bool, zone: str) -> Callable[[str], bytes]:
@@ -57,7 +57,7 @@ def encoder_for_column(column: Column, is_owned: bool, zone: str) -> Callable[[s
         return str.encode
     if is_owned and column.type == BOOLEAN:
         return lambda text: text[:1].encode()
-    read = values.parser_for_column(column)
+    read = scalars.parser_for_column(column)
     return (
         (lambda text: encode_text_value(read(text)))
         if column.type == BOOLEAN

@@ -22,9 +22,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.rewrite.result_types import as_extension_type, is_extension_type
 from workers.engines.sql.schema.column_types import BYTEA, CHAR, JSON, JSONB, UUID
-from workers.engines.sql.schema.table import UNITS
+from workers.engines.sql.schema.table import UNITS, Table
+from workers.engines.sql.values.result_types import as_extension_type, field_metadata, is_extension_type
 
 TYPES = {
     "VARCHAR": pa.string(),
@@ -215,3 +215,10 @@ def _parse_timestamp_as_micros(unit: str, text: str) -> int | None:
         _parse_scaled_integer(text, UNITS[unit]) if unit and NUMBER.fullmatch(text) else _since_epoch(_parse_time(text))
     )
     return micros if MICROS_MIN <= micros <= MICROS_MAX else None
+
+
+def arrow_schema_for_table(table: Table) -> pa.Schema:
+    notes = field_metadata(table)
+    return pa.schema(
+        [pa.field(name, arrow_type(kind), metadata=notes.get(name)) for name, kind in table.column_names_and_types]
+    )

@@ -14,14 +14,14 @@ import pyarrow as pa
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.plan.by_index import IndexSearch, SingleTableSelect, Texts
 from workers.engines.sql.plan.plans import BoundPlan
-from workers.engines.sql.plan.values import UnsupportedByPlan
-from workers.engines.sql.run import prefix_rows
+from workers.engines.sql.read import prefix_rows
+from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
 from workers.engines.sql.txn.marks import KeyClient, Marks
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
+from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Visible
-from workers.engines.sql.write.owned_reads import CachingRowReader, is_row_key
 
 
 class CommittedReader(CachingRowReader):

@@ -10,10 +10,10 @@ from contextlib import suppress
 from decimal import ROUND_HALF_UP, Context, Decimal, InvalidOperation
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.memory.conversion import NUMBER, TIME
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text
 from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.schema.table import DIGITS_MAX, INTEGERS, NUMERIC_SCALE, PLAIN_NUMERIC, Column
+from workers.engines.sql.values.conversion import NUMBER, TIME
 
 NUMBERS = (*INTEGERS, "DECIMAL", "FLOAT", "DOUBLE")
 ROUNDING = Context(prec=2 * DIGITS_MAX, rounding=ROUND_HALF_UP, traps=[InvalidOperation])

@@ -11,12 +11,9 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from workers.engines.sql.errors import SqlError
+from workers.engines.sql.errors import CANCELLED, NOT_BOOLEAN, SqlError
 from workers.engines.sql.parse.scanner import quote_literal
-from workers.engines.sql.rewrite import functions, wide_numerics
-from workers.engines.sql.rewrite.result_types import extension_types, with_declared_types
-from workers.engines.sql.run import sequence_functions
-from workers.engines.sql.run.cancellation import CANCELLED
+from workers.engines.sql.values.result_types import extension_types, with_declared_types
 from workers.engines.sql.wire import Dialect
 from workers.sidecar.link import Refused
 
@@ -26,20 +23,12 @@ BATCH_ROWS = 10_000
 MESSAGE_MAX = 1_000  # characters of an error message, which may quote a long value
 # Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
 ENGINE = f"fragments 5, duckdb {duckdb.__version__}"
-CLOSED: dict[str, str | bool | int | float | list[str]] = {
-    "threads": 1,  # more threads would compete with the workers
-    "enable_external_access": "false",
-    "python_enable_replacements": "false",
-    "autoinstall_known_extensions": "false",
-    "autoload_known_extensions": "false",
-    "temp_directory": "",
-}
 POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
 # The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
 LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"
 JSONB = "CREATE TYPE jsonb AS JSON"
 READ_ONLY = "0A000", "a query is read-only: only statements that begin with INSERT, UPDATE or DELETE write"
-NOT_BOOLEAN = "a condition must be of type boolean"
+UNDERFLOW = "a product of numerics is too small for its scale"
 NO_MATCHES = "0A000", "regexp_matches is not supported", "use the operator ~, or regexp_extract"
 DIVISION_BY_ZERO = re.compile("Division by zero|decimal_division: division by zero|.*ZeroDivisionError")
 RAISED = re.compile(r"SQLSTATE ((?:22|54)[0-9A-Z]{3}): (.*)")  # an error raised by a rewritten expression
@@ -88,15 +77,6 @@ class NotInMemory(SqlError):
     """A table has outgrown its memory or is being loaded. Its rows can still be read from the store."""
 
 
-def open_database(bytes_max: int) -> duckdb.DuckDBPyConnection:
-    """Opens the duckdb database that all queries of a process share."""
-    db = duckdb.connect(config=CLOSED | {"memory_limit": f"{max(64, bytes_max >> 20)}MiB"})
-    functions.register_functions(db)
-    sequence_functions.register_sequence_functions(db)
-    db.execute(f"{JSONB}; {LOCK}")
-    return db
-
-
 def connect(db: duckdb.DuckDBPyConnection, dialect: Dialect) -> duckdb.DuckDBPyConnection:
     """A new cursor with the dialect's settings."""
     settings = POSTGRES | {"TimeZone": quote_literal(dialect.zone)} if dialect.postgres else {}
@@ -123,8 +103,8 @@ def to_sql_error(error: Exception) -> SqlError:
         return SqlError(raised[1], raised[2])
     if DIVISION_BY_ZERO.match(message):
         return SqlError("22012", "division by zero")
-    if wide_numerics.UNDERFLOW in message:
-        return SqlError("22003", wide_numerics.UNDERFLOW, "cast an operand to double precision")
+    if UNDERFLOW in message:
+        return SqlError("22003", UNDERFLOW, "cast an operand to double precision")
     if message.startswith("More than one row returned by a subquery"):
         return SqlError("21000", "more than one row returned by a subquery used as an expression")
     if code == "42703" and any(words in message for words in GROUPING_MESSAGES):

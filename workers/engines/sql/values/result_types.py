@@ -1,6 +1,6 @@
 """Gives a result's columns the types that duckdb's Arrow output loses: uuid, json, jsonb and char(n). Pure.
 
-They are extension types of Arrow, whose values stay as duckdb has them. pgwire/rows.py pads and formats them.
+They are extension types of Arrow, whose values stay as duckdb has them. values/rows.py pads and formats them.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from workers.engines.sql.rewrite.result_types import declared_type_from_metadata, extension_type_name, is_extension_type
+from workers.engines.sql.values.result_types import declared_type_from_metadata, extension_type_name, is_extension_type
 
 
 class Type(NamedTuple):

@@ -10,7 +10,7 @@ import re
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.pgwire import types, zones
+from workers.engines.sql.values import types, zones
 
 VERSION, NUMBER = "15.0", "150000"
 ISOLATION, READ_ONLY, DEFERRABLE = "transaction_isolation", "transaction_read_only", "transaction_deferrable"

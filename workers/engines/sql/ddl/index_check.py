@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from workers.engines.sql.schema.batches import BatchRunner, retry_transient
+from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
+from workers.engines.sql.read.owned_reads import CachingRowReader, split_pipelines
 from workers.engines.sql.schema.owned_keys import index_prefix, key_builder
 from workers.engines.sql.schema.table import Command, Index, Table
-from workers.engines.sql.write.owned_reads import CachingRowReader, split_pipelines
 
 PROBLEMS_MAX = 1_000  # the most problems that are reported
 MISSING, STRAY, DUPLICATE = (

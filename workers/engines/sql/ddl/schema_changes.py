@@ -17,6 +17,9 @@ from typing import Protocol
 
 from msgspec import structs
 
+from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
+from workers.engines.sql.ddl.definitions import SchemaDraft
+from workers.engines.sql.ddl.rebuild import TableRebuilder
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import (
     Action,
@@ -29,17 +32,15 @@ from workers.engines.sql.parse.owned_ddl import (
 )
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
-from workers.engines.sql.schema.batches import BatchRunner, retry_transient
-from workers.engines.sql.schema.definitions import SchemaDraft
+from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import index_prefix, key_builder, sequence_keys, sequences_prefix
-from workers.engines.sql.schema.rebuild import TableRebuilder
 from workers.engines.sql.schema.sequences import find_sequence
 from workers.engines.sql.schema.table import ENUM, PRESENCE, Column, ForeignKey, Index, Table
 from workers.engines.sql.txn.fences import TableRedefined, bump_schema_fences
+from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.wire import Changes, Dialect, Redefine
-from workers.engines.sql.write import assignment, constraints, per_row, storing
+from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange
-from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.write.owned_writes import GIVEN
 from workers.engines.sql.write.writes import QueryScope, Select
 

@@ -1,0 +1,1 @@
+"""Reads and locks rows by their keys, within a transaction."""

@@ -1,0 +1,1 @@
+"""One client's session, with a module for each kind of statement."""

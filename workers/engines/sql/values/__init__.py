@@ -1,0 +1,1 @@
+"""Converts values between stored text, Arrow, Python and the formats of PostgreSQL."""
