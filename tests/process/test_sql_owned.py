@@ -11,13 +11,12 @@ import asyncpg
 import psycopg
 import pytest
 import redis
-from workers.engines.sql.schema.index_check import MISSING
 
 from nodedb_node.async_client import AsyncConnection
 from tests.process.node import Node, wait_for
 from tests.process.test_postgresql import again, connected
 from workers.engines.sql.ddl.batches import BatchRunner
-from workers.engines.sql.ddl.index_check import DUPLICATE, STRAY, IndexChecker
+from workers.engines.sql.ddl.index_check import DUPLICATE, MISSING, STRAY, IndexChecker
 from workers.engines.sql.ddl.table_statements import truncate_in_batches
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import NamedObjectsStatement

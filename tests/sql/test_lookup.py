@@ -17,7 +17,7 @@ from workers.engines.sql.parse.ddl import parse
 from workers.engines.sql.plan.plans import PlanCache
 from workers.engines.sql.run import execute
 from workers.engines.sql.schema.table import Column, Table
-from workers.engines.sql.session import session
+from workers.engines.sql.session import queries, session
 from workers.engines.sql.values import rows
 from workers.engines.sql.wire import DUCKDB, Dialect, FetchByKey, TakeSnapshot, Visible
 
@@ -149,7 +149,7 @@ def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect, monkeypatch: p
             found = node.answer(text, dialect)
             assert node.way == way, (text, found)
             with monkeypatch.context() as general:
-                general.setattr(session, "queried_table", lambda *_: None)
+                general.setattr(queries, "queried_table", lambda *_: None)
                 general.setattr(execute, "may_restrict_keys", lambda *_: False)
                 assert found == node.answer(text, dialect), text
 

@@ -19,7 +19,8 @@ from workers.engines.sql.memory import columns
 from workers.engines.sql.run import cancellation
 from workers.engines.sql.run.execute import open_database
 from workers.engines.sql.schema.table import Column, Table
-from workers.engines.sql.session.session import Session, StatementResult
+from workers.engines.sql.session.session import Session
+from workers.engines.sql.session.state import StatementResult
 from workers.engines.sql.values.rows import data_row_messages
 from workers.engines.sql.wire import Visible
 
@@ -107,7 +108,7 @@ def test_errors_have_the_codes_of_postgresql() -> None:
 
 def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.MonkeyPatch) -> None:
     threads = ThreadPoolExecutor(1)
-    monkeypatch.setattr("workers.engines.sql.session.session.THREADS", threads)
+    monkeypatch.setattr("workers.engines.sql.session.queries.THREADS", threads)
 
     async def visible(*_):
         return Visible([], [])

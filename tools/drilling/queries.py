@@ -23,7 +23,7 @@ from tools.support.cluster import Failed
 from tools.support.wire import Connection, ErrorReply, Reply
 from workers import resp
 from workers.engines.sql import reply
-from workers.engines.sql.session.session import StatementResult
+from workers.engines.sql.session.state import StatementResult
 
 USERS = 18_000
 BALLAST = "x" * 600  # fills a column that no query reads, so that tables are large but queries fast

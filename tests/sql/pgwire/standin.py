@@ -16,7 +16,8 @@ from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.engines.sql.session.session import ListedTable, StatementResult
+from workers.engines.sql.session.session import ListedTable
+from workers.engines.sql.session.state import StatementResult
 from workers.engines.sql.wire import Dialect
 
 SCRIPT = """

@@ -16,7 +16,7 @@ from workers.engines.sql.pgwire.requests import (
     RunStatement,
     StartTls,
 )
-from workers.engines.sql.session.session import StatementResult
+from workers.engines.sql.session.state import StatementResult
 
 ROWS = pa.table({"n": [1, 2, 3], "t": ["a", None, "c"]})
 

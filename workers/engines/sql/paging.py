@@ -17,7 +17,9 @@ from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.parse.scanner import QUERY_STARTS
 from workers.engines.sql.run.cancellation import silence_errors
 from workers.engines.sql.run.execute import QUERIES_MAX
-from workers.engines.sql.session.session import TIMED_OUT, Session, StatementResult
+from workers.engines.sql.session.queries import TIMED_OUT
+from workers.engines.sql.session.session import Session
+from workers.engines.sql.session.state import StatementResult
 
 CURSORS_MAX = QUERIES_MAX // 2  # per process; each cursor occupies a query thread
 IDLE_S = 60

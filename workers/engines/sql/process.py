@@ -37,7 +37,8 @@ from workers.engines.sql.run.execute import open_database
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.session.session import CommitMode, Session, StatementResult
+from workers.engines.sql.session.session import Session
+from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from workers import resp
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.session.session import StatementResult
+from workers.engines.sql.session.state import StatementResult
 from workers.engines.sql.values.conversion import python_values, with_infinities
 from workers.engines.sql.values.rows import interval_text
 

@@ -18,7 +18,8 @@ from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catal
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
-from workers.engines.sql.session.session import CommitMode, Session, StatementResult
+from workers.engines.sql.session.session import Session
+from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.transaction import Isolation
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started

@@ -49,7 +49,8 @@ from workers.engines.sql.pgwire.statements import (
     replace_parameters,
     split_statements,
 )
-from workers.engines.sql.session.session import DEFINING, READS, CommitMode
+from workers.engines.sql.session.session import DEFINING, READS
+from workers.engines.sql.session.state import CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.values import rows
 from workers.engines.sql.values.parameters import may_need_conversion, parameter_to_text

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from workers.engines.sql.session.session import CheckResult, CommitMode
+from workers.engines.sql.session.state import CheckResult, CommitMode
 from workers.engines.sql.txn.transaction import Isolation
 
 

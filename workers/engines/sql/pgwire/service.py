@@ -15,7 +15,8 @@ from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.engines.sql.session.session import Session, SessionBackend
+from workers.engines.sql.session.session import Session
+from workers.engines.sql.session.state import SessionBackend
 from workers.engines.sql.wire import Authenticate, AuthResult, GetPortConfig, PortConfig
 from workers.sidecar.link import Link, Refused
 

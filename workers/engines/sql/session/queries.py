@@ -1,0 +1,204 @@
+"""Runs a session's queries, by a plan or in duckdb. Does I/O: queries run in threads.
+
+Invariant: a result is complete, reads one snapshot per process, and includes every write that was acknowledged before
+the query began. Otherwise SqlError is raised.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+import pyarrow as pa
+
+from workers.engines.sql.database import TRANSIENT, NotInMemory
+from workers.engines.sql.errors import CANCELLED, SqlError
+from workers.engines.sql.parse import postgres
+from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
+from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.plan.by_index import queried_table
+from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
+from workers.engines.sql.read.locking_reads import Views
+from workers.engines.sql.read.selections import PlannedQueryRunner
+from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
+from workers.engines.sql.run.peers import SnapshotSizes
+from workers.engines.sql.run.sequence_functions import SequenceCallBridge
+from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState
+from workers.engines.sql.txn.fences import TableRedefined
+from workers.engines.sql.txn.marks import KeyClient
+from workers.engines.sql.txn.transaction import ReadsInvalidated, StatementStep
+from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.wire import Dialect, Visible
+from workers.engines.sql.write.writes import QueryScope, Select
+from workers.sidecar.manager import MOVED_S, PATIENCE
+
+TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
+T = TypeVar("T")
+
+
+class Queries:
+    """The queries of one session."""
+
+    def __init__(self, state: SessionState) -> None:
+        self._state = state
+        self.views = Views()  # the views of the running statement's locking clauses
+        self._query: Query | None = None
+        self._selection_limit: asyncio.Timeout | None = None
+
+    def stop(self) -> None:
+        if self._query is not None:
+            self._query.stop()
+        elif self._selection_limit is not None and not self._selection_limit.expired():
+            self._selection_limit.reschedule(0)
+
+    async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
+        query = Query(self._state.node.home, visible, strip_public_schema(text), 0, parameters, self._state.dialect)
+        try:
+            async with asyncio.timeout(self._state.timeout_s):
+                return await self._run_query(query, query.describe)
+        except TimeoutError:
+            raise SqlError(*TIMED_OUT) from None
+        except SqlError as error:
+            if error.code != "42P01" or not (
+                local := await self._state.sequences.sequences_as_tables(identifiers_in_text(text))
+            ):
+                raise
+            query.local = local
+            return await self._run_query(query, query.describe)
+
+    async def select_by_plan(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> pa.Table | None:
+        """The rows of a query by index. None for other statements, and after errors, which `_query_rows` handles."""
+        node, names = self._state.node, queried_table(statement)
+        if (
+            names is None
+            or not (bound := node.plans.bind(statement, parameters, self._state.dialect, self._state.now)).plan.is_kept
+        ):
+            return None
+        selector = PlannedQueryRunner(
+            self._state.transaction,
+            node.fences,
+            KeyClient(node.connections),
+            self._state.visible_tables,
+            self.describe_query,
+        )
+        try:
+            async with asyncio.timeout(self._state.timeout_s) as self._selection_limit:
+                return await selector.run(statement, *names, bound)
+        except TimeoutError:
+            raise SqlError(*CANCELLED if self._state.cancelled else TIMED_OUT) from None
+        except (UnsupportedByPlan, SqlError):
+            return None
+        finally:
+            self._selection_limit = None
+
+    async def run_read_statement(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
+        """The rows of a client's query. With FOR UPDATE it is a step of the transaction, like a write."""
+        plain, locks = split_locking_clauses(text)
+        if locks and self._state.mode in REFUSALS:
+            raise SqlError(*REFUSALS[self._state.mode])
+        step = StatementStep(locks=locks if self._state.mode is CommitMode.DEFERRED else LockMode.NONE)
+        scope = QueryScope(step if step.locks or self._state.transaction.is_isolated else None)
+        found = await self.query_rows(plain, parameters, scope, begun)
+        if self._state.mode is CommitMode.DEFERRED:
+            self._state.transaction.add_step(step)
+        return found
+
+    def select_with_timeout(self, parameters: Sequence[str | None]) -> Select:
+        until = asyncio.get_running_loop().time() + self._state.timeout_s
+
+        async def select(text: str, scope: QueryScope) -> pa.Table:
+            nonlocal until
+            if scope.is_batch and not self._state.timeout_ms:
+                until = asyncio.get_running_loop().time() + self._state.timeout_s
+            if asyncio.get_running_loop().time() > until:
+                raise SqlError(*TIMED_OUT)
+            return await self.query_rows(text, () if scope.is_definition else parameters, scope)
+
+        return select
+
+    async def query_rows(
+        self, text: str, parameters: Sequence[str | None], scope: QueryScope, begun: float | None = None
+    ) -> pa.Table:
+        """Runs a query in duckdb, and retries after transient errors such as a change of leader."""
+        text, loop = strip_public_schema(text), asyncio.get_running_loop()
+        begun, uses_indexes, reads_store = loop.time() if begun is None else begun, True, False
+        dialect = Dialect(True, self._state.dialect.zone) if scope.is_definition else self._state.dialect
+        names = (identifiers_in_text(text) - {scope.without.lower()}) | (
+            {scope.target.name.lower()} if scope.target else set()
+        )
+        views = {name: view for name, view in self.views.items() if name in names}
+        names |= {view.table for view in views.values()}
+        while True:
+            left = begun + self._state.timeout_s - loop.time()
+            try:
+                async with asyncio.timeout(left):
+                    visible = await self._state.visible_tables(names)
+                    query = Query(self._state.node.home, visible, text, int(left * 1000), parameters, dialect)
+                    query.take, query.now, query.views = self._state.take, self._state.now, views
+                    if uses_indexes or reads_store:
+                        query.reads_store = reads_store
+                        query.indexes = IndexReader(KeyClient(self._state.node.connections), self._state.node.fences)
+                    return await self._run_in_scope(scope, query, visible.level)
+            except TimeoutError:
+                raise SqlError(*TIMED_OUT) from None
+            except EntriesChanged:
+                uses_indexes = False
+            except SqlError as error:
+                if isinstance(error, NotInMemory) and not reads_store:
+                    reads_store = True
+                    continue
+                if error.code == "42P01" and await self._state.has_new_table(names, visible):
+                    continue
+                if (
+                    error.code == "42P01"
+                    and not scope.local
+                    and (local := await self._state.sequences.sequences_as_tables(names))
+                ):
+                    return await self.query_rows(text, parameters, scope._replace(local=local), begun)
+                if isinstance(error, TableRedefined) and scope.target is not None:
+                    raise
+                is_late = loop.time() > begun + self._state.timeout_s * PATIENCE
+                if error.code not in TRANSIENT or isinstance(error, ReadsInvalidated) or is_late:
+                    raise
+                await asyncio.sleep(MOVED_S)
+
+    async def _run_in_scope(self, scope: QueryScope, query: Query, level: int) -> pa.Table:
+        query.target, query.is_strict = scope.target, not scope.is_definition
+        transaction, tables = self._state.transaction, query.tables()
+        if scope.target is not None and scope.target not in tables:
+            raise TableRedefined(scope.target)
+        query.overlays, query.local, query.keys = transaction.uncommitted_overlays(tables), scope.local, scope.keys
+
+        async def take_query_snapshot(
+            reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
+        ) -> SnapshotSizes:
+            held = await (hold() if scope.step is None else transaction.snapshot(scope.step, level, reads, hold))
+            for table in tables:  # a DDL transaction may have stored uncommitted rows
+                if (
+                    table.is_owned
+                    and table.is_kept_in_memory
+                    and self._state.node.versions.get(table.number) != table.version
+                ):
+                    raise TableRedefined(table)
+            return held
+
+        query.guard = take_query_snapshot
+        found = await self._run_query(query, query.run)
+        if transaction.is_isolated and not all(table.is_kept_in_memory for table in tables):
+            await transaction.verify_reads()
+        return found
+
+    async def _run_query(self, query: Query, work: Callable[[], T]) -> T:
+        self._state.check_cancelled()
+        self._query, caller = query, SequenceCallBridge(self._state.sequences.call, self._state.timeout_s)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(THREADS, caller.run, work)
+        except asyncio.CancelledError:
+            query.stop()
+            raise
+        finally:
+            self._query = None

@@ -1,0 +1,159 @@
+"""What all statements of a session share: its settings, transaction and rights. Does I/O: it asks the worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from enum import Enum, auto
+from typing import Protocol
+
+import pyarrow as pa
+from msgspec import structs
+
+from nodedb_node.membership import levels
+from workers.engines.sql.ddl.block import DdlTransactionBlock, SharedCatalog
+from workers.engines.sql.errors import CANCELLED, SqlError
+from workers.engines.sql.locks.client import LockClient
+from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
+from workers.engines.sql.locks.table import Strength
+from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.read.owned_reads import CachingRowReader
+from workers.engines.sql.run.exchange import Take
+from workers.engines.sql.run.peers import LocalProcess
+from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.table import SERIES, Table
+from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep, Transaction
+from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible
+from workers.engines.sql.write.constraints import check_foreign_keys
+from workers.engines.sql.write.sequence_calls import SequenceFunctions
+
+CheckResult = Callable[[pa.Table], object]  # raises SqlError for rows that cannot be sent to the client
+
+
+class CommitMode(Enum):
+    """How the next statement's writes are committed."""
+
+    AT_ONCE = auto()  # autocommit, with retries after a conflict
+    DEFERRED = auto()  # writes wait for Session.commit
+    READ_ONLY = auto()
+    REFUSED = auto()  # the SQL command cannot hold writes until a COMMIT
+
+
+REFUSALS = {
+    CommitMode.READ_ONLY: ("25006", "cannot write in a read-only transaction"),
+    CommitMode.REFUSED: ("0A000", "the SQL command cannot write between BEGIN and COMMIT", "use the PostgreSQL port"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class StatementResult:
+    """A statement's result."""
+
+    tag: str  # "SELECT 3", "CREATE TABLE", "SET" …
+    table: pa.Table | None  # None for statements without rows
+    written: int | None = None  # the number of rows of a write
+    deferred: int = 0  # the number of steps that the statement has added to the transaction
+    warning: str = ""
+
+
+class SessionBackend(SharedCatalog, Protocol):
+    """What a session needs from its SQL process."""
+
+    home: LocalProcess
+    locks: LockClient
+    versions: dict[int, int]  # the versions of the tables whose rows it holds, by number
+    fences: SchemaFenceCache
+    plans: PlanCache
+    timeout_ms: int  # the time limit of a statement; a client can only lower it
+
+    async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible: ...
+    async def may_write(self, asked: MayWrite) -> Visible: ...
+    async def note_denial(self, denied: Denied) -> None:
+        """Raises Refused."""
+
+
+class SessionState:
+    """The state of one session. Methods raise SqlError."""
+
+    def __init__(self, node: SessionBackend, user: bytes) -> None:
+        self.node, self.user = node, user
+        self.dialect = DUCKDB
+        self.timeout_max_ms = node.timeout_ms
+        self.timeout_ms = 0  # the client's statement timeout, or 0 for the node's
+        self.mode = CommitMode.AT_ONCE
+        self.is_read_write = False  # the transaction may write, even while a query runs in CommitMode.READ_ONLY
+        self.now = datetime.now(UTC)  # when the transaction began
+        self.take: Take | None = None  # receives a cursor's rows as they are computed
+        self.check_result: CheckResult | None = None  # validates the rows of RETURNING before the write is committed
+        self.locks = SessionLocks(node.locks, node.timeout_ms / 1000)
+        self.transaction = Transaction(node.connections, self.locks)
+        self.block = DdlTransactionBlock(node, self.transaction, self.locks)
+        self.transaction.check_references = self._check_foreign_keys
+        self.sequences = SequenceFunctions(
+            self.transaction, node.fences, self.visible_tables, self._require_sequence_access
+        )
+        self.cancelled = False
+
+    @property
+    def timeout_s(self) -> float:
+        return min(self.timeout_ms or self.timeout_max_ms, self.timeout_max_ms) / 1000
+
+    def check_cancelled(self) -> None:
+        if self.cancelled:
+            raise SqlError(*CANCELLED)
+
+    async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
+        """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
+        found = await self._check_tables_unclaimed(
+            await self.node.visible_tables(self.user, names, self.block.transaction_id)
+        )
+        if self.dialect.zone == "UTC":
+            return found
+        return structs.replace(found, tables=[structs.replace(one, zoned=one.kind == SERIES) for one in found.tables])
+
+    async def _check_tables_unclaimed(self, visible: Visible) -> Visible:
+        """Raises TableClaimedError for a block that the statement must wait for, or whose session has not finished
+        it."""
+        for block, must_wait in visible.blocks.items():
+            if must_wait or await self.block.has_ended(block, waits=False):
+                raise TableClaimedError(block)
+        return visible
+
+    async def has_new_table(self, names: frozenset[str], before: Visible) -> bool:
+        """Whether the cluster has a table with one of these names that this node had not heard of."""
+        known = {table.name for table in before.tables}
+        return any(one.name.lower() in names and one.name not in known for one in (await self.visible_tables()).tables)
+
+    async def require_table_access(self, name: str, verbs: list[str], needs_rows: bool = True) -> Table:
+        """The table, if the user may run statements with these verbs on it. Raises SqlError."""
+        asked = MayWrite(self.user, name, verbs, self.block.transaction_id)
+        visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
+        if not visible.tables and not visible.hidden and await self.has_new_table(frozenset([name]), visible):
+            visible = await self._check_tables_unclaimed(await self.node.may_write(asked))
+        if visible.hidden:
+            raise SqlError("42501", f"permission denied for table {name}", "", name, *verbs)
+        if not visible.tables:
+            raise SqlError("42P01", f'relation "{name}" does not exist')
+        if not (table := visible.tables[0]).is_table and needs_rows:
+            raise SqlError("42809", f'"{name}" is a {table.object_kind_name}, not a table')
+        if table.kind == SERIES:
+            raise SqlError("0A000", "SQL cannot write to a table of time series", "use TS.ADD")
+        return table
+
+    async def _require_sequence_access(self, name: str) -> Table:
+        if self.mode in REFUSALS and not self.is_read_write:
+            raise SqlError(*REFUSALS[self.mode])
+        return await self.require_table_access(name, ["INSERT"], needs_rows=False)
+
+    async def has_transactional_ddl(self) -> bool:
+        return bool(self.block.transaction_id) or (await self.visible_tables(frozenset())).level >= levels.SQL_LOCKS
+
+    async def lock_tables(self, names: Iterable[str], strength: Strength) -> None:
+        await self.locks.acquire(
+            dict.fromkeys(sorted(map(table_lock_name, names)), strength), len(self.transaction.steps)
+        )
+
+    async def _check_foreign_keys(self, step: StatementStep, references: list[ForeignKeyChange]) -> None:
+        await check_foreign_keys(CachingRowReader(self.transaction, self.node.fences, step), references)

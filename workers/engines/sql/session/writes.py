@@ -1,0 +1,165 @@
+"""Runs a session's writes, and computes them again after conflicts. Does I/O: it waits."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from workers.engines.sql.database import TRANSIENT
+from workers.engines.sql.ddl.batches import BatchRunner
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.session_locks import DEADLOCK
+from workers.engines.sql.parse import bare_values, dml, duckdb_writes, postgres
+from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.table import UNDO_LOGS, Table
+from workers.engines.sql.session.queries import Queries
+from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState
+from workers.engines.sql.txn.fences import TableRedefined
+from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
+from workers.engines.sql.write.owned_writes import OwnedTableWriter
+from workers.engines.sql.write.writes import PrefixTableWriter
+from workers.sidecar.manager import PATIENCE
+
+CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
+NO_STATEMENT = postgres.Statement("")  # for writes that have no plan to keep
+OWNED_KEY = re.compile("sql:(?:table|index):([^:]+):")  # as in csrc/clients/owned_keys.h
+T = TypeVar("T")
+
+
+class Writes:
+    """The writes of one session. Methods raise SqlError."""
+
+    def __init__(self, state: SessionState, queries: Queries) -> None:
+        self._state, self._queries = state, queries
+
+    async def run_write_statement(self, text: str, parameters: Sequence[str | None]) -> StatementStep:
+        is_quick = postgres.parse(text).tree  # without a tree, duckdb's slower parser is needed
+        statement, locks, source = dml.parse(text) if is_quick else await asyncio.to_thread(dml.parse, text)
+        if not self._state.dialect.postgres:
+            bare_values.refuse_literal_or_operands(source)
+        elif not source.tree:
+            duckdb_writes.refuse_lax_syntax(source)
+        if isinstance(statement, dml.Update):
+            verbs = ["UPDATE" if statement.assignments else "DELETE"]
+        else:
+            verbs = ["INSERT", *["UPDATE"] * bool(statement.on_conflict and statement.on_conflict.assignments)]
+
+        async def compute_write_steps(table: Table) -> list[StatementStep]:
+            writer, step = self.writer_for_table(table, source, parameters), StatementStep(table, locks)
+            if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
+                writer.warn = step.warn
+            await (
+                writer.update(statement, step) if isinstance(statement, dml.Update) else writer.insert(statement, step)
+            )
+            if self._state.check_result is not None and step.result is not None:
+                self._state.check_result(step.result)
+            return [step, *step.followers]
+
+        return (
+            await self.apply_write_steps(partial(self.write_if_permitted, statement.table, verbs, compute_write_steps))
+        )[0]
+
+    async def write_if_permitted(self, name: str, verbs: list[str], compute: Callable[[Table], Awaitable[T]]) -> T:
+        if self._state.mode in REFUSALS:
+            raise SqlError(*REFUSALS[self._state.mode])
+        return await compute(await self._state.require_table_access(name, verbs))
+
+    def writer_for_table(
+        self, table: Table, source: postgres.Statement, parameters: Sequence[str | None]
+    ) -> PrefixTableWriter | OwnedTableWriter:
+        bound = self._state.node.plans.bind(source, parameters, self._state.dialect, self._state.now)
+        if table.is_owned:
+            writer = self.owned_writer(table, self._state.transaction, bound)
+            writer.children = self._child_table_writer
+            return writer
+        return PrefixTableWriter(self._state.transaction, table, self._queries.select_with_timeout(parameters), bound)
+
+    def owned_writer(self, table: Table, transaction: Transaction, bound: BoundPlan | None = None) -> OwnedTableWriter:
+        bound = bound or self._state.node.plans.bind(NO_STATEMENT, (), self._state.dialect, self._state.now)
+        select = self._queries.select_with_timeout(bound.frame.parameters)
+        return OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, self._scan_keys)
+
+    def _scan_keys(self, prefix: str) -> AsyncIterator[list[bytes]]:
+        return BatchRunner(
+            self._state.node.connections, self._state.node.fences, self._state.check_cancelled
+        ).scan_keys(prefix)
+
+    async def _child_table_writer(self, name: str, verb: str) -> OwnedTableWriter:
+        self._state.check_cancelled()
+        return self.owned_writer(await self._state.require_table_access(name, [verb]), self._state.transaction)
+
+    async def apply_write_steps(self, compute: Callable[[], Awaitable[list[StatementStep]]]) -> list[StatementStep]:
+        """Adds a statement's steps to the transaction, or commits them. They are computed again after a conflict."""
+        transaction, at_once = self._state.transaction, self._state.mode is CommitMode.AT_ONCE
+
+        async def attempt() -> list[StatementStep]:
+            transaction.is_one_statement = at_once
+            try:
+                steps = await compute()
+            except StaleRead as stale:
+                await transaction.lock([StatementStep(stale.table, rows={key: [] for key in stale.keys})])
+                raise
+            finally:
+                transaction.is_one_statement = False
+            await self._refuse_owned_table_keys(steps[0].table, steps[0].rows)
+            self._state.check_cancelled()
+            if await transaction.lock(steps) and not at_once:
+                await transaction.verify_reads_after_locking(steps)
+            for step in steps:
+                transaction.add_step(step)
+            return steps
+
+        return await self.retry_conflicts(attempt, at_once)
+
+    async def retry_conflicts(self, attempt: Callable[[], Awaitable[T]], commits: bool) -> T:
+        """Retries after conflicts. An attempt keeps the locks of the earlier ones. Waits for locks do not count towards
+        the time limit."""
+        loop, locks = asyncio.get_running_loop(), self._state.locks
+        until, pause_s = loop.time() + self._state.timeout_s * PATIENCE - locks.waited_s, CONFLICT_S
+        while True:
+            waited_s = locks.waited_s
+            try:
+                found = await attempt()
+                if commits:
+                    await self._state.transaction.commit()
+                return found
+            except SqlError as error:
+                is_passing = (
+                    error.code in (*TRANSIENT, DEADLOCK[0])
+                    if commits
+                    else isinstance(error, StaleRead | TableRedefined)
+                )
+                if not is_passing or loop.time() - locks.waited_s > until:
+                    raise
+                if error.code == DEADLOCK[0]:
+                    locks.release()
+            finally:
+                if commits:
+                    self._state.transaction.roll_back()
+            if locks.waited_s == waited_s:  # back off unless the attempt gained a lock
+                await asyncio.sleep(random.uniform(0, pause_s))
+                pause_s = min(2 * pause_s, CONFLICT_S_MAX)
+
+    async def _refuse_owned_table_keys(self, table: Table | None, keys: Iterable[str]) -> None:
+        """Refuses writes to an owned table's keys through a table over a prefix, which the worker would allow."""
+        if table is None or table.is_owned:
+            return
+        if names := {found[1] for key in keys if (found := OWNED_KEY.match(key))}:
+            visible = await self._state.node.visible_tables(self._state.user, frozenset(map(str.lower, names)), 0)
+            if visible.blocks:
+                raise (
+                    TableClaimedError(min(visible.blocks))
+                    if self._state.block.transaction_id not in visible.blocks
+                    else _owned_key_error(names)
+                )
+            if owners := names & {*(one.name for one in visible.tables if one.is_owned), *visible.hidden, UNDO_LOGS}:
+                raise _owned_key_error(owners)
+
+
+def _owned_key_error(tables: set[str]) -> SqlError:
+    return SqlError("42809", f'a key belongs to the SQL table "{min(tables)}": write to that table')
