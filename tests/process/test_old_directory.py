@@ -143,6 +143,30 @@ def test_data_of_version_0_5_opens_whole_and_goes_on(tmp_path: Path, source: str
             node.kill()
 
 
+@pytest.mark.parametrize("source", ["directory", "backup"])
+def test_data_of_version_0_6_opens_whole_and_goes_on(tmp_path: Path, source: str) -> None:
+    """Apply level 10 and store format 10. The log has batches of scripts, and a table has defaults and checks."""
+    unpack("data-v7", tmp_path)
+    with Node(tmp_path, PATIENT, workers=2) as node:
+        if source == "backup":
+            shutil.rmtree(node.data_dir)
+            node.verb("restore", tmp_path / "backup")
+        client = node.start().client(decode_responses=True, protocol=2)
+        run = client.execute_command
+        assert client.mget(f"account:{n}" for n in range(20)) == [str(n) for n in range(20)]
+        assert client.hgetall("renamed") == {f"f{n}": str(n) for n in range(500)}
+        assert (client.bitcount("bits"), client.lrange("queue", 0, -1), run("BF.ADD", "seen", "one")) == (21, ["a"], 0)
+        assert run("FT.SEARCH", "shop", "@kind:{a}", "LIMIT", 0, 0) == [3]
+        run("SQL", "INSERT INTO people (name) VALUES ('Cy')")
+        defaults = "SELECT mood, share, half, code, count(DISTINCT token), count(made) FROM people GROUP BY ALL"
+        assert run("SQL", defaults)[1:] == [["low", "2.50", 3, "A1", 3, 3]]
+        for change in ("name = 'Bob'", "name = 'ann'", "share = 100", "code = 'C3'", "extra = '{}'"):
+            with pytest.raises(redis.ResponseError, match="violates"):
+                run("SQL", f"UPDATE people SET {change} WHERE id = 1")
+        run("SQL", "DELETE FROM people WHERE name = 'Bob'")
+        assert run("SQL", "SELECT count(*) FROM pets")[1:] == [[0]]
+
+
 def test_a_directory_starts_whose_log_renames_a_series_with_a_long_label(tmp_path: Path) -> None:
     """The fourth release gave the series and the index of series the same pages, and died at each replay."""
     unpack("data-v4-renamed", tmp_path)
