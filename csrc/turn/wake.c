@@ -460,7 +460,7 @@ static int write_log(nd_wake *w, uint64_t now_us, uint64_t time_ms)
     return code;
 }
 
-/* Like write_log, while every group is alone. Raft learns of the entries later (AloneGroups.settle). */
+/* Like write_log, while every group is alone. Raft learns of the entries later (SingleMemberGroups.settle). */
 static int write_log_unreplicated(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     nd_engine *e = w->engine;

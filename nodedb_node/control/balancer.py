@@ -258,8 +258,8 @@ class PlacementBalancer:
 
     async def set_workers(self, number: int, count: int, check_stop: Callable[[int], Awaitable[None]]) -> None:
         """Changes node `number` to `count` workers: splits groups so that none spans two of the new workers' vShard
-        ranges, and then tells the node to restart. check_stop raises AtStake if a group would lose its quorum without
-        the node."""
+        ranges, and then tells the node to restart. check_stop raises QuorumAtRisk if a group would lose its quorum
+        without the node."""
         listed = workers.prepare_count_change(self._cluster, number, count)
         if listed.workers_of(listed.node(number)) == count or listed.node(number).wanted_workers == count:
             return

@@ -96,7 +96,7 @@ class QuorumGuard:
         return partial(quorum.without_replaced_node, reports, number, self._is_connected_to(number), wall_s())
 
     async def check_node_can_stop(self, number: int) -> None:
-        """Raises AtStake if some group would lose its quorum if the node stopped now."""
+        """Raises QuorumAtRisk if some group would lose its quorum if the node stopped now."""
         reports = await self.reports(time.monotonic())
         quorum.check_quorum_without(self._cluster, reports, number, wall_s())
 

@@ -4,7 +4,7 @@ Invariant: every module here is pure unless its docstring says otherwise: it tak
 returns a RaftOutput (records to write and messages to send). nodedb_node.raft has the rules of one group; entry
 payloads stay in C (csrc/groups/batch.h).
 
-    messages.py   heartbeats between processes, the Turn, a group's status
+    messages.py   heartbeats between processes, RaftOutput, a group's status
     lanes.py      liveness of peers: one heartbeat per connection counts for many groups
     core.py       MultiRaft: holds each group's Raft state, and collects their output into Turns
     service.py    tells the C engine of leaders and leases; commits.py: queues committed entries for it

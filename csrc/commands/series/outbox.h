@@ -1,7 +1,7 @@
 /* outbox.h: pending updates for compaction rules whose target is in another vShard.
  *
  * A command may change only its own vShard. So it records the changed buckets as a note in the vShard's outbox, the
- * page "owed". The leader's worker delivers them to the target with nd.ts.fill (workers/shard/series_outbox_collect.py). It
+ * page "owed". The leader's worker delivers them to the target with nd.ts.fill (workers/shard/series_outbox.py). It
  * then deletes the note with nd.ts.paid, unless the buckets have changed again. A note for one bucket holds the value
  * from its last change. Values for a range of buckets are computed when they are sent.
  */
