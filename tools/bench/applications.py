@@ -230,7 +230,7 @@ def summary_table(rows: Sequence[SummaryRow], samples: Sequence[Sample]) -> Tabl
 
 
 def details_table(rows: Sequence[SummaryRow], samples: Sequence[Sample]) -> Table:
-    """Returns each workload's medians."""
+    """Returns each workload's medians, and the range of its ratio."""
     table = Table("workload", "setup", "per s", "against Redis", "CPU µs", "syncs")
     pairs = required_measurements(rows)
     for workload, setup in pairs:
@@ -240,7 +240,8 @@ def details_table(rows: Sequence[SummaryRow], samples: Sequence[Sample]) -> Tabl
         )
         ratio = ""
         if setup != REDIS and (workload, REDIS) in pairs:
-            ratio = f"{statistics.median(ratios_by_run(samples, workload, setup, REDIS, 'rate')):.2f}"
+            runs = ratios_by_run(samples, workload, setup, REDIS, "rate")
+            ratio = f"{statistics.median(runs):.2f} ({min(runs):.2f}–{max(runs):.2f})"
         table.add_row(
             workload, setup, f"{rate:,.0f}", ratio, f"{cpu_us:,.0f}", "" if setup == REDIS else f"{syncs:.2f}"
         )
