@@ -90,6 +90,9 @@ class ExitCode(Enum):
 # These need action from the user, so a service manager should not keep restarting the node.
 PERMANENT = frozenset({ExitCode.USAGE, ExitCode.DATA, ExitCode.NO_INPUT, ExitCode.CANT_CREATE, ExitCode.CONFIG})
 
+# A child's exit code when its next start heals it. The supervisor of a starting node gives up after an ExitCode.
+EXIT_TO_HEAL = 79
+
 
 class StartError(Exception):
     """The node cannot start, or a verb cannot do its work: one line for the user and the exit code."""

@@ -1,9 +1,10 @@
-"""Detects whether files have been replaced or modified. Does I/O: stat.
+"""Detects whether files have been replaced or modified, and finds unused names. Does I/O: stat.
 
 Invariant: a check costs one stat per file and reads nothing. A file that is briefly missing while it is replaced counts
 as changed when it returns.
 """
 
+import itertools
 import os
 from collections.abc import Sequence
 
@@ -34,3 +35,9 @@ def _file_mtime_size_inode(path: str) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+def unused_path(path: str) -> str:
+    """Returns `path`, or if that exists the first of `path.2`, `path.3` … that does not."""
+    names = itertools.chain([path], (f"{path}.{number}" for number in itertools.count(2)))
+    return next(name for name in names if not os.path.lexists(name))

@@ -19,7 +19,7 @@ import uvloop
 from nodedb_node import log
 from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.clocks.system import now_us, wall_ms
-from nodedb_node.errors import StartError
+from nodedb_node.errors import EXIT_TO_HEAL, StartError
 from nodedb_node.host import child, descriptors
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import GroupId
@@ -34,7 +34,9 @@ from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.sequencer import set_paged_copy_threshold, set_staging_threshold
 from nodedb_node.native.shm import SharedMemory, wake_all_processes
+from nodedb_node.storage.recovery import LogDamaged
 from workers.acl.access import AccessControl
+from workers.acl.user import DEFAULT
 from workers.commands.table import build_cmdtab
 from workers.frontend.http_clients import HttpClients
 from workers.frontend.listeners import Listeners
@@ -84,6 +86,8 @@ def run(boot: BootParams) -> int:
         loop.run_forever()
         worker.stop()
     except StartError as error:
+        if isinstance(error, LogDamaged) and recovery.set_aside_worker(boot, f"{error.file}: {error.what}"):
+            return EXIT_TO_HEAL
         log.error("worker cannot start", reason=error)
         return error.code.value
     except OSError as error:
@@ -439,7 +443,8 @@ class Worker:
             admin.tracking.subscribe(self.log.replicating_groups, now)
         self.turns.on_deadlines(late)
         self.eviction.refresh()
-        self.log.filling, self.log.slow = self.engines.is_backfilling, self.link.is_slow
+        self.log.filling = self.engines.is_backfilling or self.access.find_user(DEFAULT) is None
+        self.log.slow = self.link.is_slow
         self.sidecar_memory.enforce_budget()
         admin.record_sync_latency(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:

@@ -4,6 +4,11 @@
 #include "store/lmdbio.h"
 #include "store/trap.h"
 
+/* 0.9.90 is the prerelease of 1.0. nodedb_node/native/store.py checks the library that is loaded. */
+#if MDB_VERSION_MAJOR > 0 || MDB_VERSION_PATCH >= 90
+#error "nodedb-node needs LMDB 0.9, because later versions have another file format"
+#endif
+
 #define FORMAT_VERSION 10
 #define FORMAT_ALL_SUMS 10 /* every row has checksums */
 #define FORMAT_SUMS 9      /* meta rows and new rows have checksums */
@@ -98,8 +103,9 @@ static inline int errno_from_lmdb(int rc)
         return -EMFILE;
     case MDB_KEYEXIST:
         return -EEXIST;
+    case MDB_VERSION_MISMATCH: /* of the data or the lock file */
+        return -EMEDIUMTYPE;
     case MDB_INVALID:
-    case MDB_VERSION_MISMATCH:
         return nd_lmdb_record_error(rc, -EUCLEAN);
     case MDB_CORRUPTED:
     case MDB_PAGE_NOTFOUND:

@@ -27,6 +27,7 @@ VERBS = {
     "import": "Import a Redis dump, or a CSV, JSON, Parquet or Excel file.",
     "export": "Write the result of an SQL query to a file.",
     "recover": "Continue with one node after losing the others.",
+    "putback": "Put back damaged files that a node has set aside.",
     "clone": "Turn copied data directories into a cluster of their own.",
     "wal": "Inspect or repair a write-ahead log.",
     "cert": "Manage the certificates between nodes.",

@@ -12,6 +12,7 @@ import click
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import locked, read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node
@@ -50,6 +51,10 @@ def command(
     if gone := groups_without_full_copy(cluster, numbers):
         line = f"there is no copy of {len(gone)} of {cluster.count} groups of keys ({format_numbered('group', gone)})"
         click.echo(f"{line}: THESE KEYS ARE LOST with the others, unless --also names a survivor that has them")
+    for directory in (path, *survivors):
+        if entries := set_aside.list_entries(directory):
+            line = f"the files in {entries[0].path.parent} are kept, but NOT USED"
+            click.echo(f"{line}: if they have the only copy of some keys, run nodedb-node putback first")
     if not force and (running := _reachable_nodes([node for node in cluster.nodes if node.number != own])):
         line = (
             f"a connection to {levels.format_nodes(running)} succeeded, "

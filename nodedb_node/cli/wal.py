@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import lock_holder, read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.native import wal
 from nodedb_node.storage import inspect
@@ -108,7 +109,7 @@ def _open_log_directories(path: str) -> Iterator[LogDirectory]:
     found = False
     for base, names, files in sorted(os.walk(path)):
         names.sort()
-        if any(map(SEGMENT_NAME.fullmatch, files)):
+        if any(map(SEGMENT_NAME.fullmatch, files)) and not os.path.relpath(base, path).startswith(set_aside.DIRECTORY):
             found = True
             is_running = any(lock_holder(str(parent)) for parent in Path(base).resolve().parents[:3])
             directory = LogDirectory(base, patience_s=0 if is_running else ENDING_S)

@@ -14,29 +14,42 @@ from nodedb_node import log
 from nodedb_node.admin.facts import ProcessState
 from nodedb_node.control.memory import SharedProcessTable
 from nodedb_node.control.usersync import UserSync
-from nodedb_node.errors import StartError
-from nodedb_node.host import patience
+from nodedb_node.errors import EXIT_TO_HEAL, StartError
+from nodedb_node.host import patience, set_aside
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.child import init_process
 from nodedb_node.ids import CONTROL, Process
 from nodedb_node.imports import without_garbage_collection
-from nodedb_node.metadata.catalog import Catalog, NodeIdentity, require_readable
+from nodedb_node.metadata.catalog import Catalog, CatalogDamaged, NodeIdentity, require_readable
 
 PROCESS = "nodedb_node.control.process"
 WORKERS_FIRST_SECONDS = 1.0  # workers start first: importing the HTTP server costs as much as their start
 IMPORT_SECONDS = 60.0
 
 
-def open_catalog(boot: BootParams) -> Catalog:
-    """Opens the node's catalog, and initializes it or checks that it belongs to this data directory."""
-    catalog = Catalog.open(Path(boot.data_dir) / "catalog")
+def open_catalog(boot: BootParams, memory: SharedProcessTable) -> Catalog:
+    """Opens the node's catalog, and initializes it or checks that it belongs to this data directory. A member whose
+    catalog is damaged or empty fetches the contents from its cluster, and exits in order to start again."""
+    path = Path(boot.data_dir) / "catalog"
+    identity = NodeIdentity(cluster_id=boot.cluster_id, node_id=boot.node_id, groups=boot.groups)
     try:
-        identity = NodeIdentity(cluster_id=boot.cluster_id, node_id=boot.node_id, groups=boot.groups)
+        require_readable(path)
+        with contextlib.ExitStack() as undo:
+            catalog = undo.enter_context(Catalog.open(path))
+            if catalog.bootstrapped or not boot.others:
+                catalog.claim(identity, boot.node_generation)
+                undo.pop_all()
+                return catalog
+    except CatalogDamaged:
+        if not boot.others:
+            raise
+        log.error("the catalog is damaged", old_files=set_aside.move(boot.data_dir, path))
+    from nodedb_node.control.catalog_refill import refill_catalog
+
+    with Catalog.open(path) as catalog:
+        refill_catalog(boot, memory, catalog)
         catalog.claim(identity, boot.node_generation)
-    except StartError:
-        catalog.close()
-        raise
-    return catalog
+    sys.exit(EXIT_TO_HEAL)
 
 
 def let_workers_start(
@@ -83,9 +96,8 @@ def main() -> int:
     """Runs until the node stops. The exit code tells the supervisor whether a restart can help."""
     boot = init_process(sys.argv)
     try:
-        require_readable(Path(boot.data_dir) / "catalog")
         memory = SharedProcessTable(boot.shm_fd, boot.bell_fds)
-        with open_catalog(boot) as catalog:
+        with open_catalog(boot, memory) as catalog:
             users = UserSync(boot, memory, catalog)
             imported = threading.Event()
             imports = threading.Thread(target=import_control_modules, args=(boot, imported), daemon=True)

@@ -121,7 +121,7 @@ class ReplicatedMetadata:
         elif kind == documents.CHECKED:
             if ended := self._checking.pop(request, None):
                 ended(msgspec.msgpack.decode(data, type=CheckReply | str))
-        else:
+        elif kind != documents.FETCHED:  # a late reply to the process that refilled the catalog
             return False
         return True
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.errors import UNREADABLE
+from nodedb_node.files import unused_path
 from nodedb_node.host.datadir import replace_file
 from nodedb_node.rpc.orders import JoinRecord
 
@@ -41,8 +42,9 @@ class RecordFile:
         except FileNotFoundError:
             return []
         except UNUSABLE as error:
-            log.error("the audit log of joins is unreadable, and starts again", moved_to=f"{path}.damaged", why=error)
-            os.replace(path, f"{path}.damaged")
+            aside = unused_path(f"{path}.damaged")
+            log.error("the audit log of joins is unreadable, and starts again", moved_to=aside, why=error)
+            os.rename(path, aside)
             return []
 
     async def add(self, record: JoinRecord, replaces: JoinRecord | None = None) -> JoinRecord:

@@ -38,6 +38,7 @@ from nodedb_node.control.memory import SharedProcessTable
 from nodedb_node.control.mirroring import MirrorProcessManager
 from nodedb_node.control.orders import AdminRequestHandler
 from nodedb_node.control.peersecurity import PeerSecurity
+from nodedb_node.control.refill import RefillMonitor
 from nodedb_node.control.server import AdminServer
 from nodedb_node.control.sharedsecurity import SharedSecurity
 from nodedb_node.control.splitting import GroupSplitter
@@ -63,7 +64,7 @@ from nodedb_node.raft.messages import Role
 from nodedb_node.rpc import reports
 from nodedb_node.rpc.reports import NodeReport, PlacementReport
 from nodedb_node.storage.audit import StoreAuditRunner
-from nodedb_node.transport.nodelane import ProcessTransport
+from nodedb_node.transport.nodelane import NEW_NODE_US, ProcessTransport
 
 if TYPE_CHECKING:
     from nodedb_node.control.balancer import PlacementBalancer
@@ -79,7 +80,6 @@ LANE_LOOK_SECONDS = 0.02
 SAMPLE_TICKS = 5
 LEADERS_SECONDS = 0.1
 CATCH_UP_SECONDS = 0.25
-NEW_NODE_US = 60_000_000
 
 
 def run(boot: BootParams, memory: SharedProcessTable, catalog: Catalog, users: UserSync) -> None:
@@ -105,6 +105,7 @@ class ControlProcess:
         self._mirroring = MirrorProcessManager(boot, users, lambda: self._sources.cluster, self._loops.add("mirror"))
         self._sources.mirroring = self._mirroring.facts
         self._audits = StoreAuditRunner(boot.layout_dir, boot.workers)
+        self._refill = RefillMonitor(boot.data_dir, lambda: self._sources.cluster, self._workers_are_ready)
         self._has_peers = asyncio.Event()
         self._samples: list[NodeFacts] = []
         self._events: tuple[events.StatusEvent, ...] = ()
@@ -147,6 +148,7 @@ class ControlProcess:
             Subsystem("mirror", ("membership",), run=self._mirroring.run, loop=self._mirroring.loop),
             Subsystem("placement", ("membership",), run=self._run_balancer, loop=self._placing),
             Subsystem("catch-up", ("membership",), run=self._track_replica_catch_up),
+            Subsystem("refill", ("membership",), run=self._monitor_refill),
         ]
 
     async def _start_user_sync(self) -> None:
@@ -195,6 +197,11 @@ class ControlProcess:
             if behind := self._safety.lagging_groups():
                 await self._safety.catch_up(self._sources.facts(usage=False))
             await asyncio.sleep(CATCH_UP_SECONDS if behind else TICK_SECONDS)
+
+    async def _monitor_refill(self) -> None:
+        await self._has_peers.wait()
+        assert self._safety is not None
+        await self._refill.run(self._safety)
 
     def _on_worker_messages(self) -> None:
         """Handles the workers' messages. A failure leaves the shared-memory queues half read, so the process exits."""
@@ -481,6 +488,7 @@ class ControlProcess:
     def _status_document(self, *, usage: bool = True) -> StatusDocument:
         earlier = self._samples[0] if self._samples else None
         found = build_status_document(self._sources.facts(usage=usage), earlier, self._loops.all())
+        found = replace(found, warnings=(*found.warnings, *self._refill.warnings))
         return replace(found, sidecars=self._sources.find_sidecar_processes() if usage else (), events=self._events)
 
     def _poll_leaders(self, loop: asyncio.AbstractEventLoop, leaders: LeaderRoutePublisher) -> None:

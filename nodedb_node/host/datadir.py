@@ -31,6 +31,7 @@ FORMAT = 2  # the format of a directory that has key families
 FORMAT_WITHOUT_FAMILIES = 1
 COPIES = "documents"  # the directory of workers/shard/document_copies.py
 REMOVED = "removed"  # this file exists once the node knows that its cluster has removed it
+OUTDATED = "outdated"  # this file exists once the node knows that it has run with later files than these
 CLUSTER_BYTES_MAX = 1 << 20
 LOCK_BYTES = 512
 GROUPS_MIN = 8
@@ -320,6 +321,26 @@ def mark_node_removed(path: str) -> None:
 
 def is_removed(path: str) -> bool:
     return os.path.exists(os.path.join(path, REMOVED))
+
+
+def mark_node_outdated(path: str) -> None:
+    """Keeps the node from starting, since it may have forgotten votes. Several processes may call this at once."""
+    os.close(os.open(os.path.join(path, OUTDATED), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    sync_dir(path)
+
+
+def reason_not_to_rejoin(path: str) -> str:
+    """Returns why this directory must not return to its cluster and what to do instead, or ""."""
+    advice = "empty that directory, and let the host join as a new node"
+    if is_removed(path):
+        return f"the node in {path} was removed from its cluster, and cannot return: {advice}"
+    if os.path.exists(os.path.join(path, OUTDATED)):
+        return (
+            f"{path} is an earlier copy of a member's directory, such as a snapshot, and may have forgotten votes and "
+            f"writes: remove the member with nodedb-node node remove, {advice}; to go on from this copy instead, run "
+            "nodedb-node clone or recover"
+        )
+    return ""
 
 
 def _cluster_json_format_version(level: int) -> int:

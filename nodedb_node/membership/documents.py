@@ -30,6 +30,7 @@ LEAD: Final = 7  # the reply is a `Result` (acl/messages.py)
 PLACES: Final = 8
 CHECKED: Final = 9  # the body is a `Checked` (rpc/orders.py), or an error text
 WORKER_STATE: Final = 10  # the body is a `WorkerState` (rpc/reports.py)
+FETCHED: Final = 11  # the body is a list of `MetadataDocument`
 MIRROR_REPLY: Final = 15  # the body is a `WorkerReply` (mirror/wire.py)
 # Control to worker.
 MIRROR_REQUEST: Final = 29  # the body is a `ToWorker` (mirror/wire.py)
@@ -39,6 +40,7 @@ FIND_PLACES: Final = 22
 CHECK: Final = 23  # the body is a `Check`, `Resume` or `Scrub` (rpc/orders.py)
 SPLITS: Final = 24  # the splits that a single node must perform: {child: first vShard}
 SOURCE: Final = 25  # the body is a `SourceLink` (membership/mirrors.py), or nil if the cluster is no mirror
+FETCH: Final = 26  # asks for the leader's documents, to refill the catalog
 
 
 class MetadataDocument(Struct, frozen=True, array_like=True):

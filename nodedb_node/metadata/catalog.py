@@ -27,6 +27,7 @@ import lmdb
 import msgspec
 
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.lmdb_format import refuse_foreign_format
 from nodedb_node.metadata.checksum import checksummed_transaction, is_intact
 from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX
 from nodedb_node.metadata.securitycatalog import CatalogSecurity
@@ -54,6 +55,10 @@ class CatalogError(StartError):
 
     def __init__(self, line: str) -> None:
         super().__init__(ExitCode.DATA, line)
+
+
+class CatalogDamaged(CatalogError):
+    """The catalog's bytes are wrong, as opposed to its format, its owner or the rights to it."""
 
 
 class CannotStore(Exception):
@@ -84,6 +89,7 @@ class Catalog:
         """Open or create the catalog in directory `path`; raises CatalogError, never repairs."""
         try:
             path.mkdir(mode=0o700, exist_ok=True)
+            refuse_foreign_format(str(path))
             environment = lmdb.open(
                 str(path),
                 map_size=MAP_BYTES,
@@ -99,10 +105,12 @@ class Catalog:
             for directory in (path, path.parent):
                 _sync_directory(directory)
             return cls(environment, path)
-        except (lmdb.Error, OSError) as error:
-            raise CatalogError(
+        except (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
+            raise CatalogDamaged(
                 f"catalog {path} cannot be opened: {error}; restore the directory from a backup or start with a new one"
             ) from error
+        except (lmdb.Error, OSError) as error:
+            raise CatalogError(f"catalog {path} cannot be opened: {error}") from error
 
     def close(self) -> None:
         """Release the files; closing twice is allowed."""
@@ -221,7 +229,7 @@ class Catalog:
             with self._write_transaction(self._node) as change:
                 change.put(_GENERATION, msgspec.msgpack.encode(generation))
         except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:  # only a write reads LMDB's list of free pages
-            raise CatalogError(f"catalog {self._path} is damaged; restore the directory from a backup") from error
+            raise CatalogDamaged(f"catalog {self._path} is damaged; restore the directory from a backup") from error
 
     def _check_format(self) -> None:
         found = self._get(self._node, _FORMAT)
@@ -246,7 +254,7 @@ class Catalog:
 
 
 def require_readable(path: Path) -> None:
-    """Raises CatalogError if the catalog is damaged. LMDB may crash on a damaged page, so a child process reads it.
+    """Raises CatalogDamaged if the catalog is damaged. LMDB may crash on a damaged page, so a child process reads it.
     Call it before the catalog is opened, and before any thread starts."""
     if (child := os.fork()) == 0:
         code = ExitCode.DATA
@@ -257,7 +265,7 @@ def require_readable(path: Path) -> None:
             os._exit(code.value)
     ended = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if ended > 0 or -ended in (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE):
-        raise CatalogError(f"catalog {path} is damaged; restore the directory from a backup")
+        raise CatalogDamaged(f"catalog {path} is damaged; restore the directory from a backup")
 
 
 def _is_readable(path: Path) -> bool:
@@ -267,7 +275,8 @@ def _is_readable(path: Path) -> bool:
         )
     except (lmdb.Error, OSError):
         return True  # the catalog is new, or Catalog.open will report the problem
-    with environment, suppress(lmdb.LockError, lmdb.ReadersFullError):  # other readers are no sign of damage
+    # Neither other readers nor a lack of memory are signs of damage.
+    with environment, suppress(lmdb.LockError, lmdb.ReadersFullError, lmdb.MemoryError, MemoryError):
         return is_intact(environment)
     return True
 

@@ -2,7 +2,7 @@
 
 Invariant: before this process sends anything, all data that might be only in the page cache is on disk, and every
 group's hard state is written. A sole voter campaigns immediately, in the first append; its durable entries are
-committed, so they are applied before that. A damaged log aborts the start, as there is no peer to refill it. A group
+committed, so they are applied before that. A damaged log aborts the start, and the caller may replace it. A group
 that cannot continue, because of an unreadable entry or a recorded data loss, is halted, and the other groups start.
 """
 
@@ -65,6 +65,7 @@ class LogConfig(NamedTuple):
     may_found: bool = True
     generation: int = 1  # this process's generation, which rises with each restart
     forsakes_others: bool = False  # treat locally durable entries as committed, even if there are other voters
+    expects_other_voters: bool = False  # a checkpoint that names only this voter may predate the cluster's growth
     # When the previous process is known to have exited (0 = now). Voting is suspended from then until the leader leases
     # that it supported have expired.
     began_us: int = 0
@@ -365,6 +366,8 @@ def _write_initial_records(
             newest = configurations.decode(carried.configuration)
             if not config.may_found and (newest is None or not wal_records.is_sole_voter(newest, config.member(group))):
                 records.append(Record(wal.QUARANTINE, group, data=b"\x01"))
+            elif config.expects_other_voters:  # it would elect itself beside the real leader
+                raise LogDamaged(path, 0, f"group {group} has no log that names its other voters: files are missing")
     if records:
         _append_to_wal(io, records, path)
         _add_records_to_wal_index(wal_index, io, records)

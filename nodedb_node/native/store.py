@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.lmdb_format import ForeignFormat, refuse_foreign_format
 from nodedb_node.native.shm import check, last_lmdb_error_text
 from nodedb_node.partition import VSHARDS
 
@@ -66,6 +67,13 @@ def lmdb_version() -> tuple[int, ...]:
     return tuple(int(lib.nd_lmdb_version()).to_bytes(3))
 
 
+def require_own_lmdb() -> None:
+    """Raises StartError if the loaded library has another file format than the stores."""
+    if (version := lmdb_version()) >= (0, 9, 90):  # the prerelease of 1.0
+        line = f"LMDB {'.'.join(map(str, version))} is loaded, whose file format is not that of the stores"
+        raise StartError(ExitCode.CONFIG, f"{line}; install LMDB 0.9, or name its directory in LD_LIBRARY_PATH")
+
+
 class WriterThread(Protocol):
     """A thread that writes to the store (native/move.py)."""
 
@@ -82,6 +90,8 @@ class Store:
     """One worker's rows, in memory and in LMDB. It owns an nd_store, and is a context manager."""
 
     def __init__(self, config: StoreConfig) -> None:
+        require_own_lmdb()
+        refuse_foreign_format(config.path)
         path = ffi.new("char[]", os.fsencode(config.path))
         cfg = ffi.new("nd_store_cfg *")
         cfg.path = path
@@ -96,6 +106,8 @@ class Store:
         if (code := lib.nd_store_open(cfg, out)) == -errno.EPROTO:
             line = LARGE_PAGES.format(path=config.path, version=".".join(map(str, lmdb_version())))
             raise StartError(ExitCode.CONFIG, line)
+        if code == -errno.EMEDIUMTYPE:
+            raise ForeignFormat(config.path)
         if code == -errno.EUCLEAN:
             raise StoreDamaged(config.path)
         check(code, f"store {config.path}")

@@ -10,6 +10,7 @@ import shutil
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from nodedb_node.files import unused_path
 from nodedb_node.native import wal
 from nodedb_node.native.wal import AppendHeader, Record, SegmentHeader
 from nodedb_node.storage import recovery
@@ -83,11 +84,11 @@ def truncate_log_at_damage(directory: LogDirectory, damage: LogDamaged) -> list[
     inside = damage.offset >= wal.HEADER_BYTES and os.path.exists(damage.file)
     for later in reversed(directory.numbers()):
         if later > number or (later == number and not inside):
-            aside = os.path.join(directory.path, f"cut-{os.path.basename(directory.name(later))}")
+            aside = unused_path(os.path.join(directory.path, f"cut-{os.path.basename(directory.name(later))}"))
             os.rename(directory.name(later), aside)
             done.append(f"{directory.name(later)} moved to {aside}")
     if inside:
-        aside = os.path.join(directory.path, f"cut-{os.path.basename(damage.file)}")
+        aside = unused_path(os.path.join(directory.path, f"cut-{os.path.basename(damage.file)}"))
         shutil.copyfile(damage.file, aside)
         _zero_file_tail(damage.file, damage.offset)
         done.append(f"{damage.file} copied to {aside}, zeros from offset {damage.offset} on")

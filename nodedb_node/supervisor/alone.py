@@ -16,8 +16,10 @@ import msgspec
 from msgspec.structs import replace
 
 from nodedb_node.config import Config
+from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import (
     COPIES,
+    OUTDATED,
     REMOVED,
     mark_node_removed,
     open_data_dir,
@@ -70,10 +72,13 @@ def convert_to_single_node(
         redistribute_rows_to_workers(
             config, data, data.layout.workers, forsakes_others=True, places=places, survivors=survivors, repairs=repairs
         )
+        set_aside.adopt_older_entries(path)
+        set_aside.keep_forever(path)
         write_cluster_json(path, alone)
         for other in survivors:
             mark_node_removed(other)
-        (Path(path) / REMOVED).unlink(missing_ok=True)
+        for marker in (REMOVED, OUTDATED):
+            (Path(path) / marker).unlink(missing_ok=True)
         data.remove_old_layouts()
         shutil.rmtree(Path(path) / COPIES, ignore_errors=True)  # the store now has the documents that matter
     finally:

@@ -21,13 +21,14 @@ from nodedb_node.clocks.system import now_us
 from nodedb_node.config import Config, CpuSection, port_conflicts
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.families import FIXED, families_from_settings
-from nodedb_node.host import descriptors, extras, pinplan, reserve, syscalls
+from nodedb_node.host import descriptors, extras, pinplan, reserve, set_aside, syscalls
 from nodedb_node.host.boot import BootParams, NodePorts, encode
 from nodedb_node.host.child import inherited_fds
-from nodedb_node.host.datadir import DataDir, is_removed, open_data_dir
+from nodedb_node.host.datadir import DataDir, open_data_dir, reason_not_to_rejoin
 from nodedb_node.host.ports import PortReservation
 from nodedb_node.ids import Process, process_name
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.native.store import require_own_lmdb
 from nodedb_node.routing.table import leaderless_routes, routes_after_splits, single_node_routes
 from nodedb_node.spelling import is_address
 from nodedb_node.supervisor.notify import SystemdNotifier
@@ -57,6 +58,7 @@ def run(config: Config, started_us: int) -> int:
         raise StartError(ExitCode.CONFIG, f"{missing.problem}; {missing.advice}")
     if config.rdma.mode == "on":
         _require_rdma(config)
+    require_own_lmdb()
     descriptors.raise_open_file_limit()
     while (code := _run_until_exit_or_restart(config, started_us)) is None:
         started_us = now_us()
@@ -68,9 +70,9 @@ def _run_until_exit_or_restart(config: Config, started_us: int) -> int | None:
     plan = _plan_pinning(config.cpu)
     data = open_data_dir(config.node.data_dir, plan.workers, families_from_settings(config).new_table())
     try:
-        if is_removed(data.path):
-            line = f"the node in {data.path} was removed from its cluster, and cannot return"
-            raise StartError(ExitCode.DATA, f"{line}: empty that directory, and let the host join as a new node")
+        if reason := reason_not_to_rejoin(data.path):
+            raise StartError(ExitCode.DATA, reason)
+        set_aside.adopt_older_entries(data.path)
         _check_key_families_match(config, data)
         failed = 0
         if data.cluster is not None:
@@ -431,9 +433,9 @@ class Supervisor:
         for number in numbers:
             if number in STOP_SIGNALS:
                 self._on_stop_signal(number)
-            elif number == signal.SIGUSR1 and not self.watch.stopping:  # control requests a restart
-                removed = is_removed(self.boot.data_dir)
-                log.info("stopping, because of the removal" if removed else "restarting, for another number of workers")
+            elif number == signal.SIGUSR1 and not self.watch.stopping:  # a child requests a restart
+                leaves = reason_not_to_rejoin(self.boot.data_dir)
+                log.info("stopping, to leave the cluster" if leaves else "restarting, for another number of workers")
                 self.restarts = True
                 self._terminate_children()
             elif number == signal.SIGHUP:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import signal
 import socket
 import sys
 import time
@@ -20,9 +21,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 from msgspec.structs import replace
 
 from nodedb_node import __version__, log
-from nodedb_node.clocks.system import wall_s
+from nodedb_node.clocks.system import now_us, wall_s
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import BootParams
+from nodedb_node.host.datadir import mark_node_outdated
 from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
 from nodedb_node.imports import without_garbage_collection
 from nodedb_node.membership.cluster import FIRST_EPOCH
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from nodedb_node.transport.services import RequestDispatcher
 
 RETRY_S = 5.0
+NEW_NODE_US = 60_000_000  # a node that has run for longer is not stopped as a copy: the peer may be the copy
 IMPORT_TURN_S = 0.0003
 
 
@@ -74,11 +77,12 @@ class ProcessTransport:
         self._renew_at = float("inf")
         self._reload_error = ""  # the last logged failure to reload the certificates
         self._stale = True
-        self._draining = False
+        self._draining = self._refused_as_outdated = False
 
     def tick(self) -> None:
         if self.endpoint is not None:
             self._maintain(self.endpoint)
+            self._stop_if_outdated(self.endpoint.hub.sessions.outdated)
         elif self._should_open and time.monotonic() - self._failed_at > RETRY_S:
             self._opening = self._loop.run_in_executor(None, _import_libraries)
             self._opening.add_done_callback(self._open_after_import)
@@ -228,6 +232,18 @@ class ProcessTransport:
         if self._stale or transfers != self._transfers:
             self._stale, self._transfers = False, transfers
             self._publish_status(endpoint)
+
+    def _stop_if_outdated(self, reason: str) -> None:
+        """Stops a newly started node whose directory was rolled back. The directory is marked, because further starts
+        would raise its generation until the peers accept it."""
+        if not reason or self._refused_as_outdated:
+            return
+        self._refused_as_outdated = True
+        advice = "unless that peer runs on a copy, remove this node, and join again with an empty data directory"
+        log.error("a peer has seen this node with a later data directory", why=reason, advice=advice)
+        if now_us() - self._boot.started_us < NEW_NODE_US:
+            mark_node_outdated(self._boot.data_dir)
+            os.kill(self._boot.supervisor_pid, signal.SIGUSR1)
 
     def _publish_status(self, endpoint: Endpoint) -> None:
         from nodedb_node.transport import board

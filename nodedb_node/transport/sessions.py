@@ -43,6 +43,7 @@ class SessionManager:
         self.by_link: dict[int, Session] = {}
         self.was_removed = False  # a peer that we dialled and verified has refused this node as a removed one
         self.in_use = ""  # the reason given by a verified peer that knows another live holder of our identity
+        self.outdated = ""  # the reason given by a verified peer that has seen this start, or a later one, before
         self.superseded = False  # a verified peer has a later cluster epoch
         self.draining = False
         self.answers = RequestDeduplicator()
@@ -85,6 +86,8 @@ class SessionManager:
         self.superseded |= why is CloseReason.EARLIER_EPOCH and session is not None
         if why is CloseReason.IN_USE and session is not None:
             self.in_use = text
+        if why in (CloseReason.STALE_GENERATION, CloseReason.CLONE) and session is not None:
+            self.outdated = text
         reason = f"{why.name.lower()}: {text}" if why is not None else text
         if session is not None:
             self._on_ended(session, reason, now)

@@ -88,13 +88,6 @@ def test_engine_is_the_old_format(tmp_path: Path) -> None:
     assert found.stdout.split() == ["1", "0"]
 
 
-def test_file_of_the_new_engine_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "catalog").mkdir()
-    lmdb.open(str(tmp_path / "catalog"), max_dbs=2, lib_version=1).close()
-    with pytest.raises(CatalogError, match="cannot be opened"):
-        Catalog.open(tmp_path / "catalog")
-
-
 # Proves: P14
 def test_bootstrap_cut_before_the_marker_is_done_again(tmp_path: Path) -> None:
     path = tmp_path / "catalog"

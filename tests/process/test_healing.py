@@ -1,10 +1,12 @@
 """Damaged replicas are refilled from the other nodes, while clients get right answers or errors."""
 
-# Proves: R31
+# Proves: R31, S26, S27
 
 import mmap
+import os
 import random
 import re
+import shutil
 import signal
 import time
 from contextlib import contextmanager, suppress
@@ -16,7 +18,7 @@ import redis
 from nodedb_node.native.kernels import slot_of_key
 from tests.process.cluster import EQUAL, three_nodes
 from tests.process.node import wait_for
-from tools.drilling.disks import wait_healed
+from tools.drilling.disks import damage_all, wait_healed
 from tools.support import damage
 from tools.support.cluster import Failed, run_verb
 
@@ -98,7 +100,39 @@ def test_a_store_that_cannot_be_opened(cluster):
     cluster.signal(3, signal.SIGKILL)
     damage.overwrite(store_of(cluster, 3) / "data.mdb", 0, bytes(1 << 17))
     heals(cluster, 3)
-    assert list(cluster.data_dir(3).glob("layout-*/damaged-worker-0/store/data.mdb"))
+    assert "set-aside/1.layout-1.worker-0" in cluster.log_of(3)
+
+
+def test_a_truncated_log_and_catalog_heal_before_clients_are_admitted(cluster):
+    with redis.Redis(port=cluster.port(1), socket_timeout=90) as client:
+        client.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "+ping")
+    cluster.signal(3, signal.SIGKILL)
+    os.truncate(min(cluster.data_dir(3).glob("layout-*/worker-0/wal/wal-*")), 8192)
+    os.truncate(cluster.data_dir(3) / "catalog/data.mdb", 8192)
+    heals(cluster, 3)
+    log = cluster.log_of(3)
+    assert log.index("the catalog is refilled") < log.index("worker serves") and "authority was created" not in log
+    with redis.Redis(port=cluster.port(3), username="ann", password="secret", socket_timeout=90) as client:
+        assert client.ping()
+
+
+def test_all_nodes_are_damaged_at_once_and_twice(cluster):
+    damage_all(cluster)
+    wait_for(lambda: run_on_all(cluster, 1, "GET") == list(VALUES.values()), "all keys to be served", 180)
+
+
+def test_a_member_from_a_snapshot_stops_and_says_what_to_do(cluster, tmp_path):
+    directory = cluster.data_dir(3)
+    cluster.signal(3, signal.SIGKILL)
+    snapshot = shutil.copytree(directory, tmp_path / "snapshot", ignore=shutil.ignore_patterns("*.sock"))
+    cluster.spawn(3)
+    wait_for(lambda: not cluster.readiness_problem(3), "node 3 to be back", 120)
+    cluster.signal(3, signal.SIGKILL)
+    shutil.rmtree(directory)
+    snapshot.rename(directory)
+    for _ in range(2):  # the second start has a generation that the peers would accept
+        cluster.spawn(3)
+        wait_for(lambda: "empty that directory" in cluster.log_of(3) and not cluster.pid(3), "node 3 to stop", 120)
 
 
 def test_recover_saves_a_group_whose_replicas_are_all_damaged(tmp_path):

@@ -1,4 +1,4 @@
-"""The store on hosts with large pages, and beside a reader in another PID namespace."""
+"""The store on hosts with large pages or another LMDB, and beside a reader in another PID namespace."""
 
 import struct
 import subprocess
@@ -9,6 +9,8 @@ import lmdb
 import pytest
 
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.lmdb_format import ForeignFormat
+from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.native.store import lmdb_version
 from tests.storage.rows import contents, fill, keys_of_group, open_store
 from tests.transport.test_namespaces import absent
@@ -52,6 +54,22 @@ def test_an_error_of_lmdb_is_given_in_its_own_words(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(b"x" * 8192)
     with pytest.raises(StartError, match="MDB_INVALID: File is not an LMDB file"):
         open_store(tmp_path, [GROUP])
+
+
+@pytest.mark.parametrize("open_it", [lambda path: open_store(path, [GROUP]), Catalog.open], ids=["store", "catalog"])
+def test_a_file_of_lmdb_1_is_not_damaged_and_stays_untouched(tmp_path: Path, open_it) -> None:
+    lmdb.open(str(tmp_path), lib_version=1).close()
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with pytest.raises(ForeignFormat):
+        open_it(tmp_path)
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+
+
+def test_lmdb_1_is_refused_before_it_creates_a_file(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("nodedb_node.native.store.lmdb_version", lambda: (1, 0, 0))
+    with pytest.raises(StartError, match=r"LMDB 1\.0\.0 is loaded"):
+        open_store(tmp_path, [GROUP])
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_copy_succeeds_although_a_worker_in_another_container_has_its_process_id(tmp_path: Path) -> None:

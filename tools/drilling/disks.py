@@ -1,8 +1,9 @@
-"""The faults of `tools/drill` on one node's disk: flipped bits, zeroed pages and slow syncs. Does I/O."""
+"""The faults of `tools/drill` on disks: flipped bits, zeroed pages, truncated files and slow syncs. Does I/O."""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import tempfile
 import time
@@ -10,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nodedb_node.errors import StartError
+from nodedb_node.host import set_aside
 from tools.support import damage
 from tools.support.cluster import Failed, LocalCluster, run_verb, wait_for
 from tools.support.delays import InjectedDelays
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
 WAIT_S = 300.0
 FLIPS = 5
 SLOW_SYNC_MS = 800
+HEADER_BYTES = 128  # at the start of a store, without which it cannot be opened
 EXPOSED_S = 3.0  # the longest time for which clients can meet the damage before the scrub begins
 
 
@@ -38,6 +42,7 @@ def wait_healed(cluster: LocalCluster, node: int) -> None:
 
     _wait(is_intact, f"node {node} stays damaged")
     _wait(cluster.leaders_are_balanced, f"the replicas of node {node} are not refilled")
+    _wait(lambda: not set_aside.list_entries(str(cluster.data_dir(node))), f"node {node} keeps its damaged files")
 
 
 def _damage_and_await_healing(drill: Drill, what: str, harm: Callable[[Path], object]) -> str:
@@ -60,6 +65,61 @@ def flip_bits(drill: Drill) -> str:
 
 def zero_page(drill: Drill) -> str:
     return _damage_and_await_healing(drill, "a page zeroed", lambda store: damage.zero_page(store, drill.rng))
+
+
+def truncate_files(drill: Drill) -> str:
+    """Truncates a log, a store or the catalog of one node, and again as soon as the node has started."""
+    cluster, node, done = drill.cluster, drill.rng.choice(drill.cluster.numbers), []
+    drill.wait_for_placement()
+    for _ in range(2):
+        cluster.signal(node, signal.SIGKILL)
+        store = drill.rng.choice(damage.store_directories(cluster.data_dir(node)))
+        files = min(store.parent.glob("wal/wal-*")), store / "data.mdb", cluster.data_dir(node) / "catalog/data.mdb"
+        os.truncate(file := drill.rng.choice(files), size := drill.rng.choice([0, 100, 8192]))
+        done.append(f"{file.parent.name} cut to {size} bytes")
+        cluster.spawn(node)
+        cluster.wait_until_serving(node, time.monotonic() + WAIT_S)
+    wait_healed(cluster, node)
+    return f"node {node} had its {', then its '.join(done)}"
+
+
+def damage_all(cluster: LocalCluster) -> str:
+    """Makes all stores of all nodes unreadable at once, twice in a row. Then it runs the command that each node names,
+    and undoes the damage in the files that come back."""
+    headers, commands = dict[Path, bytes](), dict[int, str]()
+
+    def kill_all() -> None:
+        for node in cluster.numbers:
+            cluster.signal(node, signal.SIGKILL)
+
+    def all_name_a_command() -> bool:
+        for node in cluster.numbers:
+            with contextlib.suppress(StartError):
+                for line in cluster.document(node).warnings:
+                    if "putback" in line:
+                        commands[node] = line.split("`")[1]
+        return len(commands) == cluster.nodes
+
+    for _ in range(2):
+        kill_all()
+        for node in cluster.numbers:
+            for store in damage.store_directories(cluster.data_dir(node)):
+                with (store / "data.mdb").open("rb") as file:
+                    headers.setdefault(store, file.read(HEADER_BYTES))
+                damage.overwrite(store / "data.mdb", 0, bytes(HEADER_BYTES))
+            cluster.spawn(node)
+        for node in cluster.numbers:
+            cluster.wait_until_serving(node, time.monotonic() + WAIT_S)
+    _wait(all_name_a_command, "the nodes do not say how to put their files back")
+    kill_all()
+    for command in commands.values():
+        run_verb(*command.split()[1:])
+    for store, header in headers.items():
+        damage.overwrite(store / "data.mdb", 0, header)
+    cluster.up()
+    for node in cluster.numbers:
+        wait_healed(cluster, node)
+    return "all stores damaged twice, and put back"
 
 
 def slow_disk(drill: Drill) -> str:

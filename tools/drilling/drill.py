@@ -11,6 +11,7 @@
     tools/drill split                       groups split and vShards move while a process or a node is killed
     tools/drill wipe                        a node is killed and loses its log and rows
     tools/drill flip-bits, zero-page        the store of one node is damaged, and must heal
+    tools/drill truncate                    a node's log, store or catalog is cut short, twice in a row
     tools/drill slow-disk                   each sync of one node takes 0.8 s, until the others lead its groups
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
@@ -23,6 +24,7 @@
     tools/drill cut-link --nodes 5          a group moves while its leader is cut from the planner's node; as root
     tools/drill mixed --minutes 10          all of these, in random order; half of them right after a split. The last
                                             two need five nodes
+    tools/drill damage-all                  all nodes set their stores aside at once, twice, and get them put back
     tools/drill grow --times 10             the cluster grows to six nodes and shrinks again
     tools/drill fill-disk                   groups move onto a disk that fills up; as root
     tools/drill mirror --times 100          a second cluster mirrors the first; both are broken, and they swap roles
@@ -333,7 +335,7 @@ class Drill:
 
     def next_mixed_fault(self) -> str:
         if not self.next:
-            unfit = {"mixed", "grow", "fill-disk", *(NEED_ROOT if os.geteuid() else ())}
+            unfit = {"mixed", "damage-all", "grow", "fill-disk", *(NEED_ROOT if os.geteuid() else ())}
             unfit |= {"operator", "cut-link"} if self.cluster.nodes < LARGE else set()
             self.next = [name for name in FAULTS if name not in unfit]
             if self.cluster.nodes <= REPLICAS:
@@ -431,6 +433,8 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "wipe": Drill.wipe,
     "flip-bits": disks.flip_bits,
     "zero-page": disks.zero_page,
+    "truncate": disks.truncate_files,
+    "damage-all": lambda drill: disks.damage_all(drill.cluster),
     "slow-disk": disks.slow_disk,
     "partition": Drill.partition,
     "restart": Drill.restart,

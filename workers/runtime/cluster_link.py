@@ -68,6 +68,8 @@ class ClusterLink:
         return bool(verdict.slow_disk or verdict.slow_links)
 
     def open(self) -> None:
+        if self.lane is not None:
+            return
         boot = self.boot()
         self.lane = ProcessTransport(boot, self.loop, self.metrics)
         self.lane.share = self.turns.share_lanes_with_c

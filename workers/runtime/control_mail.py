@@ -52,6 +52,10 @@ class ControlMessageHandler:
             case documents.FIND_PLACES:
                 assert self.documents is not None, "only worker 0 has them"
                 self._tasks.start(self.documents.send_barrier_indexes(mail.request_id))
+            case documents.FETCH:
+                assert self.documents is not None, "only worker 0 has them"
+                self.link.open()
+                self._tasks.start(self.documents.send_leader_documents())
             case documents.CHECK:
                 self._tasks.start(self._handle_check_request(mail))
             case documents.MIRROR_REQUEST:

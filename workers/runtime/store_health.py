@@ -7,19 +7,17 @@ from collections.abc import Callable
 from typing import Any
 
 from nodedb_node import log
-from nodedb_node.errors import ExitCode
+from nodedb_node.errors import EXIT_TO_HEAL, ExitCode
 from nodedb_node.host.boot import BootParams
 from nodedb_node.native.scrub import lacks_checksums
 from nodedb_node.native.store import DAMAGED, Store
 from workers.shard.recovery import enable_page_checksums
 from workers.shard.scrub import Scrubber
 
-EXIT_TO_REBUILD = 79  # not one of errors.ExitCode, after which the supervisor of a starting node would give up
-
 
 def exit_code_for_disk_failure(error: OSError, boot: BootParams) -> int:
     """Returns the exit code of a worker whose disk has failed. In a cluster, the next start can heal damage."""
-    return EXIT_TO_REBUILD if boot.others and error.errno in (errno.EUCLEAN, DAMAGED) else ExitCode.IO.value
+    return EXIT_TO_HEAL if boot.others and error.errno in (errno.EUCLEAN, DAMAGED) else ExitCode.IO.value
 
 
 class StoreHealth:

@@ -147,6 +147,15 @@ class SharedDocumentSync:
             why = "it was applied, but this node has not received it yet"
         self._send(documents.REPLACED, request, encode(ReplaceDocumentReply(done and not why, why)))
 
+    async def send_leader_documents(self) -> None:
+        """Sends control its documents as the leader has them, as soon as there is a leader."""
+        while True:
+            with suppress(resp.ReplyError):
+                found = [MetadataDocument(number, *await read_from_leader(self._call, number, 0)) for number in NUMBERS]
+                self._send(documents.FETCHED, 0, msgspec.msgpack.encode(found))
+                return
+            await asyncio.sleep(AGAIN_S)
+
     async def send_barrier_indexes(self, request: int) -> None:
         self._send(documents.PLACES, request, encode(await barrier_indexes(self._call)))
 

@@ -9,6 +9,7 @@ import os
 import shutil
 
 from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import sync_dir
 from nodedb_node.native.salvage import SalvageResult, salvage
 
@@ -26,9 +27,11 @@ def store_path(worker_dir: str) -> str:
     return path
 
 
-def rebuild_store(worker_dir: str, accepts_loss: bool, only_whole: bool = False) -> list[SalvageResult]:
+def rebuild_store(
+    worker_dir: str, accepts_loss: bool, only_whole: bool = False, keep_in: str = ""
+) -> list[SalvageResult]:
     """Returns what became of the damaged vShards. If it raises, the old store is still in place. only_whole:
-    it raises if any vShard is damaged."""
+    it raises if any vShard is damaged. keep_in: the data directory in which the old store is then set aside."""
     path = store_path(worker_dir)
     try:
         os.mkdir(path + NEW)
@@ -36,7 +39,10 @@ def rebuild_store(worker_dir: str, accepts_loss: bool, only_whole: bool = False)
         if damaged and only_whole:
             raise StartError(ExitCode.DATA, f"{len(damaged)} vShards of the store {path} are damaged")
         sync_dir(worker_dir)
-        os.rename(path, path + OLD)
+        if damaged and keep_in:
+            set_aside.move(keep_in, path)
+        else:
+            os.rename(path, path + OLD)
     except OSError as error:
         if error.errno != errno.EUCLEAN:
             raise
@@ -45,14 +51,3 @@ def rebuild_store(worker_dir: str, accepts_loss: bool, only_whole: bool = False)
     finally:
         store_path(worker_dir)
     return damaged
-
-
-def set_aside_damaged_store(worker_dir: str) -> str:
-    """Moves a worker's log and store out of the way, in the place of any earlier ones. Returns their new path."""
-    layout_dir, name = os.path.split(worker_dir)
-    path = os.path.join(layout_dir, f"damaged-{name}")
-    shutil.rmtree(path, ignore_errors=True)
-    os.rename(worker_dir, path)
-    os.mkdir(worker_dir, 0o700)
-    sync_dir(layout_dir)
-    return path

@@ -15,9 +15,10 @@ from typing import Any
 from nodedb_node import log
 from nodedb_node.config import GIB, MIB
 from nodedb_node.errors import StartError
-from nodedb_node.host import cgroup, child, reserve
+from nodedb_node.host import cgroup, child, reserve, set_aside
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.budget import WorkerMemoryBudget, compute_worker_limits
+from nodedb_node.host.datadir import make_dirs
 from nodedb_node.ids import Group, GroupId, NodeNumber
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import REPLICAS
@@ -34,7 +35,7 @@ from nodedb_node.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
 from nodedb_node.system import process_data_limit_bytes, read_text
 from workers.shard.checkpoint import Checkpointer, Limits
-from workers.shard.rebuild import rebuild_store, set_aside_damaged_store, store_path
+from workers.shard.rebuild import rebuild_store, store_path
 
 SEGMENT_BYTES_MIN = 20 * MIB  # large enough for the largest log entry
 SEGMENT_DISK_SHARE = 16
@@ -82,16 +83,24 @@ def open_or_rebuild_store(boot: BootParams) -> Store:
             return store
         store.close()
     try:
-        damaged = rebuild_store(boot.worker_dir, accepts_loss=False, only_whole=not boot.others)
+        damaged = rebuild_store(boot.worker_dir, accepts_loss=False, only_whole=not boot.others, keep_in=boot.data_dir)
         log.warning("damaged store rebuilt", damaged_vshards=len(damaged))
     except (OSError, StartError) as error:
         log.error("damaged store not rebuilt", error=error)
-        if isinstance(error, StartError) and len(boot.others) >= REPLICAS - 1:
-            log.error(
-                "the worker starts empty, and the other nodes refill it",
-                old_files=set_aside_damaged_store(boot.worker_dir),
-            )
+        if isinstance(error, StartError):  # an OSError, such as a lack of space, memory or rights, is not damage
+            set_aside_worker(boot, "the headers of its store are damaged")
     return open_store(boot)
+
+
+def set_aside_worker(boot: BootParams, damage: str) -> bool:
+    """Replaces the worker's log and store by empty ones. Returns False if there are too few nodes to refill them."""
+    if len(boot.others) < REPLICAS - 1:
+        return False
+    old_files = set_aside.move(boot.data_dir, boot.worker_dir)
+    for part in ("wal", "store"):
+        make_dirs(os.path.join(boot.worker_dir, part))
+    log.error("the worker starts empty, and the other nodes refill it", why=damage, old_files=old_files)
+    return True
 
 
 def enable_page_checksums(boot: BootParams, store: Store) -> bool:
@@ -176,6 +185,7 @@ def open_log(boot: BootParams, store: Store, engine: Engine, now_us: Callable[[]
         members=() if boot.cluster else (NodeNumber(boot.member),),
         may_found=boot.cluster is None,
         forsakes_others=boot.forsakes_others,
+        expects_other_voters=len(boot.others) >= REPLICAS - 1 and not boot.forsakes_others,
         began_us=boot.spawned_us,
         names=ClusterMemberMap(NodeNumber(boot.member), boot.cluster, split.first_vshard),
     )
