@@ -307,6 +307,12 @@ class WalSection(Struct, frozen=True):
         Literal["auto", "uring", "thread"],
         describe_setting("choice", "auto: io_uring where allowed, otherwise a thread."),
     ] = "auto"
+    journal: Annotated[
+        Literal["auto", "on", "off"],
+        describe_setting(
+            "choice", "Small appends of all workers share disk requests. auto: while they queue at the disk."
+        ),
+    ] = "auto"
     floor_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),

@@ -57,6 +57,7 @@ from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.document_copies import DocumentCopies
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
+from workers.shard.shared_disk import SharedDisk
 from workers.shard.splitter import Splitter
 from workers.shard.turn import TurnRunner
 from workers.sidecar.memory import SidecarMemory
@@ -135,8 +136,9 @@ class Worker:
         self.sidecar_memory = SidecarMemory(self.memory, self.store.set_memory_limit)
         self.engine = self._build_engine()
         self.events = EventLog(self.engine)
+        self.disk = SharedDisk(boot, self.metrics)
         self.log = recovery.open_log(
-            boot, self.store, self.engine, now_us, native.histogram_pointer(self.metrics, "wal_sync_us")
+            boot, self.store, self.engine, now_us, native.histogram_pointer(self.metrics, "wal_sync_us"), self.disk
         )
         self.groups = self.log.groups
         self.turns = TurnRunner(
@@ -497,6 +499,7 @@ class Worker:
         """Enables the features that the cluster's apply level allows."""
         self.log.follow(cluster)
         self.engine.level(cluster.level)
+        self.disk.join_journal(cluster)
         self.store.set_adjacent_pages(cluster.level >= levels.ADJACENT_PAGES)
         self.log.enable_bundles(cluster.level >= levels.BUNDLES)
         self.turns.names_time = cluster.level >= levels.TIMED

@@ -153,7 +153,8 @@ void nd_wake_reclaim_log(nd_wake *w, nd_wake_log *log)
 
 int nd_wake_watch_fd(nd_wake *w, int fd, uint32_t what)
 {
-    struct epoll_event event = {.events = EPOLLIN, .data.u32 = what};
+    struct epoll_event event = {.events = EPOLLIN | (what & ND_WAKE_EDGE ? EPOLLET : 0),
+                                .data.u32 = what & ~ND_WAKE_EDGE};
     return epoll_ctl(w->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
 }
 
@@ -173,9 +174,9 @@ void nd_wake_report_commits(nd_wake *w, uint32_t commits)
 
 static uint32_t poll_ready_descriptors(nd_wake *w)
 {
-    struct epoll_event events[4];
+    struct epoll_event events[8];
     uint32_t what = 0;
-    for (int n = epoll_wait(w->epoll_fd, events, 4, 0); n > 0; n--)
+    for (int n = epoll_wait(w->epoll_fd, events, 8, 0); n > 0; n--)
         what |= events[n - 1].data.u32;
     return what;
 }

@@ -26,6 +26,7 @@
 #define ND_WAKE_CLIENTS 2
 #define ND_WAKE_BELL 4 /* the rings between processes */
 #define ND_WAKE_DISK 8
+#define ND_WAKE_EDGE 16 /* for nd_wake_watch_fd: each signal counts once, and nobody reads the descriptor */
 
 /* Result bits, in addition to ND_TURN_*. */
 #define ND_WAKE_BACK 256        /* Python must take the log back, and continue with the waiting records */

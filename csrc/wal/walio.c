@@ -2,6 +2,10 @@
  *
  * An append is encoded when it is submitted, into the segment it will stand in. When that segment is still being made, the
  * encoded append waits (`parked`) and is written as soon as the file is ready: to the caller it is simply in flight longer.
+ *
+ * With a journal, a small append is written to the segment's page cache and posted there, and is durable when both have
+ * ended. The next append that the worker syncs itself covers the cached ones. They are also synced when the journal asks
+ * for it, and before the log continues in another segment.
  */
 #define _GNU_SOURCE
 #include "wal/walio.h"
@@ -22,6 +26,10 @@
 
 #define SPACE_CHECK_BYTES (4u * 1024 * 1024) /* bytes appended between checks of the free space */
 #define SPACE_CHECK_US 100000                /* longest time between those checks */
+#define PAGE 4096
+#define UNSYNCED_BYTES_MAX 262144 /* about what a disk takes in one request */
+
+enum operation { IDLE, CACHING, APPENDING, SYNCING }; /* SYNCING is only for earlier appends */
 
 struct segment {
     nd_wal_segment head;
@@ -44,7 +52,15 @@ struct nd_walio {
     uint64_t sequence; /* sequence of the next append */
     uint32_t prev_crc, flags;
     bool in_flight, parked;
+    enum operation operation; /* what the backend is doing */
+    nd_journal *journal;      /* or NULL */
+    bool posted;              /* the append in flight awaits the journal's outcome */
+    bool is_mark;             /* it is the mark of a clean shutdown */
+    int cached_fd;            /* segment cached_segment, opened without O_DIRECT, or -1 */
+    uint64_t cached_segment;
+    uint8_t last_page[PAGE]; /* the durable bytes of the page in which the next append begins */
     int fatal;
+    uint64_t waiting_since_us; /* as submitted_us, but renewed if the journal declines */
     uint64_t submitted_us, space_checked_us, space_bytes, spare_bytes;
     nd_walio_stats stats;
 };
@@ -128,22 +144,33 @@ static uint64_t append_bytes_max(const nd_walio *io)
     return room < ND_WAL_APPEND_BYTES_MAX ? room : ND_WAL_APPEND_BYTES_MAX;
 }
 
+/* A buffer has a spare page on each side, for submit_cached_write. */
+static uint8_t *map_buffer(uint64_t bytes)
+{
+    uint8_t *p = mmap(NULL, bytes + 2 * PAGE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    return p == MAP_FAILED ? NULL : p + PAGE;
+}
+
+static void unmap_buffer(uint8_t *buf, uint64_t bytes)
+{
+    if (buf != NULL)
+        munmap(buf - PAGE, bytes + 2 * PAGE);
+}
+
+static uint8_t *encoded_append(const nd_walio *io) { return io->big != NULL ? io->big : io->buf; }
+
 static uint8_t *append_buffer(nd_walio *io, uint64_t bytes)
 {
     if (bytes <= io->cfg.buffer_bytes)
         return io->buf;
-    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (p == MAP_FAILED)
-        return NULL;
-    io->big = p;
+    io->big = map_buffer(bytes);
     io->big_bytes = bytes;
-    return p;
+    return io->big;
 }
 
 static void free_large_buffer(nd_walio *io)
 {
-    if (io->big != NULL)
-        munmap(io->big, io->big_bytes);
+    unmap_buffer(io->big, io->big_bytes);
     io->big = NULL;
 }
 
@@ -157,17 +184,93 @@ static void inject_write_faults(nd_walio *io, nd_walio_write *w)
     w->len_first = f->short_write_at == n ? w->len / 2 / ND_WAL_ALIGN * ND_WAL_ALIGN : 0;
 }
 
-static int submit_write(nd_walio *io)
+static int submit(nd_walio *io, enum operation operation, nd_walio_write w)
 {
-    nd_walio_write w = {.fd = io->current.fd,
-                        .buf = io->big != NULL ? io->big : io->buf,
-                        .len = io->at.bytes,
-                        .off = io->at.off,
-                        .registered = io->big == NULL,
-                        .sync = io->stats.direct == 0};
     if (io->cfg.fault != NULL)
         inject_write_faults(io, &w);
+    io->operation = operation;
     return io->ops->submit(io->backend, &w);
+}
+
+static int submit_sync(nd_walio *io, enum operation operation)
+{
+    return submit(io, operation, (nd_walio_write){.fd = io->cached_fd, .sync = true});
+}
+
+/* Writes the append to the page cache as whole pages, so that the kernel need not read any. */
+static int submit_cached_write(nd_walio *io, enum operation operation)
+{
+    const uint64_t before = io->at.off % PAGE, after = -(io->at.off + io->at.bytes) % PAGE;
+    uint8_t *append = encoded_append(io);
+    memcpy(append - before, io->last_page, before);
+    memset(append + io->at.bytes, 0, after);
+    io->stats.unsynced_bytes += io->at.bytes;
+    const nd_walio_write w = {.fd = io->cached_fd,
+                              .buf = append - before,
+                              .len = before + io->at.bytes + after,
+                              .off = io->at.off - before,
+                              .sync = operation == APPENDING};
+    return submit(io, operation, w);
+}
+
+static void remember_last_page(nd_walio *io)
+{
+    const uint64_t used = io->used % PAGE, added = io->at.bytes < used ? io->at.bytes : used;
+    memcpy(io->last_page + used - added, encoded_append(io) + io->at.bytes - added, added);
+}
+
+/* A clean shutdown leaves nothing in the journal, and a segment in use never looks empty without it. */
+static bool may_post(nd_walio *io)
+{
+    if (io->is_mark || io->at.off == ND_WAL_SEGMENT_HEADER_BYTES || !nd_journal_takes_appends(io->journal) ||
+        io->stats.unsynced_bytes + io->at.bytes > UNSYNCED_BYTES_MAX)
+        return false;
+    if (io->cached_fd < 0) {
+        io->cached_segment = io->current.head.number;
+        io->cached_fd = nd_walprep_open_cached(io->dirfd, io->cached_segment);
+    }
+    return io->cached_fd >= 0;
+}
+
+static int submit_append(nd_walio *io)
+{
+    const bool fits_journal = io->journal != NULL && io->at.bytes <= ND_JOURNAL_APPEND_BYTES_MAX;
+    if (fits_journal && may_post(io)) {
+        io->posted = true;
+        nd_journal_post(io->journal, io->current.head.number, io->at.off, encoded_append(io), (uint32_t)io->at.bytes);
+        return submit_cached_write(io, CACHING);
+    }
+    if (io->stats.unsynced_bytes != 0)
+        return submit_cached_write(io, APPENDING);
+    if (fits_journal)
+        nd_journal_on_own_write(io->journal);
+    const nd_walio_write w = {.fd = io->current.fd,
+                              .buf = encoded_append(io),
+                              .len = io->at.bytes,
+                              .off = io->at.off,
+                              .registered = io->big == NULL,
+                              .sync = io->stats.direct == 0};
+    return submit(io, APPENDING, w);
+}
+
+/* Submits the encoded append if the backend is free, the previous segment is synced and its own is ready. */
+static int submit_parked_append(nd_walio *io)
+{
+    if (io->operation != IDLE)
+        return 0;
+    if (io->cached_fd >= 0 && io->cached_segment != io->current.head.number) {
+        if (io->stats.unsynced_bytes != 0)
+            return submit_sync(io, SYNCING);
+        close(io->cached_fd);
+        io->cached_fd = -1;
+    }
+    if (io->current.fd < 0) {
+        int rc = nd_walprep_take_segment(io->prep, &io->current.fd, &io->current.head.bytes);
+        if (rc <= 0 || (rc = request_next_segment(io)) < 0)
+            return rc;
+    }
+    io->parked = false;
+    return submit_append(io);
 }
 
 /* -ENOSPC means "refused, nothing written" to callers; a write that was begun and found no space is a failed disk. */
@@ -217,22 +320,56 @@ int64_t nd_walio_append(nd_walio *io, const nd_wal_rec *recs, uint32_t n, int re
         return record_failure(io, rc);
     io->space_bytes += bytes;
     io->in_flight = true;
-    io->submitted_us = now_us();
-    io->parked = io->current.fd < 0;
-    if (!io->parked && (rc = submit_write(io)) < 0)
+    io->submitted_us = io->waiting_since_us = now_us();
+    io->is_mark = recs[0].type == ND_WAL_MARK;
+    io->parked = true;
+    if ((rc = submit_parked_append(io)) < 0)
         return record_failure(io, rc);
+    if (io->posted)
+        nd_journal_run(io->journal);
     return (int64_t)io->at.sequence;
 }
 
-/* Submits the append that waits for its segment, if that is ready now. */
-static int submit_if_segment_ready(nd_walio *io)
+/* This and the next two return 1 if the append in flight has become durable, 0 if not, or -errno. */
+static int poll_backend(nd_walio *io)
 {
-    int rc = nd_walprep_take_segment(io->prep, &io->current.fd, &io->current.head.bytes);
+    const enum operation operation = io->operation;
+    const int rc = operation == IDLE ? 0 : io->ops->poll(io->backend);
     if (rc <= 0)
         return rc;
-    io->parked = false;
-    rc = request_next_segment(io);
-    return rc < 0 ? rc : submit_write(io);
+    io->operation = IDLE;
+    if (io->journal != NULL && operation != CACHING) {
+        if (io->stats.unsynced_bytes != 0)
+            nd_journal_on_synced(io->journal);
+        io->stats.unsynced_bytes = 0;
+        nd_journal_on_own_write_done(io->journal);
+    }
+    return operation == APPENDING;
+}
+
+static int poll_journal(nd_walio *io)
+{
+    const int outcome = nd_journal_take_outcome(io->journal);
+    io->posted = outcome == ND_JOURNAL_PENDING;
+    if (outcome != ND_JOURNAL_DECLINED)
+        return outcome < 0 ? outcome : outcome == ND_JOURNAL_DURABLE;
+    io->waiting_since_us = now_us();
+    return submit_sync(io, APPENDING);
+}
+
+static int advance(nd_walio *io)
+{
+    int rc = poll_backend(io);
+    if (rc == 0 && io->parked)
+        rc = submit_parked_append(io);
+    if (rc < 0 || io->journal == NULL)
+        return rc;
+    nd_journal_run(io->journal);
+    if (io->operation != IDLE)
+        return rc;
+    if (io->posted)
+        return poll_journal(io);
+    return !io->in_flight && nd_journal_wants_sync(io->journal) ? submit_sync(io, SYNCING) : rc;
 }
 
 int nd_walio_reap(nd_walio *io, uint64_t *seq)
@@ -242,16 +379,13 @@ int nd_walio_reap(nd_walio *io, uint64_t *seq)
         ND_ASSERT(errno == EAGAIN || errno == EINTR);
     if (io->fatal != 0)
         return io->fatal;
-    if (!io->in_flight)
-        return 0;
-    int rc = io->parked ? submit_if_segment_ready(io) : 0;
-    if (rc == 0 && !io->parked)
-        rc = io->ops->poll(io->backend);
+    const int rc = advance(io);
     if (rc < 0)
         return (int)record_failure(io, rc);
     if (rc == 0)
         return 0;
     io->in_flight = false;
+    remember_last_page(io);
     free_large_buffer(io);
     io->stats.appends++;
     io->stats.bytes += io->at.bytes;
@@ -271,7 +405,8 @@ int nd_walio_wait(nd_walio *io, uint64_t *seq, uint32_t timeout_ms)
         if (rc != 0 || !io->in_flight || now >= end)
             return rc;
         struct pollfd pfd = {.fd = io->eventfd, .events = POLLIN};
-        (void)poll(&pfd, 1, (int)((end - now) / 1000 + 1)); /* an early return is harmless: the loop reaps again */
+        /* An early return is harmless. The journal signals other descriptors, which belong to the event loop. */
+        (void)poll(&pfd, 1, io->posted ? 1 : (int)((end - now) / 1000 + 1));
     }
 }
 
@@ -286,7 +421,9 @@ uint64_t nd_walio_append_off(nd_walio *io) { return io->at.off; }
 uint64_t nd_walio_inflight_us(nd_walio *io)
 {
     struct pollfd pfd = {.fd = io->eventfd, .events = POLLIN};
-    return io->in_flight && poll(&pfd, 1, 0) == 0 ? now_us() - io->submitted_us : 0;
+    if (io->posted && io->operation == IDLE && nd_journal_has_news(io->journal))
+        return 0;
+    return io->in_flight && poll(&pfd, 1, 0) == 0 ? now_us() - io->waiting_since_us : 0;
 }
 
 uint64_t nd_walio_append_bytes_max(nd_walio *io) { return append_bytes_max(io); }
@@ -367,10 +504,8 @@ static int open_resources(nd_walio *io)
     io->dirfd = open(io->cfg.dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (io->eventfd < 0 || io->dirfd < 0)
         return -errno;
-    void *buf = mmap(NULL, io->cfg.buffer_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (buf == MAP_FAILED)
+    if ((io->buf = map_buffer(io->cfg.buffer_bytes)) == NULL)
         return -ENOMEM;
-    io->buf = buf;
     int rc = create_first_segment(io);
     if (rc == 0)
         rc = backend_open(io);
@@ -399,7 +534,7 @@ int nd_walio_open(const nd_walio_cfg *cfg, nd_walio **out)
         return -ENOMEM;
     io->cfg = *cfg;
     io->cfg.dir = strdup(cfg->dir);
-    io->eventfd = io->dirfd = io->current.fd = -1;
+    io->eventfd = io->dirfd = io->current.fd = io->cached_fd = -1;
     io->sequence = cfg->next_sequence;
     io->prev_crc = cfg->prev_crc;
     io->flags = cfg->flags_first;
@@ -412,19 +547,26 @@ int nd_walio_open(const nd_walio_cfg *cfg, nd_walio **out)
     return 0;
 }
 
+int nd_walio_join_journal(nd_walio *io, const nd_journal_cfg *cfg)
+{
+    ND_ASSERT(io->journal == NULL);
+    return nd_journal_open(cfg, io->ops, io->eventfd, &io->journal);
+}
+
 void nd_walio_close(nd_walio *io)
 {
+    if (io->journal != NULL)
+        nd_journal_close(io->journal);
     if (io->ops != NULL)
         io->ops->close(io->backend);
     if (io->prep != NULL)
         nd_walprep_close(io->prep);
-    int fds[] = {io->current.fd, io->eventfd, io->dirfd};
-    for (unsigned i = 0; i < 3; i++)
+    int fds[] = {io->current.fd, io->eventfd, io->dirfd, io->cached_fd};
+    for (unsigned i = 0; i < sizeof fds / sizeof *fds; i++)
         if (fds[i] >= 0)
             close(fds[i]);
     free_large_buffer(io);
-    if (io->buf != NULL)
-        munmap(io->buf, io->cfg.buffer_bytes);
+    unmap_buffer(io->buf, io->cfg.buffer_bytes);
     free((char *)io->cfg.dir);
     free(io);
 }

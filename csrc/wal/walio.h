@@ -8,6 +8,7 @@
 #define ND_WALIO_H
 #include "base/metrics.h"
 #include "base/nd.h"
+#include "wal/journal.h"
 #include "wal/wal.h"
 
 /* cffi:begin */
@@ -49,10 +50,11 @@ typedef struct nd_walio_stats {
     uint64_t appends, bytes; /* durable since open; bytes as written, padding included */
     uint64_t segment;        /* number of the current segment */
     uint64_t oldest_segment;
-    uint64_t segments;      /* segment files, without the one being prepared */
-    uint64_t segment_bytes; /* size of the current segment */
-    uint64_t last_us;       /* last append, from call to reap */
-    uint64_t waits;         /* appends that had to wait for a segment to be made */
+    uint64_t segments;       /* segment files, without the one being prepared */
+    uint64_t segment_bytes;  /* size of the current segment */
+    uint64_t last_us;        /* last append, from call to reap */
+    uint64_t waits;          /* appends that had to wait for a segment to be made */
+    uint64_t unsynced_bytes; /* of appends that the segment has only in its page cache */
     uint32_t backend, direct;
     int32_t uring_error; /* why io_uring is not used (positive errno), 0 = it is, or was not asked for */
     uint32_t nospace;    /* 1 = free space is below free_floor_bytes */
@@ -61,6 +63,9 @@ typedef struct nd_walio_stats {
 /* Makes and syncs the first segment before it returns. 0, or -errno with nothing running (-ENOSPC, -EEXIST, -EPERM when io_uring
  * was demanded and is refused, …). */
 int nd_walio_open(const nd_walio_cfg *cfg, nd_walio **out);
+/* Lets later appends use the node's journal. From then on, reap also when the worker's bell or timer is signalled, even with
+ * no append in flight. Returns 0 or -errno, which is not fatal. */
+int nd_walio_join_journal(nd_walio *io, const nd_journal_cfg *cfg);
 /* Waits for the write in flight, without reaping it. The caller writes the clean-shutdown mark beforehand. */
 void nd_walio_close(nd_walio *io);
 /* Encode and submit one append. Payloads are copied before it returns. Returns the append's sequence (> 0), -EBUSY while

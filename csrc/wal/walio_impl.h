@@ -10,9 +10,9 @@
 typedef struct nd_walio_write {
     int fd;
     const uint8_t *buf; /* owned by the backend until poll reports completion */
-    uint64_t len, off;
-    bool registered; /* buf is the registered buffer */
-    bool sync;       /* fdatasync after it; false when the descriptor is O_DSYNC */
+    uint64_t len, off;  /* a length of 0 only syncs */
+    bool registered;    /* buf is the registered buffer */
+    bool sync;          /* fdatasync after it; false when the descriptor is O_DSYNC */
     /* faults, 0 outside tests */
     uint32_t delay_us;
     int write_error, sync_error; /* negative errno to give instead of the call's result */

@@ -81,6 +81,18 @@ static void queue_delay(struct uring_backend *u)
     tag_sqe(sqe, TAG_DELAY, IOSQE_IO_HARDLINK); /* a timeout ends with -ETIME, which would break a plain link */
 }
 
+static void queue_write(struct uring_backend *u)
+{
+    const nd_walio_write *w = &u->write;
+    struct io_uring_sqe *sqe = next_sqe(u, TAG_WRITE);
+    u->rest = (struct iovec){(void *)(uintptr_t)(w->buf + u->done), u->asked};
+    if (w->registered && u->fixed)
+        io_uring_prep_write_fixed(sqe, w->fd, u->rest.iov_base, (unsigned)u->asked, w->off + u->done, 0);
+    else /* a plain write is unknown to kernels before 5.6 */
+        io_uring_prep_writev(sqe, w->fd, &u->rest, 1, w->off + u->done);
+    tag_sqe(sqe, TAG_WRITE, w->sync ? IOSQE_IO_LINK : 0);
+}
+
 /* Queue the rest of the write and its sync. */
 static int submit_remaining_write(struct uring_backend *u)
 {
@@ -89,15 +101,10 @@ static int submit_remaining_write(struct uring_backend *u)
     u->asked = u->done == 0 && w->len_first != 0 ? w->len_first : w->len - u->done;
     if (w->delay_us != 0 && u->done == 0)
         queue_delay(u);
-    struct io_uring_sqe *sqe = next_sqe(u, TAG_WRITE);
-    u->rest = (struct iovec){(void *)(uintptr_t)(w->buf + u->done), u->asked};
-    if (w->registered && u->fixed)
-        io_uring_prep_write_fixed(sqe, w->fd, u->rest.iov_base, (unsigned)u->asked, w->off + u->done, 0);
-    else /* a plain write is unknown to kernels before 5.6 */
-        io_uring_prep_writev(sqe, w->fd, &u->rest, 1, w->off + u->done);
-    tag_sqe(sqe, TAG_WRITE, w->sync ? IOSQE_IO_LINK : 0);
+    if (u->asked != 0)
+        queue_write(u);
     if (w->sync) {
-        sqe = next_sqe(u, TAG_SYNC);
+        struct io_uring_sqe *sqe = next_sqe(u, TAG_SYNC);
         io_uring_prep_fsync(sqe, w->fd, IORING_FSYNC_DATASYNC);
         tag_sqe(sqe, TAG_SYNC, 0);
     }

@@ -157,6 +157,18 @@ int nd_walprep_open_segment(int dirfd, uint64_t number, int open_flags)
     return rc;
 }
 
+int nd_walprep_open_cached(int dirfd, uint64_t number)
+{
+    char name[NAME_BYTES];
+    segment_name(name, number);
+    int fd = openat(dirfd, name, O_WRONLY | O_CLOEXEC);
+    if (fd < 0 || fcntl(fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) == 0)
+        return fd < 0 ? -errno : fd;
+    int rc = -errno;
+    close(fd);
+    return rc;
+}
+
 /* Renames without replacing an existing file. OpenZFS before 2.2, GlusterFS and others lack RENAME_NOREPLACE. There we
  * check first, and the directory's lock keeps others from creating the name in between. */
 static int rename_no_replace(int dirfd, const char *from, const char *to)

@@ -29,6 +29,8 @@ int nd_walprep_create_segment(int dirfd, const nd_wal_segment *seg, int open_fla
  * write in flight keeps the descriptor, and so the lock, when the process is dead already. Whoever opens the log next
  * waits for that lock. */
 int nd_walprep_open_segment(int dirfd, uint64_t number, int open_flags);
+/* Opens it again, for writes to the page cache. This descriptor has a record lock (fcntl), for the same purpose. */
+int nd_walprep_open_cached(int dirfd, uint64_t number);
 int nd_walprep_open(const nd_walprep_cfg *cfg, nd_walprep **out);
 void nd_walprep_close(nd_walprep *p); /* stops the thread, and removes an unfinished file */
 void nd_walprep_request_segment(nd_walprep *p,

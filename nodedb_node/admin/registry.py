@@ -212,9 +212,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter("loop_turns", "turns", "turns", "Turns of the worker's event loop that did work."),
     _define_counter("batches", "batches", "batches", "Batches proposed to the log."),
     _define_counter("batch_bytes", "batch_bytes", "bytes", "Bytes of the batches proposed to the log."),
-    _define_counter(
-        "wal_appends", "wal_appends", "appends", "Appends to the write-ahead log; one write and one sync each."
-    ),
+    _define_counter("wal_appends", "wal_appends", "appends", "Durable appends to the write-ahead log."),
+    _define_counter("journal_appends", "journal_appends", "appends", "Appends that the node's journal made durable."),
+    _define_counter("journal_writes", "journal_writes", "writes", "Batches of appends written to the journal."),
     _define_counter("wal_appended_bytes", "wal_bytes", "bytes", "Bytes appended to the write-ahead log."),
     _define_gauge("wal_backend", "wal_backend", "1", "Log backend: 2 io_uring, 1 thread, 0 not open yet."),
     _define_gauge("wal_segments", "wal_segments", "files", "Segment files of the write-ahead log."),

@@ -15,7 +15,8 @@ from nodedb_node.clocks.hlc import LOGICAL_BITS, SKEW_MS_MAX
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import copy, wal
 from nodedb_node.storage.directory import SEGMENT_NAME
-from nodedb_node.storage.recovery import read_segment_header
+from nodedb_node.storage.journal import JournaledAppends, read_session_file
+from nodedb_node.storage.recovery import check_journal, read_segment_header
 
 TRIES = 10
 
@@ -66,24 +67,30 @@ def _read_segment_header(path: str, number: int) -> bytes:
 
 def _copy_segments(path: str, numbers: list[int], moment_ms: int) -> list[LogFile]:
     """Copies the segments, newest first. Older ones are complete by then, so the copy has no gap."""
-    files = list[LogFile]()
+    files, journaled = list[LogFile](), JournaledAppends(path)
     for number in reversed(numbers):
         name = os.path.join(path, _segment_name(number))
-        view, stop, why = _read_stable_segment(name, number, moment_ms)
+        view, stop, why = _read_stable_segment(name, number, moment_ms, journaled)
         file = tempfile.TemporaryFile()  # noqa: SIM115 - who gets it closes it
         file.write(view[:stop])
         file.seek(0)
         if why == copy.LATER:
             files.clear()
         files.insert(0, LogFile(_segment_name(number), len(view), stop, file))
+    if read_session_file(path) != journaled.session_file:
+        raise LogChanged
+    check_journal(journaled, path)
     return files
 
 
-def _read_stable_segment(name: str, number: int, moment_ms: int) -> tuple[memoryview, int, int]:
+def _read_stable_segment(
+    name: str, number: int, moment_ms: int, journaled: JournaledAppends
+) -> tuple[memoryview, int, int]:
     """Returns a segment, the offset where its copy ends, and what follows. It retries if an append is being written."""
     for attempt in range(TRIES):
         view = _read_segment(name)
         header = read_segment_header(name, view, number)
+        journaled.restore(number, view)
         future_ms = time.time_ns() // 1_000_000 + SKEW_MS_MAX
         stop, why = copy.segment_offset_before_timestamp(
             view, header.segment_id, (moment_ms + 1) << LOGICAL_BITS, future_ms << LOGICAL_BITS

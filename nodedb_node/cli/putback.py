@@ -48,6 +48,9 @@ def _put_back(data_dir: str, entry: set_aside.Entry) -> None:
     if any(_may_have_voted(path / "wal") for path in (*later, entry.origin)):
         mark_node_outdated(data_dir)
         click.echo(f"{data_dir} has voted since, so with these files it can only go on through nodedb-node recover")
+    if (entry.origin / "wal").is_dir():
+        with closing(LogDirectory(str(entry.origin / "wal"))) as directory:
+            directory.replay_journal()  # this log moves away from the journal
     replaced = set_aside.put_back(data_dir, entry)
     click.echo(f"{entry.origin} is back" + (f"; what had replaced it is in {replaced}" if replaced else ""))
 

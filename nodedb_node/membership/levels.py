@@ -48,6 +48,7 @@ SQL_OWNED_TABLES = 9  # tables with constraints and indexes, whose keys only SQL
 SQL_DEFINITIONS = 10  # sequences, enums, comments and the actions of foreign keys: workers/engines/sql/schema/table.py
 SQL_LOCKS = 10  # the lock table, and definitions that a rollback undoes: workers/engines/sql/locks/, ddl/block.py
 CHECKSUMS = 10  # checksums of the rows in a store's file: csrc/store/damage.h
+JOURNAL = 11  # appends that are durable only in the node's journal: nodedb_node/storage/journal.py
 SNAPSHOT_CHECKSUMS = 10  # snapshots whose digest covers their chunks' checksums: multiraft/snapshot/spools.py
 CLUSTER_EPOCH = 10  # lanes that refuse nodes from before a recovery: nodedb_node/rpc/hello.py
 ONE_MASTER = 10  # clusters founded at this level name one master to Sentinel clients: workers/sentinel/discovery.py

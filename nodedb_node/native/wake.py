@@ -13,6 +13,7 @@ from nodedb_node.rpc.frame import LIMITS, Flag, Kind
 from nodedb_node.rpc.messages import Type
 
 LANES, CLIENTS, BELL, DISK = lib.ND_WAKE_LANES, lib.ND_WAKE_CLIENTS, lib.ND_WAKE_BELL, lib.ND_WAKE_DISK
+EDGE = lib.ND_WAKE_EDGE
 BACK, LEFT, TOLD = lib.ND_WAKE_BACK, lib.ND_WAKE_LEFT, lib.ND_WAKE_TOLD
 COMMITTED, UNDONE, CHECKPOINT = lib.ND_WAKE_COMMITTED, lib.ND_WAKE_UNDONE, lib.ND_WAKE_CHECKPOINT
 
@@ -77,7 +78,7 @@ class NativeEventLoop:
             self.lanes.pop(member, None)
 
     def watch(self, fd: int, what: int) -> None:
-        """Makes `self.fd` readable whenever `fd` is. what: LANES, CLIENTS, BELL or DISK."""
+        """Makes `self.fd` readable whenever `fd` is. what: LANES, CLIENTS, BELL or DISK, perhaps with EDGE."""
         code = lib.nd_wake_watch_fd(self.handle, fd, what)
         if code < 0:
             raise OSError(-code, os.strerror(-code), "a worker's descriptors")

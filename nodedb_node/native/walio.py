@@ -5,6 +5,7 @@ every call raises the same.
 """
 
 import errno
+import mmap
 import os
 from typing import Any, NamedTuple, Protocol
 
@@ -47,6 +48,29 @@ class IoStats(NamedTuple):
     direct: bool
     uring_errno: int
     nospace: bool
+
+
+class JournalLink(NamedTuple):
+    """What a worker needs to use the node's journal, apart from the files (nd_journal_cfg)."""
+
+    shared: mmap.mmap
+    bells: list[int]
+    timer: int
+    worker: int
+    always: bool
+    metrics: Any
+
+
+def journal_shared_bytes(workers: int) -> int:
+    return int(lib.nd_journal_shared_bytes(workers))
+
+
+def journal_file_bytes(workers: int) -> int:
+    return int(lib.nd_journal_file_bytes(workers))
+
+
+def create_journal_timer() -> int:
+    return _raise_if_errno(lib.nd_journal_create_timer(), "the journal's timer")
 
 
 class WalDisk(Protocol):
@@ -94,10 +118,18 @@ class WalWriter:
         _raise_if_errno(lib.nd_walio_open(cfg, out), config.dir)
         self.handle: Any = out[0]
         self._dir = config.dir
-        self._borrowed = (sync_us, fault)
+        self._borrowed = [sync_us, fault]
+        self.closed_synced = False  # it is closed, and the segments are durable without the journal
         self._sequence = ffi.new("uint64_t *")
         self._stats = ffi.new("nd_walio_stats *")
         self.fd = int(lib.nd_walio_fd(self.handle))
+
+    def join_journal(self, link: JournalLink, fd: int, session: int) -> None:
+        """Lets later appends use the journal, whose descriptor is borrowed."""
+        pointers = {"shared": ffi.from_buffer(link.shared), "bells": ffi.new("int[]", link.bells)}
+        fields = link._asdict() | pointers | {"fd": fd, "session": session, "workers": len(link.bells)}
+        self._borrowed.append(fields)
+        _raise_if_errno(lib.nd_walio_join_journal(self.handle, ffi.new("nd_journal_cfg *", fields)), self._dir)
 
     def append(self, records: Any, n: int, reserve: bool) -> int:
         code = lib.nd_walio_append(self.handle, records, n, reserve)
@@ -142,6 +174,8 @@ class WalWriter:
 
     def close(self) -> None:
         if self.handle is not None:
+            lib.nd_walio_stats_get(self.handle, self._stats)
+            self.closed_synced = self._stats.unsynced_bytes == 0
             lib.nd_walio_close(self.handle)
             self.handle = None
 

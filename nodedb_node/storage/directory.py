@@ -3,7 +3,8 @@
 Invariant: nothing is read without the exclusive lock, which is held until close, so a predecessor that hangs in the
 kernel keeps its successor out. Reading also waits for a dead predecessor's last write, which io_uring may still hold.
 Only csrc/wal/walprep.c creates, recycles and drops segments. This module removes files that a crash left incomplete,
-passes spare files on to a restarted worker, and removes files for the repair command.
+passes spare files on to a restarted worker, and removes files for the repair command. Segments are read together
+with their appends in the node's journal, which are written to them before anything else is.
 """
 
 import errno
@@ -12,16 +13,19 @@ import mmap
 import os
 import re
 import time
+from contextlib import suppress
+from functools import cached_property
 from typing import Any, Protocol
 
 from nodedb_node import log
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import wal
-from nodedb_node.native.walio import IoConfig, WalDisk, WalWriter
+from nodedb_node.native.walio import IoConfig, JournalLink, WalDisk, WalWriter
+from nodedb_node.storage import journal
 from nodedb_node.storage.sectors import device_sector_sizes
 from nodedb_node.system import read_text
 
-SEGMENT_NAME = re.compile(r"wal-(\d{16})")
+SEGMENT_NAME = re.compile(r"wal-(?!0{16})(\d{16})")  # number 0 is journal.SESSION_FILE
 HALF_MADE = "next.tmp"
 SPARE_NAME = re.compile(r"spare-(\d+)")
 LOOK_S = 0.01
@@ -63,6 +67,8 @@ class LogDirectory:
         """Takes the lock. Raises StartError if another process still holds it after `patience_s`."""
         self.path = path
         self._fault = fault
+        self._writer: WalWriter | None = None
+        self._journal_fd: int | None = None
         self._buffer: mmap.mmap | None = None
         self._part: tuple[int, int] | None = None  # number and descriptor of the segment open for partial reads
         os.makedirs(path, exist_ok=True)
@@ -78,6 +84,7 @@ class LogDirectory:
         for number in self.numbers():  # a write in flight has the lock of its segment (csrc/wal/walprep.h)
             with open(self.name(number), "rb") as segment:
                 fcntl.flock(segment, fcntl.LOCK_SH)
+                fcntl.lockf(segment, fcntl.LOCK_SH)
 
     def _try_lock(self) -> bool:
         try:
@@ -103,7 +110,54 @@ class LogDirectory:
                 if not n:
                     raise OSError(errno.EIO, "file ends early", self.name(number))
                 done += n
+        self.journaled.restore(number, view)
         return view
+
+    @cached_property
+    def journaled(self) -> journal.JournaledAppends:
+        return journal.JournaledAppends(self.path)
+
+    def replay_journal(self, accepts_loss: bool = False) -> None:
+        """Makes the segments durable with their appends from the journal. The log is then independent of the journal,
+        unless that is damaged and the loss is not accepted."""
+        journaled = self.journaled
+        if journaled.session_file is None:
+            return
+        for number in self.numbers():
+            with open(self.name(number), "r+b") as file:
+                if number == journaled.segment:
+                    self.read(number)  # checks the file, and spares each write a read
+                    # Even bytes that look right are written: after a failed sync, only the page cache has them.
+                    for offset, append in sorted(journaled.appends.items()):
+                        file.seek(offset)
+                        file.write(append)
+                file.flush()
+                os.fdatasync(file.fileno())
+        if accepts_loss or not journaled.damage:
+            self._end_session()
+            self.journaled = journal.JournaledAppends(self.path)
+
+    def join_journal(self, link: JournalLink) -> None:
+        """Begins a session, in which the open log may use the journal. After an OSError, it works without."""
+        assert self._writer is not None and self._journal_fd is None
+        path, session = journal.path_for_log(self.path), journal.random_id()
+        if not (journal_id := journal.read_id(path)):
+            raise OSError(errno.EUCLEAN, "the file is missing or damaged", path)
+        self._journal_fd = journal.open_for_writing(path, link.worker)
+        if os.fstat(self._journal_fd).st_dev != os.fstat(self._lock_fd).st_dev:
+            raise OSError(errno.EXDEV, "the log is on another file system", self.path)
+        with open(os.path.join(self.path, "session.tmp"), "wb") as file:
+            file.write(journal.encode_session(journal_id, session))
+            file.flush()
+            os.fsync(file.fileno())
+        os.rename(file.name, os.path.join(self.path, journal.SESSION_FILE))
+        os.fsync(self._lock_fd)
+        self._writer.join_journal(link, self._journal_fd, session)
+
+    def _end_session(self) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(os.path.join(self.path, journal.SESSION_FILE))
+        os.fsync(self._lock_fd)
 
     def part(self, number: int, off: int, length: int) -> bytes:
         if self._part is None or self._part[0] != number:
@@ -143,11 +197,12 @@ class LogDirectory:
         return sorted((int(match[1]), os.path.join(self.path, name)) for match, name in found if match)
 
     def open_io(self, config: IoConfig, sync_us: Any) -> WalDisk:
+        self.replay_journal()
         disk = os.statvfs(self.path)
         short = disk.f_bavail * disk.f_frsize < config.free_floor_bytes
         self.keep_spares(config.segment_bytes, 0 if short else config.spares_max)
         try:
-            io = WalWriter(config, sync_us, self._fault)
+            io = self._writer = WalWriter(config, sync_us, self._fault)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise StartError(
@@ -165,7 +220,14 @@ class LogDirectory:
     def close(self) -> None:
         self.release()
         self._close_part()
-        os.close(self._lock_fd)
+        try:
+            if self._journal_fd is not None and self._writer is not None:
+                self._writer.close()
+                os.close(self._journal_fd)
+                if self._writer.closed_synced:
+                    self._end_session()
+        finally:
+            os.close(self._lock_fd)
 
     def remove_unused(self) -> None:
         """Removes the preallocated files: spares, an incomplete segment, and trailing segments without an append."""

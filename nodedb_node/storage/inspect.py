@@ -77,6 +77,9 @@ def dump_log(directory: LogDirectory) -> Iterator[tuple[str, SegmentHeader, Appe
 
 def truncate_log_at_damage(directory: LogDirectory, damage: LogDamaged) -> list[str]:
     """Truncates the log at the damage, saving the rest in cut-* files. Returns a description of each step."""
+    directory.replay_journal(accepts_loss=True)
+    if damage.file == directory.journaled.path:
+        return [f"{directory.path} ends with the appends that were readable in {damage.file}"]
     done = []
     match = SEGMENT_NAME.fullmatch(os.path.basename(damage.file))
     assert match, "only damage of a segment can be cut"

@@ -16,7 +16,8 @@ from nodedb_node._native import ffi
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import wal
 from nodedb_node.native.wal import LogEnd, RawAppendHeader, Record, SegmentHeader, WalIndex
-from nodedb_node.storage.directory import SegmentFiles
+from nodedb_node.storage.directory import LogDirectory, SegmentFiles
+from nodedb_node.storage.journal import SESSION_VERSION, JournaledAppends
 
 BATCH_RECORDS = 4096
 
@@ -147,6 +148,18 @@ def index_all_segments(recovered: RecoveredLog) -> None:
         if number != numbers[0] + at:
             raise LogDamaged(source.name(numbers[0] + at), 0, "the file is missing, but later segments exist")
         _index_segment(recovered, number)
+    if isinstance(source, LogDirectory):
+        check_journal(source.journaled, source.path)
+
+
+def check_journal(journaled: JournaledAppends, log_dir: str) -> None:
+    """Raises LogDamaged if the journal may have lost acknowledged appends. All segments must have been read."""
+    if not journaled.damage:
+        return
+    version = wal.decode_segment_header(journaled.session_file)
+    if isinstance(version, int) and version > SESSION_VERSION:
+        raise LogTooNew(log_dir, f"its session file has format version {version}, this program knows {SESSION_VERSION}")
+    raise LogDamaged(journaled.path, 0, f"{journaled.damage} ({log_dir})")
 
 
 def _index_segment(recovered: RecoveredLog, number: int) -> None:

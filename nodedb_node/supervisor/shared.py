@@ -5,16 +5,24 @@ this module writes process states to the process table, through C, and every cha
 publishes the first routing table, so that no worker sees an empty one.
 """
 
+import errno
 import os
 import socket
 import time
 from collections.abc import Sequence
 
+from nodedb_node import log
+from nodedb_node.config import WalSection
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.host import syscalls
+from nodedb_node.host import reserve, syscalls
+from nodedb_node.host.datadir import sync_dir
 from nodedb_node.native import page
 from nodedb_node.native.shm import SharedMemory, create, wake_all_processes
+from nodedb_node.native.walio import journal_file_bytes, journal_shared_bytes
 from nodedb_node.routing.table import Route
+from nodedb_node.storage import journal
+
+JOURNAL_WORKERS_MIN = 3  # fewer have no more writes in flight than the journal has
 
 
 class SharedResources:
@@ -32,6 +40,26 @@ class SharedResources:
         self._door = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self.door = [end.fileno() for end in self._door]
         self.boards = [syscalls.memfd_create("board") for _ in range(processes)]
+        self.journal: list[int] = []
+
+    def open_journal(self, layout_dir: str, settings: WalSection) -> list[int]:
+        """Prepares the journal if the node is to have one, and returns BootParams.journal_fds."""
+        path, workers = os.path.join(layout_dir, journal.NAME), len(self.bells) - 1
+        if settings.journal == "off" or (settings.journal == "auto" and workers < JOURNAL_WORKERS_MIN):
+            return []
+        try:
+            needed = journal_file_bytes(workers) + reserve.reserve_file_size(workers)
+            if not journal.read_id(path) and reserve.free_bytes(layout_dir) < needed:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+            journal.prepare(path, workers)
+            sync_dir(layout_dir)
+        except OSError as error:
+            log.warning("the node runs without a journal", error=error)
+            return []
+        memory = syscalls.memfd_create("journal")
+        os.ftruncate(memory, journal_shared_bytes(workers))
+        self.journal = [memory, *(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK) for _ in range(workers))]
+        return self.journal
 
     def close(self) -> None:
         """Releases everything, so that the supervisor can restart with another number of processes."""
@@ -39,7 +67,7 @@ class SharedResources:
         self.memory.unmap()
         for end in self._door:
             end.close()
-        for descriptor in (self.fd, *self.bells, *self.boards):
+        for descriptor in (self.fd, *self.bells, *self.boards, *self.journal):
             os.close(descriptor)
 
     def publish_routes(self, routes: Sequence[Route]) -> None:

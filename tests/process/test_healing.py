@@ -35,7 +35,7 @@ def cluster(tmp_path_factory):
 
 @contextmanager
 def filled_cluster(directory):
-    with three_nodes(directory, STORE_DIRTY_BYTES_MAX="65536") as made:
+    with three_nodes(directory, STORE_DIRTY_BYTES_MAX="65536", WAL_JOURNAL="on") as made:
         wait_for(lambda: all(reply is True for reply in run_on_all(made, 1, "SET", VALUES.get)), "the keys")
         wait_for(lambda: all(stored_rows(made, node) > 2000 for node in made.numbers), "checkpoints", 120)
         yield made
@@ -107,13 +107,20 @@ def test_a_truncated_log_and_catalog_heal_before_clients_are_admitted(cluster):
     with redis.Redis(port=cluster.port(1), socket_timeout=90) as client:
         client.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "+ping")
     cluster.signal(3, signal.SIGKILL)
-    os.truncate(min(cluster.data_dir(3).glob("layout-*/worker-0/wal/wal-*")), 8192)
+    os.truncate(min(cluster.data_dir(3).glob("layout-*/worker-0/wal/wal-*[1-9]*")), 8192)
     os.truncate(cluster.data_dir(3) / "catalog/data.mdb", 8192)
     heals(cluster, 3)
     log = cluster.log_of(3)
     assert log.index("the catalog is refilled") < log.index("worker serves") and "authority was created" not in log
     with redis.Redis(port=cluster.port(3), username="ann", password="secret", socket_timeout=90) as client:
         assert client.ping()
+
+
+def test_a_truncated_journal_heals_like_a_log(cluster):
+    cluster.signal(2, signal.SIGKILL)
+    os.truncate(next(cluster.data_dir(2).glob("layout-*/journal")), 8192)
+    heals(cluster, 2)
+    assert re.search("the other nodes refill it.*the journal was removed, truncated", cluster.log_of(2))
 
 
 def test_all_nodes_are_damaged_at_once_and_twice(cluster):

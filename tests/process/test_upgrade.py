@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from nodedb_node.membership import levels
+from nodedb_node.storage.journal import SESSION_FILE
 from tests.process.cluster import Mixed
 from tests.process.node import BUSY_MACHINE, wait_for
 from tools.support.cluster import ROOT, Failed, down, run_verb
@@ -38,6 +39,7 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
     cluster = Mixed(
         str(tmp_path), 3, 1, free_ports(500) - 100, "mtls", dict(BUSY_MACHINE), programs=dict.fromkeys(range(1, 5), old)
     )
+    cluster.settings["NODEDB_WAL_JOURNAL"] = "on"
     first = ["--data-dir", str(cluster.data_dir(1))]
 
     def append() -> object:
@@ -71,7 +73,10 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         wait_for(lambda: "every node is upgraded" in status(), "all to tell so")
         with pytest.raises(redis.ResponseError, match="upgrade finish"):
             append()
+        if LEVEL < levels.JOURNAL:
+            assert not list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))
         run_verb("upgrade", "finish", *first)
+        wait_for(lambda: len(list(tmp_path.glob(f"*/layout-*/*/wal/{SESSION_FILE}"))) == 3, "the journals to be used")
         wait_for(lambda: cluster.document(3).level == LEVEL + 1, "every node to know")
         assert append() == 1 and "upgrade" not in status()
         assert declare("FT.CREATE", "bytes", "SCHEMA") == b"OK"

@@ -74,7 +74,8 @@ def truncate_files(drill: Drill) -> str:
     for _ in range(2):
         cluster.signal(node, signal.SIGKILL)
         store = drill.rng.choice(damage.store_directories(cluster.data_dir(node)))
-        files = min(store.parent.glob("wal/wal-*")), store / "data.mdb", cluster.data_dir(node) / "catalog/data.mdb"
+        segment = min(store.parent.glob("wal/wal-*[1-9]*"))  # number 0 is the journal's session file
+        files = segment, store / "data.mdb", cluster.data_dir(node) / "catalog/data.mdb"
         os.truncate(file := drill.rng.choice(files), size := drill.rng.choice([0, 100, 8192]))
         done.append(f"{file.parent.name} cut to {size} bytes")
         cluster.spawn(node)

@@ -1,5 +1,6 @@
 """Settings that make a node take its rare paths all the time, for tools/torture and tools/drill."""
 
+import os
 import random
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -32,5 +33,6 @@ def tiny_limits(rng: random.Random) -> dict[str, str]:
         "NODEDB_KEYS_FAMILIES": ",".join(KEY_FAMILIES),
         "MALLOC_PERTURB_": rng.choice((1, 3, 0x81, 0xA5)),  # glibc and csrc/base/slab.c fill memory with junk
         "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0",  # memory from the thread cache would not be filled
+        "NODEDB_WAL_JOURNAL": os.environ.get("NODEDB_WAL_JOURNAL", rng.choice(("on", "auto"))),
     }
     return {name: str(value) for name, value in limits.items()}

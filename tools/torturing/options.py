@@ -2,6 +2,7 @@
 
     tools/torture --minutes 5 --workers 2
     tools/torture --minutes 5 --nodes 3
+    NODEDB_WAL_JOURNAL=on tools/torture      force the journal at every start, not at half of them
     tools/torture --replay FILE              run a saved failure again
     tools/torture --put-back all             prove that it finds former faults (tools/torturing/mutations.py)
 
@@ -32,7 +33,7 @@ def parse() -> argparse.Namespace:
     length.add_argument("--seconds", type=float, default=120, help="how long to run (default: 120)")
     length.add_argument("--minutes", type=float)
     length.add_argument("--events", type=int, help="stop after this many batches, audits and disruptions")
-    parser.add_argument("--workers", type=int, default=2, choices=range(1, 9), metavar="1..8", help="default: 2")
+    parser.add_argument("--workers", type=int, default=2, choices=range(1, 17), metavar="1..16", help="default: 2")
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3, 4))
     parser.add_argument("--redis", default=VERSION, choices=(VERSION, NEWER), help=f"the witness (default: {VERSION})")
     parser.add_argument("--sync-ms", type=float, default=0, help="delay every sync of the node by so long; needs gcc")

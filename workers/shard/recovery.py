@@ -8,7 +8,7 @@ import os
 import select
 from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
@@ -36,6 +36,7 @@ from nodedb_node.storage.directory import LogDirectory
 from nodedb_node.system import process_data_limit_bytes, read_text
 from workers.shard.checkpoint import Checkpointer, Limits
 from workers.shard.rebuild import rebuild_store, store_path
+from workers.shard.shared_disk import SharedDisk
 
 SEGMENT_BYTES_MIN = 20 * MIB  # large enough for the largest log entry
 SEGMENT_DISK_SHARE = 16
@@ -96,6 +97,8 @@ def set_aside_worker(boot: BootParams, damage: str) -> bool:
     """Replaces the worker's log and store by empty ones. Returns False if there are too few nodes to refill them."""
     if len(boot.others) < REPLICAS - 1:
         return False
+    with closing(LogDirectory(os.path.join(boot.worker_dir, "wal"))) as directory:
+        directory.replay_journal()  # the journal stays behind, and is overwritten
     old_files = set_aside.move(boot.data_dir, boot.worker_dir)
     for part in ("wal", "store"):
         make_dirs(os.path.join(boot.worker_dir, part))
@@ -164,7 +167,14 @@ def write_checkpoint(store: Store, cuts: list[GroupCut]) -> bool:
     return done is not None
 
 
-def open_log(boot: BootParams, store: Store, engine: Engine, now_us: Callable[[], int], sync_us: Any) -> RaftLog:
+def open_log(
+    boot: BootParams,
+    store: Store,
+    engine: Engine,
+    now_us: Callable[[], int],
+    sync_us: Any,
+    shared: SharedDisk | None = None,
+) -> RaftLog:
     """Opens the worker's log, replays it into the store, and returns it ready for writing."""
     held, table, split = {}, read_checkpointed_splits(store), SplitEngine(engine.handle)
     for number, first in table.own.items():
@@ -208,6 +218,8 @@ def open_log(boot: BootParams, store: Store, engine: Engine, now_us: Callable[[]
     directory = LogDirectory(path)
     opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table)
     snapshots.splits = opened.children
+    if shared is not None:
+        shared.attach_log(directory, opened)
 
     def damaged_groups() -> list[GroupId]:
         vshards = set(store.damaged())
