@@ -418,3 +418,32 @@ def first_difference(servers: list[str], seed: int) -> str:
 def test_random_tables_behave_the_same(servers: list[str], seed: int) -> None:
     script = first_difference(servers, seed)
     assert not script, script
+
+
+def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:
+    values = {"int": "1", "text": "é", "numeric(5,2)": "-1.5", "bool": "t", "float4": "0.1", "bytea": "\\x00"}
+    values |= {"jsonb": '{"a": 1}', "char(3)": "a", "date": "infinity", "timestamptz": "2025-01-01 10:00:00.5+02"}
+    values |= {"time": "9:30", "interval": "1 mon -2 days 3 s", "text[]": '{a,NULL,"b c"}', "int8[]": "{}"}
+    values |= {"uuid": "0" * 32, "uuid[]": "{" + "1" * 32 + "}"}
+
+    def exported(client: psycopg.Connection[Any]) -> list[bytes]:
+        with client.cursor().copy("COPY (SELECT * FROM copied ORDER BY 1) TO STDOUT (FORMAT binary)") as copy:
+            return [*map(bytes, copy)]
+
+    def load(data: bytes) -> None:
+        with node.cursor().copy("COPY copied FROM STDIN BINARY") as copy:
+            for at in range(0, len(data), 7):
+                copy.write(data[at : at + 7])
+
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        for client in real, node:
+            client.execute(f"CREATE TABLE copied ({', '.join(f'c{at} {kind}' for at, kind in enumerate(values))})")
+        real.execute(f"INSERT INTO copied VALUES ({', '.join(['%s'] * len(values))})", [*values.values()])
+        real.execute("INSERT INTO copied DEFAULT VALUES")
+        load(data := b"".join(exported(real)))
+        for wrong in data[:5], data[1:], data[:40], data + data:
+            with pytest.raises(psycopg.errors.BadCopyFileFormat):
+                load(wrong)
+        assert exported(node) == exported(real)
+        for client in real, node:
+            client.execute("DROP TABLE copied")

@@ -375,3 +375,30 @@ def test_a_block_that_another_session_has_rolled_back_is_told_to_retry(tmp_path)
             finally:
                 kill_sql_processes(nodes.pid(paused), signal.SIGCONT)
             assert state(session, "DROP TABLE scratch") == "40001"
+
+
+# ---- writes beyond the limits of one transaction of the node ----
+
+WIDE = "repeat('x', 15000)"  # 1,200 of these exceed 16 MiB, and take two batches
+
+
+def test_a_large_write_is_atomic(client, other):
+    client.execute("CREATE TABLE t (id int PRIMARY KEY, up int REFERENCES t ON UPDATE CASCADE, s text)")
+    insert = f"INSERT INTO t SELECT i, {{}}, {WIDE} FROM generate_series(1, 1200) s(i) ORDER BY i RETURNING id"
+    assert state(client, insert.format("i + 1")) == "23503"
+    assert rows(other, "SELECT count(*) FROM t") == [(0,)]
+    assert rows(client, insert.format("1200")) == [(n,) for n in range(1, 1201)]  # the parent comes last
+    summary = "SELECT count(*), min(id), min(up) FROM t"
+    client.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO t VALUES (1201); SAVEPOINT s")
+    assert client.execute("UPDATE t SET id = id + (SELECT max(id) FROM t)").rowcount == 1201
+    assert rows(client, summary) == [(1201, 1202, 2401)]
+    assert_waits(other, summary)
+    client.execute("ROLLBACK TO s; COMMIT")
+    assert rows(other, summary) == [(1201, 1, 1200)]
+
+
+def test_a_block_of_small_writes_can_grow_large(client, other):
+    client.execute("CREATE TABLE t (id serial PRIMARY KEY, s text)")
+    with client.transaction(), client.cursor().copy("COPY t (s) FROM STDIN") as copy:
+        copy.write(("x" * 100_000 + "\n") * 180)
+    assert rows(other, "SELECT count(*) FROM t") == [(180,)]

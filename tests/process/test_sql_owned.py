@@ -590,10 +590,26 @@ def test_missing_features_are_refused_by_name(client):
         "LISTEN news": "LISTEN",
         "CREATE DOMAIN d AS int": "CREATE DOMAIN",
         "CREATE SEQUENCE s CYCLE": "CYCLE",
-        "CREATE INDEX ON t (a) WHERE a > 0": "WHERE",
+        "CREATE UNIQUE INDEX ON t (a) WHERE a > 0": "WHERE",
+        "CREATE UNIQUE INDEX ON t (lower(a))": "expression",
+        "CREATE TABLE t (a int[][])": "dimensions",
+        "CREATE TABLE t (a interval day)": "fields",
     }.items():
         with pytest.raises(psycopg.errors.FeatureNotSupported, match=name):
             client.execute(text)
+
+
+def test_what_has_no_effect_gets_a_notice(client, keys):
+    notices = []
+    client.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    client.execute(f"{PARENT}; CREATE INDEX ON p (code)")
+    for text, words in {
+        "CREATE INDEX ON p (lower(code))": "no query uses it",
+        "ALTER TABLE p OWNER TO ann": "no owner",
+        'CREATE EXTENSION IF NOT EXISTS "uuid-ossp"': "built in",
+    }.items():
+        client.execute(text)
+        assert words in notices.pop() and not notices and words in keys.execute_command("SQL", text)
 
 
 def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):

@@ -12,6 +12,12 @@ PREFIXES = (f"sql:table:{NAME}:".encode(), f"sql:index:{NAME}:".encode())
 CODES, LEVELS, CHANGES = 12, 3, 6
 DUPLICATE = b"-ERR duplicate key value"
 COLUMNS = "code, id, level"
+CONSTANTS = (  # columns that keep their defaults: the name, the type, the given text and the stored value
+    ("made", "timestamp(0)", "2025-01-01 10:00:00.7", "'2025-01-01 10:00:01'"),
+    ("opens", "time", "9:30", "'09:30:00'"),
+    ("wait", "interval", "90 min", "'01:30:00'"),
+    ("tags", "text[]", '{a,"b c"}', "['a', 'b c']"),
+)
 
 Row = tuple[int, ...]  # of COLUMNS
 
@@ -43,7 +49,11 @@ class SqlTableChecker:
         """Raises a Finding."""
         if not self._created:
             self._created = True
-            _rows(writer, f"CREATE TABLE IF NOT EXISTS {NAME} (id serial PRIMARY KEY, code int UNIQUE, level int)")
+            columns = ["id serial PRIMARY KEY", "code int UNIQUE", "level int"]
+            columns += [f"{name} {kind} DEFAULT '{given}'" for name, kind, given, _ in CONSTANTS]
+            _rows(writer, f"CREATE TABLE IF NOT EXISTS {NAME} ({', '.join(columns)})")
+            _rows(writer, f"CREATE INDEX IF NOT EXISTS by_constants ON {NAME} (wait, tags)")
+            _rows(writer, f"CREATE INDEX IF NOT EXISTS only_recorded ON {NAME} (code) WHERE level = 0")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_level ON {NAME} (level)")
         self._compare_with_model(reader)
         for _ in range(CHANGES):
@@ -53,6 +63,7 @@ class SqlTableChecker:
         rows, level = self._rows.values(), self._rng.randrange(LEVELS)
         by_code = f"code IN {tuple(range(CODES))}"
         expected = {"true": [*rows], by_code: [*rows], f"level = {level}": [row for row in rows if row[2] == level]}
+        expected[" AND ".join(f"{name} = {stored}" for name, _, _, stored in CONSTANTS)] = [*rows]
         for condition, some in expected.items():
             statement = f"SELECT {COLUMNS} FROM {NAME} WHERE {condition}"
             _expect_rows(statement, _rows(client, statement), some)

@@ -135,6 +135,7 @@ class DdlTransactionBlock:
             raise RestartStatement
         if wanted and (transaction.has_watched_keys or stores):
             tables = await self._owned_tables(wanted)
+            transaction.forget_row_counts(tables)
             await transaction.unwatch_prefixes(
                 [prefix for one in tables for prefix in (one.prefix, one.index_entries_prefix)]
             )
@@ -158,6 +159,10 @@ class DdlTransactionBlock:
         for table in tables:
             await self._run_with_key_client(partial(bump_schema_fences, table=table, set_command=SET))
         self._exclusive.update(names)
+
+    def note_stored_rows(self) -> None:
+        """Says that the running statement stores rows, which must be undone if it begins again."""
+        self._has_changed = True
 
     async def spill_deferred_rows(self) -> None:
         """Stores the deferred rows between two batches of COPY, to make room for more."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from msgspec import structs
@@ -18,11 +19,13 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import COLUMNS_MAX
 from workers.engines.sql.parse.owned_ddl import (
     CHECK,
+    NO_OWNERS,
     Action,
     AddColumn,
     Alter,
     ChangeColumn,
     ChangeLabels,
+    ChangeOwner,
     ChangeSequence,
     ChangeType,
     Comment,
@@ -35,6 +38,7 @@ from workers.engines.sql.parse.owned_ddl import (
 )
 from workers.engines.sql.parse.scanner import quote_identifier, quote_literal
 from workers.engines.sql.parse.stored_expressions import (
+    index_part_name,
     nextval_sequence_name,
     referenced_columns,
     referenced_types_and_sequences,
@@ -58,6 +62,7 @@ from workers.engines.sql.schema.table import (
     Column,
     ForeignKey,
     Index,
+    RecordedIndex,
     SequenceOptions,
     Table,
 )
@@ -65,6 +70,8 @@ from workers.engines.sql.schema.table import (
 PARTS_MAX = 64  # the most indexes, and the most checks, of one table
 INDEX_COLUMNS_MAX = 32
 EXPRESSION_CHARS_MAX = 8_192
+UNINDEXED_TYPES = ("JSON", "JSONB", "FLOAT[]", "DOUBLE[]", "INTERVAL[]")  # equal values may have different texts
+ONLY_RECORDED = "the index is recorded, but no query uses it: only indexes on whole columns of all rows are built"
 SUFFIXES = {PRIMARY: "pkey", UNIQUE: "key", INDEX: "idx", REFERENCE: "fkey", CHECK: "check"}
 
 
@@ -88,6 +95,7 @@ class SchemaDraft:
         self.conversions = dict[str, dict[str, str]]()  # the expressions for new values, by table and column
         self.moved = dict[str, str]()  # the old names of tables, by their new ones
         self.counters = list[SequenceCounterChange]()
+        self.notice = ""  # tells the client what has no effect
 
     @property
     def changes(self) -> list[tuple[Table | None, Table]]:
@@ -130,7 +138,11 @@ class SchemaDraft:
         new = action.new if isinstance(action, Rename) and not action.part else ""
         if new and noun in ("table", "index") and (owner := self.table_of_index(name)):
             return [(owner.name, Rename(new, name))]
-        if (noun == "sequence" or (new and noun == "table")) and (found := find_sequence(self.tables, name)):
+        only_owner = statement.actions == [ChangeOwner()]
+        may_be_sequence = noun == "sequence" or (noun == "table" and (new or only_owner))
+        if may_be_sequence and (found := find_sequence(self.tables, name)):
+            if only_owner:
+                return [(found.table.name, action)]
             if new and found.table.is_table:
                 action = ChangeSequence({"name": new})
             if isinstance(action, ChangeSequence):
@@ -167,8 +179,12 @@ class SchemaDraft:
         return table
 
     def table_of_index(self, name: str) -> Table | None:
-        tables = (table for table in self._tables.values() if not table.is_dropped)
-        return next((one for one in tables if (index := _find_index(one, name)) and index.purpose != REFERENCE), None)
+        for table in (table for table in self._tables.values() if not table.is_dropped):
+            if _find_recorded_index(table, name) or (
+                (index := _find_index(table, name)) and index.purpose != REFERENCE
+            ):
+                return table
+        return None
 
     def _update_table(self, table: Table, **fields: Any) -> Table:
         self._tables[table.name.lower()] = changed = structs.replace(table, **fields)
@@ -253,6 +269,8 @@ class SchemaDraft:
                 self._change_sequence(table, action)
             case ChangeLabels():
                 self._change_enum_labels(table, action)
+            case ChangeOwner():
+                self.notice = NO_OWNERS
             case Rename(new, ""):
                 self._rename_table(table, new)
             case Rename(new, old):
@@ -349,7 +367,10 @@ class SchemaDraft:
 
         indexes = [structs.replace(one, columns=apply_rename(one.columns, table.name)) for one in table.indexes]
         checks = [Check(one.name, with_column_renamed(one.expression, old, new)) for one in table.checks]
-        self._update_table(table, indexes=indexes, checks=checks)
+        recorded = [
+            one.with_expressions(partial(with_column_renamed, old=old, new=new)) for one in table.recorded_indexes
+        ]
+        self._update_table(table, indexes=indexes, checks=checks, recorded_indexes=recorded)
         for name in {name for key in (*table.foreign_keys, *table.referrers) for name in (key.child, key.parent)}:
             other = self.require_owned_table(name)
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
@@ -365,6 +386,8 @@ class SchemaDraft:
                 self._remove_index(self.require_owned_table(table.name), index, action.cascades)
         table = self.require_owned_table(table.name)
         checks = [check for check in table.checks if column.name.lower() not in referenced_columns(check.expression)]
+        recorded = [one for one in table.recorded_indexes if column.name.lower() not in _used_columns(one)]
+        table = self._update_table(table, recorded_indexes=recorded)
         columns = [one for one in table.columns if one != column]
         self._update_table(table, columns=columns, checks=checks, retired=[*table.retired, column.path])
         if column.has_sequence:
@@ -453,7 +476,9 @@ class SchemaDraft:
             columns = [structs.replace(one, enum=new) if one.enum == old else one for one in table.columns]
             columns = [structs.replace(one, default=with_object_renamed(one.default, old, new)) for one in columns]
             checks = [Check(one.name, with_object_renamed(one.expression, old, new)) for one in table.checks]
-            self._update_table(table, columns=columns, checks=checks)
+            rename = partial(with_object_renamed, old=old, new=new)
+            recorded = [one.with_expressions(rename) for one in table.recorded_indexes]
+            self._update_table(table, columns=columns, checks=checks, recorded_indexes=recorded)
 
     def _remove_object_uses(self, name: str, cascades: bool) -> None:
         """Drops the defaults and checks that use a sequence or an enum, which needs CASCADE."""
@@ -489,7 +514,7 @@ class SchemaDraft:
         """Adds a constraint or an index. `is_new` says that the table has no rows yet."""
         if wanted.unless_there and self._is_relation(wanted.name):
             return
-        if len(table.checks if wanted.purpose == CHECK else table.indexes) >= PARTS_MAX:
+        if len(table.checks if wanted.purpose == CHECK else [*table.indexes, *table.recorded_indexes]) >= PARTS_MAX:
             raise SqlError("54000", f"a table can have at most {PARTS_MAX} indexes and keys, and as many checks")
         if wanted.purpose == CHECK:
             _check_expression_length(wanted.expression)
@@ -501,6 +526,9 @@ class SchemaDraft:
             return
         columns = [_require_column(table, name) for name in wanted.columns]
         names = [column.name for column in columns]
+        if wanted.recorded and (not columns or any(column.type in UNINDEXED_TYPES for column in columns)):
+            self._record_index(table, wanted, wanted.recorded)
+            return
         _check_indexable(columns, wanted.purpose)
         if wanted.purpose == PRIMARY:
             if any(one.purpose == PRIMARY for one in table.indexes):
@@ -517,6 +545,15 @@ class SchemaDraft:
             self._update_table(parent := self.require_owned_table(key.parent), referrers=[*parent.referrers, key])
             table = self._update_table(self.require_owned_table(table.name), foreign_keys=[*table.foreign_keys, key])
         self._update_table(table, indexes=[*table.indexes, index], last_index=max(number, table.last_index))
+
+    def _record_index(self, table: Table, wanted: Constraint, index: RecordedIndex) -> None:
+        _check_expression_length("".join([*index.expressions, *(options for _, options in index.parts)]))
+        for name in _used_columns(index):
+            _require_column(table, name)
+        parts = [*(text for text, _ in index.parts), *index.included]
+        index = structs.replace(index, name=self._choose_constraint_name(table, wanted, [*map(index_part_name, parts)]))
+        self._update_table(table, recorded_indexes=[*table.recorded_indexes, index])
+        self.notice = ONLY_RECORDED
 
     def _build_foreign_key(self, table: Table, index: Index, wanted: Constraint) -> ForeignKey:
         parent = self.require_definition(wanted.parent, "table")
@@ -546,6 +583,10 @@ class SchemaDraft:
         def apply_rename(parts: list[Any]) -> list[Any]:
             return [structs.replace(one, name=new) if one.name.lower() == old.lower() else one for one in parts]
 
+        if _find_recorded_index(table, old):
+            self._choose_constraint_name(table, Constraint(INDEX, new), [])
+            self._update_table(table, recorded_indexes=apply_rename(table.recorded_indexes))
+            return
         index = _find_index(table, old)
         if index is None and apply_rename(table.checks) == table.checks:
             raise SqlError("42704", f'constraint "{old}" for table "{table.name}" does not exist')
@@ -568,6 +609,8 @@ class SchemaDraft:
             raise SqlError("2BP01", message, "use ALTER TABLE … DROP CONSTRAINT")
         if index and (action.what == "INDEX" or index.purpose != INDEX):
             self._remove_index(table, index, action.cascades)
+        elif action.what == "INDEX" and (recorded := _find_recorded_index(table, action.name)):
+            self._update_table(table, recorded_indexes=[one for one in table.recorded_indexes if one != recorded])
         elif checks != table.checks:
             self._update_table(table, checks=checks)
         elif not action.if_there:
@@ -622,8 +665,18 @@ def _find_index(table: Table, name: str) -> Index | None:
     return next((index for index in table.indexes if index.name.lower() == name.lower()), None)
 
 
+def _find_recorded_index(table: Table, name: str) -> RecordedIndex | None:
+    return next((index for index in table.recorded_indexes if index.name.lower() == name.lower()), None)
+
+
+def _used_columns(index: RecordedIndex) -> set[str]:
+    return {name for expression in index.expressions for name in referenced_columns(expression)}
+
+
 def _type_family(column: Column) -> str:
     """Returns the column's type family, within which equal values have equal index keys."""
+    if column.is_array:
+        return column.type
     return "DECIMAL" if column.type in INTEGERS else column.type.partition("(")[0] + column.enum
 
 
@@ -633,10 +686,10 @@ def _check_indexable(columns: list[Column], purpose: str) -> None:
     for column in columns:
         if columns.count(column) > 1 and purpose != INDEX:
             raise SqlError("42701", f'column "{column.name}" appears twice in a constraint')
-        if column.type in ("JSON", "JSONB"):
-            raise unsupported_error("an index or a key on a column of JSON")
+        if column.type in UNINDEXED_TYPES:
+            raise unsupported_error(f"an index or a key on a column of {column.type}")
 
 
 def _check_expression_length(expression: str) -> None:
     if len(expression) > EXPRESSION_CHARS_MAX:
-        raise SqlError("54000", f"a default, a check or a comment can have at most {EXPRESSION_CHARS_MAX} characters")
+        raise SqlError("54000", f"an expression or a comment can have at most {EXPRESSION_CHARS_MAX} characters")

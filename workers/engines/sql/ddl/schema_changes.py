@@ -203,9 +203,11 @@ class SchemaChanger:
         draft = await self._load_draft()
         await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
 
-    async def alter(self, wanted: Alter) -> None:
+    async def alter(self, wanted: Alter) -> str:
+        """Returns a notice for the client, or nothing."""
         draft = await self._load_draft()
         await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
+        return draft.notice
 
     async def _apply_all_actions(self, draft: SchemaDraft, actions: list[tuple[str, Action]]) -> None:
         """Checks all actions against the definitions, and then applies them. During an upgrade, earlier actions stay if

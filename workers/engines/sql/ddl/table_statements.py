@@ -28,17 +28,17 @@ class DdlSession(Protocol):
 
 
 async def run_ddl(host: DdlSession, changer: SchemaChanger, statement: Statement) -> str:
-    """Runs a DDL statement, and returns its command tag. Raises SqlError."""
+    """Runs a DDL statement, and returns a notice for the client or nothing. Raises SqlError."""
     match statement:
         case CreateTable():
             await changer.create(statement)
         case Alter():
-            await changer.alter(statement)
+            return await changer.alter(statement)
         case NamedObjectsStatement("DROP INDEX"):
             await changer.drop_indexes(statement)
         case NamedObjectsStatement():
             await drop_prefix_tables(host, await changer.drop(statement))
-    return statement.tag
+    return ""
 
 
 async def drop_prefix_tables(host: DdlSession, names: list[str]) -> None:

@@ -20,19 +20,24 @@ def conversion_expression(old: Column, new: Column, change: ChangeType) -> str:
     if change.using and not change.is_cast:
         return change.using
     name, is_text = quote_identifier(old.name), new.type in ("VARCHAR", CHAR) and not new.enum
-    if change.is_cast and may_cut:
+    if old.is_array and new.is_array:
+        converts = conversion_expression(old.element, new.element, change) or may_cut
+        return change.using or name if converts else ""
+    if new.precision not in (None, 6, old.precision) and old.type == new.type:
+        return name
+    if change.is_cast and may_cut and not new.is_array:
         return f"left(CAST({name} AS text), {new.chars_max})"
     widens = {old.type, new.type} <= {*INTEGERS} and INTEGERS.index(old.type) < INTEGERS.index(new.type)
     if widens or (old.type == new.type and new.enum in ("", old.enum)):
         return ""
-    if not (
-        is_text or change.is_cast or any(old.type.startswith(one) and new.type.startswith(one) for one in CONVERTIBLE)
-    ):
+    is_related = any(old.type.startswith(one) and new.type.startswith(one) for one in CONVERTIBLE)
+    if not (is_text or change.is_cast or (is_related and old.is_array == new.is_array)):
         message = f'column "{old.name}" cannot be cast automatically to type {new.enum or new.type.lower()}'
         raise SqlError("42804", message, "add USING with a cast")
     if new.type in INTEGERS or (old.type != "VARCHAR" and new.type.startswith((*TIMES, "BOOLEAN", "DOUBLE"))):
         return f"CAST({name} AS {new.type})"
-    return f"CAST({name} AS text)" if old.type.startswith("DECIMAL") else name  # the assignment converts its text
+    # The assignment converts the text.
+    return f"CAST({name} AS text)" if old.type.startswith("DECIMAL") and not old.is_array else name
 
 
 def check_enum_labels(labels: tuple[str, ...]) -> None:

@@ -32,9 +32,11 @@ class AdvisoryQuery:
     def __init__(self, text: str) -> None:
         self._tree = copy.deepcopy(postgres.parse(text).tree) if "_advisory_" in text.lower() else {}
         self.calls = _find_advisory_calls(self._tree) if self._tree else []
+        self.setting: tuple[str, str, bool] | None = None  # the arguments of a set_config that precedes the calls
         if not self.calls:
             return
         select = self._tree.get("SelectStmt", {})
+        self.setting = _take_leading_setting(select)
         inner = [postgres.find_nodes(select, kind) for kind in CONDITIONAL] + [one["FuncCall"] for one in self.calls]
         if select.keys() - {"limitOption", "op"} != {"targetList"} or _find_advisory_calls(inner):
             raise SqlError(*MISPLACED)
@@ -67,6 +69,24 @@ class AdvisoryQuery:
                 None if None in key else await _run_lock_function(locks, _function_name(call), f"advisory {key}", step),
             )
         return postgres.deparse(self._tree)
+
+
+def _take_leading_setting(select: Tree) -> tuple[str, str, bool] | None:
+    """Removes the source of `WITH s AS (SELECT set_config(…)) SELECT … FROM s`, which sets a lock's timeout in the same
+    statement, and returns the constant arguments."""
+    match select:
+        case {"withClause": {"ctes": [{"CommonTableExpr": cte}]}, "fromClause": [{"RangeVar": source}]}:
+            query = cte["ctequery"].get("SelectStmt", {})
+        case _:
+            return None
+    is_plain = query.keys() == {"targetList", "limitOption", "op"} and not postgres.find_nodes(select, "ColumnRef")
+    match is_plain and source["relname"] == cte["ctename"] and query["targetList"]:
+        case [{"ResTarget": {"val": call}}] if _function_name(call) == "set_config":
+            match [one.get("A_Const") for one in call["FuncCall"].get("args", ())]:
+                case [{"sval": name}, {"sval": value}, {"boolval": is_local}]:
+                    del select["withClause"], select["fromClause"]
+                    return name.get("sval", ""), value.get("sval", ""), bool(is_local.get("boolval"))
+    return None
 
 
 async def _run_lock_function(locks: SessionLocks, function: str, lock: str, step: int) -> bool:

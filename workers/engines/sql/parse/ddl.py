@@ -37,7 +37,7 @@ TYPES = {  # duckdb's types, each with its accepted names
     "TIMESTAMP WITH TIME ZONE": ("timestamptz", "timestamp with time zone"),
     "DECIMAL": ("numeric", "decimal"),
 }
-UNSUPPORTED_TYPES = ("time", "timetz", "interval", "inet", "cidr", "money", "xml", "bit", "varbit")
+UNSUPPORTED_TYPES = ("timetz", "inet", "cidr", "money", "xml", "bit", "varbit")
 TYPE_OF = {name: kind for kind, names in TYPES.items() for name in names}
 ENDINGS = {  # words that may follow the first one of a type
     "character": ("VARYING",),
@@ -269,7 +269,7 @@ def plain_type(name: str, sizes: list[int]) -> tuple[str, int]:
         raise SqlError("0A000", f'a column of type "{name}" is not supported')
     _check_known_type(name)
     kind = _duckdb_type(name, sizes)
-    if sizes and not kind.startswith(("VARCHAR", "DECIMAL")) and not (kind.startswith("TIMESTAMP") and sizes == [6]):
+    if sizes and not kind.startswith(("VARCHAR", "DECIMAL")):
         raise SqlError("0A000", f'a size is not supported for type "{name}"')
     return kind, _declared_length_limit(name, sizes)
 

@@ -15,8 +15,8 @@ from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import strip_quotes, tokens
-from workers.engines.sql.parse.stored_expressions import DefinitionSource, referenced_columns
-from workers.engines.sql.schema.column_types import owned_column_type
+from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_volatile, referenced_columns
+from workers.engines.sql.schema.column_types import CHAR, JSON, JSONB, owned_column_type
 from workers.engines.sql.schema.table import (
     ALWAYS,
     BY_DEFAULT,
@@ -33,6 +33,7 @@ from workers.engines.sql.schema.table import (
     SET_NULL,
     UNIQUE,
     Column,
+    RecordedIndex,
     SequenceOptions,
 )
 
@@ -41,6 +42,12 @@ SERIALS = {"smallserial": "smallint", "serial2": "smallint", "serial": "integer"
 SERIALS |= {"bigserial": "bigint", "serial8": "bigint"}
 # These classes use ordinary equality.
 OPERATOR_CLASSES = ("text_pattern_ops", "varchar_pattern_ops", "bpchar_pattern_ops")
+INDEX_FIELDS = "idxname relation accessMethod indexParams options unique concurrent if_not_exists"
+INDEX_METHODS = ("btree", "hash", "gin", "gist", "spgist", "brin")
+NO_ELEMENTS = (CHAR, JSON, JSONB, "INET")  # an array of these would lose what distinguishes them from text
+ALL_INTERVAL_FIELDS = 0x7FFF
+UUID_EXTENSIONS = {"uuid-ossp": "uuid_generate_v4", "pgcrypto": "gen_random_uuid"}
+NO_OWNERS = "OWNER TO has no effect: objects have no owner, and ACL SETUSER grants the rights"
 ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
 UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
 TIMINGS = {  # attributes that follow a column constraint as separate nodes
@@ -50,7 +57,7 @@ TIMINGS = {  # attributes that follow a column constraint as separate nodes
     "CONSTR_ATTR_IMMEDIATE": {},
 }
 CLAUSES = {  # the names of refused fields of the tree
-    "arrayBounds": "an array type", "collClause": "COLLATE", "collation": "COLLATE", "whereClause": "WHERE",
+    "collClause": "COLLATE", "collation": "COLLATE", "whereClause": "WHERE",
     "expr": "an expression", "including": "INCLUDE", "indexIncludingParams": "INCLUDE", "inhRelations": "INHERITS",
     "partspec": "PARTITION BY", "ofTypename": "OF", "skip_validation": "NOT VALID", "indexname": "USING INDEX",
     "fk_del_set_cols": "columns after SET NULL or SET DEFAULT", "tablespacename": "TABLESPACE",
@@ -70,6 +77,7 @@ class Constraint:
     parent_columns: list[str] = field(default_factory=list)  # empty: the parent's primary key
     options: dict[str, Any] = field(default_factory=dict)  # fields of ForeignKey
     unless_there: bool = False
+    recorded: RecordedIndex | None = None  # what to keep of a non-unique index that has no usable `columns`
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,9 +154,13 @@ class Comment:
     text: str
 
 
-Action = (
-    Constraint | AddColumn | ChangeColumn | ChangeType | ChangeSequence | ChangeLabels | Rename | Comment | DropAction
-)
+@dataclass(frozen=True, slots=True)
+class ChangeOwner:
+    """OWNER TO."""
+
+
+ColumnAction = AddColumn | ChangeColumn | ChangeType | ChangeSequence
+Action = ColumnAction | Constraint | ChangeLabels | ChangeOwner | Rename | Comment | DropAction
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,6 +226,22 @@ def parse(text: str) -> Statement | None:
     return found
 
 
+def parse_without_effect(statement: postgres.Statement) -> tuple[str, str] | None:
+    """The command tag and the notice of a statement about the one schema, or about an extension for random UUIDs."""
+    match statement.tree:
+        case {"CreateSchemaStmt": {"schemaname": "public", "if_not_exists": True}}:
+            return "CREATE SCHEMA", 'schema "public" already exists, skipping'
+        case {"AlterOwnerStmt": {"objectType": "OBJECT_SCHEMA", "object": {"String": {"sval": "public"}}}}:
+            return "ALTER SCHEMA", NO_OWNERS
+        case {"CreateExtensionStmt": {"extname": name}} if name in UUID_EXTENSIONS:
+            return "CREATE EXTENSION", f"{UUID_EXTENSIONS[name]}() is built in; the rest of {name} is not available"
+        case {"CommentStmt": {"objtype": "OBJECT_EXTENSION", "object": name}} if (
+            _name_parts(name)[0] in UUID_EXTENSIONS
+        ):
+            return "COMMENT", "a comment on an extension is not kept"
+    return None
+
+
 def _parse_statement(source: DefinitionSource) -> Statement | None:
     fields = source.statement.fields
     if_there = "missing_ok" in fields
@@ -223,11 +251,15 @@ def _parse_statement(source: DefinitionSource) -> Statement | None:
         case "CreateTableAsStmt", _:
             raise unsupported_error("CREATE TABLE … AS", "list the columns, and use INSERT … SELECT")
         case "IndexStmt", _:
-            return Alter("CREATE INDEX", _relation_name(fields["relation"]), False, [_parse_index(fields)])
+            return Alter("CREATE INDEX", _relation_name(fields["relation"]), False, [_parse_index(source, fields)])
         case "AlterTableStmt", {"objtype": "OBJECT_TABLE"}:
             actions = [_parse_alter_action(source, one["AlterTableCmd"]) for one in fields["cmds"]]
             _check_conversions(actions)
             return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, actions)
+        case "AlterTableStmt", {"objtype": "OBJECT_SEQUENCE", "cmds": [{"AlterTableCmd": {"newowner": _}}]}:
+            return Alter("ALTER SEQUENCE", _relation_name(fields["relation"]), if_there, [ChangeOwner()])
+        case "AlterOwnerStmt", {"objectType": "OBJECT_TYPE"}:
+            return Alter("ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [ChangeOwner()])
         case "RenameStmt", _:
             return _parse_rename(fields)
         case "DropStmt", {"removeType": "OBJECT_TABLE" | "OBJECT_INDEX" | "OBJECT_SEQUENCE" | "OBJECT_TYPE" as kind}:
@@ -372,7 +404,26 @@ def _is_reserved_type(name: str) -> bool:
 
 def _parse_type(fields: Tree) -> dict[str, Any]:
     """The fields of Column that a TypeName determines."""
-    _refuse_other_fields(fields, "a column", "names typmods typemod")
+    _refuse_other_fields(fields, "a column", "names typmods typemod arrayBounds")
+    found = _parse_element_type(fields)
+    if "arrayBounds" not in fields:
+        return found
+    if fields["arrayBounds"][1:]:
+        raise unsupported_error("an array of several dimensions")
+    if found.keys() & {"enum", "generated"} or found["type"] in NO_ELEMENTS:
+        raise unsupported_error(f'an array of type "{_name_parts(fields["names"])[-1]}"')
+    return found | {"type": found["type"] + "[]"}
+
+
+def _parse_precision(name: str, sizes: list[int]) -> int | None:
+    if name == "interval" and sizes and sizes[0] != ALL_INTERVAL_FIELDS:
+        raise unsupported_error("an interval that is limited to some fields")
+    if len(sizes) > 1 + (name == "interval") or (sizes and sizes[-1] > 6):
+        raise SqlError("22023", f"the precision of {name} must be one number from 0 to 6")
+    return sizes[-1] if sizes else None
+
+
+def _parse_element_type(fields: Tree) -> dict[str, Any]:
     parts = _name_parts(fields["names"])
     name = parts[-1] if parts[0] == "pg_catalog" else _unqualified_name(parts)
     numbers = [one.get("A_Const", {}).get("ival") for one in fields.get("typmods", ())]
@@ -380,12 +431,15 @@ def _parse_type(fields: Tree) -> dict[str, Any]:
     if any(size < 0 for size in sizes):
         raise SqlError("42601", f'the sizes of type "{name}" must be whole numbers')
     if not sizes and not _is_reserved_type(name):
-        return {"type": "VARCHAR", "chars_max": 0, "is_varchar": False, "enum": name}
-    name = name.lower()
+        return {"type": "VARCHAR", "chars_max": 0, "precision": None, "is_varchar": False, "enum": name}
+    name, precision = name.lower(), None
+    if name in ("timestamp", "timestamptz", "time", "interval"):
+        precision, sizes = _parse_precision(name, sizes), []
     kind, chars_max = owned_column_type(name, sizes) or plain_type(SERIALS.get(name, name), sizes)
     return {
         "type": kind,
         "chars_max": chars_max,
+        "precision": precision,
         "is_varchar": name == "varchar" and not sizes,
         **({"not_null": True, "generated": SERIAL} if name in SERIALS else {}),
     }
@@ -465,21 +519,51 @@ def _parse_key_options(fields: Tree) -> dict[str, Any]:
     return found
 
 
-def _parse_index(fields: Tree) -> Constraint:
+def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
     """Parses CREATE INDEX. CONCURRENTLY and sort orders make no difference here."""
-    _refuse_other_fields(
-        fields, "an index", "idxname relation accessMethod indexParams options unique concurrent if_not_exists"
-    )
+    found = Constraint(INDEX, fields.get("idxname", ""), [], "unique" in fields, unless_there="if_not_exists" in fields)
     _check_storage_options(fields)
+    if not found.is_unique:
+        found = replace(found, recorded=_parse_recorded_index(source, fields))
+    try:
+        return replace(found, columns=_plain_index_columns(fields))
+    except SqlError:
+        if found.is_unique:
+            raise
+        return found
+
+
+def _plain_index_columns(fields: Tree) -> list[str]:
+    """Raises SqlError unless the index compares whole columns of all rows by their ordinary equality."""
+    _refuse_other_fields(fields, "a unique index", INDEX_FIELDS)
     if fields["accessMethod"] not in ("btree", "hash"):
-        raise unsupported_error(f"an index USING {fields['accessMethod']}", "FT.CREATE can index the table's rows")
+        raise unsupported_error(f"a unique index USING {fields['accessMethod']}")
     parts = [one["IndexElem"] for one in fields["indexParams"]]
     for part in parts:
-        _refuse_other_fields(part, "an index", "name opclass ordering nulls_ordering")
+        _refuse_other_fields(part, "a unique index", "name opclass ordering nulls_ordering")
         if "opclass" in part and (name := _name_parts(part["opclass"])[-1]) not in OPERATOR_CLASSES:
             raise unsupported_error(f"the operator class {name}")
-    found = Constraint(INDEX, fields.get("idxname", ""), [part["name"] for part in parts], "unique" in fields)
-    return replace(found, unless_there="if_not_exists" in fields)
+    return [part["name"] for part in parts]
+
+
+def _parse_recorded_index(source: DefinitionSource, fields: Tree) -> RecordedIndex:
+    _refuse_other_fields(fields, "an index", f"{INDEX_FIELDS} whereClause indexIncludingParams")
+    if (method := fields["accessMethod"]) not in INDEX_METHODS:
+        raise SqlError("42704", f'access method "{method}" does not exist', "FT.CREATE can index the table's rows")
+    if postgres.find_nodes(fields, "SubLink"):
+        raise SqlError("0A000", "cannot use a subquery in an index")
+    statement, parts, end = source.statement, list[tuple[str, str]](), 0
+    signs = [(token.text, token.depth) for token in statement.tokens]
+    for element in [*fields["indexParams"], *fields.get("indexIncludingParams", ())]:  # the tree has no locations
+        first = 1 + (end if signs[end] == (",", 1) else signs.index(("(", 0), end))
+        middle = 1 + (first if "name" in element["IndexElem"] else signs.index((")", 1), first))
+        end = next(at for at in range(middle, len(signs)) if signs[at] in ((",", 1), (")", 0)))
+        parts.append((statement.text_between_tokens(first, middle), statement.text_between_tokens(middle, end)))
+    condition = source.expression(fields["whereClause"]) if "whereClause" in fields else ""
+    width = len(fields["indexParams"])
+    if any(is_volatile(text) for text in (condition, *(text for text, _ in parts)) if "(" in text):
+        raise SqlError("42P17", "functions in an index must be marked IMMUTABLE")
+    return RecordedIndex("", method, parts[:width], [text for text, _ in parts[width:]], condition)
 
 
 # ---- ALTER TABLE ----
@@ -500,6 +584,8 @@ def _parse_alter_action(source: DefinitionSource, fields: Tree) -> Action:
             return ChangeColumn(name, {"default": source.expression(definition) if definition else ""})
         case "AlterColumnType":
             return _parse_type_change(source, name, definition["ColumnDef"])
+        case "ChangeOwner":
+            return ChangeOwner()
         case "AddIdentity":
             return replace(_parse_identity(definition["Constraint"]), column=name, identity="ADD")
         case "SetIdentity":

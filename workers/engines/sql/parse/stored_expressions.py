@@ -114,6 +114,14 @@ def parse_expression_tree(expression: str) -> Tree:
     return dict(found[0]["val"]) if found else {}
 
 
+def index_part_name(expression: str) -> str:
+    """What a column or an expression adds to the generated name of its index."""
+    match _strip_casts(parse_expression_tree(expression)):
+        case {"ColumnRef": {"fields": parts}} | {"FuncCall": {"funcname": parts}}:
+            return postgres.name_parts(parts)[-1]
+    return "expr"
+
+
 def string_constant_value(expression: str) -> str | None:
     """Returns the value of a string constant, ignoring casts, or None for another expression."""
     text: str | None = _strip_casts(parse_expression_tree(expression)).get("A_Const", {}).get("sval", {}).get("sval")

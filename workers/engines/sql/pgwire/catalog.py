@@ -162,7 +162,8 @@ def _build_database(tables: Tables, qualifier: str) -> Any:
         script.add("pg_namespace", oid=oid, nspname=name, nspowner=10)
     script.add("pg_tablespace", oid=1663, spcname="pg_default", spcowner=10)
     script.add("pg_am", oid=2, amname="heap", amtype="t")
-    script.add("pg_am", oid=403, amname="btree", amtype="i")
+    for name, oid in catalog_rows.INDEX_METHOD_IDS.items():
+        script.add("pg_am", oid=oid, amname=name, amtype="i")
     _add_types(script)
     plain = {"relkind": "r", "relpersistence": "p", "relowner": 10}
     script.add("pg_description", objoid=2200, classoid=CLASS_IDS["pg_namespace"], description="standard public schema")

@@ -13,9 +13,11 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from workers.engines.sql.parse.owned_ddl import ALL_INTERVAL_FIELDS
 from workers.engines.sql.parse.postgres import constant_kind_and_text, find_nodes
-from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.scanner import quote_literal, tokens
 from workers.engines.sql.parse.stored_expressions import (
+    index_part_name,
     nextval_sequence_name,
     parse_expression_tree,
     referenced_columns,
@@ -25,7 +27,7 @@ from workers.engines.sql.parse.stored_expressions import (
 )
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS
 from workers.engines.sql.pgwire.dialect import Tables
-from workers.engines.sql.schema.column_types import CHAR
+from workers.engines.sql.schema.column_types import CHAR, INTERVAL, TIME_OF_DAY, canonical_text
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences
 from workers.engines.sql.schema.table import (
     ALWAYS,
@@ -42,6 +44,7 @@ from workers.engines.sql.schema.table import (
     Column,
     ForeignKey,
     Index,
+    RecordedIndex,
     Table,
 )
 from workers.engines.sql.values import types
@@ -52,7 +55,8 @@ Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that ar
 
 FIRST_OID, OIDS_PER_TABLE, TABLE_IDS = 16_384, 2_048, 1 << 20
 SEQUENCE_OIDS = 1_024  # the offset of a table's sequences from its own object id
-PG_CLASS, PUBLIC, OWNER, HEAP, BTREE = 1259, 2200, 10, 2, 403  # PostgreSQL's object ids
+PG_CLASS, PUBLIC, OWNER, HEAP = 1259, 2200, 10, 2  # PostgreSQL's object ids
+INDEX_METHOD_IDS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
 ACTION_CODES = {"": "a", "RESTRICT": "r", CASCADE: "c", SET_NULL: "n", SET_DEFAULT: "d"}
 HEADER_BYTES = 4  # PostgreSQL adds this to a type modifier
 RESERVED = re.compile(  # the reserved words that are common as names
@@ -95,6 +99,11 @@ def _column_numbers(schema: pa.Schema, names: Sequence[str]) -> list[int]:
 
 def _type_and_modifier(field: pa.Field, column: Column | None) -> tuple[int, int]:
     """The object id and the modifier."""
+    if column is not None and column.is_array:
+        oid, modifier = _type_and_modifier(field.type.value_field, column.element)
+        return types.BY_OID[oid].array, modifier
+    if column is not None and column.precision is not None:
+        return types.oid_of_field(field), column.precision | (ALL_INTERVAL_FIELDS << 16) * (column.type == INTERVAL)
     if column is not None and (column.chars_max or column.is_varchar or column.type == CHAR):
         kind = types.BPCHAR if column.type == CHAR else types.VARCHAR
         return kind.oid, column.chars_max + HEADER_BYTES if column.chars_max else -1
@@ -109,10 +118,9 @@ def _nextval_expression(qualifier: str, sequence: str) -> str:
 
 def _format_default(column: Column, oid: int, qualifier: str) -> str:
     """A constant or a call of nextval as PostgreSQL prints it, since programs compare defaults with their models."""
-    tree, title = (
-        parse_expression_tree(column.default),
-        qualifier + _quote_if_needed(column.enum) if column.enum else types.BY_OID[oid].title,
-    )
+    title = f"{types.BY_ARRAY[oid].title}[]" if column.is_array else types.BY_OID[oid].title
+    title = qualifier + _quote_if_needed(column.enum) if column.enum else title
+    tree = parse_expression_tree(column.default)
     if nextval_sequence_name(column.default):
         return _nextval_expression(
             qualifier, relation_name(constant_kind_and_text(find_nodes(tree, "A_Const")[0])[1] or "")
@@ -124,6 +132,8 @@ def _format_default(column: Column, oid: int, qualifier: str) -> str:
     kind, text = constant_kind_and_text(tree["A_Const"])
     if text is None or oid == types.BOOL.oid:
         return "" if text is None else str(BOOLEANS[text.strip().lower()]).lower()
+    if column.type in (TIME_OF_DAY, INTERVAL):
+        text = canonical_text(text, column)
     if kind != "sval":
         return f"'{text}'::{'integer' if kind == 'ival' else 'numeric'}" if text.startswith("-") else text
     return (
@@ -156,7 +166,7 @@ class _Relation:
                 )
         indexes = [one for one in table.indexes if one.purpose != REFERENCE]
         options = [f"prefix={table.prefix}", f"type={table.kind}"] if table.kind and not table.is_owned else None
-        has = {"relhasindex": bool(indexes), "relchecks": len(table.checks)}
+        has = {"relhasindex": bool(indexes or table.recorded_indexes), "relchecks": len(table.checks)}
         has["relhastriggers"] = bool(table.foreign_keys or table.referrers)  # psql looks for foreign keys only then
         yield _pg_class_row(
             self._oid, self._name, "r", relnatts=len(self._schema), relam=HEAP, reloptions=options, **has
@@ -166,6 +176,8 @@ class _Relation:
             yield from self._column_rows(place, field, columns.get(field.name))
         for index in indexes:
             yield from self._index_rows(index)
+        for recorded in table.recorded_indexes:
+            yield from self._recorded_index_rows(recorded)
         for check in table.checks:
             named = referenced_columns(check.expression)
             used = [name for name in self._schema.names if name.lower() in named]
@@ -235,11 +247,8 @@ class _Relation:
 
     def _index_rows(self, index: Index) -> Iterator[Row]:
         oid, places = next(self._next_oids), _column_numbers(self._schema, index.columns)
-        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=BTREE)
-        row: dict[str, Any] = {"indexrelid": oid, "indrelid": self._oid, "indkey": places}
-        row |= dict.fromkeys(("indnatts", "indnkeyatts"), len(places))
-        row |= dict.fromkeys(("indoption", "indclass", "indcollation"), [0] * len(places))
-        row |= dict.fromkeys(("indimmediate", "indisready", "indislive"), True) | {"indexprs": None, "indpred": None}
+        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS["btree"])
+        row = self._pg_index_row(oid, places, len(places))
         row |= {"indisunique": index.is_unique, "indisprimary": index.purpose == PRIMARY, "indisvalid": index.is_ready}
         yield "pg_index", row
         create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quote_if_needed(index.name)}"
@@ -251,6 +260,31 @@ class _Relation:
         if index.purpose in (PRIMARY, UNIQUE):
             text = f"{index.purpose.upper()} {_column_list(index.columns)}"
             yield from self._constraint_rows(index.name, index.purpose[0], index.columns, text, conindid=oid)
+
+    def _recorded_index_rows(self, index: RecordedIndex) -> Iterator[Row]:
+        oid, texts = next(self._next_oids), [*(text for text, _ in index.parts), *index.included]
+        computed = [text for text in texts if "ColumnRef" not in parse_expression_tree(text)]
+        places = [
+            0 if text in computed else _column_numbers(self._schema, [index_part_name(text)])[0] for text in texts
+        ]
+        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS[index.method])
+        is_enclosed = index.condition and sum(not token.depth for token in tokens(index.condition)) == 2
+        condition = index.condition if is_enclosed and index.condition[0] == "(" else f"({index.condition})"
+        row = self._pg_index_row(oid, places, len(index.parts)) | {"indisvalid": True}
+        yield (
+            "pg_index",
+            row | {"indexprs": ", ".join(computed) or None, "indpred": condition if index.condition else None},
+        )
+        create = f"CREATE INDEX {_quote_if_needed(index.name)} ON public.{_quote_if_needed(self._name)}"
+        create += f" USING {index.method} ({', '.join(' '.join(part).strip() for part in index.parts)})"
+        create += f" INCLUDE ({', '.join(index.included)})" * bool(index.included)
+        yield "definitions", {"defined": oid, "texts": [create + f" WHERE {condition}" * bool(index.condition), *texts]}
+
+    def _pg_index_row(self, oid: int, places: list[int], key_count: int) -> dict[str, Any]:
+        row: dict[str, Any] = {"indexrelid": oid, "indrelid": self._oid, "indkey": places}
+        row |= {"indnatts": len(places), "indnkeyatts": key_count, "indexprs": None, "indpred": None}
+        row |= dict.fromkeys(("indoption", "indclass", "indcollation"), [0] * key_count)
+        return row | dict.fromkeys(("indimmediate", "indisready", "indislive"), True)
 
     def _foreign_key(self, key: ForeignKey) -> Iterator[Row]:
         parent = self._qualifier + _quote_if_needed(key.parent)

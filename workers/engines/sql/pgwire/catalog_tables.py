@@ -187,14 +187,15 @@ info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS tab
   attname AS column_name, attnum AS ordinal_position, adbin AS column_default,
   if(attnotnull, 'NO', 'YES') AS is_nullable,
   CASE WHEN typelem > 0 THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE title END AS data_type,
-  CASE WHEN atttypid <> 1700 THEN nullif(atttypmod, -1) - 4 END AS character_maximum_length,
+  CASE WHEN typcategory = 'S' THEN nullif(atttypmod, -1) - 4 END AS character_maximum_length,
   CASE typcategory WHEN 'S' THEN coalesce(4 * character_maximum_length, 1 << 30) END AS character_octet_length,
   CASE atttypid WHEN 21 THEN 16 WHEN 23 THEN 32 WHEN 20 THEN 64 WHEN 700 THEN 24 WHEN 701 THEN 53
     WHEN 1700 THEN nullif(atttypmod, -1) >> 16 END AS numeric_precision,
   CASE WHEN atttypid = 1700 THEN 10 WHEN typcategory = 'N' THEN 2 END AS numeric_precision_radix,
   CASE WHEN atttypid IN (21, 23, 20) THEN 0 WHEN atttypid = 1700 THEN (nullif(atttypmod, -1) & 65535) - 4 END
     AS numeric_scale,
-  CASE WHEN atttypid = 1082 THEN 0 WHEN typcategory = 'D' THEN 6 END AS datetime_precision,
+  CASE WHEN atttypid = 1082 THEN 0 WHEN typcategory IN ('D', 'T') THEN if(atttypmod < 0, 6, atttypmod & 7) END
+    AS datetime_precision,
   NULL::VARCHAR AS interval_type, NULL::INTEGER AS interval_precision, NULL::VARCHAR AS character_set_catalog,
   NULL::VARCHAR AS character_set_schema, NULL::VARCHAR AS character_set_name, NULL::VARCHAR AS collation_catalog,
   NULL::VARCHAR AS collation_schema, NULL::VARCHAR AS collation_name, NULL::VARCHAR AS domain_catalog,
@@ -313,6 +314,7 @@ type_name(x) AS coalesce((SELECT min(title) FROM pg.titles WHERE titled = x), x:
 regnamespace(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM pg.pg_namespace _(_id, _name)
   WHERE _name = last_name(x)));
 namespace_name(x) AS coalesce((SELECT min(_name) FROM pg.pg_namespace _(_id, _name) WHERE _id = x), x::VARCHAR);
-format_type(t, m) AS type_name(t) || CASE WHEN coalesce(m, -1) < 0 THEN ''
-  WHEN t = 1700 THEN '(' || (m >> 16) || ',' || (m & 65535) - 4 || ')' ELSE '(' || m - 4 || ')' END
+type_modifier(t, m) AS CASE WHEN coalesce(m, -1) < 0 THEN '' WHEN t IN (1042, 1043, 1014, 1015) THEN '(' || m - 4 || ')'
+  WHEN t IN (1700, 1231) THEN '(' || (m >> 16) || ',' || (m & 65535) - 4 || ')' ELSE '(' || (m & 7) || ')' END;
+format_type(t, m) AS regexp_replace(type_name(t), '( with(out)? time zone)?(\\[])?$', type_modifier(t, m) || '\\0')
 """

@@ -1,14 +1,17 @@
-"""The text and CSV formats of COPY. Pure."""
+"""The text, CSV and binary formats of COPY. Pure."""
 
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import wire
+from workers.engines.sql.values.parameters import binary_to_text
 from workers.engines.sql.values.rows import ROWS, encode_column
 
 Row = list[str | None]
@@ -20,6 +23,7 @@ _CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"
 _ESCAPE = re.compile(rb"\\(?:([0-3]?[0-7]{1,2})|x([0-9a-fA-F]{1,2})|(.))", re.DOTALL)
 _LETTERS = {control: letter for letter, control in _CONTROLS.items()}
 END_MARK = b"\\."
+BINARY_SIGNATURE, BINARY_END = b"PGCOPY\n\xff\r\n\0", b"\xff\xff"
 
 
 def _decode_escape(found: re.Match[bytes]) -> bytes:
@@ -34,7 +38,9 @@ class CopyFormat:
     def __init__(self, options: dict[str, str]) -> None:
         options = dict(options)
         kind = options.pop("format", "text").lower()
-        self._csv = kind == "csv"
+        self._csv, self.is_binary = kind == "csv", kind == "binary"
+        if self.is_binary and (other := options.keys() - {"freeze", "encoding"}):
+            raise SqlError("42601", f"cannot specify {min(other)[:64].upper()} in BINARY mode")
         self._delimiter = options.pop("delimiter", "," if self._csv else "\t").encode()
         self._null = options.pop("null", "" if self._csv else "\\N").encode()
         self._quote = options.pop("quote", '"').encode() if self._csv else b"\\"
@@ -42,8 +48,8 @@ class CopyFormat:
         freeze = TRUTHS.get(options.pop("freeze", "false").lower())
         if options.get("encoding", "").lower().replace("-", "") == "utf8":
             del options["encoding"]
-        if options or header is None or freeze is None or kind not in ("text", "csv"):
-            hint = "the options are FORMAT text or csv, HEADER, DELIMITER, NULL, QUOTE and FREEZE"
+        if options or header is None or freeze is None or kind not in ("text", "csv", "binary"):
+            hint = "the options are FORMAT text, csv or binary, HEADER, DELIMITER, NULL, QUOTE and FREEZE"
             raise SqlError("0A000", f"COPY does not support this {[*options, 'format or header'][0][:64]}", hint)
         signs = self._delimiter + self._quote
         if len(signs) != 2 or len({*signs, *b"\r\n"}) != 4 or self._delimiter.isalnum():
@@ -83,6 +89,9 @@ class CopyFormat:
 
     def copy_data_messages(self, table: pa.Table) -> Iterator[bytes]:
         """Yields batches of CopyData messages, one message for each row."""
+        if self.is_binary:
+            yield from _binary_messages(table)
+            return
         if self.header:
             yield self._row_message([name.encode() for name in table.column_names])
         for batch in table.to_batches(ROWS):
@@ -101,11 +110,67 @@ class CopyFormat:
         return value if plain else self._quote + value.replace(self._quote, self._quote * 2) + self._quote
 
 
+def _binary_messages(table: pa.Table) -> Iterator[bytes]:
+    """The header shares a message with what follows it, as clients that read row by row expect."""
+    header, width = BINARY_SIGNATURE + bytes(8), table.num_columns.to_bytes(2)
+    for batch in table.to_batches(ROWS):
+        messages = []
+        for row in zip(*(encode_column(column, True).to_pylist() for column in batch.columns), strict=True):
+            cells = (b"\xff" * 4 if value is None else len(value).to_bytes(4) + value for value in row)
+            messages.append(wire.message(b"d", b"".join([header, width, *cells])))
+            header = b""
+        yield b"".join(messages)
+    yield wire.message(b"d", header + BINARY_END)
+
+
+class BinaryRowReader:
+    """Reads the binary format, given the type ids of the columns. Methods raise SqlError."""
+
+    def __init__(self, oids: list[int]) -> None:
+        self._oids, self.has_header = oids, False
+
+    def take_rows(self, data: bytearray) -> Iterator[Row | None]:
+        """As CopyFormat.take_rows."""
+        with suppress(struct.error):  # the rest has not arrived yet
+            if not self.has_header:
+                self._take_header(data)
+            while True:
+                yield self._take_row(data)
+
+    def _take_header(self, data: bytearray) -> None:
+        signature, critical_flags, _ = struct.unpack_from(">11sHH", data)
+        if signature != BINARY_SIGNATURE or critical_flags:
+            raise SqlError("22P04", "COPY file signature or flags not recognized")
+        del data[: _read_sized_value(data, len(signature) + 4)[1]]  # the header's extension may be skipped
+        self.has_header = True
+
+    def _take_row(self, data: bytearray) -> Row | None:
+        (width,), at, row = struct.unpack_from(">h", data), 2, Row()
+        if width not in (-1, len(self._oids)):
+            raise SqlError("22P04", f"a row has {width} values for {len(self._oids)} columns")
+        for oid in self._oids if width > 0 else ():
+            value, at = _read_sized_value(data, at)
+            row.append(None if value is None else binary_to_text(oid, value))
+        del data[:at]
+        return row or None
+
+
+def _read_sized_value(data: bytearray, at: int) -> tuple[bytes | None, int]:
+    """Returns a value and its end. Raises struct.error if it is incomplete."""
+    (size,) = struct.unpack_from(">i", data, at)
+    if size < -1:
+        raise SqlError("22P04", "invalid field size")
+    if at + size > ROW_BYTES_MAX:
+        raise SqlError("54000", f"a row is longer than {ROW_BYTES_MAX >> 20} MiB")
+    return (None, at + 4) if size < 0 else (struct.unpack_from(f"{size}s", data, at + 4)[0], at + 4 + size)
+
+
 class CopyInBuffer:
     """Collects the data of COPY FROM STDIN into batches of rows."""
 
-    def __init__(self, form: CopyFormat, width: int) -> None:
-        self._form, self._width = form, width
+    def __init__(self, form: CopyFormat, oids: list[int]) -> None:
+        self._form, self._width = form, len(oids)
+        self._binary = BinaryRowReader(oids) if form.is_binary else None
         self._data, self._rows = bytearray(), list[Row]()
         self._line = self._bytes = 0
         self._retry_at = 0  # the length at which an incomplete row is scanned again, so that a long one stays cheap
@@ -114,18 +179,20 @@ class CopyInBuffer:
     def batches(self, data: bytes, last: bool) -> Iterator[list[Row]]:
         """Raises SqlError."""
         self._data += data
-        if last and self._data and not self._data.endswith(b"\n"):
+        if last and self._data and not self._binary and not self._data.endswith(b"\n"):
             self._data += b"\n"
         if last or len(self._data) >= self._retry_at:
             yield from self._complete_batches()
             self._retry_at = 2 * len(self._data)
+        if last and self._binary and (self._data or not self._binary.has_header):
+            raise SqlError("22P04", "unexpected EOF in COPY data")
         if last and self._data:
             raise SqlError("22P04", f"row {self._line + 1} has a quote that is not closed, or a bare carriage return")
         if last and self._rows:
             yield self._rows
 
     def _complete_batches(self) -> Iterator[list[Row]]:
-        for row in self._form.take_rows(self._data):
+        for row in (self._binary or self._form).take_rows(self._data):
             self._line += 1
             if self._ended:
                 raise SqlError("22P04", f"row {self._line} follows the end-of-data marker")

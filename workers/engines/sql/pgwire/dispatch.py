@@ -53,6 +53,9 @@ class Dispatcher:
         self._asked, self._busy = self._asked + 1, True
         try:
             if (advisory := AdvisoryQuery(text)).calls:
+                if advisory.setting:
+                    self._settings.put(*advisory.setting)
+                    self.use_settings(self._settings)
                 return await self.session.call_advisory_lock_function(
                     advisory, lambda query: self._query_rows(query, parameters)
                 )

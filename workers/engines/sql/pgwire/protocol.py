@@ -589,6 +589,8 @@ class Protocol:
         answer = yield RunStatement(text, values, settings.timeout_ms, mode, isolation, check_result)
         self._writes += answer.deferred
         self._deferring |= answer.deferred > 0
+        if answer.notice and settings.get("client_min_messages") not in ("warning", "error"):
+            self.written.append(wire.notice(answer.notice))
         if answer.warning:
             self._send_warning(answer.warning)
         if answer.table is not None:
@@ -609,14 +611,14 @@ class Protocol:
             self.settings.mark_query_started()
             if self.settings.read_only:
                 raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
-            width = len((yield Describe(copy.query)))
-            self.written.append(wire.copy_response(b"G", width))
-            return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, width), form.freeze))}")
+            oids = _column_type_oids((yield Describe(copy.query)))
+            self.written.append(wire.copy_response(b"G", len(oids), form.is_binary))
+            return Portal(f"COPY {(yield from self._copy_in(copy, CopyInBuffer(form, oids), form.freeze))}")
         if first_word(copy.query).upper() not in QUERY_STARTS:
             raise SqlError("42601", "COPY needs a table or a query")
         table = (yield from self._run_in_session(copy.query, ())).table
         assert table is not None, "a query gave no rows"
-        self.written.append(wire.copy_response(b"H", table.num_columns))
+        self.written.append(wire.copy_response(b"H", table.num_columns, form.is_binary))
         for some in form.copy_data_messages(table):
             self.written.append(some)
             yield AwaitDrain()

@@ -51,9 +51,13 @@ def warning(text: str) -> bytes:
     return message(b"N", f"SWARNING\0VWARNING\0C01000\0M{text}\0\0".encode())
 
 
-def copy_response(kind: bytes, count: int) -> bytes:
-    """Begins COPY with so many columns, all as text. kind: G = from the client, H = to the client."""
-    return message(kind, struct.pack(">bh", 0, count) + bytes(2 * count))
+def notice(text: str) -> bytes:
+    return message(b"N", f"SNOTICE\0VNOTICE\0C00000\0M{text}\0\0".encode())
+
+
+def copy_response(kind: bytes, count: int, is_binary: bool) -> bytes:
+    """Begins COPY with so many columns. kind: G = from the client, H = to the client."""
+    return message(kind, struct.pack(">bh", is_binary, count) + is_binary.to_bytes(2) * count)
 
 
 def parameter_description(oids: Sequence[int]) -> bytes:

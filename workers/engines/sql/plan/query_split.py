@@ -35,6 +35,7 @@ from workers.engines.sql.plan.join_placement import Shape
 from workers.engines.sql.plan.joins import JoinInputs, TableSchema, input_name
 from workers.engines.sql.plan.name_resolution import MOMENTS, NameResolver, deterministic_functions, is_aggregate
 from workers.engines.sql.rewrite.transaction_time import CLOCKS
+from workers.engines.sql.values.result_types import empty_table
 from workers.engines.sql.wire import Dialect
 
 PARTIALS = "partials"
@@ -103,11 +104,11 @@ def _split_select(
     if not grouped and not _filters_more_than_scan(node, inputs.tables):
         raise UnanalyzableQuery
     for table in set(inputs.tables):
-        cursor.register(table.name, table.schema.empty_table())
+        cursor.register(table.name, empty_table(table.schema))
     whole = cursor.sql(text)
     names, types = whole.columns, whole.types
     for place, table in enumerate(inputs.tables):
-        cursor.register(input_name(place), table.schema.empty_table())
+        cursor.register(input_name(place), empty_table(table.schema))
     reader = NameResolver(steady, inputs.columns, node["select_list"], now)
     select = Select(
         cursor, node, reader, inputs.fragment_from_clause(reader), reader.resolve(node["where_clause"]), names

@@ -12,7 +12,7 @@ import pyarrow as pa
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.syntax_tree import Node, build_select, print_query, walk_nodes
 from workers.engines.sql.rewrite.ordering import enum_type
-from workers.engines.sql.values.result_types import enum_labels
+from workers.engines.sql.values.result_types import empty_table, enum_labels
 
 
 class NameScope(NamedTuple):
@@ -66,7 +66,7 @@ class TypeResolver:
         return self._columns[text]
 
     def _register_empty_table(self, name: str, schema: pa.Schema) -> None:
-        rows = schema.empty_table()
+        rows = empty_table(schema)
         if enums := [
             f"NULL::{enum_type(labels)} AS {quote_identifier(one.name)}"
             for one in schema

@@ -28,6 +28,7 @@ from workers.engines.sql.run.cancellation import CancellableTask
 from workers.engines.sql.run.dataset import Dataset, with_row_estimate
 from workers.engines.sql.run.peers import QueryParticipants
 from workers.engines.sql.values.conversion import arrow_schema_for_table
+from workers.engines.sql.values.result_types import empty_table
 from workers.engines.sql.wire import Bucket, Fragment, Input, Piece, Scan
 from workers.sidecar.link import Refused
 
@@ -85,7 +86,7 @@ class RowExchange(CancellableTask):
         for batch in reader:
             self.has_streamed, self.moved = True, 0
             self.wait_for_result(self.schedule_coroutine(take(pa.Table.from_batches([batch]))))
-        return reader.schema.empty_table()
+        return empty_table(reader.schema)
 
     def register_inputs(self, cursor: duckdb.DuckDBPyConnection, inputs: Sequence[Input]) -> None:
         """Registers the inputs as tables of the cursor."""

@@ -42,7 +42,7 @@ from workers.engines.sql.run.peers import LocalProcess, QueryParticipants, Snaps
 from workers.engines.sql.run.sequence_functions import register_sequence_functions
 from workers.engines.sql.schema.table import Table, enum_labels_by_name
 from workers.engines.sql.values.conversion import arrow_schema_for_table
-from workers.engines.sql.values.result_types import extension_types, with_declared_types
+from workers.engines.sql.values.result_types import empty_table, extension_types, with_declared_types
 from workers.engines.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 from workers.sidecar.link import Refused
 
@@ -239,7 +239,7 @@ class Query:
             prepared = self._prepare_query(self.tables())
             with self._open_duckdb_cursor() as cursor:
                 for table in self.tables():
-                    cursor.register(table.name, arrow_schema_for_table(table).empty_table())
+                    cursor.register(table.name, empty_table(arrow_schema_for_table(table)))
                 for name, rows in self.local.items():
                     cursor.register(name, rows)
                 found = bind_read_only(cursor, prepared.text)
@@ -349,7 +349,7 @@ class Query:
                 *exchange.remote_rows(asked, exchange.schedule_coroutine(peers.fetch_first_rows(asked, peers.places)))
             ]
             with self._open_duckdb_cursor() as cursor:
-                cursor.register(PARTIALS, pa.concat_tables(partials or [halves.partials.empty_table()]))
+                cursor.register(PARTIALS, pa.concat_tables(partials or [empty_table(halves.partials)]))
                 return fetch_typed_result(bind_read_only(cursor, halves.merged))
         except (duckdb.Error, SqlError, Refused) as error:
             if exchange.stopped or to_sql_error(error).code in TRANSIENT:

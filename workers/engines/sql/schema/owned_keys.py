@@ -15,7 +15,9 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 
+from workers.engines.sql.schema.column_types import INTERVAL
 from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Index, Table
+from workers.engines.sql.schema.times import parse_interval
 
 Values = Sequence[str | None]
 
@@ -24,6 +26,8 @@ ESCAPES = {ord(sign): f"%{ord(sign):02X}" for sign in "%:{}"}  # braces would be
 
 
 def _canonical_key_value(column: Column, text: str) -> str:
+    if column.type == INTERVAL:  # 1 day equals 24 hours
+        return str(parse_interval(text).span)
     if column.type.startswith("DECIMAL") and "." in text:
         text = text.rstrip("0").removesuffix(".")
     return "0" if text == "-0" and column.type.startswith(("DECIMAL", "FLOAT", "DOUBLE")) else text

@@ -7,7 +7,7 @@ Invariant: the layout of a table with a given number never changes. Any change o
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 
 from msgspec import Struct, structs
@@ -72,6 +72,16 @@ class Column(Struct, frozen=True, array_like=True):
     sequence: SequenceOptions | None = None  # None gives a generated column the default options
     comment: str = ""
     is_varchar: bool = False  # declared as varchar without a length, which only the catalog shows
+    precision: int | None = None  # the declared digits of fractional seconds
+
+    @property
+    def is_array(self) -> bool:
+        """The other fields then describe the elements."""
+        return self.type.endswith("[]")
+
+    @property
+    def element(self) -> Column:
+        return structs.replace(self, type=self.type.removesuffix("[]"))
 
     @property
     def has_sequence(self) -> bool:
@@ -87,6 +97,26 @@ class Index(Struct, frozen=True, omit_defaults=True):
     purpose: str = INDEX
     is_unique: bool = False
     is_ready: bool = True  # false while older rows are still being indexed
+
+
+class RecordedIndex(Struct, frozen=True, omit_defaults=True):
+    """An index that changes no result, and that no query could use. It has no entries: only the catalog shows it."""
+
+    name: str
+    method: str
+    parts: list[tuple[str, str]]  # each column or expression, with its options, such as DESC
+    included: list[str] = []  # the columns of INCLUDE, as expressions
+    condition: str = ""
+
+    @property
+    def expressions(self) -> list[str]:
+        return [*(text for text, _ in self.parts), *self.included, *filter(None, [self.condition])]
+
+    def with_expressions(self, change: Callable[[str], str]) -> RecordedIndex:
+        parts, condition = [(change(text), options) for text, options in self.parts], self.condition
+        return RecordedIndex(
+            self.name, self.method, parts, [*map(change, self.included)], condition and change(condition)
+        )
 
 
 class Check(Struct, frozen=True):
@@ -136,6 +166,7 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
     is_dropped: bool = False  # its keys are being deleted, and statements no longer see it
     comment: str = ""
     shows_key: bool = False  # never stored: queries also see the column ROW_KEY
+    recorded_indexes: list[RecordedIndex] = []
 
     @property
     def is_owned(self) -> bool:
@@ -156,6 +187,14 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         has_actions = any(key.on_delete or key.on_update for key in self.foreign_keys)
         return (
             has_actions or bool(self.comment) or any(one.labels or one.sequence or one.comment for one in self.columns)
+        )
+
+    @property
+    def needs_further_types(self) -> bool:
+        """Whether it has anything that nodes before levels.SQL_FURTHER_TYPES would lose or misread."""
+        return bool(self.recorded_indexes) or any(
+            one.is_array or one.type in ("TIME", "INTERVAL", "INET") or one.precision not in (None, 6)
+            for one in self.columns
         )
 
     @property

@@ -47,7 +47,7 @@ class Definitions:
         if self._state.mode is CommitMode.READ_ONLY and word != "CHECK":
             raise SqlError(*REFUSALS[self._state.mode])
         if (statement := owned_ddl.parse(text)) is None:
-            return await self._change_definitions(partial(self._declare_table, text))
+            return await self.change_definitions("CREATE TABLE", partial(self._declare_table, text))
         batches = BatchRunner(self._state.node.connections, self._state.node.fences, self._state.check_cancelled)
         if isinstance(statement, owned_ddl.NamedObjectsStatement) and word == "TRUNCATE":
             return await self._truncate(statement, batches)
@@ -63,7 +63,9 @@ class Definitions:
             statement.tag == "DROP TABLE" or (isinstance(statement, owned_ddl.Alter) and statement.destroys_values)
         ):
             raise SqlError(*REFUSALS[self._state.mode])
-        return await self._change_definitions(lambda changer: table_statements.run_ddl(self, changer, statement))
+        return await self.change_definitions(
+            statement.tag, lambda changer: table_statements.run_ddl(self, changer, statement)
+        )
 
     async def retry_after_concurrent_ddl(self, work: Callable[[], Awaitable[T]]) -> T:
         """Runs the work, and retries it after waiting for any transaction that is changing one of its tables."""
@@ -75,21 +77,21 @@ class Definitions:
                     raise
                 await self._delete_obsolete_keys(await self._state.block.finish(claimed.block))
 
-    async def _change_definitions(self, change: Callable[[SchemaChanger], Awaitable[str]]) -> StatementResult:
-        """Runs DDL through `change`, which returns the command tag. In autocommit, a block is opened only on demand."""
+    async def change_definitions(self, tag: str, change: Callable[[SchemaChanger], Awaitable[str]]) -> StatementResult:
+        """Runs DDL through `change`, which may return a notice. In autocommit, a block is opened only on demand."""
         block = self._state.block
         if self._state.mode is not CommitMode.DEFERRED:
             try:
-                tag = await self._retry_until_tables_claimed(change)
+                notice = await self._retry_until_tables_claimed(change)
                 await self.commit()
             finally:
                 await self.roll_back()
-            return StatementResult(tag, None)
+            return StatementResult(tag, None, notice=notice)
         if await self._state.has_transactional_ddl():
             await block.checkpoint()
-        tag = await self._retry_until_tables_claimed(change)
+        notice = await self._retry_until_tables_claimed(change)
         self._state.transaction.add_step(StatementStep())
-        return StatementResult(tag, None, warning="" if block.transaction_id else NOT_UNDONE)
+        return StatementResult(tag, None, warning="" if block.transaction_id else NOT_UNDONE, notice=notice)
 
     async def _retry_until_tables_claimed(self, change: Callable[[SchemaChanger], Awaitable[str]]) -> str:
         async def attempt() -> str:
@@ -108,7 +110,7 @@ class Definitions:
             batches,
             self._select_without_parameters,
             self._state.dialect,
-            self._prepare_for_ddl,
+            self.prepare_for_ddl,
         )
 
     async def _delete_obsolete_keys(self, changes: Changes | None) -> None:
@@ -122,7 +124,7 @@ class Definitions:
         if self._state.block.transaction_id and isinstance(wanted := ddl.parse(text), ddl.Create):
             await changer.purge_dropped_table(wanted.table.name)
         await self.run_declaration(text)
-        return "CREATE TABLE"
+        return ""
 
     async def run_declaration(self, text: str) -> None:
         await self._state.node.change_catalog(Declare(self._state.user, text, self._state.block.transaction_id))
@@ -130,7 +132,7 @@ class Definitions:
     async def _select_without_parameters(self, text: str, scope: QueryScope) -> pa.Table:
         return await self._queries.query_rows(text, (), scope)
 
-    async def _prepare_for_ddl(self, tables: list[str], needs_block: bool) -> None:
+    async def prepare_for_ddl(self, tables: list[str], needs_block: bool) -> None:
         """Prepares a change of these tables. Beside older nodes the deferred writes are committed if they depend on the
         old definitions, or may hold the only other copy of values that the change destroys. Raises RestartStatement."""
         if (

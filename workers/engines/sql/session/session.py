@@ -21,12 +21,12 @@ from workers.engines.sql.parse.locking import split_locking_clauses, without_loc
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
-from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.known_settings import WITHOUT_EFFECT
+from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionBackend, SessionState, StatementResult
-from workers.engines.sql.session.writes import NO_STATEMENT, Writes
+from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import DEFINITION
@@ -67,6 +67,7 @@ class Session(SessionState):
         self._queries = Queries(self)
         self._writes = Writes(self, self._queries)
         self._definitions = Definitions(self, self._queries, self._writes)
+        self._large_writes = LargeWrites(self, self._writes, self._definitions)
         self.commit = self._definitions.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
@@ -96,6 +97,8 @@ class Session(SessionState):
         if not is_locked and (found := await self._queries.select_by_plan(statement, parameters)) is not None:
             return StatementResult(f"SELECT {found.num_rows}", found)
         text, word = statement.text, statement.verb
+        if accepted := owned_ddl.parse_without_effect(statement):
+            return StatementResult(accepted[0], None, notice=accepted[1])
         _refuse_missing_features(statement)
         if word in ("VACUUM", "ANALYZE"):  # tables have neither dead rows nor statistics
             return StatementResult(word, None)
@@ -110,7 +113,7 @@ class Session(SessionState):
         if word in (*WRITES, *READS) and not is_locked and split_locking_clauses(text)[1]:
             return await self._with_row_locks(text, parameters)
         if word in WRITES:
-            step = await self._writes.run_write_statement(text, parameters)
+            step = await (self._writes if is_locked else self._large_writes).run_write_statement(text, parameters)
             count = len(step.rows) if step.count is None else step.count
             return StatementResult(
                 f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count, warning=step.warning
@@ -197,19 +200,7 @@ class Session(SessionState):
     async def insert_copy_batch(self, table: str, columns: list[str], rows: list[Texts]) -> None:
         """Inserts a batch of COPY. Raises SqlError."""
         values = [list(one) for one in zip(*rows, strict=True)]
-
-        async def compute_write_steps(found: Table) -> list[StatementStep]:
-            await self._writes.writer_for_table(found, NO_STATEMENT, ()).insert_values(
-                columns, values, None, step := StatementStep(found)
-            )
-            return [step]
-
-        await self._run_as_statement(
-            partial(
-                self._writes.apply_write_steps,
-                partial(self._writes.write_if_permitted, table, ["INSERT"], compute_write_steps),
-            )
-        )
+        await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values))
 
     async def _with_row_locks(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
         """Runs a statement that has locking clauses."""

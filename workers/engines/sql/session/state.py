@@ -56,6 +56,7 @@ class StatementResult:
     written: int | None = None  # the number of rows of a write
     deferred: int = 0  # the number of steps that the statement has added to the transaction
     warning: str = ""
+    notice: str = ""  # says what was accepted without an effect
 
 
 class SessionBackend(SharedCatalog, Protocol):

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from functools import partial
 from typing import TypeVar
 
+import pyarrow as pa
+
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.errors import SqlError
@@ -21,8 +23,9 @@ from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
-from workers.engines.sql.write.writes import PrefixTableWriter
+from workers.engines.sql.write.writes import PrefixTableWriter, QueryScope
 from workers.sidecar.manager import PATIENCE
 
 CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
@@ -44,10 +47,7 @@ class Writes:
             bare_values.refuse_literal_or_operands(source)
         elif not source.tree:
             duckdb_writes.refuse_lax_syntax(source)
-        if isinstance(statement, dml.Update):
-            verbs = ["UPDATE" if statement.assignments else "DELETE"]
-        else:
-            verbs = ["INSERT", *["UPDATE"] * bool(statement.on_conflict and statement.on_conflict.assignments)]
+        verbs = required_verbs(statement)
 
         async def compute_write_steps(table: Table) -> list[StatementStep]:
             writer, step = self.writer_for_table(table, source, parameters), StatementStep(table, locks)
@@ -63,6 +63,14 @@ class Writes:
         return (
             await self.apply_write_steps(partial(self.write_if_permitted, statement.table, verbs, compute_write_steps))
         )[0]
+
+    async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
+        async def compute_write_steps(found: Table) -> list[StatementStep]:
+            writer, step = self.writer_for_table(found, NO_STATEMENT, ()), StatementStep(found)
+            await writer.insert_values(columns, values, None, step)
+            return [step]
+
+        await self.apply_write_steps(partial(self.write_if_permitted, table, ["INSERT"], compute_write_steps))
 
     async def write_if_permitted(self, name: str, verbs: list[str], compute: Callable[[Table], Awaitable[T]]) -> T:
         if self._state.mode in REFUSALS:
@@ -83,6 +91,19 @@ class Writes:
         bound = bound or self._state.node.plans.bind(NO_STATEMENT, (), self._state.dialect, self._state.now)
         select = self._queries.select_with_timeout(bound.frame.parameters)
         return OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, self._scan_keys)
+
+    def batch_writer(
+        self, table: Table, transaction: Transaction, source: postgres.Statement, parameters: Sequence[str | None]
+    ) -> OwnedTableWriter:
+        """A writer for a statement that runs in batches, each of whose queries has the whole time limit."""
+
+        async def select(text: str, scope: QueryScope) -> pa.Table:
+            return await self._queries.select_with_timeout(parameters)(text, scope)
+
+        bound = self._state.node.plans.bind(source, parameters, self._state.dialect, self._state.now)
+        writer = OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, self._scan_keys)
+        writer.children = self._child_table_writer
+        return writer
 
     def _scan_keys(self, prefix: str) -> AsyncIterator[list[bytes]]:
         return BatchRunner(
@@ -110,8 +131,7 @@ class Writes:
             self._state.check_cancelled()
             if await transaction.lock(steps) and not at_once:
                 await transaction.verify_reads_after_locking(steps)
-            for step in steps:
-                transaction.add_step(step)
+            transaction.add_steps(steps)
             return steps
 
         return await self.retry_conflicts(attempt, at_once)
@@ -159,6 +179,12 @@ class Writes:
                 )
             if owners := names & {*(one.name for one in visible.tables if one.is_owned), *visible.hidden, UNDO_LOGS}:
                 raise _owned_key_error(owners)
+
+
+def required_verbs(statement: dml.Insert | dml.Update) -> list[str]:
+    if isinstance(statement, dml.Update):
+        return ["UPDATE" if statement.assignments else "DELETE"]
+    return ["INSERT", *["UPDATE"] * bool(statement.on_conflict and statement.on_conflict.assignments)]
 
 
 def _owned_key_error(tables: set[str]) -> SqlError:

@@ -289,6 +289,16 @@ class Transaction:
             raise StaleRead
         return {name: current[name] for name in parents}
 
+    def add_steps(self, steps: Sequence[StatementStep]) -> None:
+        """Adds all steps of a statement, or none."""
+        kept = len(self._steps)
+        try:
+            for step in steps:
+                self.add_step(step)
+        except SqlError:
+            self.replace_steps(self._steps[:kept])
+            raise
+
     def add_step(self, step: StatementStep) -> None:
         new = {name: mark for name, mark in step.versions_to_check.items() if name not in self._checked}
         parents = {name for name in step.parents if name not in self._referenced and name not in self._checked}
@@ -415,6 +425,11 @@ class Transaction:
                 del marks[name]
         self.replace_steps(self._steps)
 
+    def forget_row_counts(self, tables: Iterable[Table]) -> None:
+        """Lets the block store rows in these tables without invalidating its own reads."""
+        for table in tables:
+            self._row_counts.pop(table.number, None)
+
     async def flush_before_commit(self, log: UndoLog) -> None:
         """Writes the rows of all owned tables before the commit. The involved tables must be claimed."""
         await self.check_references(StatementStep(), self._foreign_key_changes)
@@ -422,7 +437,6 @@ class Transaction:
         for step in self._steps:
             if step.table and step.table.is_owned:
                 stored.append(step)
-                self._row_counts.pop(step.table.number, None)
                 step = StatementStep(locked=step.locked)
             left.append(step)
         commands = self._build_commit_commands(stored)

@@ -22,8 +22,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.column_types import BYTEA, CHAR, JSON, JSONB, UUID
+from workers.engines.sql.schema import times
+from workers.engines.sql.schema.column_types import BYTEA, CHAR, INTERVAL, JSON, JSONB, TIME_OF_DAY, UUID
 from workers.engines.sql.schema.table import UNITS, Table
+from workers.engines.sql.values.parameters import parse_array
 from workers.engines.sql.values.result_types import as_extension_type, field_metadata, is_extension_type
 
 TYPES = {
@@ -42,6 +44,8 @@ TYPES = {
     JSON: pa.json_(),
     JSONB: pa.json_(),
     BYTEA: pa.binary(),
+    TIME_OF_DAY: pa.time64("us"),
+    INTERVAL: pa.month_day_nano_interval(),
 }
 BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
 BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0"), False)
@@ -63,6 +67,8 @@ ISO_DATE = r"[1-9]\d{3}-\d\d-\d\d"
 
 def arrow_type(kind: str) -> pa.DataType:
     """Arrow's type for a column type, which has duckdb's name."""
+    if kind.endswith("[]"):
+        return pa.list_(arrow_type(kind[:-2]))
     if kind.startswith("DECIMAL"):
         digits, scale = kind[8:-1].split(",")
         return pa.decimal128(int(digits), int(scale))
@@ -96,6 +102,12 @@ def convert_texts(texts: pa.Array, kind: str, unit: str = "") -> pa.Array:
     wanted = arrow_type(kind)
     if wanted == pa.string():
         return texts
+    if kind.endswith("[]"):
+        return _convert_arrays(texts, kind[:-2])
+    if kind in (TIME_OF_DAY, INTERVAL):
+        distinct, read = texts.dictionary_encode(), times.parse_time if kind == TIME_OF_DAY else _parse_interval
+        known = pa.array([_parse_or_none(read, text) for text in distinct.dictionary.to_pylist()], wanted)
+        return known.take(distinct.indices)
     if kind in CANONICAL:  # invalid texts can appear while a column's type changes
         texts = pc.if_else(pc.match_substring_regex(texts, CANONICAL[kind]), texts, None)
     if kind == BYTEA:
@@ -113,6 +125,17 @@ def convert_texts(texts: pa.Array, kind: str, unit: str = "") -> pa.Array:
     others = pc.invert(usual)
     parsed = [_parse_or_none(parse, text) for text in texts.filter(others).to_pylist()]
     return pc.replace_with_mask(values, others, pa.array(parsed, wanted))
+
+
+def _convert_arrays(texts: pa.Array, element: str) -> pa.Array:
+    parsed = [None if text is None else _parse_or_none(parse_array, text) for text in texts.to_pylist()]
+    lists = pa.array(parsed, pa.list_(pa.string()))
+    return pa.ListArray.from_arrays(lists.offsets, convert_texts(lists.values, element), mask=lists.is_null())
+
+
+def _parse_interval(text: str) -> tuple[int, int, int]:
+    months, days, micros = times.parse_interval(text)
+    return months, days, micros * 1000
 
 
 def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any], Any], Callable[[str], Any]]:
@@ -150,7 +173,7 @@ def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any]
 
 
 def _parse_or_none(parse: Callable[[str], Any], text: str) -> Any:
-    with suppress(ValueError, ArithmeticError, LookupError, OSError):  # the last two: an unknown time zone
+    with suppress(SqlError, ValueError, ArithmeticError, LookupError, OSError):  # the last two: an unknown time zone
         return parse(text.strip())
     return None
 

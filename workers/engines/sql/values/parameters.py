@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import struct
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta
 
 from workers.engines.sql.errors import SqlError
@@ -23,6 +23,7 @@ ZONED_DATE = re.compile(rb"(\d{4}-\d\d-\d\d) ([+-]\d\d(?::\d\d){0,2})")  # as JD
 INFINITIES = {b"\x7f" + b"\xff" * size: "infinity" for size in (3, 7)}
 INFINITIES |= {b"\x80" + bytes(size): "-infinity" for size in (3, 7)}
 BLANKS = " \t\n\r\v\f"
+NEEDS_QUOTES = frozenset(BLANKS + '{},"\\')
 ARRAY_START = re.compile(r"\s*+(?:(?P<bounds>(?:\[[-+\d:]++\])++)\s*+=\s*+)?\{", re.ASCII)
 _UNQUOTED = r'(?:[^\s{},"\\]|\\.)'
 ARRAY_ITEM = re.compile(rf'\s*+(?:"((?:[^"\\]|\\.)*+)"|((?:\s*+{_UNQUOTED})++))\s*+,', re.ASCII | re.DOTALL)
@@ -39,7 +40,7 @@ def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
     try:
         if oid in types.BY_ARRAY:
             return _format_list(
-                _decode_binary_array(data) if binary else _parse_array(data.decode()), types.BY_ARRAY[oid].oid
+                _decode_binary_array(data) if binary else parse_array(data.decode()), types.BY_ARRAY[oid].oid
             )
         if oid in DATES and binary and data in INFINITIES:
             return INFINITIES[data]
@@ -48,6 +49,17 @@ def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
         return _binary_decoder(oid)(data) if binary else data.decode()
     except (ValueError, struct.error, OverflowError, IndexError) as error:
         raise SqlError("22P03", f"invalid value for the type of a parameter: {error}") from None
+
+
+def binary_to_text(oid: int, data: bytes) -> str:
+    """Converts a value from PostgreSQL's binary format to its text format. Raises SqlError."""
+    if oid not in types.BY_ARRAY:
+        return parameter_to_text(oid, True, data)
+    try:
+        values, element = _decode_binary_array(data), types.BY_ARRAY[oid].oid
+    except (ValueError, struct.error) as error:
+        raise SqlError("22P03", f"invalid binary array: {error}") from None
+    return format_array([None if value is None else binary_to_text(element, value) for value in values])
 
 
 def _escape_blob(text: str) -> str:
@@ -105,10 +117,10 @@ def _decode_numeric(data: bytes) -> str:
 
 def array_to_list(text: str, oid: int = 0) -> str:
     """Converts an array literal such as {1,2} to a duckdb list literal. Raises ValueError."""
-    return _format_list(_parse_array(text), oid)
+    return _format_list(parse_array(text), oid)
 
 
-def _format_list(values: list[str | bytes | None], oid: int) -> str:
+def _format_list(values: Sequence[str | bytes | None], oid: int) -> str:
     texts = [v if v is None or isinstance(v, str) else parameter_to_text(oid, True, v) for v in values]
     if oid in INTEGERS and not all(text is None or INTEGER.fullmatch(text) for text in texts):
         raise ValueError("an element is not an integer")  # duckdb would round it
@@ -117,17 +129,19 @@ def _format_list(values: list[str | bytes | None], oid: int) -> str:
     return f"[{', '.join(quoted)}]"
 
 
-def _decode_binary_array(data: bytes) -> list[str | bytes | None]:
+def _decode_binary_array(data: bytes) -> list[bytes | None]:
     dimensions, _, _ = struct.unpack_from(">iii", data)
     if dimensions > 1:
         raise ValueError("only one-dimensional arrays are supported")
     if dimensions and struct.unpack_from(">i", data, 16)[0] != 1:
         raise ValueError("the lower bound of an array must be 1")
-    values, at = list[str | bytes | None](), 20
+    values, at = list[bytes | None](), 20
     for _ in range(struct.unpack_from(">i", data, 12)[0] if dimensions else 0):
         (size,) = struct.unpack_from(">i", data, at)
         values.append(None if size < 0 else data[at + 4 : at + 4 + size])
         at += 4 + max(size, 0)
+    if dimensions and at != len(data):
+        raise ValueError("the array has another size than its elements")
     return values
 
 
@@ -136,12 +150,24 @@ def is_array_literal(text: str) -> bool:
     return ARRAY_START.match(text) is not None
 
 
-def _parse_array(text: str) -> list[str | bytes | None]:
+def format_array(elements: Sequence[str | None]) -> str:
+    return "{" + ",".join(map(_quote_element, elements)) + "}"
+
+
+def _quote_element(text: str | None) -> str:
+    if text is None:
+        return "NULL"
+    if text and text.upper() != "NULL" and NEEDS_QUOTES.isdisjoint(text):
+        return text
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def parse_array(text: str) -> list[str | None]:
     """{1, NULL, "a b", c\\,d}. Raises ValueError for all that PostgreSQL refuses, and for other bounds than [1:n]."""
     start, text = ARRAY_START.match(text), text.rstrip(BLANKS)
     if start is None or not text.endswith("}"):
         raise ValueError(f"{text[:64]} is not an array")
-    body, values, at = text[start.end() : -1], list[str | bytes | None](), 0
+    body, values, at = text[start.end() : -1], list[str | None](), 0
     body = body + "," if body.strip(BLANKS) else ""
     while at < len(body):
         if (item := ARRAY_ITEM.match(body, at)) is None:

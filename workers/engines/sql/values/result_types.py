@@ -18,7 +18,8 @@ from workers.engines.sql.schema.table import PRIMARY, Column, Table
 
 DECLARED, LABELS, IN_PRIMARY_KEY = b"declared", b"labels", b"in primary key"  # in the metadata of a table's field
 DEFINITION = b"definition"  # in the metadata of a table's schema, for the catalog
-OF_DUCKDB = {"UUID": pa.uuid(), "JSON": pa.json_()}
+UUIDS = pa.list_(pa.uuid())
+OF_DUCKDB = {"UUID": pa.uuid(), "UUID[]": UUIDS, "JSON": pa.json_()}
 
 
 def declared_type(column: Column) -> str:
@@ -51,6 +52,11 @@ def is_extension_type(kind: pa.DataType) -> bool:
     return isinstance(kind, pa.BaseExtensionType)
 
 
+def empty_table(schema: pa.Schema) -> pa.Table:
+    """Arrow's own method fails for an array of uuid."""
+    return pa.Table.from_arrays([pa.nulls(0, field.type) for field in schema], schema=schema)
+
+
 def extension_type_name(kind: pa.DataType) -> str:
     """Returns the declared type of a result column that is json, jsonb or char(n)."""
     return str(kind.type_name) if isinstance(kind, pa.OpaqueType) else JSON if isinstance(kind, pa.JsonType) else ""
@@ -58,10 +64,13 @@ def extension_type_name(kind: pa.DataType) -> str:
 
 def as_extension_type(column: Any, kind: pa.DataType) -> Any:
     """Converts an array to an extension type. For any other type the array is returned unchanged."""
-    if column.type == kind or not is_extension_type(kind):
+    if column.type == kind or not (is_extension_type(kind) or kind == UUIDS):
         return column
     if isinstance(column, pa.ChunkedArray):
         return pa.chunked_array([as_extension_type(chunk, kind) for chunk in column.chunks], kind)
+    if kind == UUIDS:
+        lists = pa.concat_arrays([column])  # a mask cannot be combined with the offsets of a slice
+        return pa.ListArray.from_arrays(lists.offsets, as_extension_type(lists.values, pa.uuid()), mask=lists.is_null())
     texts = column.storage if is_extension_type(column.type) else column.cast(pa.string())
     if kind != pa.uuid():
         return kind.wrap_array(texts)
@@ -72,7 +81,7 @@ def as_extension_type(column: Any, kind: pa.DataType) -> Any:
 def with_declared_types(rows: pa.Table, kinds: Sequence[pa.DataType | None]) -> pa.Table:
     """Gives columns their extension types. None leaves a column unchanged."""
     for place, kind in enumerate(kinds):
-        if kind is not None and is_extension_type(kind):
+        if kind is not None and (is_extension_type(kind) or kind == UUIDS):
             rows = rows.set_column(place, rows.column_names[place], as_extension_type(rows.column(place), kind))
     return rows
 

@@ -17,8 +17,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.schema.column_types import CHAR, JSONB, jsonb_text
+from workers.engines.sql.schema.times import Interval, format_interval
 from workers.engines.sql.values import few_rows, zones
 from workers.engines.sql.values.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
+from workers.engines.sql.values.parameters import format_array
 from workers.engines.sql.values.result_types import extension_type_name, is_extension_type
 from workers.engines.sql.values.text_rows import TextRows
 from workers.engines.sql.values.types import is_bytes, is_list, is_nested, postgres_type_for_arrow
@@ -178,19 +180,7 @@ def _trim_fraction(column: pa.Array) -> pa.Array:
 
 
 def interval_text(value: Any) -> str:
-    sign = -1 if value.months < 0 else 1
-    years, months = divmod(abs(value.months), 12)
-    parts, after_negative = list[str](), False  # a positive part after a negative one shows its sign
-    for count, unit in ((sign * years, "year"), (sign * months, "mon"), (value.days, "day")):
-        if count:
-            parts.append(f"{'+' * (after_negative and count > 0)}{count} {unit}{'s' * (count != 1)}")
-            after_negative = count < 0
-    if value.nanoseconds or not parts:
-        seconds, micros = divmod(abs(value.nanoseconds) // 1000, 1_000_000)
-        clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
-        mark = "-" if value.nanoseconds < 0 else "+" * after_negative
-        parts.append(mark + clock + f".{micros:06}".rstrip("0").rstrip("."))
-    return " ".join(parts)
+    return format_interval(Interval(value.months, value.days, value.nanoseconds // 1000))
 
 
 # ---- binary ----
@@ -267,7 +257,7 @@ def _encode_arrays(column: pa.Array, binary: bool) -> pa.Array:
         elif binary:
             rows.append(_encode_binary_array(some, postgres_type_for_arrow(kind).oid))
         else:
-            rows.append(b"{" + b",".join(map(_quote_element, some)) + b"}")
+            rows.append(format_array([None if one is None else one.decode() for one in some]).encode())
     return pa.array(rows, pa.binary())
 
 
@@ -276,11 +266,3 @@ def _encode_binary_array(values: list[bytes | None], oid: int) -> bytes:
         return struct.pack(">iii", 0, 0, oid)
     head = struct.pack(">iiiii", 1, None in values, oid, len(values), 1)
     return head + b"".join(b"\xff\xff\xff\xff" if v is None else struct.pack(">i", len(v)) + v for v in values)
-
-
-def _quote_element(value: bytes | None) -> bytes:
-    if value is None:
-        return b"NULL"
-    if value and value.lower() != b"null" and not set(value) & set(b'{},"\\ \t\n\r\v\f'):
-        return value
-    return b'"' + value.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'

@@ -80,7 +80,7 @@ READERS: dict[str, Read] = {
 
 def base_type_name(column: Column) -> str:
     """Returns the column's type without precision and scale."""
-    return column.type.partition("(")[0]
+    return column.type if column.is_array else column.type.partition("(")[0]
 
 
 @functools.cache

@@ -11,12 +11,15 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec import structs
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.column_types import OWNED_TYPES, canonical_text
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, UNITS, Column, Command, Table
+from workers.engines.sql.schema.times import round_timestamp
 from workers.engines.sql.values import assignment, documents
 from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts
+from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name
 from workers.engines.sql.values.rows import encode_column
 from workers.engines.sql.values.scalars import UnsupportedByPlan, normalize_text
@@ -48,6 +51,11 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
 
     A timestamptz without a zone is in the session's. As in PostgreSQL, a timestamp keeps the clock time of a text with
     a zone; for an instant that is the session's time, in which queries print it."""
+    if column.is_array:
+        return _normalize_arrays(given, table, column, dialect)
+    if column.precision is not None and column.type.startswith("TIMESTAMP"):
+        exact = normalize_values(given, table, structs.replace(column, precision=None), dialect)
+        return [text and round_timestamp(text, column.precision) for text in exact]
     given = assignment.coerce_to_column(given, column) if table.is_owned else given
     if column.type == "VARCHAR":
         return [None if text is None else _checked_text(text, table, column) for text in given]
@@ -78,6 +86,15 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
     if column.type.endswith(f",{NUMERIC_SCALE})"):
         return [text and _format_trimmed(Decimal(text)) for text in column_values_as_text(values)]
     return column_values_as_text(values)
+
+
+def _normalize_arrays(given: Texts, table: Table, column: Column, dialect: Dialect) -> Texts:
+    try:
+        arrays = [None if text is None else parse_array(text) for text in given]
+    except ValueError as error:
+        raise SqlError("22P02", f'malformed array literal for column "{column.name}": {error}') from None
+    elements = iter(normalize_values([one for some in arrays for one in some or ()], table, column.element, dialect))
+    return [None if some is None else format_array([next(elements) for _ in some]) for some in arrays]
 
 
 def _format_trimmed(number: Decimal) -> str:

@@ -18,7 +18,7 @@ from workers.engines.sql.values import scalars
 from workers.engines.sql.values.scalars import BOOLEAN, TEXT, ZONED, UnsupportedByPlan
 
 # An owned table stores these types in PostgreSQL's text format.
-SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED)
+SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED, "TIME", "INTERVAL")
 
 
 class TextRows:
@@ -50,7 +50,7 @@ def _encode_normalized_text(column: Column, text: str) -> bytes:
 
 def encoder_for_column(column: Column, is_owned: bool, zone: str) -> Callable[[str], bytes]:
     """Returns a function that encodes a column's stored texts for the client. Both raise UnsupportedByPlan."""
-    if column.type == ZONED and zone != "UTC":
+    if column.is_array or (column.type == ZONED and zone != "UTC"):
         raise UnsupportedByPlan
     is_padded = column.type.startswith("DECIMAL") and not column.type.endswith(f",{NUMERIC_SCALE})")
     if column.type == TEXT or (is_owned and (is_padded or column.type in SENT_AS_STORED)):

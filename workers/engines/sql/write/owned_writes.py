@@ -7,12 +7,14 @@ was marked, and has the values that a query's result was computed from.
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, compress
+from typing import NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from workers.engines.sql.database import ANSWER_BYTES_MAX, NotInMemory
 from workers.engines.sql.errors import SqlError
@@ -44,6 +46,13 @@ CELLS_MAX = 1_000  # the most values that one query computes
 SCANNED_BYTES = 8 << 20  # the size of the rows from the store that one query filters
 SCANNED_KEYS = 256  # keys that are read at once
 Cells = dict[int, dict[int, str | None]]  # given values, by the places of their columns and the numbers of their rows
+
+
+class PendingRows(NamedTuple):
+    """The rows that a statement has selected. `changes` computes what it does to a range of them."""
+
+    total: int
+    changes: Callable[[CachingRowReader, range], Awaitable[list[RowChange]]]
 
 
 class OwnedTableWriter:
@@ -106,12 +115,12 @@ class OwnedTableWriter:
         )
         step.count = len(changes)
         if returning:
-            rows = [row for _, old, new in changes if (row := old if new is None else new) is not None]
-            step.result = await self._compute_returning(rows, alias, returning, step)
+            step.result = await self.compute_returning(changes, alias, returning, step)
 
-    async def _compute_returning(
-        self, rows: list[Texts], alias: str, returning: Expression, step: StatementStep
+    async def compute_returning(
+        self, changes: list[RowChange], alias: str, returning: Expression, step: StatementStep
     ) -> pa.Table:
+        rows = [row for _, old, new in changes if (row := old if new is None else new) is not None]
         output = None
         with suppress(UnsupportedByPlan):
             output = self._bound.compiled_clause(self.table, "RETURNING", partial(OutputList, returning.node), alias)
@@ -174,31 +183,50 @@ class OwnedTableWriter:
     # ---- INSERT ----
 
     async def insert(self, insert: Insert, step: StatementStep) -> None:
-        places = self._column_positions(insert.columns or self._names)
+        pending, reader = await self.rows_to_insert(insert, step), self._reader(step)
+        if pending.total > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
+        changes = await pending.changes(reader, range(pending.total))
+        await self._finish_statement(reader, changes, insert.alias, insert.returning)
+
+    async def rows_to_insert(self, insert: Insert, step: StatementStep) -> PendingRows:
+        places, cells, queried = self._column_positions(insert.columns or self._names), Cells(), {}
         if insert.query:
             found = await self._select(insert.query, QueryScope(step))
-            if found.num_rows > ROWS_MAX:
-                raise SqlError(*TOO_LARGE)
             _check_value_count(found.num_columns, len(places), bool(insert.columns))
-            by_column = zip(places, map(storing.column_values_as_text, found.columns), strict=False)
-            count, cells = found.num_rows, {place: dict(enumerate(texts)) for place, texts in by_column}
+            count, queried = found.num_rows, dict(zip(places, found.columns, strict=False))
         else:
             _check_value_count(len(insert.values[0]), len(places), bool(insert.columns))
             count, cells = len(insert.values), await self._evaluate_values(places, insert.values, step)
-        for column in (self.table.columns[place] for place in cells):
+        for column in (self.table.columns[place] for place in (*cells, *queried)):
             if column.generated == ALWAYS and not insert.overrides:
                 message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
                 raise SqlError("428C9", message, "it is GENERATED ALWAYS: use OVERRIDING SYSTEM VALUE")
-        reader, arbiters = self._reader(step), self._on_conflict_indexes(insert)
-        rows = await self._build_new_rows(cells, count)
-        changes = await self._resolve_conflicts(reader, insert, arbiters, rows)
-        await self._finish_statement(reader, changes, insert.alias, insert.returning)
+        arbiters = self._on_conflict_indexes(insert)
+
+        async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
+            given = {
+                place: dict(enumerate(storing.column_values_as_text(values[part.start : part.stop]), part.start))
+                for place, values in queried.items()
+            }
+            rows = await self._build_new_rows(given or cells, part)
+            return await self._resolve_conflicts(reader, insert, arbiters, rows)
+
+        return PendingRows(count, changes)
 
     async def insert_values(self, names: list[str], values: list[Texts], _: None, step: StatementStep) -> None:
         """Inserts a batch of COPY, whose values are given by column."""
+        pending, reader = self.rows_to_copy(names, values), self._reader(step)
+        await self._finish_statement(reader, await pending.changes(reader, range(pending.total)), "", ABSENT)
+
+    def rows_to_copy(self, names: list[str], values: list[Texts]) -> PendingRows:
         by_column = zip(self._column_positions(names or self._names), values, strict=False)
-        rows = await self._build_new_rows({place: dict(enumerate(texts)) for place, texts in by_column}, len(values[0]))
-        await self._finish_statement(self._reader(step), [RowChange("", None, row) for row in rows], "", ABSENT)
+        cells = {place: dict(enumerate(texts)) for place, texts in by_column}
+
+        async def changes(_: CachingRowReader, part: range) -> list[RowChange]:
+            return [RowChange("", None, row) for row in await self._build_new_rows(cells, part)]
+
+        return PendingRows(len(values[0]), changes)
 
     async def _evaluate_values(self, places: list[int], values: list[list[Expression]], step: StatementStep) -> Cells:
         cells, computed = Cells(), list[tuple[int, int, str]]()
@@ -222,14 +250,13 @@ class OwnedTableWriter:
                 cells.setdefault(place, {})[number] = storing.column_values_as_text(value)[0]
         return cells
 
-    async def _build_new_rows(self, cells: Cells, count: int) -> list[Texts]:
+    async def _build_new_rows(self, cells: Cells, part: range) -> list[Texts]:
         columns: list[Texts] = []
         for place, column in enumerate(self.table.columns):
             given = cells.get(place, {})
-            defaults = iter(await self.default_values(column, count - len(given)) if len(given) < count else ())
-            columns.append(
-                self._normalize_values(place, [given[at] if at in given else next(defaults) for at in range(count)])
-            )
+            missing = sum(at not in given for at in part)
+            defaults = iter(await self.default_values(column, missing) if missing else ())
+            columns.append(self._normalize_values(place, [given[at] if at in given else next(defaults) for at in part]))
         rows = [list(row) for row in zip(*columns, strict=True)]
         await self._check_row_constraints(rows)
         return rows
@@ -386,23 +413,42 @@ class OwnedTableWriter:
                 raise SqlError(*TOO_LARGE)
         return pa.concat_tables(parts)
 
-    async def _match_by_query(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
-        table, alias, text = self.table, quote_identifier(update.alias), f"{update.sources} {update.where}"
-        named = self._names if update.assignments or uses_whole_table(text, update.alias) else identifiers_in_text(text)
-        needed = [ROW_KEY, *(column.name for column in table.columns if column.name.lower() in named)]
+    async def _select_matches(self, update: Update, needed: list[str], step: StatementStep) -> pa.Table:
+        """The needed columns of the matching rows, of which the first is the key, and then the assigned values."""
+        alias = quote_identifier(update.alias)
         picked = [
             *(f"{alias}.{quote_identifier(name)}" for name in needed),
             *(f"({one})" for one in update.assignments.values()),
         ]
         query = f"SELECT {', '.join(picked)} FROM {quote_identifier(TARGET)} AS {alias}"
         query += f"{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})"
-        found = await self._query_matching_rows(update, query, reader.step)
-        if found.num_rows > ROWS_MAX:
-            raise SqlError(*TOO_LARGE)
+        found = await self._query_matching_rows(update, query, step)
         if found.num_columns != len(picked):
             raise SqlError("42601", "each assignment needs exactly one value")
-        firsts = {key: at for at, key in reversed([*enumerate(found.column(0).to_pylist())])}
-        found = found.take(pa.array(sorted(firsts.values()), pa.int64()))  # a row that a join repeats is changed once
+        keys = found.column(0)
+        return found.take(pc.index_in(keys.unique(), keys))  # a row that a join repeats is changed once
+
+    async def rows_to_update(self, update: Update, step: StatementStep) -> PendingRows:
+        """The rows of an UPDATE or DELETE in a table that no other session can write."""
+        found = await self._select_matches(update, [ROW_KEY], step)
+
+        async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
+            first, *values = found[part.start : part.stop].columns
+            await reader.load_rows_and_entries(rows=(keys := first.to_pylist()))
+            old = {key: row for key in keys if (row := reader.row(key))}
+            if len(old) < len(keys):  # FLUSHALL ignores locks
+                raise StaleRead
+            return await self._apply_assignments(update, old, [*map(storing.column_values_as_text, values)])
+
+        return PendingRows(found.num_rows, changes)
+
+    async def _match_by_query(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+        table, text = self.table, f"{update.sources} {update.where}"
+        named = self._names if update.assignments or uses_whole_table(text, update.alias) else identifiers_in_text(text)
+        needed = [ROW_KEY, *(column.name for column in table.columns if column.name.lower() in named)]
+        found = await self._select_matches(update, needed, reader.step)
+        if found.num_rows > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
         keys = found.column(0).to_pylist()
         await reader.load_rows_and_entries(rows=keys)
         old = {key: row for key in keys if (row := reader.row(key))}
@@ -452,7 +498,8 @@ def _compile_default(column: Column, compiler: Compiler) -> Compute:
 
 def _columns_equal(seen: pa.ChunkedArray, stored: pa.ChunkedArray) -> bool:
     """Whether a column that a query returned equals the one that was read from the store."""
-    in_utc = seen.cast(stored.type) if pa.types.is_timestamp(seen.type) else seen
+    element = seen.type.value_type if pa.types.is_list(seen.type) else seen.type
+    in_utc = seen.cast(stored.type) if pa.types.is_timestamp(element) else seen
     return storing.column_values_as_text(in_utc) == storing.column_values_as_text(stored)
 
 

@@ -1,0 +1,107 @@
+"""Continues a transaction that has outgrown one of the node's as a block with an undo log. Does I/O: it waits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from workers.engines.sql.ddl.large_writes import LargeWrite, tables_to_claim
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse import dml, postgres
+from workers.engines.sql.session.definitions import Definitions
+from workers.engines.sql.session.queries import TIMED_OUT
+from workers.engines.sql.session.state import CommitMode, SessionState
+from workers.engines.sql.session.writes import NO_STATEMENT, Writes, required_verbs
+from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transaction
+from workers.engines.sql.values.storing import Texts
+from workers.engines.sql.write.owned_writes import OwnedTableWriter, PendingRows
+
+
+class LargeWrites:
+    """Runs one session's writes, and repeats in batches those that were too large. Methods raise SqlError."""
+
+    def __init__(self, state: SessionState, writes: Writes, definitions: Definitions) -> None:
+        self._state, self._writes, self._definitions = state, writes, definitions
+
+    async def run_write_statement(self, text: str, parameters: Sequence[str | None]) -> StatementStep:
+        try:
+            return await self._writes.run_write_statement(text, parameters)
+        except SqlError as error:
+            if error.code != TOO_LARGE[0] or not _allows_batches(postgres.parse(text)):
+                raise
+            statement, _, source = dml.parse(text)
+            if not await self._can_spill(statement.table):
+                raise
+
+        async def select(writer: OwnedTableWriter) -> PendingRows:
+            if isinstance(statement, dml.Update):
+                return await writer.rows_to_update(statement, StatementStep(writer.table))
+            return await writer.rows_to_insert(statement, StatementStep(writer.table))
+
+        return await self._run_in_block(statement.table, select, statement, source, parameters)
+
+    async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
+        try:
+            await self._writes.insert_copy_batch(table, columns, values)
+            return
+        except SqlError as error:
+            if error.code != TOO_LARGE[0] or not await self._can_spill(table):
+                raise
+
+        async def select(writer: OwnedTableWriter) -> PendingRows:
+            return writer.rows_to_copy(columns, values)
+
+        await self._run_in_block(table, select, None, NO_STATEMENT, ())
+
+    async def _can_spill(self, table: str) -> bool:
+        """The SQL command must reply within its deadline, and other commands may write a table over a prefix."""
+        state = self._state
+        if not (state.dialect.postgres and await state.has_transactional_ddl()):
+            return False
+        return (await state.require_table_access(table, [])).is_owned
+
+    async def _run_in_block(
+        self,
+        name: str,
+        select: Callable[[OwnedTableWriter], Awaitable[PendingRows]],
+        statement: dml.Insert | dml.Update | None,
+        source: postgres.Statement,
+        parameters: Sequence[str | None],
+    ) -> StatementStep:
+        state, outcome, transaction = self._state, StatementStep(), Transaction(self._state.node.connections)
+        transaction.last_values = state.transaction.last_values
+        check_cancelled = partial(self._check_cancelled, asyncio.get_running_loop().time())
+
+        async def attempt(_: object) -> str:
+            table = await state.require_table_access(name, required_verbs(statement) if statement else ["INSERT"])
+            names = tables_to_claim(table.name, await state.block.latest_definitions(None))
+            await self._definitions.prepare_for_ddl([*names, *state.transaction.involved_tables()], True)
+            writer = self._writes.batch_writer(table, transaction, source, parameters)
+            writer.warn = outcome.warn
+            pending = await select(writer)
+            await state.block.claim_tables(names)  # an isolated transaction has watched the tables again
+            state.block.note_stored_rows()
+            write = LargeWrite(writer, transaction, state.node.fences, state.block.log, check_cancelled)
+            outcome.count, outcome.result = await write.run(pending, statement)
+            if state.check_result is not None and outcome.result is not None:
+                state.check_result(outcome.result)
+            return ""
+
+        if state.mode is CommitMode.AT_ONCE:
+            state.locks.release()  # two statements that raise their locks on a table would deadlock
+        await self._definitions.change_definitions("", attempt)
+        return outcome
+
+    def _check_cancelled(self, begun: float) -> None:
+        self._state.check_cancelled()
+        if 0 < self._state.timeout_ms / 1000 < asyncio.get_running_loop().time() - begun:
+            raise SqlError(*TIMED_OUT)
+
+
+def _allows_batches(statement: postgres.Statement) -> bool:
+    """A subquery in RETURNING or ON CONFLICT would see the earlier batches."""
+    if not statement.tree:
+        return False
+    clauses = [value for name, value in statement.fields.items() if name.startswith(("returning", "onConflict"))]
+    return not postgres.find_nodes(clauses, "SubLink")
