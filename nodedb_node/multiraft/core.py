@@ -23,6 +23,7 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.cluster import ClusterClock
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
+from nodedb_node.multiraft.disks import DiskLatencies
 from nodedb_node.multiraft.fast_path import FastPath, RaftStates, Turns
 from nodedb_node.multiraft.lanes import InboundHeartbeats, OutboundHeartbeats
 from nodedb_node.multiraft.messages import (
@@ -150,7 +151,9 @@ class MultiRaft:
         self._beat_now = False
         self._was_busy = False  # the event loop has been blocked since the last tick (see heartbeats_while_busy)
         self._catch_up_us: Micros = 0  # no deadline fires before this time, so that queued messages are read first
-        self._stalled = self._resigned = False
+        self._disks = DiskLatencies(config.group.election_min_us // 2)
+        self._report_us: Micros = 0  # when silent leaders may next be told that this disk is slow too
+        self._stalled = False
         self._resign_us: Micros = NEVER  # when to give up all leaderships if the disk is still stalled
         self._silenced_until_us: Micros = 0
         self._number = 0
@@ -227,7 +230,9 @@ class MultiRaft:
 
     def propose_config(self, now_us: Micros, group: GroupId, change: ConfigChange) -> Position | Refusal:
         self._mark_busy(group)
-        return self._rafts[group].propose_config(now_us, change)
+        raft, limit_us = self._rafts[group], self.config.group.election_max_us
+        latencies = {node: self._disks.peer_latency_us(now_us, self.names.lane(group, node)) for node in raft.peers}
+        return raft.propose_config(now_us, change, {node for node, us in latencies.items() if us > limit_us})
 
     def transfer(self, now_us: Micros, group: GroupId, to: NodeNumber) -> Refusal | None:
         self._mark_busy(group)
@@ -412,22 +417,38 @@ class MultiRaft:
             self._rafts[group].compacted(index)
 
     def disk_age(self, now_us: Micros, oldest_unfinished_us: Micros) -> None:
-        """Takes the age of the oldest unfinished write, to detect a stalled disk.
+        """Takes the age of the oldest unfinished write, to detect a stalled disk (disks.py).
 
         During a stall, heartbeats and new appends stop, as followers treat both as signs of life. After an election
         timeout the process also resigns: resent old entries could keep a member following it, and a partition could
         hide the next term from it.
         """
-        config = self.config.group
-        stalled = oldest_unfinished_us > config.election_min_us // 2
+        disks = self._disks
+        disks.record_age(now_us, oldest_unfinished_us)
+        if disks.is_slow:
+            self._silenced_until_us = now_us + SILENCED_US
+        stalled = disks.is_slow and any(
+            disks.is_stalled_among(now_us, [self.names.lane(group, peer.node) for peer in raft.voter_peers])
+            for group, raft in self._rafts.peek_all()
+        )
         if stalled and not self._stalled:
             mark("multi-disk-stalled")
-        if stalled:
-            self._silenced_until_us = now_us + SILENCED_US
-        self._stalled, self._resigned = stalled, self._resigned and stalled
-        self._resign_us = NEVER
-        if stalled and not self._resigned:
-            self._resign_us = now_us - oldest_unfinished_us + config.election_max_us
+            self._resign_us = now_us + self.config.group.election_max_us - self.config.group.election_min_us // 2
+        elif not stalled:
+            self._resign_us = NEVER
+        self._stalled = stalled
+        if now_us >= self._report_us and disks.own_report_us(now_us):
+            self._report_to_silent_leaders(now_us)
+
+    def _report_to_silent_leaders(self, now_us: Micros) -> None:
+        """Tells leaders whose heartbeats have stopped that this disk is slow, since they may take theirs for the only
+        one. The acknowledgement has the number 0, so it confirms no heartbeat."""
+        heartbeat_us = self.config.group.heartbeat_us
+        self._report_us = now_us + heartbeat_us // 2
+        for peer, lane in self._in.items():
+            if lane.set and peer in self._up and lane.heard_us + 3 * heartbeat_us // 2 < now_us:
+                row = (self.node, self.config.generation, lane.generation, 0, 0, False, self.clock.own_time_ms(now_us))
+                self._queue_ack(now_us, peer, LaneAck(*row))
 
     def hand_over(self, now_us: Micros) -> None:
         """Transfers each leadership to the most up-to-date voter that is connected and willing to lead."""
@@ -548,7 +569,7 @@ class MultiRaft:
             self._drop_stale_deadlines()
 
     def _resign_all_leaderships(self, now_us: Micros) -> None:
-        self._resigned, self._resign_us = True, NEVER
+        self._stalled, self._resign_us = False, NEVER
         for group, raft in self._rafts.peek_all():
             if raft.role is Role.LEADER:
                 self._rafts[group].resign(now_us)
@@ -724,11 +745,16 @@ class MultiRaft:
             self._peer_restarted(now_us, peer)
         for rank, group in enumerate(left):
             self._on_leader_lost(now_us, peer, group, rank)
-        if ack is not None and not self._stalled:  # an ack would keep the leader's lease alive; send none while stalled
-            answer = msgspec.structs.replace(ack, declines=True) if self.declines else ack
-            self._lane_messages.setdefault(peer, []).append(answer)
+        if ack is not None:
+            self._queue_ack(now_us, peer, ack)
             if self._beat_us - now_us < self.config.group.heartbeat_us // 2 and self._needs_heartbeats():
                 self._beat_now = True  # our heartbeat is due soon; sending it with the ack saves a wake-up
+
+    def _queue_ack(self, now_us: Micros, peer: NodeNumber, ack: LaneAck) -> None:
+        """Queues the acknowledgement even if the disk hangs: the boot fence, not the log, keeps its promise."""
+        declines, disk_us = self.declines or self._disks.is_slow, self._disks.own_report_us(now_us)
+        ack = msgspec.structs.replace(ack, declines=declines, disk_us=disk_us)
+        self._lane_messages.setdefault(peer, []).append(ack)
 
     def _on_heartbeat_ack(self, now_us: Micros, peer: NodeNumber, ack: LaneAck) -> None:
         if ack.to_generation != self.config.generation:
@@ -737,6 +763,7 @@ class MultiRaft:
         lane = self._outbound_heartbeats_for_peer(peer)
         known = lane.peer_generation
         doubts = lane.ack(ack)
+        self._disks.record_report(now_us, peer, ack.disk_us)
         (self.declining.add if ack.declines else self.declining.discard)(peer)
         self.clock.record_reading(
             self.names.node(peer), ack.wall_ms, now_us, 0 if doubts is None else lane.acked_sent_us
@@ -830,7 +857,7 @@ class MultiRaft:
             return StallReason.QUARANTINED
         if raft.leader == NOBODY:
             return StallReason.NO_LEADER
-        if self._stalled:
+        if self._disks.is_slow:
             return StallReason.DISK
         return StallReason.APPLYING if raft.applied < raft.commit else StallReason.MOVES
 

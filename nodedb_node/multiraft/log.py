@@ -757,10 +757,11 @@ class RaftLog:
         """Notes that the append in flight is durable. Returns its records if they bypassed Raft because no group had
         other members; these are now committed."""
         self._appends.busy = False
+        now_us = self._now_us()
+        self._multi.disk_age(now_us, 0)  # ends a stall before the next proposals, which it would refuse
         if self._appends.rest:
             self._submit_waiting_records()
             return None
-        now_us = self._now_us()
         own, self._alone.proposed = self._alone.proposed, None
         self._on_persisted(now_us)
         self._compaction.finish()

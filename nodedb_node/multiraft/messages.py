@@ -70,7 +70,8 @@ class LaneAck(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=17):
     # How long the acknowledging node promises not to vote for another leader; at most the time for which it refuses to
     # vote after a restart.
     promise_us: Micros = 0
-    declines: bool = False  # the sender asks not to lead: its disk is full, or it is catching up or exiting
+    declines: bool = False  # the sender asks not to lead: its disk is full or slow, or it is catching up or exiting
+    disk_us: Micros = 0  # the longest recent write to the sender's log (disks.py); 0 = fast, or its version sends none
 
 
 LaneMessage: TypeAlias = Message | LaneHeartbeat | LaneAck

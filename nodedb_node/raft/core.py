@@ -13,7 +13,7 @@ Invariant: check_invariants holds between any two calls. The caller supplies the
 `persisted`. A halted replica ignores all input, and outputs only the event that gives the reason.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any
 
 from nodedb_node.ids import NodeNumber
@@ -145,11 +145,13 @@ class Raft(State):
         self.now_us = now_us
         return proposals.propose(self, now_us, size_bytes, data)
 
-    def propose_config(self, now_us: Micros, change: ConfigChange) -> Position | Refusal:
+    def propose_config(
+        self, now_us: Micros, change: ConfigChange, stalled: Container[NodeNumber] = ()
+    ) -> Position | Refusal:
         """Starts a membership change. It is complete when an event reports a committed configuration that is not
-        joint."""
+        joint. stalled: the members that answer heartbeats although their disks hang."""
         self.now_us = now_us
-        return proposals.propose_config(self, now_us, change)
+        return proposals.propose_config(self, now_us, change, stalled)
 
     def transfer(self, now_us: Micros, to: NodeNumber) -> Refusal | None:
         self.now_us = now_us

@@ -3,6 +3,7 @@
 Invariant: only a leader creates entries, at the end of its log and in its term. A refused proposal was never appended.
 """
 
+from collections.abc import Container
 from typing import Any
 
 from nodedb_node.ids import NodeNumber
@@ -84,7 +85,9 @@ def append_configuration(state: State, now_us: Micros, configuration: Configurat
     return index
 
 
-def propose_config(state: State, now_us: Micros, change: ConfigChange) -> Position | Refusal:
+def propose_config(
+    state: State, now_us: Micros, change: ConfigChange, stalled: Container[NodeNumber]
+) -> Position | Refusal:
     """Starts a membership change. Only one may be pending, and none may start before an entry of the leader's term is
     committed, since an earlier leader's change could still be."""
     if state.role is not LEADER or state.halted:
@@ -98,12 +101,12 @@ def propose_config(state: State, now_us: Micros, change: ConfigChange) -> Positi
         return ChangePending(index)
     for node in change.promote:
         peer = state.peers.get(node)
-        if peer is not None and peer.learner and not _is_promotable(state, now_us, peer):
+        if peer is not None and peer.learner and (node in stalled or not _is_promotable(state, now_us, peer)):
             return NotCaughtUp(node)
     changed = configurations.apply_change(configuration, change, state.log.last_index + 1)
     if isinstance(changed, str):
         return BadChange(changed)
-    missing = _voter_blocking_healthy_majority(state, now_us, changed)
+    missing = _voter_blocking_healthy_majority(state, now_us, changed, stalled)
     if missing != NOBODY:
         return NotCaughtUp(missing)
     return append_configuration(state, now_us, changed), state.term
@@ -121,11 +124,13 @@ def _is_healthy(state: State, now_us: Micros, peer: Progress) -> bool:
     return answered and now_us < contact_us + state.config.election_max_us
 
 
-def _voter_blocking_healthy_majority(state: State, now_us: Micros, changed: Configuration) -> NodeNumber:
+def _voter_blocking_healthy_majority(
+    state: State, now_us: Micros, changed: Configuration, stalled: Container[NodeNumber]
+) -> NodeNumber:
     """Returns an unhealthy voter if the new voters lack a healthy majority, or else NOBODY. Such a change would take
     effect without ever committing, and block all later entries."""
     if not changed.outgoing:
         return NOBODY
     others = [member.node for member in changed.voters if member.node != state.node]
-    missing = [node for node in others if not _is_healthy(state, now_us, state.peers[node])]
+    missing = [node for node in others if node in stalled or not _is_healthy(state, now_us, state.peers[node])]
     return NOBODY if 2 * len(missing) < len(changed.voters) else missing[0]

@@ -160,7 +160,7 @@ def test_a_stalled_disk_falls_silent_and_loses_its_groups() -> None:
     process.multi.disk_age(cluster.now_us, 700_000)
     cluster.run(SECOND)
     from_it = [message for message in lane_messages(cluster.sent) if message.sender == slow]
-    assert not from_it, "it neither asks for promises nor makes any"
+    assert from_it and all(message.declines for message in from_it if isinstance(message, LaneAck))
 
 
 def test_a_lane_that_was_silenced_lets_others_campaign_first() -> None:

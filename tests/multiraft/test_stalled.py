@@ -12,7 +12,7 @@ from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat
 from nodedb_node.raft.configuration import initial_configuration
-from nodedb_node.raft.messages import GroupConfig, ReplicaId, Restored, Role, VoteResponse
+from nodedb_node.raft.messages import ConfigChange, GroupConfig, NotCaughtUp, ReplicaId, Restored, Role, VoteResponse
 from tests.multiraft.cluster import Cluster, Process
 
 GROUP, ME, OTHER = GroupId(1), NodeNumber(1), NodeNumber(2)
@@ -94,6 +94,46 @@ def a_led_group(voters: int) -> tuple[Cluster, int]:
     leader = cluster.leader(0)
     assert leader is not None
     return cluster, leader
+
+
+def pause_disks(cluster: Cluster, delays_us: dict[int, int], us: int) -> None:
+    """Runs the cluster for `us`. After its delay, each of these nodes begins a write that does not end."""
+    began_us = cluster.now_us
+    while cluster.now_us < began_us + us:
+        for node, delay_us in delays_us.items():
+            age_us = max(0, cluster.now_us - began_us - delay_us)
+            cluster.processes[NodeNumber(node)].multi.disk_age(cluster.now_us, age_us)
+        cluster.step()
+
+
+# Proves: R5
+@pytest.mark.parametrize(
+    ("voters", "delays_ms"),
+    [(3, [0, 0, 0]), (3, [0, 700, 700]), (3, [700, 0, 0]), (3, [0, 0]), (3, [9000, 0, 0]), (5, [0, 0, 0])],
+)
+def test_a_leader_stays_unless_a_majority_has_faster_disks(voters: int, delays_ms: list[int]) -> None:
+    """The first delay is the leader's."""
+    cluster, leader = a_led_group(voters)
+    multi = cluster.processes[NodeNumber(leader)].multi
+    term, nodes = multi.raft(GROUP_0).term, [leader, *cluster.processes.keys() - {leader}]
+    pause_disks(cluster, {node: 1000 * ms for node, ms in zip(nodes, delays_ms, strict=False)}, 8_000_000)
+    assert multi.raft(GROUP_0).term == term and multi.raft(GROUP_0).lease_valid(cluster.now_us)
+    cluster.propose(0, b"x")
+
+
+def test_three_healthy_disks_of_five_replace_the_leader() -> None:
+    cluster, leader = a_led_group(5)
+    cluster.processes[NodeNumber(leader)].disk_waits = True
+    pause_disks(cluster, {leader: 0, leader % 5 + 1: 0}, 3_000_000)
+    assert cluster.leader(0) not in (None, leader)
+
+
+def test_a_voter_with_a_hung_disk_does_not_count_for_a_new_majority() -> None:
+    cluster, leader = a_led_group(3)
+    hung, healthy = cluster.processes.keys() - {leader}
+    pause_disks(cluster, {hung: 0}, 3_000_000)
+    multi = cluster.processes[NodeNumber(leader)].multi
+    assert multi.propose_config(cluster.now_us, GROUP_0, ConfigChange(remove=(healthy,))) == NotCaughtUp(hung)
 
 
 def test_a_process_without_disk_space_hands_its_groups_over() -> None:

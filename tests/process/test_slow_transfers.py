@@ -1,9 +1,8 @@
-"""Large results on a cluster whose delays make every transfer last: commands that wait for one, and faults."""
+"""Large results on a cluster whose slow syncs make every transfer last: commands that wait for one, and faults."""
 
 import itertools
 import select
 import signal
-import string
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -68,14 +67,8 @@ def split_group_of(cluster, key):
 
 
 def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, delays):
-    """Chunks shrink to one page while each takes more than an eighth of the deadline, so the transfer goes on.
-
-    A chunk makes four hops: to the target's leader, to its followers, and back. The delay is on the links, because
-    syncs that took this long would count as stalled disks, and the leaders would lose their leases.
-    """
+    """While a sync takes more than an eighth of the deadline, chunks shrink to one page, so the transfer goes on."""
     coordinator = leader_of(cluster, COORDINATORS_KEY)
-    target = next(key for key in string.ascii_lowercase[1:] if leader_of(cluster, key) != coordinator)
-    beside_target = f"{{{target}}}1"
     with ExitStack() as stack:
 
         def connect(node):
@@ -83,27 +76,26 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
 
         slow, neighbour = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1)
         retried(lambda: slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
-        ok = retried(lambda: slow.call("SET", beside_target, 1))
+        ok = retried(lambda: slow.call("SET", "{b}1", 1))
         waiting = {
-            ("SCARD", target): 3000,
+            ("SCARD", "b"): 3000,
             ("SREM", "a", "absent"): 0,
-            ("EXISTS", "a", target): 2,
-            ("MSET", "{a}1", 1, beside_target, 1): ok,
-            ("EVAL", "return redis.call('scard', KEYS[1])", 1, target): 3000,
+            ("EXISTS", "a", "b"): 2,
+            ("MSET", "{a}1", 1, "{b}1", 1): ok,
+            ("EVAL", "return redis.call('scard', KEYS[1])", 1, "b"): 3000,
         }
         links = [(connect(node), command) for node in cluster.numbers for command in waiting]
         delays.set(250)
         stack.callback(delays.set, 0)
-        slow.send(("SUNIONSTORE", target, "a"))
+        slow.send(("SUNIONSTORE", "b", "a"))
         # Until its result is staged, the command may still give up its locks and start again.
         wait_for(lambda: metric(cluster, coordinator, "transactions_staged_bytes_total"), "the first chunk", 120)
-        delays.set(0, datagram_ms=130)
+        delays.set(510)
         for link, command in links:
             link.send(command)
         split_group_of(cluster, COORDINATORS_KEY)
-        wait_for(lambda: all("has split" in cluster.log_of(node) for node in cluster.numbers), "the new group", 120)
         for _ in range(10):  # together they take longer than the deadline
-            assert retried(lambda: neighbour.call("SET", COORDINATORS_KEY, 1)) == ok
+            assert neighbour.call("SET", COORDINATORS_KEY, 1) == ok
         assert not select.select([slow.socket], [], [], 0)[0]
         delays.set(0)
         assert slow.read() == 3000
