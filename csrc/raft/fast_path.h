@@ -38,7 +38,7 @@ typedef struct nd_fast_path_msg {
 typedef struct nd_fast_path_limits {
     uint64_t batch_bytes, flight_bytes, uncommitted_bytes; /* at least one entry passes, however large */
     uint64_t flights;   /* appends in flight to one member, up to ND_FAST_PATH_FLIGHTS */
-    uint64_t answer_us; /* without an answer for so long an append counts as lost */
+    uint64_t answer_us; /* without an answer for so long an append is overdue */
     uint64_t news_us;   /* delay before a commit index is sent on its own, if no append carries it */
 } nd_fast_path_limits;
 

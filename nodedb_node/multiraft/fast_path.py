@@ -158,7 +158,7 @@ def _is_steady(raft: Raft, answer_us: Micros) -> bool:
 def _awaits_probe_response(peer: Progress) -> bool:
     """Whether the leader sends this follower nothing until it responds or a timeout passes. A follower with a slow disk
     is mostly in this state. The fast path treats it as unreachable, which leaves its response to Python."""
-    return peer.reachable and peer.flow is PROBE and bool(peer.inflight)
+    return peer.reachable and (peer.overdue or (peer.flow is PROBE and bool(peer.inflight)))
 
 
 def _next_probe_us(raft: Raft) -> Micros:
@@ -186,7 +186,7 @@ def _copy_progress_to_c(row: Any, peer: Progress) -> None:
     row.match, row.acked, row.next, row.commit_sent = peer.match, peer.acked, peer.next, peer.commit_sent
     row.request, row.request_floor = peer.request, peer.request_floor
     row.contact_us, row.moved_us = peer.lease.contact_us, peer.active_us
-    row.flight_bytes, row.flights_n = peer.inflight_bytes, len(peer.inflight)
+    row.flight_bytes, row.flights_n = peer.inflight_bytes, min(FLIGHTS_MAX, len(peer.inflight))
     for flight, (request, size, sent_us) in zip(row.flights, peer.inflight, strict=False):
         flight.request, flight.bytes, flight.sent_us = request, size, sent_us
 

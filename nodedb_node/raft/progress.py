@@ -88,6 +88,8 @@ class Progress:
     inflight_bytes: int = 0
     # How long to wait for a response before sending again. It doubles with each retry.
     retry_us: Micros = 0
+    # True from a timeout until the next response. The leader sends no further entries meanwhile.
+    overdue: bool = False
 
     # The snapshot offer that awaits the follower's response.
     offer: InstallSnapshot | None = None
@@ -154,7 +156,7 @@ class Progress:
         self.commit_sent = 0
         self.inflight.clear()
         self.inflight_bytes = 0
-        self.active_us = now_us
+        self.overdue, self.active_us = False, now_us
 
     def record_append(self, size_bytes: int, now_us: Micros) -> None:
         """Records that the append with the number `self.request` has just been sent."""
@@ -174,13 +176,14 @@ class Progress:
             self.inflight_bytes -= size_bytes
             if sent_us > self.lease.contact_us:
                 self.lease.contact_us = sent_us
-        self.active_us = now_us
+        self.overdue, self.active_us = False, now_us
         return True
 
     def check_invariants(self) -> None:
         assert 0 <= self.match < self.next
         assert self.match <= self.acked or self.acked == 0 or self.quarantine
         assert self.request_floor <= self.request
+        assert self.inflight or not self.overdue
         if self.inflight:
             requests = [request for request, _, _ in self.inflight]
             assert requests == list(range(self.request - len(requests) + 1, self.request + 1))

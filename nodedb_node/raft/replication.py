@@ -36,7 +36,7 @@ def send_appends(state: State) -> None:
     state.batch = NO_BATCH
     last, watched = state.log.last_index, state.uncommitted_config
     for peer in state.send_list:
-        if not peer.reachable or peer.replica == watched:
+        if not peer.reachable or peer.overdue or peer.replica == watched:
             continue
         if peer.flow is REPLICATE:
             _send_pipelined(state, peer, last)
@@ -64,13 +64,24 @@ def send_append(state: State, peer: Progress, last: LogIndex) -> bool:
     batch = state.batch
     if batch[0] != first or batch[1] != last:
         batch = _select_entries_for_append(state, first, last)
-    _, _, prev_term, last, runs, size_bytes = batch
+    _, _, prev_term, last, _, size_bytes = batch
     if prev_term < 0:
         request_snapshot_for_follower(state, peer)
         return False
     if peer.flow is REPLICATE:
         peer.next = last + 1
     peer.request += 1
+    _queue_append(state, peer, batch)
+    peer.record_append(size_bytes, state.now_us)
+    peer.commit_sent = state.commit if state.commit < last else last
+    retry_us = state.now_us + peer.retry_us
+    if retry_us < state.retry_us:
+        state.retry_us = retry_us
+    return True
+
+
+def _queue_append(state: State, peer: Progress, batch: Batch) -> None:
+    first, _, prev_term, last, runs, _ = batch
     ending = peer.quarantine if peer.quarantine and peer.quarantine.release_index else None
     state.free.append(
         AppendEntries(
@@ -93,12 +104,6 @@ def send_append(state: State, peer: Progress, last: LogIndex) -> bool:
             state.config.election_min_us,
         )
     )
-    peer.record_append(size_bytes, state.now_us)
-    peer.commit_sent = state.commit if state.commit < last else last
-    retry_us = state.now_us + peer.retry_us
-    if retry_us < state.retry_us:
-        state.retry_us = retry_us
-    return True
 
 
 def _select_entries_for_append(state: State, first: LogIndex, last: LogIndex) -> Batch:
@@ -216,7 +221,7 @@ def _maybe_forget_removed_member(state: State, peer: Progress) -> None:
 
 
 def on_retry_timeout(state: State, now_us: Micros) -> None:
-    """Resends to followers whose responses are overdue. The timeout doubles, up to the election timeout."""
+    """Asks again where responses are overdue. The timeout doubles, up to the election timeout."""
     state.retry_us = NEVER
     for peer in state.send_list:
         if peer.forget_us <= now_us:
@@ -242,13 +247,25 @@ def _resend_to_follower(state: State, now_us: Micros, peer: Progress) -> None:
         peer.active_us = now_us
         state.send_free(peer.offer)
         return
-    mark("raft-append-lost")
-    paused = peer.flow is SNAPSHOT
-    peer.become_probe(now_us)
-    if paused:  # its responses may have been lost, so check that it still needs a snapshot
-        peer.next = max(peer.next, state.log.mark_index + 1)
     peer.retry_us = min(2 * peer.retry_us, state.config.election_max_us)
     state.sends_due = state.changed = True
+    if peer.flow is SNAPSHOT:  # its responses may have been lost, so check that it still needs a snapshot
+        peer.become_probe(now_us)
+        peer.next = max(peer.next, state.log.mark_index + 1)
+    elif peer.next <= state.log.mark_index:
+        peer.become_probe(now_us)
+    else:
+        _repeat_without_entries(state, now_us, peer)
+
+
+def _repeat_without_entries(state: State, now_us: Micros, peer: Progress) -> None:
+    """Repeats the latest request as an empty append, because the entries may still be on a slow link or disk. It
+    follows them on the lane's ordered stream, so the response shows whether they were lost."""
+    mark("raft-append-overdue")
+    peer.overdue, peer.active_us = True, now_us
+    prev = peer.next - 1
+    peer.commit_sent = min(peer.commit_sent, prev)
+    _queue_append(state, peer, (peer.next, prev, state.log.term(prev), prev, (), 0))
 
 
 # ---- reachability and retention ----

@@ -5,6 +5,8 @@ Snapshots are slow and can fail, so only a follower that lacks compacted entries
 
 # Proves: R16
 
+import pytest
+
 from nodedb_node.ids import NodeNumber
 from nodedb_node.raft.messages import AppendEntries, AppendResponse, Ready, Role
 from tests.raft.group import MS, Group
@@ -40,6 +42,28 @@ def test_a_follower_that_returns_to_a_new_leader_needs_no_snapshot() -> None:
     group.restart(1)
     group.run(3000 * MS)
     assert not wanted and group[1].commit == group[2].commit
+
+
+@pytest.mark.parametrize("probing", [False, True])
+@pytest.mark.parametrize("lost", [False, True])
+def test_entries_are_sent_again_only_if_they_were_lost(probing: bool, lost: bool) -> None:
+    group, sent = Group(3), []
+    group.elect(1)
+    group.on_ready = lambda _, ready: sent.extend(m for m in ready.free if m.receiver == 2)
+    if probing:
+        group[1].reachable(group.now_us, NodeNumber(2))
+    group.propose(1, "large")
+    group.flush()
+    for _ in range(3):  # the link delivers nothing meanwhile
+        group.now_us += 300 * MS
+        group[1].tick(group.now_us)
+        group.flush()
+    assert len(sent) > 1
+    if lost:
+        group.network.remove(next(m for m in group.network if m.receiver == 2))
+    group.settle()
+    assert group[2].commit == group[1].log.last_index
+    assert sum(m.last_index - m.prev_index for m in sent) == 1 + lost
 
 
 def test_rejecting_an_acknowledged_entry_causes_no_immediate_retry() -> None:

@@ -72,6 +72,7 @@ def test_a_response_from_an_earlier_term_does_not_hide_a_lost_append(
         group.cut = set()
         group.beat()  # lanes are whole
         group.cut = {(1, 2)}
+        group[1].reachable(group.now_us, NodeNumber(2))
         group.advance(50 * MS)
     assert peer.flow == PROBE and peer.inflight[0][0] == append.request
     group.cut = set()
