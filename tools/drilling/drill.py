@@ -33,6 +33,7 @@
                                             workers and on three nodes, while their group splits and its leader is
                                             killed (tools/drilling/queues.py)
     tools/drill queues --full               RQ, Dramatiq and BullMQ, while memory and the disk fill up; needs root
+    tools/drill overload                    no fault, but ten times too much work; see `tools/drill overload --help`
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
 Clients set and read registers, count, append to lists, move money between accounts of several groups, run other

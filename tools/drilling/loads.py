@@ -1,0 +1,201 @@
+"""The kinds of work that `tools/drill overload` offers, and the clients that send them. Does I/O: loopback sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import re
+import socket
+import struct
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import hiredis
+
+from tools.support.node import HOST
+from tools.support.wire import encode
+
+Command = tuple[bytes | str | int, ...]
+
+OVERLOAD = 10
+CONNECTIONS = 8
+LOGIN_CLIENTS, USERS = 32, 8
+QUEUES = [f"jobs:{number}" for number in range(4)]
+BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
+LIGHT_PAUSE_S = 0.02
+SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
+SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH', KEYS[2], KEYS[1])"
+
+
+@dataclass(frozen=True)
+class Work:
+    operation: Callable[[str, int], list[Command]]  # takes a unique name, and the position in the batch
+    batch: int  # operations that a connection sends together; enough to saturate a node
+    batches_max: int = 10**8  # after so many batches the names repeat, which bounds the data
+    setup: Sequence[Command] = ()
+    consumer: Command = ()  # what further connections wait in
+    warm_up_s: float = 0  # before the peak is measured
+    needs: tuple[str, ...] = ("disk-bytes", "disk-requests", "link", "cpu")
+
+
+WORKS = {
+    "small": Work(lambda name, _: [("SET", f"small:{name}", SMALL)], 256, 4000),
+    "large": Work(lambda name, _: [("SET", f"large:{name}", LARGE)], 2, 1500),
+    "multi": Work(lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)], 32),
+    "scripts": Work(lambda name, n: [("EVAL", SCRIPT, 2, f"job:{name}", f"wait:{n % 4}", SMALL)], 32),
+    "pops": Work(lambda _, n: [("RPUSH", QUEUES[n % len(QUEUES)], SMALL)], 64, consumer=("BLPOP", *QUEUES, 0)),
+    "publishing": Work(
+        lambda *_: [("PUBLISH", "news", SMALL)], 128, consumer=("SUBSCRIBE", "news"), needs=("link", "cpu")
+    ),
+    "logins": Work(
+        lambda _, n: [("AUTH", f"user{n % USERS}", f"password{n % USERS}")],
+        1,
+        setup=[("ACL", "SETUSER", f"user{n}", "on", f">password{n}") for n in range(USERS)],
+        warm_up_s=2,
+        needs=("cpu",),
+    ),
+    "documents": Work(
+        lambda name, n: [("HSET", f"doc:{name}", "title", f"report {n} of the quick brown fox", "size", n)],
+        64,
+        1000,
+        [
+            ("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "title", "TEXT", "size", "NUMERIC"),
+            ("FT.SEARCH", "docs", "fox"),
+        ],
+    ),
+    "sql": Work(
+        lambda name, _: [("SQL", f"INSERT INTO events (name) VALUES ('{name}')")],
+        1,
+        setup=[
+            ("SQL", "CREATE TABLE events (id bigserial PRIMARY KEY, name text)"),
+            ("SQL", "SELECT count(*) FROM events"),
+        ],
+    ),
+}
+
+
+@dataclass
+class Tally:
+    """What clients have seen."""
+
+    errors: Counter[str] = field(default_factory=Counter)
+    offered: float = 0
+    done: float = 0
+    began_s: float = field(default_factory=time.monotonic)
+
+    @property
+    def rate(self) -> float:
+        return self.done / (time.monotonic() - self.began_s)
+
+    def note_error(self, error: object) -> None:
+        self.errors[re.sub(r"\d+", "N", str(error))[:100]] += 1
+
+
+class Link:
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tally: Tally) -> None:
+        self.writer, self._reader, self._tally, self._parser = writer, reader, tally, hiredis.Reader()
+
+    async def receive(self) -> bytes:
+        if not (data := await self._reader.read(1 << 20)):
+            raise ConnectionResetError("the node closed a connection")
+        return data
+
+    async def read_replies(self) -> int:
+        """Waits for replies, notes their errors, and returns their number."""
+        count = 0
+        while not count:
+            self._parser.feed(await self.receive())
+            while (reply := self._parser.gets()) is not False:
+                count += 1
+                for part in reply if type(reply) is list else (reply,):
+                    if isinstance(part, hiredis.ReplyError):
+                        self._tally.note_error(part)
+        return count
+
+    async def call(self, command: Command) -> None:
+        self.writer.write(encode(*command))
+        await self.read_replies()
+
+
+@asynccontextmanager
+async def connect(port: int, tally: Tally) -> AsyncIterator[Link]:
+    """The connection ends with a reset, which discards the commands that still wait in its socket."""
+    reader, writer = await asyncio.open_connection(HOST, port, limit=1 << 20)
+    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    try:
+        yield Link(reader, writer, tally)
+    finally:
+        writer.transport.abort()
+
+
+class Load:
+    """One kind of work. Without `peak`, each connection waits for its batch. With it, the connections offer OVERLOAD
+    times that rate, or the achieved one if that is higher, as far as their sockets take it."""
+
+    def __init__(self, work: Work, ports: Sequence[int], peak: float = 0) -> None:
+        self.tally = Tally()
+        self._work, self._ports, self._peak = work, itertools.cycle(ports), peak
+        self._numbers = itertools.count()
+        self._commands = [one for n in range(work.batch) for one in work.operation(f"{BATCH}:{n}", n)]
+        self._batch = b"".join(encode(*command) for command in self._commands)
+
+    def clients(self) -> list[Awaitable[None]]:
+        """Returns coroutines that run until they are cancelled."""
+        if self._commands[0][0] == "AUTH":
+            return [self._log_in() for _ in range(LOGIN_CLIENTS * (OVERLOAD if self._peak else 1))]
+        consumers = [self._consume() for _ in range(CONNECTIONS // 2 if self._work.consumer else 0)]
+        return consumers + [self._produce() for _ in range(CONNECTIONS)]
+
+    async def _produce(self) -> None:
+        async with connect(next(self._ports), self.tally) as link, asyncio.TaskGroup() as tasks:
+            if self._peak:
+                tasks.create_task(self._offer(link))
+            replies = 0
+            while True:
+                if not self._peak and replies % len(self._commands) == 0:
+                    self._send_batch(link)
+                count = await link.read_replies()
+                replies += count
+                self.tally.done += count * self._work.batch / len(self._commands)
+
+    async def _offer(self, link: Link) -> None:
+        tally = self.tally
+        while True:
+            self._send_batch(link)
+            await link.writer.drain()
+            due_s = tally.began_s + tally.offered / (OVERLOAD * max(self._peak, tally.rate))
+            await asyncio.sleep(max(0, due_s - time.monotonic()))
+
+    def _send_batch(self, link: Link) -> None:
+        link.writer.write(self._batch.replace(BATCH.encode(), b"%08d" % (next(self._numbers) % self._work.batches_max)))
+        self.tally.offered += self._work.batch
+
+    async def _consume(self) -> None:
+        async with connect(next(self._ports), self.tally) as link:
+            while True:
+                await link.call(self._work.consumer)
+                while self._work.consumer[0] == "SUBSCRIBE":
+                    await link.receive()
+
+    async def _log_in(self) -> None:
+        while True:
+            async with connect(next(self._ports), self.tally) as link:
+                await link.call(*self._work.operation("", next(self._numbers)))
+            self.tally.done += 1
+
+
+async def use_lightly(port: int, tally: Tally, latencies_s: list[float]) -> None:
+    """Reads and writes small keys, one at a time, until cancelled. An unanswered command counts with its age."""
+    async with connect(port, tally) as link:
+        for number in itertools.count():
+            began_s = time.monotonic()
+            try:
+                await link.call(("GET" if number % 2 else "INCR", f"light:{number % 101}"))
+            finally:
+                latencies_s.append(time.monotonic() - began_s)
+            tally.done += 1
+            await asyncio.sleep(LIGHT_PAUSE_S)

@@ -1,0 +1,235 @@
+"""Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
+
+    tools/drill overload                        every cell, in about ten minutes
+    tools/drill overload --setup three-nodes --work large --work scripts --scarce link
+
+A cell is a setup, a kind of work and a scarce resource that the work needs. It fails on any error reply, any election,
+or memory above the limit that the node was given. Unless --no-timings is set, it also fails if throughput falls below
+0.8 of the peak, or if a light client's p99 exceeds 0.5 s where the disk's bytes are scarce.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from nodedb_node.errors import StartError
+from tools.bench.proc import process_tree
+from tools.drilling.drill import isolate_network
+from tools.drilling.loads import WORKS, Command, Load, Tally, use_lightly
+from tools.support import live, volume
+from tools.support.cluster import MIB, LocalCluster
+from tools.support.node import Failed, Node, wait_for
+from tools.support.ports import free_ports
+from tools.support.wire import Connection, ErrorReply
+
+SETUPS = {"one-worker": (1, 1), "four-workers": (1, 4), "three-nodes": (3, 1)}  # (nodes, workers of each)
+RESOURCES = ("disk-bytes", "disk-requests", "link", "cpu")
+SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_MAX": "auto"}
+NODE_MIB, WORKER_MIB = 128, 512
+FEW_REQUESTS = volume.CLOUD._replace(requests_per_s=300)
+LINK_MBIT = 100  # shared by all lanes
+PEAK_S, SAMPLE_S, PATIENCE_S = 1.0, 0.2, 120.0
+THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
+
+
+class LimitedCluster(LocalCluster):
+    """Its nodes see a container's memory limit, which nothing enforces."""
+
+    @property
+    def limit_mib(self) -> int:
+        return NODE_MIB + WORKER_MIB * self.workers
+
+    def node(self, number: int) -> Node:
+        node = super().node(number)
+        limit = f"mount -t tmpfs none /sys/fs/cgroup && echo {self.limit_mib * MIB} >/sys/fs/cgroup/memory.max"
+        node.wrapper = ["unshare", "--mount", "sh", "-c", f'{limit} && exec "$@"', "sh", *node.wrapper]
+        return node
+
+    def terms(self) -> int:
+        return max(sum(replica.term for replica in self.document(node).replicas) for node in self.numbers)
+
+    def call(self, command: Command) -> None:
+        with Connection(self.port(1), PATIENCE_S) as link:
+            if isinstance(reply := link.call(*command), ErrorReply):
+                raise Failed(f"{command[0]!s} got {reply}")
+
+
+@contextmanager
+def running(directory: Path, setup: str, settings: dict[str, str]) -> Iterator[LimitedCluster]:
+    nodes, workers = SETUPS[setup]
+    cluster = LimitedCluster(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", SETTINGS | settings)
+    try:
+        cluster.up()
+        wait_for(lambda: nodes == 1 or cluster.leaders_are_balanced(), "leaders on all nodes", PATIENCE_S)
+        yield cluster
+    finally:
+        for node in filter(cluster.pid, cluster.numbers):
+            cluster.signal(node, signal.SIGKILL)
+
+
+def memory_mib(supervisor: int) -> int:
+    """Returns the memory of a node that the kernel cannot drop."""
+    anonymous = shared = 0
+    for pid in process_tree(supervisor):
+        with suppress(*live.GONE):
+            sizes = dict(re.findall(r"Rss(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
+            anonymous, shared = anonymous + int(sizes.get("Anon", 0)), max(shared, int(sizes.get("Shmem", 0)))
+    return (anonymous + shared) >> 10
+
+
+@dataclass
+class Outcome:
+    rate: float
+    p99_s: float
+    memory_mib: int
+    problems: list[str]
+
+
+async def measure(cluster: LimitedCluster, peaks: dict[str, float], seconds: float) -> Outcome:
+    """Runs each work of `peaks` (see Load) and the light clients for `seconds`, and until all have had replies."""
+    ports, supervisors = [*map(cluster.port, cluster.numbers)], [*map(cluster.pid, cluster.numbers)]
+    loads = {name: Load(WORKS[name], ports, peak) for name, peak in peaks.items()}
+    light, latencies_s, memory = Tally(), [0.0], 0
+    tallies = {name: load.tally for name, load in loads.items()} | {"light client": light}
+    clients = [(client, load.tally) for load in loads.values() for client in load.clients()]
+    clients += [(use_lightly(port, light, latencies_s), light) for port in (ports * 3)[:3]]
+    tasks = [asyncio.create_task(_note_failure(*client)) for client in clients]
+    while time.monotonic() - light.began_s < (seconds if all(one.done for one in tallies.values()) else PATIENCE_S):
+        await asyncio.sleep(SAMPLE_S)
+        memory = max(memory, *map(memory_mib, supervisors))
+    rate = sum(load.tally.rate for load in loads.values())
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+    problems = [f"{name}: {count} × {error}" for name, one in tallies.items() for error, count in one.errors.items()]
+    problems += [f"{name}: no reply" for name, one in tallies.items() if not one.done]
+    if memory > cluster.limit_mib:
+        problems.append(f"a node held {memory} MiB, and its limit is {cluster.limit_mib}")
+    return Outcome(rate, sorted(latencies_s)[len(latencies_s) * 99 // 100], memory, problems)
+
+
+async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
+    try:
+        await client
+    except* Exception as failures:  # noqa: BLE001 - it is reported
+        tally.note_error(repr(failures.exceptions[0]))
+
+
+@contextmanager
+def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], disk_mb: float) -> Iterator[None]:
+    with ExitStack() as stack:
+        if resource == "cpu":
+            stack.callback(_set_cores, cluster, os.sched_getaffinity(0))
+            _set_cores(cluster, {max(os.sched_getaffinity(0))})
+        elif resource == "link":
+            _traffic_control("qdisc add dev lo root handle 1: htb")
+            stack.callback(_traffic_control, "qdisc del dev lo root")
+            _traffic_control(f"class add dev lo parent 1: classid 1:1 htb rate {LINK_MBIT}mbit quantum 60000")
+            _traffic_control("filter add dev lo parent 1: protocol ip u32 match ip protocol 17 0xff flowid 1:1")  # UDP
+        else:
+            for disk in disks:
+                stack.callback(disk.limit, volume.UNLIMITED)
+                disk.limit(FEW_REQUESTS if resource == "disk-requests" else volume.CLOUD._replace(bytes_per_s=disk_mb * 1e6))
+        yield
+
+
+def _traffic_control(words: str) -> None:
+    subprocess.run(["tc", *words.split()], check=True)
+
+
+def _set_cores(cluster: LocalCluster, cores: set[int]) -> None:
+    for pid in (pid for node in cluster.numbers for pid in process_tree(cluster.pid(node))):
+        for thread in live.thread_files(pid, "comm"):
+            with suppress(*live.GONE):
+                os.sched_setaffinity(thread, cores)
+
+
+def run_cell(cluster: LimitedCluster, work: str, resource: str, options: argparse.Namespace) -> tuple[str, list[str]]:
+    """Returns the cell's figures and its problems."""
+    terms = cluster.terms()
+    problems = asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s)).problems  # also outwaits the last cell
+    peak = asyncio.run(measure(cluster, {work: 0}, PEAK_S))
+    over = asyncio.run(measure(cluster, {work: peak.rate}, options.seconds))
+    problems += peak.problems + over.problems
+    if options.timings and over.rate < THROUGHPUT_MIN * peak.rate:  # so short a peak may have paid for no checkpoint
+        peak = asyncio.run(measure(cluster, {work: 0}, options.seconds))
+        problems += peak.problems
+        if over.rate < THROUGHPUT_MIN * peak.rate:
+            problems.append(f"throughput is below {THROUGHPUT_MIN} of the peak")
+    if options.timings and resource == "disk-bytes" and over.p99_s > P99_S_MAX:
+        problems.append(f"the light client's p99 is above {P99_S_MAX} s")
+    if elections := cluster.terms() - terms:
+        problems.append(f"{elections} elections")
+    rates = f"{peak.rate:9,.0f} {over.rate:9,.0f} {over.rate / (peak.rate or 1):6.2f}"
+    return f"{rates} {over.p99_s:6.2f} {over.memory_mib:5}/{cluster.limit_mib}", problems
+
+
+def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
+    """Runs and prints the setup's cells, and returns how many have failed."""
+    nodes, failed = SETUPS[setup][0], 0
+    resources = [one for one in options.scarce or RESOURCES if one != "link" or nodes > 1]
+    cells = {work: [one for one in resources if one in WORKS[work].needs] for work in options.work or WORKS}
+    if not any(cells.values()):
+        return 0
+    with ExitStack() as stack:
+        disks = [stack.enter_context(volume.LimitedVolume(directory / f"volume-{n + 1}")) for n in range(nodes)]
+        for node, disk in enumerate(disks, 1):
+            (disk.path / "data").mkdir()
+            (directory / f"node-{node}").symlink_to(disk.path / "data")
+        settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
+        cluster = stack.enter_context(running(directory, setup, settings))
+        for work in filter(cells.get, cells):
+            for command in (("FLUSHALL",), *WORKS[work].setup):
+                cluster.call(command)
+            for resource in cells[work]:
+                with scarce(resource, cluster, disks, options.disk_mb):
+                    figures, problems = run_cell(cluster, work, resource, options)
+                print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
+                failed += bool(problems)
+                if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
+                    wait_for(cluster.leaders_are_balanced, "leaders on all nodes", PATIENCE_S)
+    return failed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="tools/drill overload", formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.description = __doc__
+    for name, choices in (("--setup", SETUPS), ("--work", WORKS), ("--scarce", RESOURCES)):
+        parser.add_argument(name, action="append", choices=choices, help="may be repeated; the default is all")
+    parser.add_argument("--seconds", type=float, default=6, help="of each overload; the default outlasts deadline_ms")
+    parser.add_argument("--disk-mb", type=float, default=125, help="per second, where the disk's bytes are scarce")
+    parser.add_argument("--no-timings", dest="timings", action="store_false", help="for a busy machine")
+    options = parser.parse_args()
+    if why := volume.unavailable():
+        parser.error(why)
+    isolate_network()
+    directory, failed = Path(tempfile.mkdtemp(prefix="overload-")), 0
+    print(f"{'setup':13}{'work':11}{'scarce':14}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6} {'MiB':>5}")
+    for setup in options.setup or SETUPS:
+        try:
+            failed += run_setup(directory / setup, setup, options)
+        except (Failed, StartError, AssertionError, OSError) as error:
+            print(f"{setup} FAILED: {error}", flush=True)
+            failed += 1
+    if failed:
+        print(f"{failed} cells failed; the nodes' logs are in {directory}", file=sys.stderr)
+        return 1
+    shutil.rmtree(directory)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
