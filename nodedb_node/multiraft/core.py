@@ -152,6 +152,7 @@ class MultiRaft:
         self._was_busy = False  # the event loop has been blocked since the last tick (see heartbeats_while_busy)
         self._catch_up_us: Micros = 0  # no deadline fires before this time, so that queued messages are read first
         self._disks = DiskLatencies(config.group.election_min_us // 2)
+        self._allowance_us: Micros = 0
         self._report_us: Micros = 0  # when silent leaders may next be told that this disk is slow too
         self._stalled = False
         self._resign_us: Micros = NEVER  # when to give up all leaderships if the disk is still stalled
@@ -185,7 +186,7 @@ class MultiRaft:
         )
         contacts = GroupContacts(group, self._in, self._out, self.names)
         raft = Raft(config, restored, contacts, self._rng, now_us)
-        contacts.raft = raft
+        contacts.raft, raft.disk_allowance_us = raft, self._allowance_us
         self._rafts[group], self._terms[group] = raft, raft.term
         self._recheck_leader_confirmation(group)
         self._schedule_deadline(group, raft)
@@ -437,6 +438,10 @@ class MultiRaft:
         elif not stalled:
             self._resign_us = NEVER
         self._stalled = stalled
+        if (allowance_us := disks.election_allowance_us(now_us)) != self._allowance_us:
+            self._allowance_us = allowance_us
+            for _, raft in self._rafts.peek_all():
+                raft.disk_allowance_us = allowance_us
         if now_us >= self._report_us and disks.own_report_us(now_us):
             self._report_to_silent_leaders(now_us)
 
@@ -752,7 +757,7 @@ class MultiRaft:
 
     def _queue_ack(self, now_us: Micros, peer: NodeNumber, ack: LaneAck) -> None:
         """Queues the acknowledgement even if the disk hangs: the boot fence, not the log, keeps its promise."""
-        declines, disk_us = self.declines or self._disks.is_slow, self._disks.own_report_us(now_us)
+        declines, disk_us = self.declines or self._disks.was_slow(now_us), self._disks.own_report_us(now_us)
         ack = msgspec.structs.replace(ack, declines=declines, disk_us=disk_us)
         self._lane_messages.setdefault(peer, []).append(ack)
 

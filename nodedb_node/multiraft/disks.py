@@ -11,6 +11,7 @@ from nodedb_node.ids import NodeNumber
 from nodedb_node.raft.messages import Micros
 
 FACTOR = 4  # a stalled write has taken this many times as long as the peers' longest
+ELECTION_WRITES = 4  # the candidate, and then a voter, each finishes a write and records its vote
 PERIOD_US = 5_000_000  # a write is reported for one to two periods
 REPORT_US = 2_000_000  # how long a peer's report counts
 
@@ -39,6 +40,13 @@ class DiskLatencies:
         period, longest = now_us // PERIOD_US, self._longest_us
         latency_us = max(longest.get(period - 1, 0), longest.get(period, 0))
         return latency_us if FACTOR * latency_us > self._slow_us else 0
+
+    def was_slow(self, now_us: Micros) -> bool:
+        return self.own_report_us(now_us) > self._slow_us
+
+    def election_allowance_us(self, now_us: Micros) -> Micros:
+        """Returns the time that an election would spend in writes, if all disks were like this one."""
+        return ELECTION_WRITES * min(self.own_report_us(now_us), 2 * self._slow_us)
 
     def record_report(self, now_us: Micros, peer: NodeNumber, latency_us: Micros) -> None:
         self._reports[peer] = now_us, latency_us

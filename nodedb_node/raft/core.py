@@ -114,11 +114,11 @@ class Raft(State):
         self.now_us = now_us
         if self.halted:
             return
-        if self.election_us <= now_us:
+        if self._election_deadline_us() <= now_us:
             election.on_election_timeout(self, now_us)
         if self.quorum_us <= now_us:
             election.on_quorum_timeout(self, now_us)
-        if self.transfer_us <= now_us:
+        if self.transfer_us + self.disk_allowance_us <= now_us:
             leadership.on_transfer_timeout(self)
             if self.lease_dropped:
                 election.campaign_again(self, now_us)
@@ -132,10 +132,15 @@ class Raft(State):
         if self.role is LEADER:
             deadline_us = self.quorum_us if self.quorum_us < self.retry_us else self.retry_us
             if self.transfer_us < deadline_us:
-                deadline_us = self.transfer_us
+                deadline_us = min(deadline_us, self.transfer_us + self.disk_allowance_us)
         else:
-            deadline_us = self.election_us
-        return None if deadline_us == NEVER else deadline_us
+            deadline_us = self._election_deadline_us()
+        return None if deadline_us >= NEVER else deadline_us
+
+    def _election_deadline_us(self) -> Micros:
+        """An election under way gets the allowance for slow disks. The loss of a leader is noticed without it."""
+        has_voted = self.leader == NOBODY and self.vote not in (NOBODY, self.node)
+        return self.election_us + (self.disk_allowance_us if has_voted or self.role is not FOLLOWER else 0)
 
     # ---- requests from the owner ----
 

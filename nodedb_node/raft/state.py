@@ -64,6 +64,7 @@ class State:
         "configs",
         "contacts",
         "delivered",
+        "disk_allowance_us",
         "drops",
         "durable",
         "election_us",
@@ -198,6 +199,7 @@ class State:
         self.quorum_us: Micros = NEVER
         self.retry_us: Micros = NEVER
         self.transfer_us: Micros = NEVER
+        self.disk_allowance_us: Micros = 0  # set by the owner: the further time that an election needs on slow disks
         # The rest is used only while leading.
         self.voters_since_us: Micros = 0  # when the voters last changed; earlier contact does not count
         self.noop_index: LogIndex = 0  # the first entry of this term

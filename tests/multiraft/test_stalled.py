@@ -121,6 +121,20 @@ def test_a_leader_stays_unless_a_majority_has_faster_disks(voters: int, delays_m
     cluster.propose(0, b"x")
 
 
+def test_a_transfer_between_slow_disks_takes_one_election() -> None:
+    cluster, leader = a_led_group(3)
+    multi, target = cluster.processes[NodeNumber(leader)].multi, NodeNumber(leader % 3 + 1)
+    term = multi.raft(GROUP_0).term
+    assert multi.transfer(cluster.now_us, GROUP_0, target) is None
+    for process in cluster.processes.values():
+        process.disk_waits = True
+    for _ in range(5):
+        pause_disks(cluster, dict.fromkeys(cluster.processes, 0), 1_100_000)
+        for process in cluster.processes.values():
+            cluster.sync(process)
+    assert (cluster.leader(0), multi.raft(GROUP_0).term) == (target, term + 1)
+
+
 def test_three_healthy_disks_of_five_replace_the_leader() -> None:
     cluster, leader = a_led_group(5)
     cluster.processes[NodeNumber(leader)].disk_waits = True

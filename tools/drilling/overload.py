@@ -129,7 +129,9 @@ async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
 
 
 @contextmanager
-def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], disk_mb: float) -> Iterator[None]:
+def scarce(
+    resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], disk_mb: float
+) -> Iterator[None]:
     with ExitStack() as stack:
         if resource == "cpu":
             stack.callback(_set_cores, cluster, os.sched_getaffinity(0))
@@ -142,7 +144,9 @@ def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedV
         else:
             for disk in disks:
                 stack.callback(disk.limit, volume.UNLIMITED)
-                disk.limit(FEW_REQUESTS if resource == "disk-requests" else volume.CLOUD._replace(bytes_per_s=disk_mb * 1e6))
+                disk.limit(
+                    FEW_REQUESTS if resource == "disk-requests" else volume.CLOUD._replace(bytes_per_s=disk_mb * 1e6)
+                )
         yield
 
 
