@@ -387,6 +387,28 @@ static int apply_unreplicated(nd_engine *e, group *g, uint64_t index)
     return 0;
 }
 
+bool nd_engine_is_store_full(const nd_engine *e) { return nd_store_is_full(e->store) != 0; }
+
+static bool must_postpone(const nd_engine *e, group *g, uint64_t index)
+{
+    if (g->postponed || !nd_engine_is_store_full(e))
+        return g->postponed != 0;
+    const log_tail_entry *x = log_tail_at(&g->tail, index);
+    return x && x->kind == ND_WAL_DATA && !x->own;
+}
+
+uint32_t nd_engine_take_postponed(nd_engine *e, nd_commit *out)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < e->groups_n; i++) {
+        group *g = &e->groups[i];
+        if (g->postponed)
+            out[n++] = (nd_commit){i, g->applied + 1, g->postponed};
+        g->postponed = 0;
+    }
+    return n;
+}
+
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us)
 {
     int stopped = 0;
@@ -396,6 +418,11 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
         ND_ASSERT(commits[i].group < e->groups_n);
         group *g = &e->groups[commits[i].group];
         for (uint64_t index = commits[i].first; index <= commits[i].last && !g->stopped_at; index++) {
+            if (g->shared && must_postpone(e, g, index)) {
+                g->postponed = commits[i].last;
+                stopped = ND_TURN_STOPPED;
+                break;
+            }
             int rc = g->shared ? apply_replicated(e, g, commits[i].group, index) : apply_unreplicated(e, g, index);
             if (rc < 0)
                 return rc;
@@ -513,7 +540,7 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
             return rc;
         g->applied = recs[i].index;
         g->applied_term = recs[i].term;
-        if (nd_store_is_full(e->store))
+        if (recs[i].kind == ND_WAL_DATA && nd_store_is_full(e->store))
             return (int)i + 1;
     }
     return (int)n;

@@ -6,9 +6,14 @@
 #include "store/rowhash.h"
 
 /* cffi:begin */
+/* Applies committed entries. While the store is full, it postpones those of other leaders, which no admission here has
+ * limited, and reports ND_TURN_STOPPED. */
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us);
+/* Lists the entries postponed since the last call, at most one range per group. The caller must commit them again. */
+uint32_t nd_engine_take_postponed(nd_engine *e, nd_commit *out);
+bool nd_engine_is_store_full(const nd_engine *e);
 
-/* Applies log entries at start-up, skipping commands whose vShard (key partition) has already applied that index. An
+/* Applies entries from the log files, skipping commands whose vShard has already applied that index. An
  * entry that this version cannot apply stops its group, whose later entries are skipped. Returns the number of records
  * handled. That is less than n if the store is full; the caller should then checkpoint before it replays the rest. */
 int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n);

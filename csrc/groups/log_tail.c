@@ -70,7 +70,7 @@ static void append_entry(nd_engine *e, group *g, uint64_t index, log_tail_entry 
     t->n++;
     *ring_slot_of_index(t, index) = x;
     e->tail_bytes += x.len;
-    while (e->tail_bytes > ND_TAIL_BYTES_MAX && t->n > 1 && t->first <= g->applied &&
+    while (e->tail_bytes > 2 * e->cfg.gather_bytes_max && t->n > 1 && t->first <= g->applied &&
            !ring_slot_of_index(t, t->first)->own)
         drop_oldest(e, t);
 }
@@ -86,7 +86,8 @@ void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
     if (!x || x->own != b)
         return;
     x->own = NULL;
-    x->p = b->entry.p;
+    x->p = b->entry.cap > 2 * b->entry.len ? realloc(b->entry.p, b->entry.len) : b->entry.p; /* only len is counted */
+    ND_ASSERT(x->p);
     b->entry = (bytes){0};
 }
 

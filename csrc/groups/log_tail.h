@@ -3,15 +3,13 @@
  * A group with members on other nodes is `shared`. Its entries come from this worker's batches of writes (a batch owns
  * the bytes until its commands have their replies) or from another leader (as copies). The tail is a contiguous range
  * of indexes up to the end of the group's log; older entries are read from the log files. Entries are dropped oldest
- * first, and only after they are applied here.
+ * first, once a worker caches twice its gather_bytes_max, and only after they are applied here.
  */
 #ifndef ND_LOG_TAIL_H
 #define ND_LOG_TAIL_H
 #include "engine/group.h"
 
 /* cffi:begin */
-#define ND_TAIL_BYTES_MAX 67108864 /* limit on a worker's cached entries; above it, applied ones are dropped */
-
 /* Sets the replica's role. If `leads` is set, the replica accepts commands, and serves reads until its lease ends at
  * lease_us (CLOCK_BOOTTIME). `leader` is the leading member, or 0 if none is known. The leader and the term are
  * published in the metrics at once, where routing reads them. */

@@ -395,6 +395,10 @@ class MultiRaft:
         if not self.fast_path.has_group(group):
             self._rafts.peek(group).applied_to(index)
 
+    def postponed(self, group: GroupId, first: LogIndex) -> None:
+        """Notes that the state machine was given the entries from `first` on, but will apply them later."""
+        self._rafts[group].applied = first - 1
+
     def _on_snapshot_installed(self, group: GroupId, index: LogIndex) -> None:
         """Notes that the store now holds a snapshot of the group up to `index`."""
         raft = self._rafts[group]

@@ -20,7 +20,7 @@ from nodedb_node.multiraft.service import LeaderTracker
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.wal_records import KIND_TO_WAL
 from nodedb_node.native.wake import UnhandledMessage
-from nodedb_node.raft.messages import Append, ConfigurationChanged, LogIndex, Micros, Reset
+from nodedb_node.raft.messages import Append, AppendResponse, ConfigurationChanged, LogIndex, Micros, Reset
 from nodedb_node.rpc.frame import Kind
 
 
@@ -37,6 +37,9 @@ class StateMachine(Protocol):
     def clears(self, group: int) -> None: ...
     def forget(self, group: int) -> None: ...
     def stopped_at(self, group: int) -> int: ...
+    def applied(self, group: int) -> tuple[int, int]: ...
+    def is_store_full(self) -> bool: ...
+    def take_postponed(self) -> list[tuple[int, int, int]]: ...
 
     @property
     def handle(self) -> Any:
@@ -62,10 +65,16 @@ class RaftOutbox:
     """The outgoing messages and new entries of one worker's log."""
 
     def __init__(
-        self, multi: MultiRaft, machine: StateMachine | None, older: Callable[[int, LogIndex, LogIndex], bytes]
+        self,
+        multi: MultiRaft,
+        machine: StateMachine | None,
+        older: Callable[[int, LogIndex, LogIndex], bytes],
+        is_backlog_full: Callable[[int], bool],
     ) -> None:
         """older(group, first, last) reads entries from the log files, encoded for sending. It returns b"" if some have
-        been compacted away."""
+        been compacted away. is_backlog_full(group) says that too many of its entries wait to be applied."""
+        self._is_backlog_full = is_backlog_full
+        self._withheld: dict[GroupId, tuple[NodeNumber, AppendResponse]] = {}  # the latest one of each such group
         self.service = LeaderTracker(multi, self._set_engine_leader)
         self.shared = self.service.groups
         self.reset_turn = 0  # sequence number of the newest write that resets a group's log (snapshot or split)
@@ -122,12 +131,22 @@ class RaftOutbox:
     def release_durable_messages(self, number: int) -> None:
         """Releases the messages that waited for log write `number`, or an earlier one, to become durable."""
         while self._held and self._held[0][0] <= number:
-            self._queue_messages(self._held.popleft()[1])
+            for member, rows in self._held.popleft()[1].items():
+                self._out.setdefault(member, []).extend(row for row in rows if not self._withhold(member, row))
+
+    def _withhold(self, member: NodeNumber, message: LaneMessage) -> bool:
+        """Keeps back an acknowledgement while the group's backlog is full, so that the leader's window closes."""
+        if type(message) is not AppendResponse or not message.ok or not self._is_backlog_full(message.group):
+            return False
+        _, before = self._withheld.get(message.group, (member, message))
+        if (message.term, message.request, message.index) >= (before.term, before.request, before.index):
+            self._withheld[message.group] = member, message
+        return True
 
     @property
     def is_idle(self) -> bool:
         """Whether nothing waits to be sent, copied to the engine's in-memory log or reported to the engine."""
-        return not (self._out or self._bulk or self._held or self._appended) and self.service.is_idle
+        return not (self._out or self._bulk or self._held or self._withheld or self._appended) and self.service.is_idle
 
     def keep(self) -> None:
         """Copies entries received from a leader, and entries that Raft itself created, to the engine's in-memory copy
@@ -146,6 +165,9 @@ class RaftOutbox:
         if self._appended:
             self.keep()
         self.service.update_engine(now_us)
+        for group in [group for group in self._withheld if not self._is_backlog_full(group)]:
+            member, response = self._withheld.pop(group)
+            self._out.setdefault(member, []).insert(0, response)
         if not (self._out or self._bulk):
             return
         out, self._out = self._out, {}

@@ -64,6 +64,7 @@ from nodedb_node.raft.messages import (
 from nodedb_node.rpc.messages import Type
 
 SLOW_APPEND_US = 1_000_000
+STORE_POLL_US = 10_000  # how often entries that wait for a checkpoint look for room in the store
 CATCH_UP_US = 5_000  # time budget of one commits() call for applying committed entries from the log files
 
 
@@ -101,7 +102,9 @@ class RaftLog:
         self._older = DiskEntryReader(
             parts.source, parts.wal_index, parts.machine, parts.multi, self._commits, apply, self.stop
         )
-        self._exchange = RaftOutbox(parts.multi, parts.machine, self._older.read_for_sending)
+        self._exchange = RaftOutbox(
+            parts.multi, parts.machine, self._older.read_for_sending, self._older.is_backlog_full
+        )
         self.damaged = DamagedReplicas(parts.multi, parts.machine, self._exchange.service)
         self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service)
         self._bundles = (
@@ -311,7 +314,7 @@ class RaftLog:
             self._submit_waiting_records()
             self._process_raft_output(now_us, None)
         until_us = self._now_us() + CATCH_UP_US
-        while self._older:
+        while self._older.can_apply:
             self._older.apply_next_entries()
             if self._now_us() >= until_us:
                 break
@@ -321,6 +324,7 @@ class RaftLog:
     def applied(self) -> None:
         """Notes that the engine has applied the entries that reap or commits last returned."""
         self._commits.mark_applied()
+        self._older.collect_postponed()
         self._start_split_groups()
 
     def _take_commits(self) -> tuple[Any, int]:
@@ -384,8 +388,8 @@ class RaftLog:
 
     @property
     def behind(self) -> bool:
-        """Whether committed entries still have to be read from the log files. If so, call commits again soon."""
-        return bool(self._older)
+        """Whether committed entries are waiting, and can be applied now. If so, call commits again soon."""
+        return self._older.can_apply
 
     def send(self) -> None:
         """Sends the groups' outgoing messages. Call it after the engine has been told the result of its proposals."""
@@ -602,7 +606,10 @@ class RaftLog:
 
     def next_deadline_us(self) -> int | None:
         """Returns when tick must next be called, or None. It is always None if no group has members on other nodes."""
-        return self._multi.next_deadline_us() if self._exchange.shared else None
+        due_us = self._multi.next_deadline_us() if self._exchange.shared else None
+        if self._older and (due_us is None or due_us > self._now_us() + STORE_POLL_US):
+            return self._now_us() + STORE_POLL_US
+        return due_us
 
     def stop(self, group: GroupId, index: LogIndex) -> None:
         """Handles a committed entry that cannot be applied, because of damaged rows or because it is too new."""
@@ -613,6 +620,7 @@ class RaftLog:
 
     def halt_stopped_groups(self, stopped_at: Callable[[int], int]) -> None:
         """Halts each group for which stopped_at(group) returns the index of an entry that cannot be applied."""
+        self._older.collect_postponed()
         for group in self._groups:
             if group not in self.halted and (index := stopped_at(group)):
                 self.stop(group, index)
@@ -631,7 +639,7 @@ class RaftLog:
             self._multi.tick(now_us)
             gives = self.shared and (self._leaving or self.slow or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
-            self._multi.declines = gives or self.behind or self.filling or bool(self.damaged.groups)
+            self._multi.declines = gives or bool(self._older) or self.filling or bool(self.damaged.groups)
             if gives:
                 self._multi.hand_over(now_us)
             self._exchange.service.mark_all_stale()

@@ -1,5 +1,5 @@
 """Reads entries that are no longer in the engine's in-memory log (the "tail") from the log files, to send them to
-lagging members or to apply them here. Does I/O.
+lagging members or to apply them here. Also keeps the committed entries that wait for room in the store. Does I/O.
 
 Invariant: the engine gets a group's entries in order. While some are still to be read, all later ones wait, even if
 they are in the tail.
@@ -18,7 +18,8 @@ from nodedb_node.raft.messages import LogIndex
 from nodedb_node.storage.directory import SegmentFiles
 
 Apply = Callable[[Any, int], dict[int, int] | None]
-"""Applies (records, n). Returns {group: index} for the groups that stopped at an entry that cannot be applied."""
+"""Applies (records, n); after the start, only until the store is full. Returns {group: index} for the groups that
+stopped at an entry that cannot be applied."""
 
 
 class DiskEntryReader:
@@ -39,10 +40,41 @@ class DiskEntryReader:
         self._source, self._wal_index, self._machine = source, wal_index, machine
         self._multi, self._commits, self._apply = multi, commits, apply
         self._left: dict[int, tuple[int, int]] = {}  # group → (first, last) committed entries still to be applied
+        self._turns: dict[int, int] = {}  # group → the entry at which it last waited; the longest wait comes first
 
     def __bool__(self) -> bool:
-        """Whether committed entries are still to be read."""
+        """Whether committed entries are still to be applied."""
         return bool(self._left)
+
+    @property
+    def can_apply(self) -> bool:
+        """Whether some of them need wait neither for a checkpoint nor for a snapshot's installation."""
+        return bool(self._left and self._left.keys() - self._multi.transfers.installing) and not self._is_store_full()
+
+    def _is_store_full(self) -> bool:
+        return self._machine is not None and self._machine.is_store_full()
+
+    def is_backlog_full(self, group: int) -> bool:
+        """Whether the group's entries that wait in memory have reached the size of a leader's window."""
+        if group not in self._left or self._machine is None:
+            return False
+        (first, last), config = self._left[group], self._multi.config.group
+        first = max(first, self._machine.kept_from(group) or last + 1)
+        if last - first >= config.inflight_entries_max:
+            return True
+        return first <= last and self._machine.entries_bytes(group, first, last) > config.inflight_bytes_max
+
+    def collect_postponed(self) -> None:
+        """Takes back the entries that the engine has just left unapplied, because the store is full."""
+        for group, first, last in self._machine.take_postponed() if self._machine is not None else ():
+            self._multi.postponed(GroupId(group), first)
+            self._wait_at(group, first, self._left.get(group, (0, last))[1])
+
+    def _wait_at(self, group: int, first: LogIndex, last: LogIndex) -> None:
+        self._left[group] = first, last
+        if self._turns.get(group) != first:
+            self._turns.pop(group, None)
+            self._turns[group] = first
 
     def read_for_sending(self, group: int, first: LogIndex, last: LogIndex) -> bytes:
         """Returns the entries first..last in wire format, or nothing if some have been compacted away."""
@@ -67,7 +99,7 @@ class DiskEntryReader:
         if kept and first >= kept:
             self._commits.enqueue(group, first, last)
         else:
-            self._left[group] = first, last
+            self._wait_at(group, first, last)
 
     def forget_group(self, group: int) -> None:
         """Forgets the pending entries of a replica that is gone."""
@@ -76,8 +108,10 @@ class DiskEntryReader:
     def apply_next_entries(self) -> None:
         """Reads from the log files, and applies, the next few committed entries of each group that is behind. Entries
         that the engine still has in memory are queued for it instead."""
-        for group, (first, last) in list(self._left.items()):
-            self._apply_piece(group, first, last)
+        for group in map(GroupId, list(self._turns)):
+            if group in self._left and group not in self._multi.transfers.installing and not self._is_store_full():
+                first, last = self._left[group]
+                self._apply_piece(group, max(first, self._multi.peek(group).applied + 1), last)  # after a snapshot
 
     def _apply_piece(self, group: int, first: LogIndex, last: LogIndex) -> None:
         assert self._machine is not None
@@ -85,13 +119,14 @@ class DiskEntryReader:
         if first <= last and (kept == 0 or first < kept):
             array, n, _payloads = self._read(group, first, min(last, kept - 1) if kept else last)
             stops = self._apply(array, n) or {}
-            first += n
+            is_cut = self._is_store_full() and not self._machine.stopped_at(group)
+            first = self._machine.applied(group)[0] + 1 if is_cut else first + n
             self._multi.applied(GroupId(group), first - 1)
             for stopped, index in stops.items():
                 self._stop(GroupId(stopped), index)
                 first, last = 1, 0
         if first <= last and (kept == 0 or first < kept):
-            self._left[group] = first, last
+            self._wait_at(group, first, last)
             return
         del self._left[group]
         if first <= last:

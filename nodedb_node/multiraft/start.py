@@ -48,6 +48,7 @@ EVERYTHING = 1 << 63
 # long, as heartbeats are most of an idle node's work; two intervals must fit into the timeout for a silent peer
 # (MultiConfig.silence_us).
 HEARTBEAT_US = 200_000
+GROUP_WINDOW_BYTES_MIN, GROUP_WINDOW_BYTES_MAX = MIB // 4, 16 * MIB
 
 
 class LogConfig(NamedTuple):
@@ -70,6 +71,7 @@ class LogConfig(NamedTuple):
     # that it supported have expired.
     began_us: int = 0
     names: MemberMap | None = None  # maps Raft members to worker processes; None: this replica is `node` in every group
+    window_bytes: int = 64 * MIB  # what all groups together may send to one member before it acknowledges any
 
     def member(self, group: int) -> NodeNumber:
         """Returns this process's member number in the group."""
@@ -173,9 +175,8 @@ def _build_raft_log(
             )
         for group in gone:
             restored[GroupId(group)] = ReplicaId(wal_index.group(group).replica or 0), Restored()
-        multi = MultiRaft(
-            _multiraft_config(config), restored, random.Random(), config.began_us or now_us(), config.names
-        )
+        settings = _multiraft_config(config, len(restored))
+        multi = MultiRaft(settings, restored, random.Random(), config.began_us or now_us(), config.names)
         left = [GroupId(group) for group in sorted(gone)]
         groups = [*map(GroupId, held), *left]
         parts = LogComponents(
@@ -418,6 +419,13 @@ def _count_data_entries(wal_index: WalIndex, group: int, after: int) -> int:
     return kinds.count(wal.DATA)
 
 
-def _multiraft_config(config: LogConfig) -> MultiConfig:
-    group = GroupConfig(group=GroupId(0), node=config.node, heartbeat_us=HEARTBEAT_US)
+def _multiraft_config(config: LogConfig, groups: int) -> MultiConfig:
+    window = min(max(config.window_bytes // max(1, groups), GROUP_WINDOW_BYTES_MIN), GROUP_WINDOW_BYTES_MAX)
+    group = GroupConfig(
+        group=GroupId(0),
+        node=config.node,
+        heartbeat_us=HEARTBEAT_US,
+        batch_bytes_max=min(window, MIB),
+        inflight_bytes_max=window,
+    )
     return MultiConfig(group, config.generation)

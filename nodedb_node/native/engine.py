@@ -369,13 +369,22 @@ class Engine:
 
     def replay(self, records: Any, n: int, make_room: Callable[[], None] | None = None) -> dict[int, int]:
         """Applies log entries. Returns {group: index} for the groups that stopped at an entry that this version cannot
-        apply. Calls `make_room` whenever dirty rows fill the store's memory."""
+        apply. Calls `make_room` whenever dirty rows fill the store's memory; without it, the replay ends there."""
         done = 0
         while (done := done + check(lib.nd_engine_replay(self.handle, records + done, n - done), "replay")) < n:
-            if make_room:
-                make_room()
+            if make_room is None:
+                break
+            make_room()
         found = {records[i].group for i in range(n)} if n else set()
         return {group: at for group in found if (at := lib.nd_engine_failed_entry_index(self.handle, group))}
+
+    def is_store_full(self) -> bool:
+        return bool(lib.nd_engine_is_store_full(self.handle))
+
+    def take_postponed(self) -> list[tuple[int, int, int]]:
+        """Returns (group, first, last) of the entries that `commit` has left unapplied, because the store was full."""
+        rows = ffi.new("nd_commit[]", lib.ND_GROUPS_MAX)
+        return [(row.group, row.first, row.last) for row in rows[0 : lib.nd_engine_take_postponed(self.handle, rows)]]
 
     def is_closed(self, group: int) -> bool:
         """Whether the group is led here with a lease, so it has applied every write that was acknowledged."""

@@ -199,7 +199,7 @@ static void the_tail_is_bounded(void)
     worker ws[WORKERS];
     start_both(ws);
     lead(&ws[0], 0, 1);
-    uint64_t n = ND_TAIL_BYTES_MAX / LARGE;
+    uint64_t n = 2 * gather_bytes_max / LARGE;
     for (uint64_t i = 1; i <= 2 * n; i++)
         nd_engine_cache_entry(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, LARGE);
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == 1);
@@ -208,6 +208,34 @@ static void the_tail_is_bounded(void)
     ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == n + 2);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 1, n + 2) == 0);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 2, n + 3) == 2 * (LARGE + 8));
+    end_both(ws);
+}
+
+static void a_full_store_postpones_only_the_entries_of_other_leaders(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    nd_engine *e = ws[0].engine;
+    const char *key = key_of(0, 1);
+    const uint32_t group = group_of(key);
+    nd_commit postponed[ND_GROUPS_MAX];
+    size_t n;
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    propose(&ws[0], &c, key, "one", 1, 1);
+    propose(&ws[0], &c, key, "two", 2, 1);
+    uint8_t *entry = sent(&ws[0], group, 1, 1, &n);
+    for (uint64_t index = 3; index <= 4; index++)
+        nd_engine_cache_entry(e, group, index, 2, ND_WAL_DATA, entry + 8, (uint32_t)n - 8);
+    nd_store_set_disk_budget(ws[0].store, 1);
+    const nd_commit commits[] = {{group, 1, 3}, {group, 4, 4}};
+    ND_ASSERT(nd_engine_commit(e, commits, 2, now_us) & ND_TURN_STOPPED);
+    ND_ASSERT(nd_engine_take_postponed(e, postponed) == 1 && postponed->first == 3 && postponed->last == 4);
+    nd_store_set_disk_budget(ws[0].store, UINT64_MAX);
+    apply(&ws[0], group, 3, 4);
+    ND_ASSERT(nd_engine_applied_index(e, group) == 4 && nd_engine_take_postponed(e, postponed) == 0);
+    free(entry);
+    client_end(&c);
     end_both(ws);
 }
 
@@ -239,6 +267,7 @@ int main(void)
     a_read_behind_its_client_s_write_needs_no_lease();
     commands_that_the_log_returns_keep_their_order();
     the_tail_is_bounded();
+    a_full_store_postpones_only_the_entries_of_other_leaders();
     behind_a_snapshot_the_outcome_is_not_known();
     puts("tail: ok");
     return 0;

@@ -11,7 +11,7 @@ from nodedb_node.multiraft.exchange import RaftOutbox
 from nodedb_node.multiraft.messages import RaftOutput
 from nodedb_node.multiraft.names import MemberMap
 from nodedb_node.multiraft.service import LeaderTracker
-from nodedb_node.raft.messages import LEADER, AppendEntries, ReplicaId
+from nodedb_node.raft.messages import LEADER, AppendEntries, AppendResponse, ReplicaId
 from nodedb_node.rpc.frame import Kind
 
 GROUP, PEER = GroupId(3), NodeNumber(2)
@@ -64,7 +64,7 @@ def test_what_is_not_yet_in_the_files_is_sent_from_the_tail(kept_from: int) -> N
         return parts(first, last)
 
     members = Sent()
-    exchange = RaftOutbox(NoGroups(), Tail(kept_from), older)
+    exchange = RaftOutbox(NoGroups(), Tail(kept_from), older, lambda _: False)
     exchange.connect(members)
     append = AppendEntries(GROUP, NodeNumber(1), ReplicaId(1), PEER, ReplicaId(2), 1, 1, 2, 1, 6, 2, 2, ((3, 1),))
     exchange.queue_output(RaftOutput(1, [], {PEER: [append]}, {}, [], {}, [], []))
@@ -72,6 +72,20 @@ def test_what_is_not_yet_in_the_files_is_sent_from_the_tail(kept_from: int) -> N
     [found] = [message for body in members.bodies for message in wire.decode_messages(body)]
     assert [int.from_bytes(entry.data, "little") for entry in found.entries] == [3, 4, 5, 6]
     assert len(read) <= 1, "read once, not again for copying"
+
+
+def test_acknowledgements_wait_while_the_backlog_is_full() -> None:
+    members, full = Sent(), {GROUP}
+    exchange = RaftOutbox(NoGroups(), Tail(1), lambda *_: b"", full.__contains__)
+    exchange.connect(members)
+    ends = (NodeNumber(1), ReplicaId(1), PEER, ReplicaId(2))
+    responses = [AppendResponse(group, *ends, 1, n, True, n) for n, group in enumerate((GROUP, GROUP, GroupId(4)), 1)]
+    exchange.queue_output(RaftOutput(1, [], {}, {PEER: responses}, [], {}, [], []))
+    exchange.release_durable_messages(1)
+    exchange.send(0)
+    full.clear()
+    exchange.send(0)
+    assert [*map(wire.decode_messages, members.bodies)] == [[responses[2]], [responses[1]]]
 
 
 def test_an_append_without_entries_does_not_overtake_those_before_it() -> None:

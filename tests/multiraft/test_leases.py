@@ -41,6 +41,9 @@ class Rows:
     def keep(self, group: int, index: int, term: int, kind: int, data: bytes) -> None:
         self.tail[index] = wire.PART.pack(len(data), kind) + data
 
+    def take_postponed(self) -> list[tuple[int, int, int]]:
+        return []
+
     def kept_from(self, group: int) -> int:
         return min(self.tail, default=0)
 

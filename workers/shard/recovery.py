@@ -190,6 +190,7 @@ def open_log(
         backend=wal.backend,
         segment_bytes=log_segment_bytes(wal.segment_bytes, disk.f_blocks * disk.f_frsize, boot.workers),
         floor_bytes=wal.floor_bytes,
+        window_bytes=2 * worker_memory_budget(boot).gather,
         generation=boot.life,
         node=NodeNumber(boot.member),
         members=() if boot.cluster else (NodeNumber(boot.member),),
@@ -203,7 +204,7 @@ def open_log(
     for number in table.own:  # the last process may have ended before it had deleted the rows of an empty child
         if not held[number].index and split.has_rows(number):
             deque(snapshots.clear(number), maxlen=0)
-    may_write = True  # checkpoints are allowed during startup, until the disk is full
+    starting = may_write = True  # the replay writes its own checkpoints during startup, until the disk is full
 
     def make_room() -> None:
         nonlocal may_write
@@ -213,7 +214,7 @@ def open_log(
             may_write = may_write and checkpoint_during_replay(list(groups), store, engine, table)
 
     def apply(records: Any, n: int) -> dict[int, int]:
-        return engine.replay(records, n, make_room)
+        return engine.replay(records, n, make_room if starting else None)
 
     directory = LogDirectory(path)
     opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table)
@@ -228,5 +229,5 @@ def open_log(
         )
 
     opened.damaged.marked = damaged_groups
-    may_write = False
+    starting = False
     return opened
