@@ -146,7 +146,9 @@ class ClientsSection(Struct, frozen=True):
         int, Meta(ge=100, le=60_000), describe_setting("ms", "Time limit of a TLS handshake.")
     ] = 4_000
     tls_handshakes_max: Annotated[
-        int, Meta(ge=1, le=100_000), describe_setting("handshakes", "Concurrent TLS handshakes per worker.")
+        int,
+        Meta(ge=1, le=100_000),
+        describe_setting("handshakes", "Concurrent TLS handshakes per worker. Others wait."),
     ] = 256
     deadline_ms: Annotated[
         int, Meta(ge=10, le=600_000), describe_setting("ms", "Time until a command fails with -DEADLINE or -UNKNOWN.")

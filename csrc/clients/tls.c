@@ -7,6 +7,7 @@
 #include <openssl/pem.h>
 #include <openssl/ssl.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/socket.h>
 #include <time.h>
 
@@ -189,6 +190,16 @@ int64_t nd_tls_not_after(const nd_tls *t) { return t->not_after; }
 
 int64_t nd_tls_crl_expiry(const nd_tls *t) { return t->lists_end; }
 
+static void resume_listeners(nd_engine *e)
+{
+    for (size_t i = 0; i < sizeof e->tls->paused / sizeof *e->tls->paused; i++) {
+        struct epoll_event event = {.events = EPOLLIN, .data.u32 = e->tls->paused[i]};
+        if (e->tls->paused[i] && e->listen_fd[i] >= 0)
+            (void)epoll_ctl(e->epoll_fd, EPOLL_CTL_MOD, e->listen_fd[i], &event);
+        e->tls->paused[i] = 0;
+    }
+}
+
 uint32_t nd_engine_set_tls(nd_engine *e, nd_tls *t, uint32_t handshake_ms, uint32_t handshakes_max)
 {
     SSL_CTX_up_ref(t->ctx);
@@ -196,6 +207,7 @@ uint32_t nd_engine_set_tls(nd_engine *e, nd_tls *t, uint32_t handshake_ms, uint3
     e->tls->ctx = t->ctx;
     e->tls->handshake_ms = handshake_ms;
     e->tls->handshakes_max = handshakes_max;
+    resume_listeners(e);
     return close_revoked(e, t);
 }
 
@@ -213,11 +225,19 @@ void tls_free(nd_engine *e)
 
 /* ---- handshakes ---- */
 
-bool tls_may_start_handshake(nd_engine *e)
+bool tls_may_start_handshake(const nd_engine *e) { return e->tls->ctx && e->tls->open < e->tls->handshakes_max; }
+
+void tls_pause_listener(nd_engine *e, uint32_t listener, uint32_t epoll_data)
 {
-    bool room = e->tls->ctx && e->tls->open < e->tls->handshakes_max;
-    e->m->tls_refusals += !room;
-    return room;
+    e->m->tls_refusals++;
+    e->tls->paused[listener] = epoll_data;
+    (void)epoll_ctl(e->epoll_fd, EPOLL_CTL_MOD, e->listen_fd[listener], &(struct epoll_event){.data.u32 = epoll_data});
+}
+
+static void end_handshake(nd_engine *e)
+{
+    e->tls->open--;
+    resume_listeners(e);
 }
 
 void tls_begin(nd_engine *e, conn *c)
@@ -232,7 +252,7 @@ void tls_begin(nd_engine *e, conn *c)
 void tls_end(nd_engine *e, conn *c)
 {
     if (c->in_handshake)
-        e->tls->open--;
+        end_handshake(e);
     else if (!c->broken)
         SSL_shutdown(c->ssl); /* best effort: close_notify is dropped if the socket is full */
     ERR_clear_error();
@@ -271,7 +291,7 @@ int tls_handshake(nd_engine *e, conn *c)
     int rc = SSL_do_handshake(c->ssl);
     if (rc == 1) {
         c->in_handshake = false;
-        e->tls->open--;
+        end_handshake(e);
         e->m->tls_handshakes++;
         if (c->watch_out)
             c->watch_out = false, conn_update_epoll(e, c);

@@ -40,13 +40,16 @@ typedef struct tls_state { /* one per worker */
     struct ssl_ctx_st *ctx;
     uint32_t handshake_ms, handshakes_max;
     uint32_t open, left; /* handshakes in progress; handshake steps left in this turn */
+    uint32_t paused[4];  /* by listener: its epoll data while it waits for a handshake to end, else 0 */
     uint32_t ports[64];
 } tls_state;
 
 struct conn;
-bool tls_may_start_handshake(nd_engine *e);   /* whether another handshake may begin */
-void tls_begin(nd_engine *e, struct conn *c); /* sets up TLS on a new connection */
-void tls_end(nd_engine *e, struct conn *c);   /* sends close_notify if that is possible now */
+/* Stops polling a listening socket until a handshake may begin. New clients wait in its backlog. */
+void tls_pause_listener(nd_engine *e, uint32_t listener, uint32_t epoll_data);
+bool tls_may_start_handshake(const nd_engine *e); /* whether another handshake may begin */
+void tls_begin(nd_engine *e, struct conn *c);     /* sets up TLS on a new connection */
+void tls_end(nd_engine *e, struct conn *c);       /* sends close_notify if that is possible now */
 /* Advances the handshake. Returns 1 if it is done, 0 if not yet, or -1 if it failed. A failure is logged and counted,
  * and the caller closes the connection. */
 int tls_handshake(nd_engine *e, struct conn *c);

@@ -773,6 +773,10 @@ static void accept_clients(nd_engine *e, uint32_t listener)
 {
     bool tls = listener & ND_LISTEN_TLS;
     for (int i = 0; i < ACCEPTS_PER_POLL; i++) {
+        if (tls && !tls_may_start_handshake(e)) {
+            tls_pause_listener(e, listener, LISTENER | listener);
+            return;
+        }
         struct sockaddr_storage from = {0};
         socklen_t from_len = sizeof from;
         int fd = accept4(e->listen_fd[listener], (struct sockaddr *)&from, &from_len, SOCK_NONBLOCK | SOCK_CLOEXEC);
@@ -780,10 +784,6 @@ static void accept_clients(nd_engine *e, uint32_t listener)
             return; /* EAGAIN, a client that left, or no descriptors: the next poll tries again */
         if (!access_accepts_client(e, fd, &from, tls))
             continue;
-        if (tls && !tls_may_start_handshake(e)) {
-            close(fd);
-            continue;
-        }
         int one = 1;
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
         if (!conn_new(e, fd, listener & ~ND_LISTEN_TLS, tls))

@@ -134,7 +134,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     ),
     _define_counter("tls_handshakes", "tls_handshakes", "handshakes", "Completed client TLS handshakes."),
     _define_counter("tls_handshake_failures", "tls_handshake_failures", "handshakes", "Failed client TLS handshakes."),
-    _define_counter("tls_refusals", "tls_refusals", "connections", "Connections closed because of tls_handshakes_max."),
+    _define_counter(
+        "tls_refusals", "tls_refusals", "pauses", "Times that new clients had to wait for tls_handshakes_max."
+    ),
     _define_gauge(
         "tls_certificate_end_seconds",
         "tls_not_after",

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from workers.acl import commandset, rules
 from workers.acl.compile import compile_user
 from workers.acl.limiter import MINUTE_US, Bucket, FailureLimiter
-from workers.acl.passwords import WAITING_MAX, Argon2Hasher, HashQueueFull, PasswordVerifier, sha256
+from workers.acl.logins import Logins, TooManyFailures
+from workers.acl.passwords import Argon2Hasher, HashQueueFull, PasswordVerifier, sha256
 from workers.acl.user import User, decode, default_user, encode
 
 
@@ -145,15 +146,44 @@ def test_every_answer_costs_one_comparison(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 # Proves: U6
-def test_waiting_passwords_are_bounded() -> None:
+def test_waiting_passwords_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("workers.acl.passwords.WAITING_MAX", 2)
+
     async def scene() -> None:
         passwords = PasswordVerifier(asyncio.get_running_loop())
         user = rules.apply_rules(User(b"u"), [b"on", b">secret"], passwords.hasher())
-        checks = [passwords.check(user, b"guess%d" % number, hides=True) for number in range(WAITING_MAX + 3)]
+        checks = [passwords.check(user, b"guess%d" % number, hides=True) for number in range(2 + 3)]
         done = await asyncio.gather(*checks, return_exceptions=True)
         assert [isinstance(one, HashQueueFull) for one in done].count(True) == 3
 
     asyncio.run(scene())
+
+
+def log_in_at_once(attempts: list[tuple[str, bytes]]) -> list[bool | BaseException]:
+    """Tries each (address, password). The password is b"secret", and an address may fail three times."""
+
+    async def scene() -> list[bool | BaseException]:
+        passwords = PasswordVerifier(asyncio.get_running_loop())
+        user, logins = rules.apply_rules(User(b"u"), [b"on", b">secret"], passwords.hasher()), Logins(passwords, 3, int)
+        checks = [logins.check(address, user, password, hides=True) for address, password in attempts]
+        return await asyncio.gather(*checks, return_exceptions=True)
+
+    return asyncio.run(scene())
+
+
+def test_equal_logins_share_one_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("workers.acl.passwords.WAITING_MAX", 1)
+    assert log_in_at_once([(f"192.0.2.{number % 100}", b"secret") for number in range(300)]) == [True] * 300
+
+
+def test_an_outdated_password_counts_as_one_guess() -> None:
+    assert log_in_at_once([("192.0.2.1", b"old")] * 50 + [("192.0.2.1", b"secret")]) == [False] * 50 + [True]
+
+
+# Proves: U6
+def test_concurrent_guesses_do_not_outrun_the_limit() -> None:
+    found = log_in_at_once([("192.0.2.1", word) for word in (b"secret", b"a", b"b", b"c", b"d", b"secret")])
+    assert found[:4] == [True, False, False, False] and all(isinstance(one, TooManyFailures) for one in found[4:])
 
 
 def test_an_address_gets_its_tries_back_over_the_minute() -> None:

@@ -214,16 +214,22 @@ static void pieces_arrive_in_order(worker *w, bool late)
 
 static void handshakes_are_bounded(worker *w)
 {
-    int stalled[HANDSHAKES_MAX + 1];
-    for (int i = 0; i <= HANDSHAKES_MAX; i++)
+    int stalled[HANDSHAKES_MAX];
+    for (int i = 0; i < HANDSHAKES_MAX; i++)
         stalled[i] = connect_plain();
-    ND_ASSERT(ended(w, stalled[HANDSHAKES_MAX]));
+    tls_client waiting = dial();
+    for (int i = 0; i < 100; i++) {
+        ND_ASSERT(SSL_get_error(waiting.ssl, SSL_do_handshake(waiting.ssl)) == SSL_ERROR_WANT_READ);
+        turn(w, 0);
+    }
     now_us += HANDSHAKE_MS * 1000;
     nd_engine_check_timeouts(w->engine, now_us);
-    for (int i = 0; i < HANDSHAKES_MAX; i++)
+    shake(w, &waiting);
+    hang_up(&waiting);
+    for (int i = 0; i < HANDSHAKES_MAX; i++) {
         ND_ASSERT(ended(w, stalled[i]));
-    for (int i = 0; i <= HANDSHAKES_MAX; i++)
         close(stalled[i]);
+    }
 }
 
 static void noise_is_closed(worker *w)

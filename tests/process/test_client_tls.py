@@ -218,12 +218,12 @@ def test_stalled_handshakes_end_and_are_bounded(tmp_path: Path, authority: Autho
     limits = {"tls_handshake_ms": 2000, "tls_handshakes_max": 10}
     with node(tmp_path, settings(authority, **limits)) as one, contextlib.ExitStack() as stack:
         good = stack.enter_context(TlsConnection(one.port, context(authority)))
-        stalled = [stack.enter_context(socket.create_connection(("127.0.0.1", one.port), 10)) for _ in range(30)]
+        stalled = [stack.enter_context(socket.create_connection(("127.0.0.1", one.port), 10)) for _ in range(15)]
         assert good.call("PING") == b"PONG"
-        assert all(closed(link) for link in stalled)  # 20 at the door, 10 by their deadline
-        one.wait_log("the handshake took too long")
-        with TlsConnection(one.port, context(authority)) as link:
+        with TlsConnection(one.port, context(authority)) as link:  # it waits for the first ten to time out
             assert link.call("PING") == b"PONG"
+        assert all(closed(link) for link in stalled)
+        one.wait_log("the handshake took too long")
 
 
 # ---- certificates ----

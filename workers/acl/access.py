@@ -21,7 +21,8 @@ from nodedb_node.membership import documents
 from nodedb_node.native.access import AccessEngine, CompiledUser, ControlMessage
 from workers.acl import initial
 from workers.acl.compile import compile_user
-from workers.acl.limiter import Bucket, FailureLimiter
+from workers.acl.limiter import Bucket
+from workers.acl.logins import Logins, TooManyFailures
 from workers.acl.passwords import HashQueueFull, PasswordVerifier, is_argon2
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
 from workers.tasks import Tasks
@@ -72,7 +73,7 @@ class AccessControl:
         self._first, self._now_us, self._flush, self._serve, self._give_up = first, now_us, flush, serve, give_up
         self._elsewhere = elsewhere
         self._passwords = PasswordVerifier(loop)
-        self._limiter = FailureLimiter(clients.auth_failures_max)
+        self._logins = Logins(self._passwords, clients.auth_failures_max, now_us)
         self._notes = Bucket(NOTES_PER_SECOND, SECOND_US, now_us())
         self._lines = Bucket(LINES_PER_SECOND, SECOND_US, now_us())
         self._known: dict[bytes, LoadedUser] = {}
@@ -267,27 +268,25 @@ class AccessControl:
 
     async def verify_credentials(self, name: bytes, password: bytes, where: str, of: "ClientDescription") -> LoadedUser:
         """Verifies the password and returns the user. Raises Denied with the error reply."""
-        now_us = self._now_us()
-        wait_ms = self._limiter.wait_ms(of.address, now_us)
-        if wait_ms:
-            self._metrics.auth_refusals += 1
-            what = "too many failed authentications from this address"
-            raise Denied(Kind.OVERLOAD.value.format(retry_ms=wait_ms, what=what))
-        known = self._known.get(name)
-        try:
-            good = known is not None and known.user.enabled and known.user.nopass
-            good = good or await self._passwords.check(known.user if known else None, password, self._slow)
-        except HashQueueFull:
-            raise Denied(Kind.OVERLOAD.value.format(retry_ms=100, what="too many passwords wait")) from None
-        known_now = self._known.get(name)
-        if good and known and known_now and known_now.user == known.user:  # the user is unchanged since the check began
-            return known_now
+        for _ in range(TRIES_MAX):
+            known = self._known.get(name)
+            try:
+                good = await self._logins.check(of.address, known.user if known else User(name), password, self._slow)
+            except TooManyFailures as refusal:
+                self._metrics.auth_refusals += 1
+                what = "too many failed authentications from this address"
+                raise Denied(Kind.OVERLOAD.value.format(retry_ms=refusal.wait_ms, what=what)) from None
+            except HashQueueFull:
+                raise Denied(Kind.OVERLOAD.value.format(retry_ms=100, what="too many passwords wait")) from None
+            if self._known.get(name) is known:  # otherwise the user has changed while the login waited
+                if good and known:
+                    return known
+                break
         self._record_auth_failure(name, where, of)
         raise Denied("WRONGPASS invalid username-password pair or user is disabled.")
 
     def _record_auth_failure(self, name: bytes, where: str, of: "ClientDescription") -> None:
         now_us = self._now_us()
-        self._limiter.record_failure(of.address, now_us)
         self._metrics.auth_failures += 1
         if self._lines.take_token(now_us):
             log.warning("authentication failed", user=name[:64].decode("latin-1"), address=of.address, by=where)

@@ -47,11 +47,11 @@ class FailureLimiter:
 
     def wait_ms(self, address: str, now_us: int) -> int:
         """Returns how long the address must wait before its next attempt, or 0."""
-        bucket = self._buckets.get(_client_network_prefix(address))
+        bucket = self._buckets.get(client_network_prefix(address))
         return bucket.wait_ms(now_us) if bucket is not None else 0
 
     def record_failure(self, address: str, now_us: int) -> None:
-        network = _client_network_prefix(address)
+        network = client_network_prefix(address)
         bucket = self._buckets.get(network)
         if bucket is None:
             bucket = self._buckets[network] = Bucket(self._per_minute, MINUTE_US, now_us)
@@ -64,7 +64,7 @@ class FailureLimiter:
         return len(self._buckets)
 
 
-def _client_network_prefix(address: str) -> str:
+def client_network_prefix(address: str) -> str:
     if ":" not in address:
         return address
     parsed = ipaddress.IPv6Address(address.partition("%")[0])

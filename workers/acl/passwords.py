@@ -22,7 +22,7 @@ T = TypeVar("T")
 # RFC 9106 and OWASP's second choice: 19 MiB, 2 passes; about 40 ms of one core.
 MEMORY_KIB, PASSES, LANES, HASH_BYTES, SALT_BYTES = 19_456, 2, 1, 32, 16
 VERIFIED_MAX = 4_096
-WAITING_MAX = 64
+WAITING_MAX = 4_096
 
 
 class HashQueueFull(Exception):
@@ -69,6 +69,7 @@ class PasswordVerifier:
         self._verified: OrderedDict[bytes, None] = OrderedDict()
         self._thread = ThreadPoolExecutor(1, "passwords")
         self._waiting = 0
+        self._comparing: dict[bytes, asyncio.Task[bool]] = {}  # by fingerprint; equal logins share one comparison
         self._hasher = Argon2Hasher()
         self._decoy = ""
 
@@ -86,7 +87,7 @@ class PasswordVerifier:
         """Whether the password is valid for the user. `hides`: some user has a slow hash, so every check must
         be slow."""
         stored = user.passwords if user is not None and user.enabled else ()
-        mark = self._cache_key(user, password)
+        mark = self.fingerprint(user, password)
         if stored and mark in self._verified:
             self._verified.move_to_end(mark)
             return True
@@ -96,7 +97,11 @@ class PasswordVerifier:
             good |= not is_argon2(secret) and hmac.compare_digest(digest, secret)
         slow = [secret for secret in stored if is_argon2(secret)]
         if not good and (slow or hides):
-            good = await self.run_in_thread(lambda: self._compare_with_hashes(slow, password))
+            if mark not in self._comparing:
+                work = self.run_in_thread(lambda: self._compare_with_hashes(slow, password))
+                self._comparing[mark] = self._loop.create_task(work)
+                self._comparing[mark].add_done_callback(lambda _: self._comparing.pop(mark))
+            good = await asyncio.shield(self._comparing[mark])
         if good:
             self._verified[mark] = None
             if len(self._verified) > VERIFIED_MAX:
@@ -109,10 +114,14 @@ class PasswordVerifier:
         found = [self._hasher.matches(password, secret) for secret in secrets or [self._decoy]]
         return bool(secrets) and any(found)
 
-    def _cache_key(self, user: User | None, password: bytes) -> bytes:
+    def fingerprint(self, user: User | None, password: bytes) -> bytes:
         """Returns the cache key for this password and the user's stored ones: an HMAC under the process's
         secret key."""
-        parts = (user.name if user else b"", ",".join(user.passwords if user else ()).encode(), password)
+        parts = (
+            user.name if user else b"",
+            ",".join(user.passwords if user and user.enabled else ()).encode(),
+            password,
+        )
         text = b"".join(len(part).to_bytes(4, "little") + part for part in parts)
         return hmac.digest(self._key, text, "sha256")
 

@@ -19,7 +19,7 @@ from nodedb_node.native import tls
 from nodedb_node.native.engine import Engine
 
 LOOK_S = 1.0
-BACKLOG = 1024
+BACKLOG = 4096
 
 
 class Listeners:
