@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from workers.frontend.mirror_requests import MirrorRequestHandler
     from workers.sentinel.service import Sentinel
 
+ADMIT_BYTES = 1 << 20  # work in flight before any rate is known; more than four workers get less, as they share a disk
 CLIENT_TURN_US = 5_000  # how long one connection's slow commands may run before others are served
 LEADERS_LOOK_S = 0.01
 LEADERS_US = 3_000_000  # longest wait for leaders at startup; longer than an election takes
@@ -402,6 +403,7 @@ class Worker:
             moved=clients.mode == "moved",
             strict_order=clients.pipeline_order == "strict",
             clients_bytes_max=memory.clients,
+            admit_bytes_min=max(ADMIT_BYTES // 4, min(ADMIT_BYTES, 4 * ADMIT_BYTES // boot.workers)),
             turn_us=CLIENT_TURN_US,
             bound_splits=boot.bound_splits,
         )

@@ -1,6 +1,7 @@
 /* backpressure.c: see backpressure.h. */
 #include "clients/backpressure.h"
 
+#include "clients/progress.h"
 #include "clients/window.h"
 
 #define BEHIND_MAX 67108864 /* above so many unsent reply bytes for a worker, reads that cannot wait are refused */
@@ -14,7 +15,6 @@ bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
 void peer_pause_client(nd_engine *e, uint32_t worker, conn *c)
 {
     c->held = (uint16_t)(worker + 1);
-    c->held_us = e->now_us;
     list_push(&e->backpressure[worker].held, c->idx);
     if (worker == e->cfg.self)
         e->gather_max = e->cfg.gather_bytes_max / 2;
@@ -54,13 +54,37 @@ void peer_account_reply(nd_engine *e, slot *s)
 void log_resume_writers(nd_engine *e)
 {
     const uint64_t max = e->cfg.gather_bytes_max;
-    e->store_full = e->feed_full || nd_store_is_full(e->store) != 0;
+    const bool rows_full = nd_store_is_full(e->store) != 0;
+    if (!e->store_full)
+        e->backlog.drained_ms = progress_now_ms(e);
+    e->store_full = e->feed_full || rows_full;
+    e->backlog.store_overflows =
+        rows_full && e->refuse < 0 && (e->backlog.store_overflows || nd_store_overflows(e->store));
     if (e->gather_max == max || e->gathered_bytes > max / 2 || e->store_full)
         return;
     e->gather_max = max;
     e->late = false;
     e->rounds++;
     peer_resume_clients(e, e->cfg.self);
+}
+
+void backlog_begin_tick(nd_engine *e)
+{
+    const uint64_t writes = nd_store_write_count(e->store);
+    if (writes != e->backlog.store_writes && nd_store_is_full(e->store))
+        e->backlog.drained_ms = progress_now_ms(e);
+    e->backlog.store_writes = writes;
+    e->backlog.has_overdue = false;
+}
+
+void backlog_end_tick(nd_engine *e)
+{
+    e->late = (e->gathered_bytes > e->gather_max && e->backlog.has_overdue) ||
+              (e->store_full && progress_now_ms(e) >= e->backlog.drained_ms + e->cfg.deadline_ms);
+    if (!e->late)
+        return;
+    e->gather_max = e->cfg.gather_bytes_max / 2; /* until log_resume_writers finds room */
+    peer_resume_clients(e, e->cfg.self);         /* the held writes resume, and are refused */
 }
 
 void backpressure_free(nd_engine *e)

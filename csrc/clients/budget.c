@@ -3,23 +3,40 @@
 
 #include <string.h>
 
+static void note_freed_memory(nd_engine *e, const conn *c)
+{
+    e->budget.eased = true;
+    if (e->budget.exempt == c)
+        e->budget.exempt = NULL;
+}
+
 void budget_update_conn_memory(nd_engine *e, conn *c)
 {
-    size_t weight = c->in.cap + c->out.cap + c->ready + c->pipeline_bytes;
-    e->budget.eased |= weight < c->weight;
+    const size_t weight = c->in.cap + c->out.cap + c->ready + c->pipeline_bytes;
+    if (weight + BUDGET_LARGE <= c->weight && !c->scan.passing) /* a discarded command is no progress */
+        e->budget.moved_us = e->now_us;
+    if (weight < c->weight)
+        note_freed_memory(e, c);
     e->budget.bytes += weight - c->weight;
     c->weight = weight;
+}
+
+void budget_release_conn(nd_engine *e, const conn *c)
+{
+    e->budget.bytes -= c->weight;
+    note_freed_memory(e, c);
 }
 
 static bool fits_budget(const nd_engine *e, const conn *c, uint64_t more)
 {
     const uint64_t max = e->cfg.clients_bytes_max, others = e->budget.bytes - c->weight;
-    return max == 0 || e->budget.bytes + more <= max || others <= max / 4;
+    return max == 0 || e->budget.bytes + more <= max || others <= max / 4 || e->budget.exempt == c;
 }
 
 static bool wait_timed_out(const nd_engine *e, const conn *c)
 {
-    return c->starved_us && e->now_us - c->starved_us >= e->cfg.deadline_ms * 1000ull;
+    const uint64_t since_us = c->starved_us > e->budget.moved_us ? c->starved_us : e->budget.moved_us;
+    return c->starved_us && e->now_us - since_us >= e->cfg.deadline_ms * 1000ull;
 }
 
 int budget_request_memory(nd_engine *e, conn *c, size_t more, bool can_wait)
@@ -36,7 +53,7 @@ int budget_request_memory(nd_engine *e, conn *c, size_t more, bool can_wait)
     if (!c->starved_us)
         c->starved_us = e->now_us;
     c->wants = more;
-    c->starved = true;
+    c->starved = e->budget.eased = true; /* it may be the last that could have freed memory */
     list_push(&e->budget.starved, c->idx);
     return BUDGET_WAIT;
 }
@@ -60,11 +77,29 @@ void budget_discard_command(nd_engine *e, conn *c)
 
 bool budget_has_waiting_clients(const nd_engine *e) { return e->budget.starved.n > 0; }
 
+/* Ends a deadlock among partly read commands: if waiting clients hold the memory, the largest of them may finish. */
+static void choose_exempt_client(nd_engine *e)
+{
+    const conn *largest = NULL;
+    uint64_t waiting = 0;
+    for (uint32_t i = 0; i < e->budget.starved.n; i++) {
+        const conn *c = e->conns[e->budget.starved.v[i]];
+        if (!c || !c->starved)
+            continue;
+        waiting += c->weight;
+        largest = largest && largest->weight >= c->weight ? largest : c;
+    }
+    if (e->budget.bytes <= waiting + e->cfg.clients_bytes_max / 4)
+        e->budget.exempt = largest;
+}
+
 void budget_resume_waiting(nd_engine *e)
 {
     list *l = &e->budget.starved;
     if (__builtin_expect(l->n == 0, 1) || !e->budget.eased)
         return;
+    if (!e->budget.exempt)
+        choose_exempt_client(e);
     uint64_t granted = 0;
     uint32_t kept = 0;
     for (uint32_t i = 0; i < l->n; i++) {
@@ -86,11 +121,13 @@ void budget_resume_waiting(nd_engine *e)
 void budget_check_deadline(nd_engine *e, conn *c)
 {
     const uint64_t deadline_us = e->cfg.deadline_ms * 1000ull;
+    if (c->in.cap >= BUDGET_LARGE && (c->unadmitted || c->held)) /* that wait ends by itself, and frees the buffer */
+        e->budget.moved_us = e->now_us;
     if (c->starved && wait_timed_out(e, c)) { /* resume the connection, so that its command is refused */
         c->starved = false;
         e->budget.eased = true;
         conn_resume(e, c);
-    } else if (budget_has_waiting_clients(e) && !c->starved && c->in.cap >= BUDGET_LARGE &&
+    } else if (budget_has_waiting_clients(e) && !c->starved && !c->muted && c->in.cap >= BUDGET_LARGE &&
                nd_resp_is_array(&c->scan) && e->now_us - c->last_us >= deadline_us) {
         e->m->overload_refusals++;
         budget_discard_command(e, c);

@@ -1,9 +1,9 @@
 /* budget.h: limits the memory of all clients of a worker together: partly read commands and unsent replies.
  *
  * Each connection has its own limits, but many connections at their limits would exhaust any memory, so they share
- * clients_bytes_max. Beyond it, reading a large value or building a large reply waits. After deadline_ms the command
- * gets OVERLOAD, which also ends a deadlock among partly read commands. While anyone waits, a stalled client loses
- * its large buffers. One client may always proceed while the others hold little.
+ * clients_bytes_max. Beyond it, reading a large value or building a large reply waits. If no client
+ * finishes with a large buffer for deadline_ms, the command gets OVERLOAD. While anyone waits, a stalled client loses
+ * its large buffers. One client may always proceed while the others hold little, or wait themselves.
  */
 #ifndef ND_BUDGET_H
 #define ND_BUDGET_H
@@ -14,6 +14,7 @@
 enum { BUDGET_YES, BUDGET_WAIT, BUDGET_NO };
 
 void budget_update_conn_memory(nd_engine *e, conn *c); /* call after its buffers have changed */
+void budget_release_conn(nd_engine *e, const conn *c); /* call when it closes */
 /* Requests memory for the connection. BUDGET_WAIT: it is not served until there is room. BUDGET_NO: it cannot wait
  * any longer. */
 int budget_request_memory(nd_engine *e, conn *c, size_t more, bool can_wait);

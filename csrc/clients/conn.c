@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "clients/access.h"
+#include "clients/admission.h"
 #include "clients/backpressure.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
@@ -155,11 +156,11 @@ static void enforce_output_limit(nd_engine *e, conn *c)
 
 void conn_close(nd_engine *e, conn *c)
 {
-    e->budget.bytes -= c->weight;
-    e->budget.eased = true;
+    budget_release_conn(e, c);
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
         peer_account_reply(e, s);
+        admission_release(e, c, s);
         reply_slot_clear(c, s);
     }
     window_on_client_gone(e, c);
@@ -329,6 +330,8 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         complete_merged_slot(e, c, s, p, n);
         return;
     }
+    if (s->cost)
+        admission_complete(e, c, s);
     if (s->write) {
         c->writing--;
         c->wrote_us = e->now_us;
@@ -565,15 +568,22 @@ void conn_flush(nd_engine *e, conn *c)
 
 static void time_out_pending_replies(nd_engine *e, conn *c, uint32_t now_ms)
 {
-    const bool behind = c->out.len > c->sent;
+    const size_t unread = c->out.len - c->sent;
+    const bool waits_for_client = unread && (c->full || unread > e->cfg.output_bytes_max / 4);
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
-        if (s->state != SLOT_PENDING || !timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms))
+        if (waits_for_client) /* a slow reader must not use up the room of others */
+            admission_release(e, c, s);
+        if (s->state != SLOT_PENDING || !timeout_has_elapsed(s->start_ms, now_ms, 0))
             continue;
-        if (s->peer && behind) { /* the command may be parked until the client reads */
+        /* Another worker may have parked the command until the client has taken earlier replies (window.c). */
+        if (s->peer && (unread || (q != c->head && c->ready > e->window / 2)))
             s->start_ms = now_ms;
+        /* This comes before the coordinator or a forwarding worker gives up. */
+        if (s->cost && timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms * 5 / 8))
+            admission_lift_limit(e);
+        if (!timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms))
             continue;
-        }
         e->m->deadline_refusals++;
         nd_reply *r = &e->reply;
         r->len = 0;

@@ -32,10 +32,14 @@ int nd_engine_conn_set_modes(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t
 typedef struct slot {
     uint8_t state; /* SLOT_* */
     bool write : 1;
-    bool merged : 1; /* the reply is that of several operations (conn_hooks.merged) */
-    uint16_t peer;   /* forwarded to worker peer - 1; 0 = here */
+    bool merged : 1;   /* the reply is that of several operations (conn_hooks.merged) */
+    bool is_alone : 1; /* the command is small, and no other was in flight when it was admitted */
+    uint16_t peer;     /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
-    uint32_t len;
+    union {
+        uint32_t cost; /* until the reply has come (admission.h) */
+        uint32_t len;  /* of the reply, in SLOT_READY */
+    };
     uint32_t forwarded; /* bytes of the command at its peer, counted in backpressure.outstanding while it is pending */
     union {
         uint8_t small[20];
@@ -67,7 +71,11 @@ struct conn {
     uint64_t wrote_us;                /* when its last write was answered */
     bool writes;             /* the client's last keyed command was a write, so prefetching rows would be too early */
     uint16_t held;           /* the worker + 1 at which its next command waits for room, or 0 */
-    uint64_t held_us;        /* when the connection began to wait for room at that worker */
+    uint64_t admitted;       /* the cost of its commands in flight (admission.h) */
+    size_t uncharged;        /* the cost of the command or transaction that has no slot yet */
+    size_t unadmitted;       /* the cost of the command that waits for admission, or 0 */
+    uint64_t ticket;         /* its place in the order of waiting connections; 0 once it was admitted */
+    bool has_turn;           /* it has waited for admission, and may exceed its share */
     bool full;               /* the output is at its limit, so commands wait until the client reads */
     bool starved;            /* the connection waits for room in the memory budget of all clients (budget.h) */
     uint64_t starved_us;     /* when the connection began to wait for memory, or 0 */

@@ -1,7 +1,26 @@
 /* progress.c: see progress.h. */
 #include "clients/progress.h"
 
+#include "clients/admission.h"
 #include "clients/window.h"
+
+#define NOTICES_PER_DEADLINE 16
+#define NOTICE_INTERVAL_MS_MAX 250 /* notices also keep the coordinator from repeating its requests */
+
+bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms)
+{
+    const uint64_t now_ms = progress_now_ms(e);
+    const int64_t waited_ms = (int32_t)((uint32_t)now_ms - *start_ms), deadline_ms = e->cfg.deadline_ms;
+    const int64_t margin_ms = deadline_ms / NOTICES_PER_DEADLINE;
+    if (waited_ms < margin_ms && waited_ms < NOTICE_INTERVAL_MS_MAX)
+        return false;
+    e->backlog.has_overdue |= waited_ms >= deadline_ms;
+    /* Near the deadline, the notice might arrive after the client has had its error and gone on. */
+    if (moved_ms + (uint64_t)waited_ms <= now_ms || waited_ms >= deadline_ms - margin_ms)
+        return false;
+    *start_ms = (uint32_t)now_ms;
+    return true;
+}
 
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice)
 {
@@ -15,12 +34,10 @@ void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice)
     conn *c = e->conns[to->conn];
     if (!c || c->origin.gen != to->gen || !conn_slot_is_pending(c, to->seq))
         return;
-    const uint32_t owner = c->slots[to->seq & (c->slots_cap - 1)].peer;
-    if (owner)
-        window_add_unacknowledged(e, c, owner - 1, 1);
-    for (uint32_t q = to->seq; q != c->tail; q++) {
-        slot *s = &c->slots[q & (c->slots_cap - 1)];
-        if (s->state == SLOT_PENDING && s->peer == owner)
-            s->start_ms = start_ms;
-    }
+    slot *s = conn_slot_at(c, to->seq);
+    s->start_ms = start_ms;
+    if (s->peer)
+        window_add_unacknowledged(e, c, s->peer - 1u, 1);
+    if (notice == PROGRESS_SLOW) /* it may take minutes, in which others need the room */
+        admission_release(e, c, s);
 }

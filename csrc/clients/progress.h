@@ -1,12 +1,16 @@
-/* progress.h: notices that keep the deadline from failing a command that is making progress.
+/* progress.h: the deadline of a command measures a lack of progress.
+ *
+ * The client's worker fails a command that it has heard nothing of for deadline_ms. Every queue in which a command can
+ * wait records when it last moved, and calls progress_renew for its commands at each tick and as they leave. That sends
+ * a notice to those that have waited for a while, if the queue has moved meanwhile. Commands that finish soon cost none.
  *
  * A notice travels like the command's reply, any number of times before it, and restarts the deadline at each hop.
- * Other nodes understand it from apply level 10 on.
  */
 #ifndef ND_PROGRESS_H
 #define ND_PROGRESS_H
 #include "clients/conn.h"
 
+#define LEVEL_PROGRESS 10 /* the apply level from which other nodes understand notices */
 /* Long enough for any single computation. The sender ends it with PROGRESS_MADE if the command stops progressing. */
 #define PROGRESS_GRACE_MS 300000
 
@@ -30,6 +34,15 @@ static inline bool timeout_has_elapsed(uint32_t start_ms, uint32_t now_ms, uint3
 {
     return (int32_t)(now_ms - start_ms) >= (int32_t)ms;
 }
-/* Restarts the deadline of a command of this worker, and of its client's later commands at the same worker. */
+static inline uint64_t progress_now_ms(const nd_engine *e) { return e->now_us / 1000; }
+/* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
+ * so, and the caller must send it. A wait beyond the deadline sets e->backlog.has_overdue. */
+bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);
+static inline void progress_renew(nd_engine *e, const dest *to, uint32_t *start_ms, uint64_t moved_ms)
+{
+    if (progress_restart_wait(e, start_ms, moved_ms))
+        progress_send(e, to, PROGRESS_MADE);
+}
+/* Takes a notice for a command of this worker's own clients or calls. */
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice);
 #endif

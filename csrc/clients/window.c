@@ -13,10 +13,10 @@
 #include "clients/window.h"
 
 #include "clients/backpressure.h"
+#include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "engine/entry.h"
 
-#define PARKED_HEADER 8  /* u32 bytes of the command, u32 time in ms since which it waits */
 #define PARKED_UNREAD 0  /* a special time on the first parked command: all wait until the client reads */
 #define PARKED_KEEP 4096 /* a larger buffer is freed when it is empty */
 #define PROMISE_FRAME 32 /* bytes of a reply besides the value */
@@ -108,12 +108,12 @@ static void drop_timed_out_commands(const nd_engine *e, origin *from)
     uint8_t *p = from->parked.p;
     const uint32_t now_ms = parking_timestamp_ms(e);
     if (from->parked_at < from->parked.len && get32(p + from->parked_at + 4) == PARKED_UNREAD)
-        for (size_t at = from->parked_at; at < from->parked.len; at += PARKED_HEADER + get32(p + at))
+        for (size_t at = from->parked_at; at < from->parked.len; at += QUEUED_HEADER + get32(p + at))
             put32(p + at + 4, now_ms);
     const bool fetched = from->fetch.rounds > 0;
     while (fetched && from->parked_at < from->parked.len &&
            now_ms - get32(p + from->parked_at + 4) >= e->cfg.deadline_ms) {
-        from->parked_at += PARKED_HEADER + get32(p + from->parked_at);
+        from->parked_at += QUEUED_HEADER + get32(p + from->parked_at);
         from->fetch = (fetch_progress){0};
     }
 }
@@ -138,11 +138,11 @@ bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, siz
 {
     if (from->parked.len == 0 && is_window_open(e, from))
         return false;
-    uint8_t *to = bytes_reserve(&from->parked, PARKED_HEADER + n);
+    uint8_t *to = bytes_reserve(&from->parked, QUEUED_HEADER + n);
     put32(to, (uint32_t)n);
     put32(to + 4, parking_timestamp_ms(e));
-    memcpy(to + PARKED_HEADER, p, n);
-    from->parked.len += PARKED_HEADER + n;
+    memcpy(to + QUEUED_HEADER, p, n);
+    from->parked.len += QUEUED_HEADER + n;
     mark_waiting_for_reader(e, from);
     return true;
 }
@@ -170,23 +170,31 @@ const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
         return NULL;
     const uint8_t *p = from->parked.p + from->parked_at;
     *n = get32(p);
-    from->parked_at += PARKED_HEADER + *n;
-    return p + PARKED_HEADER;
+    from->parked_at += QUEUED_HEADER + *n;
+    return p + QUEUED_HEADER;
 }
 
-bool window_renew_deadline(const nd_engine *e, origin *from, size_t n)
+void window_report_progress(nd_engine *e, uint32_t worker, origin *from)
 {
-    uint8_t *p = from->parked.p;
-    const uint32_t now_ms = parking_timestamp_ms(e), since_ms = get32(p + from->parked_at - n - PARKED_HEADER + 4);
-    const uint32_t quarter_ms = e->cfg.deadline_ms / 4;
-    if (since_ms == PARKED_UNREAD || now_ms - since_ms < quarter_ms || now_ms - since_ms > 3 * quarter_ms)
-        return false; /* a later notice might arrive after the deadline */
-    for (size_t at = from->parked_at; at < from->parked.len; at += PARKED_HEADER + get32(p + at))
-        put32(p + at + 4, now_ms);
-    return true;
+    const uint64_t moved_ms = from->moved_ms;
+    for (size_t at = from->parked_at; at < from->parked.len; at += QUEUED_HEADER + get32(from->parked.p + at)) {
+        if (get32(from->parked.p + at + 4) == PARKED_UNREAD)
+            break;
+        window_renew_queued_command(e, worker, from->parked.p + at, moved_ms);
+    }
+    from->moved_ms = moved_ms; /* these notices are no progress themselves */
 }
 
-void window_requeue_parked(origin *from, size_t n) { from->parked_at -= PARKED_HEADER + n; }
+void window_renew_queued_command(nd_engine *e, uint32_t worker, uint8_t *header, uint64_t moved_ms)
+{
+    const uint8_t *q = header + QUEUED_HEADER;
+    const dest to = {.conn = get32(q), .gen = get32(q + 4), .seq = get32(q + 8), .src = (uint16_t)(worker + 1)};
+    uint32_t start_ms = get32(header + 4);
+    progress_renew(e, &to, &start_ms, moved_ms);
+    put32(header + 4, start_ms);
+}
+
+void window_requeue_parked(origin *from, size_t n) { from->parked_at -= QUEUED_HEADER + n; }
 
 const uint8_t *window_peek_parked(const origin *from, size_t *at, size_t *n)
 {
@@ -194,8 +202,8 @@ const uint8_t *window_peek_parked(const origin *from, size_t *at, size_t *n)
         return NULL;
     const uint8_t *p = from->parked.p + from->parked_at + *at;
     *n = get32(p);
-    *at += PARKED_HEADER + *n;
-    return p + PARKED_HEADER;
+    *at += QUEUED_HEADER + *n;
+    return p + QUEUED_HEADER;
 }
 
 void window_charge_run_time(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from, uint64_t ns)

@@ -6,6 +6,8 @@
 /* An acknowledgement to a serving worker has any number of these items: u32 conn, u32 gen, u32 bytes. */
 #define TAKEN_BYTES 12
 #define TAKEN_GONE UINT32_MAX /* the client has left, so its parked commands are dropped */
+/* In a queue, this precedes another worker's command: u32 bytes of the command, u32 time in ms since which it waits. */
+#define QUEUED_HEADER 8
 
 /* These run at the client's worker. */
 void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker,
@@ -30,8 +32,8 @@ void window_charge_run_time(nd_engine *e, uint32_t worker, uint32_t conn_idx, or
 void window_reset_time_budgets(nd_engine *e, uint32_t worker);
 void window_drop_parked(origin *from);
 
-void window_send_acknowledgements(nd_engine *e, uint32_t worker); /* sends the pending acknowledgements */
-/* Call when the command of n bytes that window_unpark returned is about to run. Returns true if the deadline of those
- * behind it has restarted; the caller must then send a progress notice (progress.h). */
-bool window_renew_deadline(const nd_engine *e, origin *from, size_t n);
+void window_send_acknowledgements(nd_engine *e, uint32_t worker);         /* sends the pending acknowledgements */
+void window_report_progress(nd_engine *e, uint32_t worker, origin *from); /* for its parked commands (progress.h) */
+/* Calls progress_renew for the worker's command that follows this QUEUED_HEADER. */
+void window_renew_queued_command(nd_engine *e, uint32_t worker, uint8_t *header, uint64_t moved_ms);
 #endif

@@ -44,6 +44,7 @@ typedef struct origin {
     uint64_t owed;       /* reply bytes that a peer's client has not read yet */
     bytes parked;        /* commands that wait until the client reads its replies, from parked_at on */
     size_t parked_at;
+    uint64_t moved_ms;    /* when a command of a peer's client last made progress (clients/progress.h) */
     fetch_progress fetch; /* disk fetch for its next command, which blocks all later ones */
 } origin;
 #endif

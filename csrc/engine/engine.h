@@ -43,13 +43,14 @@ typedef struct nd_engine_cfg {
     /* With more workers than groups: the child that begins at each worker's first vShard; 0 = a founding group does. */
     uint16_t first_groups[ND_WORKERS_MAX];
     uint32_t connections_max;
-    uint32_t deadline_ms; /* a command unanswered for so long is answered DEADLINE or UNKNOWN */
+    uint32_t deadline_ms; /* a command without progress for so long is answered DEADLINE or UNKNOWN */
     /* A connection's output limit, at least 17 MiB. A pipeline pauses before its output reaches this. The connection is
      * closed beyond it, or after deadline_ms without progress. */
     uint64_t output_bytes_max;
     uint64_t query_bytes_max;   /* a connection with more unscanned input is closed */
     uint64_t forward_bytes_max; /* unanswered commands for one other worker: above it clients that send more wait */
     uint64_t gather_bytes_max;  /* writes not yet applied; above it clients that write more wait */
+    uint64_t admit_bytes_min;   /* the least limit on work in flight (clients/admission.h); 0 = no limit */
     uint64_t clients_bytes_max; /* commands half read and replies not sent, of all clients (budget.h); 0 = no bound */
     uint32_t turn_us;           /* time budget of a connection's turn (clients/turn_time.h); 0 = none */
     uint32_t strict_order;      /* 1: every write waits for its connection's earlier writes (turn/pipeline.h) */
@@ -131,6 +132,20 @@ typedef struct call {
     uint32_t start_ms;
 } call;
 
+typedef struct admission { /* clients/admission.h */
+    uint64_t bytes, limit; /* the cost of the work in flight, and its limit */
+    uint64_t measured;     /* the part of the limit that follows the rate of completions */
+    uint64_t completed;    /* the cost of all completed work, of which the next two are earlier values */
+    uint64_t completed_at_tick, completed_at_turn;
+    uint64_t tick_us, tickets;
+    uint64_t lifted_until_us; /* the limit does not apply until then */
+    uint32_t latency_ms;      /* how long a write takes that waits for no other */
+    uint32_t active;          /* connections with work in flight */
+    uint32_t contenders;      /* connections that were active or waiting when some were last resumed */
+    list waiting;             /* connections, oldest first */
+    bool eased;               /* work has completed since they were last checked */
+} admission;
+
 struct nd_engine {
     nd_engine_cfg cfg;
     nd_store *store;
@@ -160,7 +175,7 @@ struct nd_engine {
     bool owes;            /* series updates for other vShards may be pending (groups/txn/series_rules.h) */
     /* The last command needs archived data, and had no effect (groups/engines/cold_fetch.h). */
     uint8_t lacks;
-    bool late;           /* a write waited too long for the log, so writes are refused until there is room */
+    bool late;           /* the backlog or the store is full and stuck, so writes are refused */
     uint32_t rounds;     /* how often waiting writers were resumed; rotates who goes first */
     uint64_t gather_max; /* writes wait above this: gather_bytes_max, or half of it while any wait */
     uint64_t window;     /* unacknowledged reply bytes that a worker may send to another worker's client */
@@ -175,8 +190,18 @@ struct nd_engine {
     struct {
         uint64_t bytes; /* memory used by all clients' buffers */
         list starved;
-        bool eased; /* memory was freed since the waiting clients were last checked */
+        bool eased;         /* memory was freed since the waiting clients were last checked */
+        uint64_t moved_us;  /* when a client last finished with a large buffer */
+        const conn *exempt; /* it may exceed the budget, because waiting clients hold all of it */
     } budget;
+    admission admission;
+    struct {                   /* clients/backpressure.h */
+        uint64_t sealed_ms;    /* when the log was last ready for an append */
+        uint64_t drained_ms;   /* when the store last had room, or a checkpoint made progress towards it */
+        uint64_t store_writes; /* nd_store_write_count at the last tick */
+        bool has_overdue;      /* this tick has found a queued command that is past its deadline */
+        bool store_overflows;  /* the store went far beyond its limit, and is still full */
+    } backlog;
     uint32_t conns_open, next_gen, life; /* life: distinguishes this process from its predecessors */
     group *groups;                       /* by number */
     uint32_t groups_n;                   /* highest group number in use + 1 */

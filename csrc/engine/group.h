@@ -35,6 +35,8 @@ typedef struct away { /* one group's commands to be forwarded, oldest first */
     bool guests;           /* some of the commands came from other nodes; they wait to run here, or were passed on */
     bool declined;         /* this leader's log accepts nothing at present, so do not retry at once */
     uint64_t refused;      /* the newest term in which the presumed leader denied leading */
+    uint64_t moved_ms;     /* when the oldest command last left the queue without an error */
+    forward_cmd *notified; /* the command that got the latest progress notice, or NULL */
 } away;
 
 struct group {
@@ -48,6 +50,7 @@ struct group {
     batch *sealed, *sealed_last; /* closed, waiting to be proposed */
     batch *flying, *flying_last; /* proposed, in log order */
     batch *part;                 /* the batch that carries transactions while they are logged or run */
+    uint64_t moved_ms;           /* when the first of the proposed batches became the first */
     uint64_t applied, applied_term;
     uint64_t stamp;      /* timestamp of its newest entry, sealed or applied; the next is higher */
     int64_t now_ms;      /* the time by which its newest applied entry decided expiry */

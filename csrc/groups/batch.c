@@ -27,7 +27,9 @@
 #include "base/slot.h"
 #include "channels/tracking.h"
 #include "clients/clients.h"
+#include "clients/progress.h"
 #include "clients/window.h"
+#include "commands/cmd_staging.h"
 #include "groups/apply.h"
 #include "groups/damage.h"
 #include "groups/disk_damage.h"
@@ -72,6 +74,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->level = 1;
     b->reads.len = 0;
     b->opened_us = e->now_us;
+    b->start_ms = (uint32_t)progress_now_ms(e);
     b->entry.len = 0;
     bytes_reserve(&b->entry, ENTRY_HEADER);
     b->entry.len = ENTRY_HEADER;
@@ -93,8 +96,10 @@ void batch_recycle(nd_engine *e, batch *b)
     e->deferred_bytes -= b->reads.len;
     if (__builtin_expect(b->splits, 0))
         resume_group_after_split(e, &e->groups[b->group]);
-    if (b->index)
+    if (b->index) {
+        e->groups[b->group].moved_ms = progress_now_ms(e);
         log_tail_adopt_buffer(e, &e->groups[b->group], b);
+    }
     size_t held = b->entry.cap + b->reads.cap;
     if (e->pool_n >= POOL_MAX || e->pool_bytes + held > e->cfg.gather_bytes_max / 2) {
         batch_free(b);
@@ -358,6 +363,8 @@ void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
             cold_fetch_enqueue(e, row, vshard, argv, argc, to);
             return;
         }
+        if (row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, to))
+            return;
         const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
         if ((refused || noop_is_likely(e, row, vshard, argc)) &&
             noop_try_without_logging(e, row, vshard, argv, argc, to, from))
@@ -524,6 +531,7 @@ static void requeue_old_term_batches(nd_engine *e, group *g)
 int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us, uint32_t alone)
 {
     size_t total = 0;
+    e->backlog.sealed_ms = progress_now_ms(e);
     uint32_t n = txns_are_queued(e) ? txns_add_to_log_append(e, stamp, seed, alone, &total) : 0, kept = 0;
     uint32_t first = e->open_groups.n ? e->open_groups.v[0] : 0;
     for (uint32_t i = 0; i < e->open_groups.n; i++) {
@@ -643,6 +651,7 @@ uint32_t nd_engine_on_batches_proposed(nd_engine *e, uint32_t n)
         }
         b->index = e->recs[i].index;
         b->term = e->recs[i].term;
+        g->moved_ms = g->flying ? g->moved_ms : progress_now_ms(e);
         if (g->flying)
             g->flying_last->next = b;
         else

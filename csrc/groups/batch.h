@@ -57,8 +57,9 @@ struct batch {
     uint32_t n_ops, cap_ops;
     uint32_t commands;
     uint32_t group;
-    uint8_t level;  /* the highest apply level (log format version) that the batch's commands need */
-    uint64_t grows; /* estimated bytes that the writes add to rows; counts towards the limit on pending writes */
+    uint32_t start_ms; /* start of its commands' deadline (clients/progress.h) */
+    uint8_t level;     /* the highest apply level (log format version) that the batch's commands need */
+    uint64_t grows;    /* estimated bytes that the writes add to rows; counts towards the limit on pending writes */
     bool needs_space;
     bool splits; /* the batch's only command is nd.split, which splits the group (split.h) */
     /* The remaining fields are for transactions (txn.h), and are 0 in other batches. */
@@ -123,6 +124,12 @@ bool may_propose_deletes(nd_engine *e, uint32_t vshard);
 /* Submits a background write that frees a limited number of storage pages of deleted collections, in one vShard (key
  * partition). Called after each commit. */
 void submit_orphan_page_cleanup(nd_engine *e);
+
+/* Returns when the group's batches last came closer to their commit. */
+uint64_t batches_moved_ms(const nd_engine *e, const group *g);
+void batches_report_progress(nd_engine *e); /* see clients/progress.h */
+/* If the store overflows, tells the coordinator to repeat its request, and returns true. */
+bool postpone_step_for_checkpoint(nd_engine *e, const dest *to);
 
 void batches_free(nd_engine *e);
 

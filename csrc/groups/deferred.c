@@ -1,6 +1,7 @@
 /* deferred.c: see deferred.h. */
 #include "groups/deferred.h"
 
+#include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/batch.h"
@@ -11,7 +12,7 @@ deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
                            const dest *to)
 {
     const size_t n = args_bytes(argv, argc);
-    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max && !is_transaction_step(e, row, to)) {
+    if (backlog_refuses(e, n) && !is_transaction_step(e, row, to)) {
         e->m->overload_refusals++;
         deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;
@@ -42,6 +43,7 @@ void deferred_resubmit_command(nd_engine *e, deferred_cmd *k)
 {
     nd_arg *argv = args_decode(k->args, k->argc);
     group *g = replicated_group_of(e, k->vshard);
+    progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
     if (!deferred_is_past_deadline(e, k) && g && !g->leads && k->to.src & SRC_REMOTE)
         forward_to_new_leader(e, g, k->row, k->vshard, argv, k->argc, &k->to);
     else if (!deferred_is_past_deadline(e, k))

@@ -11,7 +11,7 @@ typedef struct deferred_cmd {
     dest to;
     const nd_cmdrow *row;
     uint32_t vshard, argc, start_ms;
-    bool has_grace; /* its deadline is suspended (txn/slow_locks.h) */
+    bool has_grace; /* its deadline is suspended (txn/txn_progress.h) */
     size_t n;
     uint8_t args[]; /* argc × {u32 length, bytes} */
 } deferred_cmd;

@@ -13,6 +13,7 @@
 #include <errno.h>
 
 #include "channels/pubsub.h"
+#include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "groups/apply.h"
@@ -95,6 +96,8 @@ static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before,
         g->away.unsent = k->next;
     if (g->away.returned == k)
         g->away.returned = before;
+    if (g->away.notified == k)
+        g->away.notified = NULL;
     g->away.sent -= k->sent;
     e->gathered_bytes -= k->n;
     e->pending--;
@@ -112,12 +115,25 @@ static void submit_locally(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
     e->remote_ns += e->busy_ns - busy_ns;
 }
 
+/* Whether the leader keeps the command queued until a checkpoint has made room. Other nodes do not know that the store
+ * is full, and so go on admitting writes. */
+static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const dest *to)
+{
+    return e->backlog.store_overflows && (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
+}
+
 /* Submits the queued commands locally, oldest first, now that this worker leads the group. */
 static void submit_queued_locally(nd_engine *e, group *g)
 {
     while (g->away.first && holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
+        if (waits_for_checkpoint(e, g->away.first->row, &g->away.first->to)) {
+            g->away.moved_ms = e->backlog.drained_ms;
+            return;
+        }
         e->went_on = true;
+        g->away.moved_ms = progress_now_ms(e);
         forward_cmd *k = dequeue_command(e, g, NULL, g->away.first);
+        progress_renew(e, &k->to, &k->start_ms, g->away.moved_ms);
         nd_arg *argv = args_decode(k->args, k->argc);
         submit_locally(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
         free(argv);
@@ -183,7 +199,7 @@ static bool awaits_earlier_replies(const nd_engine *e, const group *g)
     if (a->term != 0 || a->leader != g->leader)
         return true;
     for (const forward_cmd *k = a->first; k; k = k->next)
-        if (k->sent && !(k->renewed && k->row == e->spread_row))
+        if (k->sent && !(k->is_slow && k->row == e->spread_row))
             return true;
     return false;
 }
@@ -231,7 +247,7 @@ static forward_cmd *copy_command(nd_engine *e, const nd_cmdrow *row, uint32_t vs
                                  const dest *to)
 {
     const size_t n = args_bytes(argv, argc);
-    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max && !is_transaction_step(e, row, to)) {
+    if (backlog_refuses(e, n) && !is_transaction_step(e, row, to)) {
         e->m->overload_refusals++;
         deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;
@@ -369,6 +385,29 @@ static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *
     }
 }
 
+/* Returns the sent command with this id, or NULL. The search begins behind *before, or at the start if that is NULL, and
+ * leaves the command's predecessor there. */
+static forward_cmd *find_sent_command(const group *g, uint32_t id, forward_cmd **before)
+{
+    forward_cmd *k = *before ? (*before)->next : g->away.first;
+    for (; k && (k->id != id || !k->sent); k = k->next)
+        *before = k;
+    return k;
+}
+
+static void relay_progress_notice(nd_engine *e, group *g, uint32_t id, uint8_t notice)
+{
+    forward_cmd *k = find_sent_command(g, id, &g->away.notified); /* notices mostly come in the queue's order */
+    if (!k)
+        k = find_sent_command(g, id, &(forward_cmd *){NULL});
+    g->away.notified = k;
+    if (!k)
+        return;
+    k->start_ms = (uint32_t)progress_start_ms(e, notice);
+    k->is_slow |= notice == PROGRESS_SLOW;
+    progress_send(e, &k->to, notice);
+}
+
 static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
@@ -380,19 +419,17 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         return true;
     }
     group *g = vshard_group(e, get32(q + 4));
-    forward_cmd *before = NULL, *k = g->away.first;
-    for (; k && (k->id != get32(q) || !k->sent); k = k->next)
-        before = k;
+    const uint32_t outcome = get32(q + 8);
+    if (outcome == ANSWERED && !from->begun.len && is_progress_notice(q + REPLY_PREFIX, get32(q + 12))) {
+        relay_progress_notice(e, g, get32(q), q[REPLY_PREFIX]);
+        return true;
+    }
+    forward_cmd *before = NULL, *k = find_sent_command(g, get32(q), &before);
     if (!k) { /* the client has already received an error, for example at its deadline */
         remote_drop_partial_reply(from);
         return true;
     }
-    uint32_t outcome = get32(q + 8);
-    if (outcome == ANSWERED && !from->begun.len && is_progress_notice(q + REPLY_PREFIX, get32(q + 12))) {
-        k->start_ms = (uint32_t)progress_start_ms(e, q[REPLY_PREFIX]);
-        k->renewed = true;
-        progress_send(e, &k->to, q[REPLY_PREFIX]);
-    } else if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
+    if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
         dequeue_command(e, g, before, k);
         queue_reply(e, &k->to, outcome, q + REPLY_PREFIX, get32(q + 12));
         free(k);
@@ -402,6 +439,8 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         g->away.unsent = g->away.first;
         g->away.refused = g->away.term;
     } else {
+        if (!before && get32(q + 12) && q[REPLY_PREFIX] != '-') /* later commands may still be in the lane */
+            g->away.moved_ms = progress_now_ms(e);
         dequeue_command(e, g, before, k);
         deliver_forwarded_reply(e, k, from, q + REPLY_PREFIX, get32(q + 12));
         free(k);
@@ -423,16 +462,21 @@ static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cm
 static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint32_t wait_ms, forward_cmd **before)
 {
     forward_cmd *k = g->away.first;
-    for (*before = NULL; k && k->renewed && !timeout_has_elapsed(k->start_ms, now_ms, wait_ms); k = k->next)
+    for (*before = NULL; k && !timeout_has_elapsed(k->start_ms, now_ms, wait_ms); k = k->next)
         *before = k;
-    return k && timeout_has_elapsed(k->start_ms, now_ms, wait_ms) ? k : NULL;
+    return k;
 }
 
-static void end_timeout_grace_period(const group *g, uint32_t now_ms)
+static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 {
-    for (forward_cmd *k = g->away.first; k && k->renewed; k = k->next)
-        if (!timeout_has_elapsed(k->start_ms, now_ms, 0))
+    const bool waits_for_log = g->leads && (g->open || g->sealed); /* see forward_dispatch */
+    const uint64_t log_ms = waits_for_log ? batches_moved_ms(e, g) : 0;
+    for (forward_cmd *k = g->away.first; k; k = k->next) {
+        /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
+        if (g->away.term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
             k->start_ms = now_ms;
+        progress_renew(e, &k->to, &k->start_ms, !k->sent && log_ms > g->away.moved_ms ? log_ms : g->away.moved_ms);
+    }
 }
 
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
@@ -441,8 +485,7 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
     uint32_t wait_ms = e->cfg.deadline_ms - e->cfg.deadline_ms / 8;
     for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
         group *g = &e->groups[i];
-        if (g->away.term != g->term) /* the new leader's commands wait for those that were sent to the old one */
-            end_timeout_grace_period(g, now_ms);
+        report_progress(e, g, now_ms);
         for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
             uint32_t kind = !k->sent                       ? ND_TEXT_CLUSTERDOWN
                             : k->row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
@@ -459,7 +502,8 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
 
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
-    queue_reply(e, to, ANSWERED, p, n);
+    if (e->level >= LEVEL_PROGRESS || !is_progress_notice(p, n))
+        queue_reply(e, to, ANSWERED, p, n);
 }
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
@@ -501,7 +545,8 @@ static void serve_forwarded(nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
         return;
     if (!same_term || !g->leads)
         forward_reply_not_leader(e, &to);
-    else if (g->away.first || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns))
+    else if (g->away.first || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns) ||
+             waits_for_checkpoint(e, row, &to))
         forward_enqueue(e, g, row, vshard, argv, argc, &to);
     else
         submit_locally(e, row, vshard, argv, argc, &to, &r->origin);

@@ -37,7 +37,7 @@ typedef struct forward_cmd {
     const nd_cmdrow *row;
     uint32_t id, vshard, argc, start_ms;
     bool sent;
-    bool renewed; /* a progress notice has advanced start_ms, so later commands may expire first */
+    bool is_slow; /* it has got the notice PROGRESS_SLOW */
     size_t n;
     uint8_t args[]; /* argc × {u32 length, bytes} */
 } forward_cmd;

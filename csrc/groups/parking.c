@@ -5,6 +5,7 @@
 #include <sys/epoll.h>
 
 #include "base/clock.h"
+#include "clients/progress.h"
 #include "clients/window.h"
 #include "groups/apply.h"
 #include "groups/deferred.h"
@@ -57,7 +58,18 @@ void parking_free(nd_engine *e)
     nd_reply_free(&e->parking->prober.reply);
 }
 
-void parking_tick(nd_engine *e) { e->probes = nd_store_has_cold_rows(e->store); }
+void parking_tick(nd_engine *e)
+{
+    e->probes = nd_store_has_cold_rows(e->store);
+    for (parked *k = e->parking->first; k; k = k->next)
+        if (k->command && !k->own)
+            progress_renew(e, &k->to, &k->command->start_ms, e->parking->moved_ms);
+    for (const parked *k = e->parking->others; k; k = k->next) {
+        origin *from = k->kind == PARKED_CLIENT ? find_client_origin(e, &k->to) : NULL;
+        if (from && from->moved_ms < e->parking->moved_ms)
+            from->moved_ms = e->parking->moved_ms;
+    }
+}
 
 static parked *parked_new(const parked *like)
 {
@@ -343,6 +355,7 @@ void parking_resume_fetched(nd_engine *e)
     uint32_t rows_left = ROWS_PER_TURN;
     bool queued = false;
     for (parked *k; (k = nd_store_next_completed_fetch(e->store, &rows_left));) {
+        e->parking->moved_ms = progress_now_ms(e);
         queued |= k->kind == PARKED_COMMAND;
         if (k->kind == PARKED_CLIENT)
             resume_client(e, k);

@@ -38,6 +38,7 @@ typedef struct parking { /* one per worker */
     uint32_t own;         /* number of queued background writes, such as expiry (parking_submit_background) */
     uint32_t frees;       /* number of queued background writes that free the pages of deleted collections */
     parked *others;       /* the clients and log entries that wait for rows from disk */
+    uint64_t moved_ms;    /* when a fetch last finished */
 } parking;
 
 /* Callback that runs a command after its wait for rows from disk. `note` is the data that the caller queued with it. */
@@ -46,7 +47,7 @@ typedef void parking_resume(nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
 
 int parking_init(nd_engine *e);
 void parking_free(nd_engine *e);
-/* Sets e->probes to whether any rows are only on disk. Call it before the first command, and then regularly. */
+/* Sets e->probes to whether any rows are only on disk, and reports progress. Call it before the first command, and then regularly. */
 void parking_tick(nd_engine *e);
 /* Resumes the commands whose rows have been fetched from disk. */
 void parking_resume_fetched(nd_engine *e);

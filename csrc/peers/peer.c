@@ -13,14 +13,13 @@
  * Backpressure. A worker always reads its rings, or two workers could deadlock. So the sender counts the bytes of
  * commands that a peer has not answered, and above forward_bytes_max the connections that have more for it are held:
  * they are not read until half of that is answered (every command is, by its deadline). The peer keeps commands that it
- * has no room to run yet, in order, as many as its senders may have outstanding. Commands beyond all that are refused.
+ * has no room to run yet, in order.
  *
  * The log has room for gather_bytes_max of writes. Above it writes wait, those of clients here (held as above) and
  * those of peers, and reads overtake them. While any write waits the limit is halved, or newcomers would take all the
- * space that each append frees. When half is free all resume, in rotating order. A write that has waited beyond the
- * command deadline is refused, and so is every write after it until there is room again: the disk hangs, or is too
- * slow. The same holds for writes that need space when changed rows fill the memory: a checkpoint takes them to disk
- * more slowly than clients send them.
+ * space that each append frees. When half is free all resume, in rotating order. The same holds for writes that need
+ * space when changed rows fill the memory. If the log or the checkpoint makes no progress for deadline_ms, the waiting
+ * writes are refused, and so are new ones until it does.
  */
 #include "peers/peer.h"
 
@@ -41,9 +40,9 @@
 #define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */
 #define COMMAND_PREFIX 20
 #define REPLY_PREFIX 16
-#define REPLIES_WAITING_MAX 8388608 /* above this many unsent reply bytes, the peer's commands wait */
-#define BUFFER_KEEP 1048576         /* a larger buffer is freed when it is empty */
-#define WAITING_HEADER 8            /* u32 bytes of the command, u32 time in ms */
+#define REPLIES_WAITING_MAX 8388608   /* above this many unsent reply bytes, the peer's commands wait */
+#define COMMANDS_WAITING_MAX 67108864 /* bytes that may wait for a full ring; only a hung worker leaves more */
+#define BUFFER_KEEP 1048576           /* a larger buffer is freed when it is empty */
 #define MESSAGES_PER_POLL 256
 #define MESSAGES_FOR_ORDER 65536 /* messages per poll for a worker that must drain its rings */
 #define INBOX_BYTES_MAX 16777216 /* bytes of published messages to collect before delivering them */
@@ -101,24 +100,18 @@ static bool has_reply_backlog(const peer *p) { return p->replies.len - p->replie
 
 static bool is_write_backlog_full(const nd_engine *e) { return e->gathered_bytes > e->gather_max || e->store_full; }
 
-void log_time_out_waiting_writes(nd_engine *e)
+void peers_report_progress(nd_engine *e)
 {
-    const uint64_t deadline_us = e->cfg.deadline_ms * 1000ull;
-    const list *held = &e->backpressure[e->cfg.self].held;
-    for (uint32_t i = 0; i < held->n && !e->late; i++) {
-        const conn *c = e->conns[held->v[i]];
-        e->late = c && c->held == e->cfg.self + 1 && e->now_us - c->held_us > deadline_us;
+    for (uint32_t w = 0; w < e->cfg.workers; w++) {
+        peer *p = &e->peers[w];
+        /* These wait for room, and are refused if that stops coming. */
+        for (size_t at = p->waiting_at; at < p->waiting.len && !has_reply_backlog(p);
+             at += QUEUED_HEADER + get32(p->waiting.p + at))
+            window_renew_queued_command(e, w, p->waiting.p + at, progress_now_ms(e));
+        for (uint32_t i = 0; i < e->backpressure[w].origins_cap; i++)
+            if (e->backpressure[w].origins[i].parked.len)
+                window_report_progress(e, w, &e->backpressure[w].origins[i]);
     }
-    for (uint32_t w = 0; w < e->cfg.workers && !e->late; w++) {
-        const peer *p = &e->peers[w];
-        uint32_t now_ms = (uint32_t)(e->now_us / 1000);
-        e->late = is_write_backlog_full(e) && p->waiting_n && !has_reply_backlog(p) &&
-                  now_ms - get32(p->waiting.p + p->waiting_at + 4) > e->cfg.deadline_ms;
-    }
-    if (!e->late)
-        return;
-    e->gather_max = e->cfg.gather_bytes_max / 2; /* until log_resume_writers finds room */
-    peer_resume_clients(e, e->cfg.self);         /* the held writes resume, and are refused */
 }
 
 /* ---- clients of a peer ---- */
@@ -157,6 +150,8 @@ static void push_commands(nd_engine *e, uint32_t worker)
         return;
     nd_arg part = {p->commands.p, (uint32_t)p->commands.len};
     int rc = nd_ringset_push(e->rings, worker + 1, MSG_COMMANDS, 0, &part, 1);
+    if (rc == 0 && p->commands.len <= COMMANDS_WAITING_MAX)
+        return; /* the ring signals when it has room */
     if (rc != 1) {
         uint32_t text = rc == 0 || rc == -EMSGSIZE ? ND_TEXT_OVERLOAD : ND_TEXT_TRYAGAIN;
         for (size_t at = 0; at < p->commands.len;) {
@@ -207,8 +202,7 @@ static size_t reply_batch_end_offset(const bytes *b, size_t at)
     return end;
 }
 
-/* Sends replies, and keeps those that do not fit. They leave half of the overflow queue to commands, which are refused
- * when it is full. */
+/* Sends replies, and keeps those that do not fit. They leave half of the overflow queue to commands. */
 static void push_replies(nd_engine *e, uint32_t worker)
 {
     peer *p = &e->peers[worker];
@@ -230,8 +224,10 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
 {
     peer *p = &e->peers[to->src - 1];
     origin *from = peer_client_state(e, to->src - 1u, to->conn, to->gen);
-    if (from)
+    if (from) {
         from->owed += n;
+        from->moved_ms = progress_now_ms(e);
+    }
     if (p->replies.len && p->replies.len + n > PEER_MSG_BYTES && !may_send_notifications(e))
         push_replies(e, to->src - 1u);
     uint8_t *q = extend_buffer(&p->replies, REPLY_PREFIX + n);
@@ -285,23 +281,20 @@ bool peers_flush(nd_engine *e)
 
 /* ---- receiving ---- */
 
-/* Queues a command until there is room to run it. Returns false if the queue is full. */
-static bool queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n)
+/* Queues a command until there is room to run it. */
+static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n)
 {
     peer *p = &e->peers[worker];
-    if (p->waiting.len - p->waiting_at + n > 2 * e->cfg.forward_bytes_max + ND_ENTRY_BYTES_MAX)
-        return false;
     uint32_t head[2] = {(uint32_t)n, (uint32_t)(e->now_us / 1000)};
-    uint8_t *q = extend_buffer(&p->waiting, WAITING_HEADER + n);
-    memcpy(q, head, WAITING_HEADER);
-    memcpy(q + WAITING_HEADER, bytes_, n);
+    uint8_t *q = extend_buffer(&p->waiting, QUEUED_HEADER + n);
+    memcpy(q, head, QUEUED_HEADER);
+    memcpy(q + QUEUED_HEADER, bytes_, n);
     p->waiting_n++;
     e->pending++;
     if (from)
         from->waiting++;
     if (is_write_backlog_full(e))
         e->gather_max = e->cfg.gather_bytes_max / 2;
-    return true;
 }
 
 /* A read may overtake waiting writes, but not earlier commands of its own client. */
@@ -376,19 +369,13 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
         return true;
     const bool is_step = is_transaction_step(e, row, &to);
-    if (is_step && e->store_full && (row->flags & ND_CMD_DENYOOM)) { /* the coordinator sends it again */
-        deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
-        return true;
-    }
-    bool refused = !is_step && e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row);
-    if (!is_step && !refused && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
-        if (queue_waiting_command(e, worker, from, q, (size_t)(data + *at - q)))
-            return true;
-        refused = true;
-    }
-    if (refused) {
+    if (!is_step && e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row)) {
         e->m->overload_refusals++;
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
+        return true;
+    }
+    if (!is_step && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
+        queue_waiting_command(e, worker, from, q, (size_t)(data + *at - q));
         return true;
     }
     if (__builtin_expect(e->probes, 0) && from && must_wait_for_disk(e, from, row, vshard, argc, &to)) {
@@ -398,8 +385,6 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
             ND_ASSERT(window_park_if_full(e, from, q, (size_t)(data + *at - q)));
         return true;
     }
-    if (past == PARKED && from && window_renew_deadline(e, from, n))
-        progress_send(e, &to, PROGRESS_MADE);
     e->m->commands_served_for_peers++;
     const uint64_t busy_ns = e->busy_ns;
     if (vshard < e->vshard_first || vshard > e->vshard_last)
@@ -418,16 +403,16 @@ static void serve_waiting_commands(nd_engine *e, uint32_t worker)
     while (can_serve_waiting_command(e, p) && !e->fatal) {
         const uint8_t *q = p->waiting.p + p->waiting_at;
         size_t n = get32(q), at = 0;
-        origin *from = peer_client_state(e, worker, get32(q + WAITING_HEADER), get32(q + WAITING_HEADER + 4));
+        origin *from = peer_client_state(e, worker, get32(q + QUEUED_HEADER), get32(q + QUEUED_HEADER + 4));
         if (from)
             from->waiting--;
-        p->waiting_at += WAITING_HEADER + n;
+        p->waiting_at += QUEUED_HEADER + n;
         p->waiting_n--;
         e->pending--;
         if ((uint32_t)(e->now_us / 1000) - get32(q + 4) < e->cfg.deadline_ms)
-            ND_ASSERT(handle_command(e, worker, q + WAITING_HEADER, n, &at, WAITED));
+            ND_ASSERT(handle_command(e, worker, q + QUEUED_HEADER, n, &at, WAITED));
         if (from)
-            window_reopen(e, worker, get32(q + WAITING_HEADER), from);
+            window_reopen(e, worker, get32(q + QUEUED_HEADER), from);
     }
     discard_consumed(&p->waiting, &p->waiting_at);
 }

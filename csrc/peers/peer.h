@@ -4,7 +4,7 @@
 #include "clients/backpressure.h"
 
 struct peer {       /* one for each other worker */
-    bytes commands; /* this turn's commands for the peer, not yet in the ring */
+    bytes commands; /* commands for the peer that are not yet in the ring */
     bytes replies;  /* replies for the peer; those from replies_at on are not yet in the ring */
     bytes waiting;  /* the peer's commands that are held back by backpressure, from waiting_at on */
     size_t replies_at, waiting_at;
@@ -20,8 +20,7 @@ void peers_serve_queued_commands(nd_engine *e); /* runs held-back commands while
 bool peers_have_unsent_commands(const nd_engine *e);
 void peers_send(nd_engine *e);  /* puts all output for other workers into the rings, and wakes them */
 bool peers_flush(nd_engine *e); /* sends and prepares to sleep; returns true if there is new work, so poll again */
-void log_time_out_waiting_writes(
-    nd_engine *e); /* refuses writes that have waited for log space beyond their deadline */
+void peers_report_progress(nd_engine *e); /* for the other workers' commands that wait here (clients/progress.h) */
 /* Call it between reading a client's bytes and running them: takes in the messages and invalidations that precede them. */
 void peers_read_preceding_messages(nd_engine *e);
 void peers_free(nd_engine *e);

@@ -5,7 +5,8 @@
 #include <string.h>
 
 #define WORDS (ND_VSHARDS / 64)
-#define TRIES_MAX 3 /* the lock timeout doubles on a retry, at most this many times */
+#define TRIES_MAX 3       /* the lock timeout doubles on a retry, at most this many times */
+#define ANSWER_MS_MAX 600 /* a slower answer counts as this in the average, since it probably met an outage */
 
 /* The stage of a transaction. Up to and including LOGS, it blocks later transactions that share a vShard. */
 enum stage {
@@ -24,7 +25,7 @@ typedef struct part {
     uint16_t vshard;
     bool asked; /* a request was sent under the current transaction number */
     bool done;  /* the current stage's request has succeeded */
-    uint64_t again_ms;
+    uint64_t sent_ms, again_ms;
 } part;
 
 typedef struct txn {
@@ -55,6 +56,7 @@ struct nd_sequencer {
     bool more;
     bool logs; /* a commit record was just submitted, so the next run adds pending deletions to its append */
     uint64_t arrivals;
+    uint64_t answer_ms; /* moving average of the time that participants take to answer */
     uint32_t pauses_n;
     paused pauses[ND_PAUSES_MAX]; /* oldest first */
 };
@@ -218,6 +220,16 @@ uint64_t nd_sequencer_attempt_count(const nd_sequencer *o) { return o->count; }
 
 /* ---- what is due ---- */
 
+uint64_t nd_sequencer_lock_timeout_ms(const nd_sequencer *o)
+{
+    return 4 * o->answer_ms > ND_HOLD_MS ? 4 * o->answer_ms : ND_HOLD_MS;
+}
+
+static uint64_t resend_timeout_ms(const nd_sequencer *o)
+{
+    return nd_sequencer_lock_timeout_ms(o) + ND_AGAIN_MS - ND_HOLD_MS;
+}
+
 typedef struct run {
     nd_sequencer *o;
     uint64_t now_ms;
@@ -243,7 +255,8 @@ static bool send_to_participants(const run *r, txn *t, enum nd_due what)
         part *p = &t->parts[i];
         if (!p->done && p->again_ms <= r->now_ms) {
             p->asked = true;
-            p->again_ms = r->now_ms + ND_AGAIN_MS;
+            p->sent_ms = r->now_ms;
+            p->again_ms = r->now_ms + resend_timeout_ms(r->o);
             emit_step(r, t, what, i);
         }
         all &= p->done;
@@ -255,7 +268,7 @@ static void emit_txn_step_if_due(const run *r, txn *t, enum nd_due what)
 {
     if (t->again_ms > r->now_ms)
         return;
-    t->again_ms = r->now_ms + ND_AGAIN_MS;
+    t->again_ms = r->now_ms + resend_timeout_ms(r->o);
     emit_step(r, t, what, 0);
 }
 
@@ -268,7 +281,7 @@ static void refuse_txn(const run *r, txn *t)
 /* Whether this attempt's lock timeout has expired. If so, lengthens the timeout of the next attempt. */
 static bool attempt_timed_out(const run *r, txn *t)
 {
-    const bool over = r->now_ms - t->since_ms >= (uint64_t)ND_HOLD_MS << t->tries;
+    const bool over = r->now_ms - t->since_ms >= nd_sequencer_lock_timeout_ms(r->o) << t->tries;
     t->tries += over && t->tries < TRIES_MAX;
     return over;
 }
@@ -449,11 +462,14 @@ void nd_sequencer_restart_txn(nd_sequencer *o, uint32_t id)
     t->restarts = true;
 }
 
-void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t until_ms)
+void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t now_ms, uint64_t until_ms)
 {
     txn *t = find_txn(o, id);
     ND_ASSERT(t);
+    if (t->until_ms == 0 || t->stage == SETTLES) /* it was aborted or recovered, or is complete */
+        return;
     t->until_ms = until_ms;
+    t->since_ms = now_ms;
 }
 
 bool nd_sequencer_try_abort_txn(nd_sequencer *o, uint32_t id)
@@ -488,13 +504,31 @@ bool nd_sequencer_awaits_step(const nd_sequencer *o, const nd_due_step *s)
     return t && is_step_awaited(t, s);
 }
 
+static bool is_coordinators_own_step(const nd_due_step *s)
+{
+    return s->what == ND_DUE_COMMIT || s->what == ND_DUE_SETTLE;
+}
+
+void nd_sequencer_delay_resend(nd_sequencer *o, const nd_due_step *s, uint64_t from_ms)
+{
+    txn *t = find_txn(o, s->id);
+    if (!t || !is_step_awaited(t, s))
+        return;
+    uint64_t *again_ms = is_coordinators_own_step(s) ? &t->again_ms : &t->parts[s->part].again_ms;
+    if (*again_ms < from_ms + resend_timeout_ms(o))
+        *again_ms = from_ms + resend_timeout_ms(o);
+}
+
 void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *s, enum nd_answer answer, uint64_t now_ms)
 {
     txn *t = find_txn(o, s->id);
     if (!t || !is_step_awaited(t, s))
         return;
     part *p = &t->parts[s->part];
-    const bool whole = s->what == ND_DUE_COMMIT || s->what == ND_DUE_SETTLE;
+    const bool whole = is_coordinators_own_step(s);
+    if (answer == ND_DONE && !whole && !p->done && p->sent_ms)
+        o->answer_ms =
+            (7 * o->answer_ms + (now_ms < p->sent_ms + ANSWER_MS_MAX ? now_ms - p->sent_ms : ANSWER_MS_MAX)) / 8;
     o->more = true;
     if (answer == ND_REFUSED && t->stage == HOLDS)
         answer = t->found ? ND_DONE : ND_LATER; /* slice already applied, or lock released by another coordinator */
@@ -529,7 +563,7 @@ bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard)
         if (nd_tx_cmp(&t->tx, &tx) != 0 || t->stage == WAITS)
             continue;
         for (uint32_t i = 0; i < t->n && (t->stage == SLICES || t->stage >= FREES); i++)
-            if (t->parts[i].vshard == vshard) { /* the slice or release request did not arrive: resend it */
+            if (t->parts[i].vshard == vshard && t->parts[i].done) { /* the lock came after its release: resend that */
                 t->parts[i].done = false;
                 t->parts[i].again_ms = 0;
                 o->more = true;

@@ -15,7 +15,8 @@
  * There are no deadlocks. A transaction requests locks only when every earlier one that shares a vShard is past the
  * commit stage, so two conflicting transactions have the same order everywhere. A transaction that does not get all
  * its locks within ND_HOLD_MS releases them and retries with a new number and a longer timeout, until its deadline.
- * So a worker that is down does not keep other workers' keys locked for long.
+ * So a worker that is down does not keep other workers' keys locked for long. Where answers are slow in general,
+ * both this timeout and the one for resending a request grow with their measured time.
  */
 #ifndef ND_SEQUENCER_H
 #define ND_SEQUENCER_H
@@ -99,7 +100,11 @@ void nd_sequencer_request_more_locks(nd_sequencer *o, uint32_t id, const uint16_
 /* Call after nd_sequencer_request_more_locks if the locks do not suffice: releases them, and begins a new attempt
  * without delay. */
 void nd_sequencer_restart_txn(nd_sequencer *o, uint32_t id);
-void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t until_ms); /* replaces the deadline */
+/* Call when the transaction has made progress: replaces its deadline, and restarts the timeout of its attempt. */
+void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t now_ms, uint64_t until_ms);
+/* Counts the time until the step's request is resent from from_ms, because it is known to be under way. */
+void nd_sequencer_delay_resend(nd_sequencer *o, const nd_due_step *step, uint64_t from_ms);
+uint64_t nd_sequencer_lock_timeout_ms(const nd_sequencer *o); /* at least ND_HOLD_MS */
 /* Aborts a transaction that does not hold all its locks yet. Returns true if it ends as after a negative
  * nd_sequencer_commit_or_abort. Returns false if its commit record must be revoked first, in which case ND_DUE_REFUSE follows,
  * or if a former coordinator committed it, in which case it must complete. */

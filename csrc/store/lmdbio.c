@@ -530,6 +530,7 @@ static void punch_uncommitted_tail(const nd_lmdb *io)
 static int commit_write_txn(nd_lmdb *io, MDB_txn *txn)
 {
     const int rc = errno_from_lmdb(nd_mdb_commit(txn));
+    io->commits += rc == 0;
     if (nd_lmdb_is_damage(rc))
         nd_quarantine_vshard(io, ND_MARK_FILE);
     return as_store_corruption(rc);

@@ -49,6 +49,7 @@ typedef struct nd_lmdb {
     /* The first transaction ids in which new rows and metadata, and then all rows, have checksums. SIZE_MAX: not
      * yet. */
     _Atomic size_t sums_from, all_sums_from;
+    _Atomic uint64_t commits; /* number of write transactions */
     _Atomic uint32_t marks_n; /* number of damage marks (quarantine.h) */
     _Atomic uint8_t marks[ND_VSHARDS + 1];
 } nd_lmdb;

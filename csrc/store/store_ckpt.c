@@ -176,6 +176,10 @@ int nd_store_is_full(const nd_store *s)
     return changed > s->cfg.memory_bytes_max || changed > s->room;
 }
 
+int nd_store_overflows(const nd_store *s) { return s->dirty_bytes + s->frozen_bytes > s->cfg.memory_bytes_max / 4 * 5; }
+
+uint64_t nd_store_write_count(const nd_store *s) { return atomic_load_explicit(&s->io.commits, memory_order_relaxed); }
+
 void nd_store_set_disk_budget(nd_store *s, uint64_t bytes) { s->room = bytes; }
 
 void nd_store_set_memory_limit(nd_store *s, uint64_t bytes) { s->cfg.memory_bytes_max = bytes; }

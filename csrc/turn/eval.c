@@ -3,6 +3,7 @@
 #include "base/long_work.h"
 #include "base/num.h"
 #include "base/slot.h"
+#include "clients/admission.h"
 #include "clients/backpressure.h"
 #include "clients/moved.h"
 #include "engine/group.h"
@@ -270,6 +271,7 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
     const bool keeps_order = queue && !e->cfg.strict_order && (c->scripts == queue || c->head == c->tail);
     const bool is_routed = elsewhere ? conn_forwards_commands(e, c) && nd_routing_table_lookup(e->page, vshard).here
                                      : single || call.keys_n;
+    c->uncharged += ADMISSION_SCRIPT_BYTES + (is_local ? 0 : call.script->text.len); /* the text travels with it */
     if (!keeps_order && is_routed && pipeline_should_queue(c) && pipeline_add_script(e, c, &call, vshard, distributed))
         return true;
     if (!keeps_order && !conn_is_idle_else_defer_command(c, argv, argc))

@@ -17,6 +17,7 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/admission.h"
 #include "clients/budget.h"
 #include "clients/databases.h"
 #include "clients/owned_keys.h"
@@ -199,8 +200,7 @@ bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker,
     return true;
 }
 
-/* Holds the connection until the log has room for its write. Refuses the write if the log has been full for too
- * long. */
+/* Holds the connection until the log has room for its write. Refuses the write if the log is stuck. */
 bool front_wait_for_log_space(nd_engine *e, conn *c)
 {
     if (e->late) {
@@ -430,6 +430,28 @@ static bool dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
     return true;
 }
 
+/* Whether the scanned command, of this size, must wait for admission. */
+static bool must_wait_for_admission(nd_engine *e, conn *c, size_t size)
+{
+    if (!c->writing && !c->queueing) {
+        const nd_cmdrow *row = nd_cmdtab_find(e->tab, c->scan.argv, c->scan.argc);
+        if (!row || !(row->flags & (ND_CMD_WRITE | ND_CMD_SCRIPT)))
+            return false;
+    }
+    return !admission_request(e, c, size);
+}
+
+/* Call after a dispatch, with c->tail from before it. */
+static inline void charge_dispatched_command(nd_engine *e, conn *c, uint32_t tail, size_t size)
+{
+    c->uncharged += size + ADMISSION_COMMAND_BYTES;
+    if (c->queueing || c->solo == SOLO_WAITS)
+        return;
+    if (c->writing && c->tail != tail)
+        admission_charge(e, c);
+    c->uncharged = 0;
+}
+
 /* Dispatches the command that was kept until the connection became idle. */
 static void dispatch_deferred(nd_engine *e, conn *c)
 {
@@ -438,9 +460,10 @@ static void dispatch_deferred(nd_engine *e, conn *c)
     c->py_argv = NULL;
     c->py_bytes = NULL;
     c->solo = SOLO_NONE;
-    const uint32_t argc = c->py_argc;
+    const uint32_t argc = c->py_argc, tail = c->tail;
     bool taken = dispatch(e, c, argv, argc);
     ND_ASSERT(taken); /* a kept command is always taken, like an inline one */
+    charge_dispatched_command(e, c, tail, 0);
     if (monitor_is_active(e))
         monitor_show_command(e, c, argv, argc);
     if (c->tracker)
@@ -449,13 +472,28 @@ static void dispatch_deferred(nd_engine *e, conn *c)
     free(kept);
 }
 
+/* Dispatches the scanned command, or returns false. An inline command is always taken: the one after it waits. */
+static inline bool admit_and_dispatch(nd_engine *e, conn *c, size_t size)
+{
+    const uint32_t tail = c->tail;
+    const size_t uncharged = c->uncharged;
+    if (admission_is_contended(e) && must_wait_for_admission(e, c, size) && c->scan.want > 0)
+        return false;
+    if (!dispatch(e, c, c->scan.argv, c->scan.argc)) {
+        c->uncharged = uncharged;
+        return false;
+    }
+    charge_dispatched_command(e, c, tail, size);
+    return true;
+}
+
 /* ---- a connection's input ---- */
 
 /* Whether the connection's next command may be dispatched. A client that does not read its replies gets no more. */
 static bool may_dispatch(nd_engine *e, conn *c)
 {
-    if (c->closing || c->cut || c->held || c->starved || c->python != PY_NONE || c->solo || c->origin.fetch.waits ||
-        c->tail - c->head >= SLOTS_MAX || c->pipeline_bytes > PIPELINE_BYTES_MAX)
+    if (c->closing || c->cut || c->held || c->unadmitted || c->starved || c->python != PY_NONE || c->solo ||
+        c->origin.fetch.waits || c->tail - c->head >= SLOTS_MAX || c->pipeline_bytes > PIPELINE_BYTES_MAX)
         return false;
     if (turn_time_exceeds_budget(e, c->planned_ns)) {
         if (c->head != c->tail)
@@ -560,7 +598,7 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
             c->piped = at + (size_t)used < n;
             e->rest = p + at + used;
             e->rest_n = n - at - (size_t)used;
-            if (!dispatch(e, c, c->scan.argv, c->scan.argc)) {
+            if (!admit_and_dispatch(e, c, (size_t)used)) {
                 nd_resp_next(&c->scan); /* to be scanned from its first byte again */
                 break;
             }

@@ -11,6 +11,7 @@
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/admission.h"
 #include "clients/backpressure.h"
 #include "clients/databases.h"
 #include "clients/tls.h"
@@ -258,6 +259,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->refuse = -1;
     e->level = ND_APPLY_LEVEL;
     e->gather_max = cfg->gather_bytes_max;
+    admission_update_limit(e);
     e->window = cfg->output_bytes_max / 2 / (cfg->workers > 1 ? cfg->workers - 1 : 1);
     memset(e->listen_fd, -1, sizeof e->listen_fd);
     /* Connection generations and the ids of requests to other nodes must differ from those of the previous process. */
@@ -340,6 +342,7 @@ void nd_engine_free(nd_engine *e)
     free(e->dirty.v);
     free(e->resume.v);
     free(e->budget.starved.v);
+    free(e->admission.waiting.v);
     free(e->py_queue.v);
     free(e->open_groups.v);
     free(e->argv);

@@ -262,7 +262,8 @@ void pipeline_add_publish(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
 void operation_answer(nd_engine *e, conn *c, operation *o, const uint8_t *p, size_t n)
 {
     const uint32_t seq = o->seq;
-    *conn_slot_at(c, seq) = (slot){.state = SLOT_PENDING, .write = operation_writes(o)};
+    slot *s = conn_slot_at(c, seq);
+    *s = (slot){.state = SLOT_PENDING, .write = operation_writes(o), .cost = s->cost};
     dequeue_operation(c, o);
     deliver_reply(e, &(dest){.conn = c->idx, .gen = c->origin.gen, .seq = seq, .src = SRC_LOCAL}, p, n);
 }
@@ -372,8 +373,11 @@ static enum start send_request(nd_engine *e, conn *c, operation *o, outgoing *ou
     const bool writes = out->traits & TRAIT_WRITES;
     const dest to = dest_of(e, c, o);
     slot *s = conn_slot_at(c, o->seq);
-    *s = (slot){
-        .state = SLOT_PENDING, .write = writes, .merged = out->is_merged, .start_ms = (uint32_t)(e->now_us / 1000)};
+    *s = (slot){.state = SLOT_PENDING,
+                .write = writes,
+                .merged = out->is_merged,
+                .cost = s->cost,
+                .start_ms = (uint32_t)(e->now_us / 1000)};
     if (out->worker != e->cfg.self) {
         peer_account_command(e, s, out->worker, peer_command_bytes(cmd->argv, cmd->argc));
         peer_forward(e, out->worker, cmd->row, cmd->vshard, cmd->argv, cmd->argc, &to);

@@ -6,6 +6,7 @@
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/admission.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
 #include "clients/turn_time.h"
@@ -63,6 +64,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     if (e->reply.cap > REPLY_KEEP)
         nd_reply_free(&e->reply);
     budget_resume_waiting(e);
+    admission_resume_waiting(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     more = more || turn_time_exceeds_budget(e, e->remote_ns);
     e->txns->left = false; /* reported once; the end of the append in flight triggers the next */
@@ -78,13 +80,17 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     e->now_us = now_us;
     uint32_t now_ms = (uint32_t)(now_us / 1000);
     const bool catches_up = now_us < e->script->catch_up_us; /* replies that came during a long command are unread */
-    log_time_out_waiting_writes(e);
+    backlog_begin_tick(e);
+    batches_report_progress(e);
+    txns_report_progress(e);
     clients_expire_pause(e);
     forward_time_out_commands(e, now_ms);
     wait_queue_tick(e);
     coordinator_tick(e);
     follower_read_tick(e);
     parking_tick(e);
+    backlog_end_tick(e);
+    peers_report_progress(e);
     pubsub_tick(e);
     remote_changes_tick(e);
     for (uint32_t i = 0; i < e->cfg.connections_max && e->conns_open && !catches_up; i++) {
@@ -101,6 +107,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
         const char *text = e->texts[k.write ? ND_TEXT_UNKNOWN : ND_TEXT_DEADLINE];
         deliver_error(e, &(dest){.src = SRC_LOCAL, .conn = CONN_CALL | k.token}, text);
     }
+    admission_update_limit(e);
     return nd_engine_flush(e, now_us);
 }
 

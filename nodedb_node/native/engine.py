@@ -101,6 +101,7 @@ class EngineConfig(NamedTuple):
     gather_bytes_max: int
     moved: bool
     clients_bytes_max: int = 0  # memory limit for all clients together; 0 = no limit
+    admit_bytes_min: int = 0  # the least limit on work in flight; 0 = no limit
     turn_us: int = 0  # time budget of a connection's turn; 0 = none
     strict_order: bool = False  # every write waits for its connection's earlier writes
     bound_splits: Mapping[int, int] = {}  # first vShards by group number; needed with more workers than groups
@@ -168,7 +169,7 @@ class Engine:
         cfg.output_bytes_max, cfg.gather_bytes_max = config.output_bytes_max, config.gather_bytes_max
         cfg.query_bytes_max, cfg.moved = config.query_bytes_max, config.moved
         cfg.strict_order = config.strict_order
-        cfg.forward_bytes_max = config.forward_bytes_max
+        cfg.forward_bytes_max, cfg.admit_bytes_min = config.forward_bytes_max, config.admit_bytes_min
         cfg.clients_bytes_max, cfg.turn_us = config.clients_bytes_max, config.turn_us
         out = ffi.new("nd_engine **")
         check(lib.nd_engine_new(cfg, store.handle, table, metrics, out), "engine")

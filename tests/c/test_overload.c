@@ -4,6 +4,8 @@
 static void expect_only(worker *ws, client *c, const char *reply, uint32_t n)
 {
     serve(ws, c, 1, n);
+    if (c->in_len != n * strlen(reply))
+        fprintf(stderr, "got %.*s\nnot %u times %s", (int)c->in_len, (const char *)c->in, n, reply);
     ND_ASSERT(c->in_len == n * strlen(reply));
     for (uint32_t i = 0; i < n; i++)
         ND_ASSERT(memcmp(c->in + i * strlen(reply), reply, strlen(reply)) == 0);
@@ -32,9 +34,180 @@ static void lock_requests_pass_a_full_backlog(void)
     end_all(ws, &c, 1);
 }
 
+static void pass_time(worker *ws, uint32_t ms)
+{
+    for (uint32_t passed = 0; passed < ms; passed += 100) {
+        now_us += 100000;
+        for (uint32_t i = 0; i < WORKERS; i++) {
+            ND_ASSERT(nd_engine_check_timeouts(ws[i].engine, now_us) >= 0);
+            ws[i].more = true;
+        }
+        settle_both(ws);
+    }
+}
+
+/* One append of each worker, whose sync takes so long. */
+static void slow_round(worker *ws, uint32_t ms)
+{
+    uint32_t group;
+    for (uint32_t i = 0; i < WORKERS; i++)
+        propose(&ws[i], &group);
+    pass_time(ws, ms);
+    for (worker *w = ws; w < ws + WORKERS; w++) {
+        for (group = 0; group < GROUPS; group++) {
+            const nd_commit range = {group, nd_engine_applied_index(w->engine, group) + 1, w->index[group]};
+            ND_ASSERT(nd_engine_commit(w->engine, &range, 1, now_us) >= 0);
+        }
+        w->more = true;
+    }
+    settle_both(ws);
+}
+
+/* Returns how many rounds of a second it took to finish all commands. */
+static uint32_t finish_slowly(worker *ws)
+{
+    uint32_t n = 0;
+    for (; nd_engine_pending_count(ws[0].engine) + nd_engine_pending_count(ws[1].engine); n++) {
+        ND_ASSERT(n < 200);
+        slow_round(ws, 1000);
+    }
+    return n;
+}
+
+static uint8_t value[1100000]; /* two do not share an append */
+
+static void writes_outlast_their_deadline_in_a_log_that_moves(uint32_t owner, uint64_t backlog_bytes)
+{
+    enum { N = 10 };
+    worker ws[WORKERS];
+    client cs[N];
+    gather_bytes_max = backlog_bytes;
+    start_stopped(ws);
+    gather_bytes_max = 32 << 20;
+    connect_all(ws, cs, N);
+    for (client *c = cs; c < cs + N; c++) {
+        say(c, "set", keys[owner][0], value, sizeof value);
+        send_all(ws, c);
+    }
+    ND_ASSERT(finish_slowly(ws) == N);
+    for (client *c = cs; c < cs + N; c++)
+        expect_only(ws, c, "+OK\r\n", 1);
+    end_all(ws, cs, N);
+}
+
+/* They wait for the coordinator, for locks and for both logs, and a read waits for their locks. */
+static void transactions_outlast_their_deadline_on_slow_disks(void)
+{
+    enum { SCRIPTS = 1200 };
+    worker ws[WORKERS];
+    start_stopped(ws);
+    client cs[3] = {connect_to(&ws[1]), connect_to(&ws[1]), connect_to(&ws[0])};
+    for (int i = 0; i < SCRIPTS; i++)
+        say_script_on_both_workers(&cs[0]);
+    send_all(ws, &cs[0]);
+    slow_round(ws, 1000);
+    lines(&cs[1], "MSET %s 1 %s 1\r\n", keys[0][0], keys[1][0]);
+    lines(&cs[2], "SET %s 1\r\n", keys[1][0]);
+    send_all(ws, &cs[1]);
+    send_all(ws, &cs[2]);
+    ND_ASSERT(finish_slowly(ws) > 8);
+    expect_only(ws, &cs[0], ":1\r\n", SCRIPTS);
+    expect_only(ws, &cs[1], "+OK\r\n", 1);
+    expect_only(ws, &cs[2], "+OK\r\n", 1);
+    end_all(ws, cs, 3);
+}
+
+static void progress_elsewhere_does_not_hide_a_hung_disk(void)
+{
+    worker ws[WORKERS];
+    client cs[3];
+    start_both(ws);
+    ws[1].stopped = true;
+    connect_all(ws, cs, 3);
+    lines(&cs[0], "SET %s 1\r\n", keys[1][1]);
+    say_script_on_both_workers(&cs[1]);
+    send_all(ws, &cs[0]);
+    send_all(ws, &cs[1]);
+    for (int i = 0; i < 40; i++) {
+        lines(&cs[2], "SET %s 1\r\n", keys[0][1]);
+        expect(ws, &cs[2], "+OK\r\n");
+        pass_time(ws, 100);
+    }
+    expect(ws, &cs[0], "-UNKNOWN\r\n");
+    expect(ws, &cs[1], "-UNKNOWN\r\n");
+    end_all(ws, cs, 3);
+}
+
+#define BULK 50 /* writes of about 1 KB */
+
+static void start_bulk_loads(worker *ws, client *cs, uint32_t n)
+{
+    admit_bytes_min = 10000;
+    start_stopped(ws);
+    admit_bytes_min = 0;
+    connect_all(ws, cs, n);
+    for (uint32_t i = 0; i < n; i++) {
+        for (int k = 0; k < BULK; k++)
+            say(&cs[i], "append", keys[0][i], value, 1000);
+        send_all(ws, &cs[i]);
+    }
+}
+
+static void connections_share_a_short_queue(void)
+{
+    worker ws[WORKERS];
+    client cs[4];
+    start_bulk_loads(ws, cs, 2);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) < 20);
+    connect_all(ws, cs + 2, 2);
+    say(&cs[2], "set", keys[0][2], "v", 1);
+    say(&cs[3], "set", keys[0][3], value, 30000); /* more than the limit */
+    send_all(ws, &cs[2]);
+    send_all(ws, &cs[3]);
+    ND_ASSERT(rounds_to_write(ws, keys[0][2]) == 1 && key_exists(ws, keys[0][1]));
+    ND_ASSERT(rounds_to_write(ws, keys[0][3]) <= 3);
+    rounds_to_finish(ws);
+    serve(ws, cs, 2, BULK);
+    ND_ASSERT(!memchr(cs[0].in, '-', cs[0].in_len) && ws[0].engine->admission.bytes == 0);
+    end_all(ws, cs, 4);
+}
+
+static void the_limit_follows_the_rate(void)
+{
+    worker ws[WORKERS];
+    client c;
+    start_bulk_loads(ws, &c, 1);
+    pass_time(ws, 100);
+    rounds_to_finish(ws);
+    pass_time(ws, 100);
+    ND_ASSERT(ws[0].engine->admission.limit > 15000);
+    pass_time(ws, 2000);
+    ND_ASSERT(ws[0].engine->admission.limit == 10000);
+    end_all(ws, &c, 1);
+}
+
+static void unadmitted_writes_learn_of_a_hung_disk(void)
+{
+    worker ws[WORKERS];
+    client c;
+    start_bulk_loads(ws, &c, 1);
+    pass_time(ws, 6500);
+    expect_only(ws, &c, "-UNKNOWN\r\n", BULK);
+    end_all(ws, &c, 1);
+}
+
 int main(void)
 {
     choose_keys();
     lock_requests_pass_a_full_backlog();
+    for (uint32_t owner = 0; owner < WORKERS; owner++) {
+        writes_outlast_their_deadline_in_a_log_that_moves(owner, 32 << 20);
+        writes_outlast_their_deadline_in_a_log_that_moves(owner, 2 << 20);
+    }
+    transactions_outlast_their_deadline_on_slow_disks();
+    progress_elsewhere_does_not_hide_a_hung_disk();
+    connections_share_a_short_queue();
+    the_limit_follows_the_rate();
+    unadmitted_writes_learn_of_a_hung_disk();
     return 0;
 }

@@ -42,6 +42,7 @@ static uint64_t output_bytes_max = 1ull << 32; /* of workers started from now on
 static uint64_t clients_bytes_max;             /* 0 = no bound */
 static uint32_t turn_us;                       /* 0 = no time budget */
 static uint64_t gather_bytes_max = 32 << 20;
+static uint64_t admit_bytes_min; /* 0 = no admission control */
 static kit the_kit;
 static char dirs[WORKERS][64];
 
@@ -149,6 +150,7 @@ static inline void worker_start(worker *w, uint32_t number, uint64_t generation)
                          .output_bytes_max = output_bytes_max,
                          .query_bytes_max = 64 << 20,
                          .gather_bytes_max = gather_bytes_max,
+                         .admit_bytes_min = admit_bytes_min,
                          .clients_bytes_max = clients_bytes_max,
                          .turn_us = turn_us,
                          .forward_bytes_max = OVERFLOW_BYTES / 2};

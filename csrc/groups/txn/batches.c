@@ -74,7 +74,7 @@ void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
             s->began_ms = m->began_ms;
             s->batch->slow_until_ms = dist_txn_now(e) + e->cfg.deadline_ms;
         }
-    nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_deadline(e, s->began_ms));
+    nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_now(e), dist_txn_deadline(e, s->began_ms));
 }
 
 bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
@@ -568,7 +568,7 @@ static bool is_acquiring_locks(const dist_txn *s)
 static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
 {
     const coordinator *all = e->coordinator;
-    const uint64_t now_ms = dist_txn_now(e);
+    const uint64_t now_ms = dist_txn_now(e), timeout_ms = nd_sequencer_lock_timeout_ms(all->sequencer);
     vshard_bits slow = {0};
     bool any = false;
     *troubled = slow;
@@ -578,7 +578,7 @@ static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
             const participant *p = &s->parts[k];
             if (!s->batch && is_acquiring_locks(s))
                 bit_set(slow.bits, p->vshard);
-            if (!p->asked_ms || p->asked_ms + ND_HOLD_MS > now_ms || bit_is_set(troubled->bits, p->vshard))
+            if (!p->asked_ms || p->asked_ms + timeout_ms > now_ms || bit_is_set(troubled->bits, p->vshard))
                 continue;
             const group *g = vshard_group(e, p->vshard);
             for (uint32_t v = g->first; v <= g->last; v++)

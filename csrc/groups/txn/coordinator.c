@@ -13,7 +13,7 @@
 #include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
-#include "groups/txn/slow_locks.h"
+#include "groups/txn/txn_progress.h"
 #include "groups/txn/transfer.h"
 
 #define TRIES 3       /* optimistic read attempts before falling back to locks */
@@ -33,6 +33,7 @@ static void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
         s->seed = s->timed ? nd_clock_ns(CLOCK_MONOTONIC) : s->began_ms + s->id;
     }
     put64(how + 1, s->seed);
+    txn_progress_renew(e, &s->to, &s->began_ms, dist_txn_now(e));
     s->left = n;
     for (participant *p = s->parts; p < s->parts + n; p++) {
         p->awaited = true;
@@ -437,6 +438,7 @@ static void on_new_epoch_reply(nd_engine *e, uint32_t leader_generation, const u
     if (found < 0)
         return; /* without its commit records, no transaction can be decided */
     nd_sequencer_lead(e->coordinator->sequencer, epoch);
+    e->coordinator->queue.moved_ms = dist_txn_now(e);
     for (int i = 0; i < found && !e->fatal; i++)
         resume_committed_txn(e, &kept[i]);
     free(kept);
@@ -522,6 +524,7 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     }
     s->tx = step->tx;
     e->m->orders_steps += step->what != ND_DUE_JUDGE;
+    txn_progress_begin_step(e, s, step);
     switch (step->what) {
     case ND_DUE_LOCK:
         request_lock(e, s, step->part, &tx);
@@ -574,12 +577,17 @@ bool result_is_retryable(const uint8_t *p, size_t n)
     return false;
 }
 
+static bool is_lock_granted(enum lock_reply status)
+{
+    return status == LOCK_HELD || status == LOCK_FENCED || status == LOCK_WATCH_CHANGED;
+}
+
 /* Records a participant's reply to a lock request (nd.claim). Returns whether the lock was granted (ND_DONE), refused
  * (ND_REFUSED) or must be requested again (ND_LATER). */
 static enum nd_answer on_lock_reply(dist_txn *s, participant *p, const uint8_t *reply, size_t n)
 {
     const enum lock_reply status = reply[0];
-    if (status != LOCK_HELD && status != LOCK_FENCED && status != LOCK_WATCH_CHANGED && status != LOCK_OVER)
+    if (!is_lock_granted(status) && status != LOCK_OVER)
         return ND_LATER;
     if (status == LOCK_WATCH_CHANGED)
         s->conflict = CONFLICT_WATCH;
@@ -612,6 +620,8 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
         e->coordinator->stale = e->coordinator->due = true;
         return;
     }
+    if (became == ND_DONE && (what != ND_DUE_LOCK || is_lock_granted(answer[0]))) /* even too late for this attempt */
+        txn_progress_step_succeeded(e, s, &step);
     if (!nd_sequencer_awaits_step(e->coordinator->sequencer, &step))
         return; /* a duplicate reply to a protocol step that has finished */
     if (became == ND_LATER && what == ND_DUE_LOCK && n && !result_is_retryable(answer, n)) {
@@ -646,19 +656,17 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
 {
     const uint32_t what = call_kind(to), number = call_participant_index(to);
     dist_txn *s = dist_txn_find(e, to->conn & ~CONN_CALL);
-    if (is_progress_notice(p, n)) {
-        if (s && what >= ASK_OPTIMISTIC_READ && what <= ASK_COORDINATOR && !dist_txn_is_sequenced(s)) {
-            s->began_ms = progress_start_ms(e, p[0]);
-            progress_send(e, &s->to, p[0]);
-        }
-        return;
-    }
     if (what == ASK_TRANSFER) {
         transfers_on_reply(e, to, p, n);
         return;
     }
+    if (is_progress_notice(p, n)) {
+        if (s)
+            txn_progress_take_notice(e, s, to, p[0]);
+        return;
+    }
     if (what == ASK_OUTCOME && number) /* a query has its vShard + 1 there, and an unwanted reply has 0 */
-        slow_locks_take_reply(e, number - 1, p, n);
+        txn_progress_take_reply(e, number - 1, p, n);
     if (what == ASK_EPOCH)
         on_new_epoch_reply(e, number, p, n);
     if (what == ASK_CLOSED) {
@@ -673,6 +681,8 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
         return; /* the transaction is gone, or the reply belongs to an earlier attempt */
     if (what == ASK_PAGES) {
         const nd_arg reply = {p, (uint32_t)n};
+        if (n && p[0] != '-')
+            s->heard_ms = dist_txn_now(e);
         distributed_on_pages_reply(e, s, &s->parts[number], &reply);
         return;
     }
@@ -760,7 +770,7 @@ bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
             submit_write(e, row, vshard, argv, argc, to, NULL);
     } else if (row == all->outcome_row) {
         /* Always reply, because the participant waits for a reply before it asks another leader. */
-        slow_locks_answer_query(e, &argv[1], to);
+        txn_progress_answer_query(e, &argv[1], to);
         handle_outcome_query(e, argv);
     } else if (row == all->pages_row) {
         lending_serve_request(e, vshard, argv, to);
@@ -871,6 +881,7 @@ void coordinator_tick(nd_engine *e)
     e->coordinator->due |= e->coordinator->sequencer && nd_sequencer_txn_count(e->coordinator->sequencer);
     e->coordinator->due |= e->coordinator->transfers != NULL;
     e->coordinator->queue.ticked = true;
+    txn_progress_report(e);
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
         dist_txn *s = e->coordinator->v[i];

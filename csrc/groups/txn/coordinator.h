@@ -71,6 +71,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     struct batch_member *first, *last;
     vshard_bits troubled; /* vShards that wait for a group that does not answer, as of the last tick */
     bool ticked;          /* a tick has yet to be handled */
+    uint64_t moved_ms;    /* when any transaction last made progress */
 } batch_queue;
 
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */

@@ -27,7 +27,7 @@
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/txn/coordinator.h"
-#include "groups/txn/slow_locks.h"
+#include "groups/txn/txn_progress.h"
 
 #define HOW_BYTES 9
 /* Flag in the index of a command that is nested in a distributed transaction's apply request (nd.slice). It keeps the
@@ -209,7 +209,7 @@ static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
         v->first = k;
     v->last = k;
     if (v->slow)
-        slow_locks_start_grace(e, k);
+        txn_progress_start_grace(e, k);
     if (k->row->flags & ND_CMD_GROUP_ALL)
         e->locks->barriers[group_number_of_vshard(e, at)] = (uint16_t)(at + 1);
 }
@@ -245,7 +245,7 @@ static void resume_waiting_commands(nd_engine *e, deferred_cmd *k)
     if (k->row->flags & ND_CMD_GROUP_ALL)
         e->locks->barriers[group_number_of_vshard(e, k->vshard)] = 0;
     e->txns->resumed = (lock_waits){(uint32_t)k->until, k->vshard};
-    slow_locks_end_grace(e, k);
+    txn_progress_end_grace(e, k);
     deferred_resubmit_command(e, k);
     e->txns->resumed = (lock_waits){0};
 }
@@ -256,6 +256,7 @@ void locks_resume_waiting(nd_engine *e)
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
         k->serves = true;
+        v->moved_ms = dist_txn_now(e);
         while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
             resume_waiting_commands(e, dequeue_first(e, v));
         k->serves = false;
@@ -385,6 +386,8 @@ static void handle_lock_request(nd_engine *e, uint32_t vshard, const nd_arg *arg
             deliver_error(e, to, halted ? halted : e->texts[e->refuse]);
             return;
         }
+        if (postpone_step_for_checkpoint(e, to))
+            return;
         v->tx = tx;
         v->since_us = e->now_us;
         v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, vshard)->stamp + 1 : 0;

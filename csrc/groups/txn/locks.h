@@ -54,7 +54,8 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
     lock_keys keys;                    /* the keys that `tx` locks */
     lock_keys covered;                 /* `keys`, plus the keys of earlier locks that may still be open */
     key_filter clients;                /* hashes of the clients that have a command in the queue */
-    bool slow;                         /* `tx` is making progress with large values (slow_locks.h) */
+    bool slow;                         /* `tx` is making progress with large values (txn_progress.h) */
+    uint64_t moved_ms;                 /* when the lock was last released, or its holder known to make progress */
 } vshard_lock;
 
 #define LOCKS_ALONE UINT64_MAX

@@ -30,6 +30,8 @@ typedef struct participant { /* one vShard's share of a transaction */
     uint32_t changes;     /* this worker's count of the vShard's writes when the optimistic read began */
     int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
     uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
+    uint64_t heard_ms;    /* when it last granted a lock, applied a slice or sent a progress notice */
+    bool owes_reply;      /* it has not done what it was last asked, in this or an earlier attempt */
     lock_keys keys;       /* the keys to lock, if the transaction locks by key */
     bytes counts;         /* in a batch: how many of `commands` each member has, as u32 values */
     uint64_t version;     /* version of the vShard's rows, to validate cached copies (scripts/key_cache.h) */
@@ -87,9 +89,10 @@ typedef struct dist_txn {
     /* If the commands ran at the coordinator: how many of the writes sent to the participants are expected to reply
      * with an error. */
     uint32_t failing_writes;
-    uint64_t began_ms;
-    uint64_t seed; /* random seed, so that an optimistic read and its validating reread choose alike */
-    bool timed;    /* `seed` doubles as the optimistic read's monotonic start time (single node only) */
+    uint64_t began_ms;           /* start of its deadline */
+    uint64_t heard_ms, moved_ms; /* its latest answer or notice, and its latest progress (txn_progress.h) */
+    uint64_t seed;               /* random seed, so that an optimistic read and its validating reread choose alike */
+    bool timed;                  /* `seed` doubles as the optimistic read's monotonic start time (single node only) */
     size_t size;
     char error[WORKSPACE_ERROR_BYTES]; /* why the transaction must fail, or "" */
     participant *parts;

@@ -4,6 +4,7 @@
 #include "base/database.h"
 #include "base/long_work.h"
 #include "base/slot.h"
+#include "clients/progress.h"
 #include "commands/cmd_staging.h"
 #include "groups/apply.h"
 #include "groups/txn/lending.h"
@@ -196,7 +197,7 @@ static void send_or_time_out(nd_engine *e, transfer *t)
     t->seen_ms = now_ms;
     if (t->waited_ms >= e->cfg.deadline_ms) {
         fail_transfer(e, t, e->texts[ND_TEXT_TRYAGAIN], strlen(e->texts[ND_TEXT_TRYAGAIN]));
-    } else if (t->send_ms <= now_ms && !(t->step == STAGE && e->store_full)) {
+    } else if (t->send_ms <= now_ms) {
         t->send_ms = now_ms + e->cfg.deadline_ms / 2;
         send_request(e, t);
     }
@@ -268,6 +269,11 @@ void transfers_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n
         t = t->next;
     if (!t || t->state != TRANSFER_RUNNING || t->request != call_attempt(to))
         return;
+    if (is_progress_notice(p, n)) {
+        t->waited_ms = 0;
+        t->send_ms = dist_txn_now(e) + e->cfg.deadline_ms / 2;
+        return;
+    }
     if (n < 9 || result_is_retryable(p, n))
         t->send_ms = dist_txn_now(e) + ND_LATER_MS;
     else if (p[0] != STAGING_DONE)

@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "clients/clients.h"
+#include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/forward.h"
 #include "groups/scripts/speculate.h"
@@ -149,8 +150,26 @@ static void enqueue_txn(nd_engine *e, txn *t)
     else
         e->txns->first = t;
     e->txns->last = t;
+    t->start_ms = (uint32_t)progress_now_ms(e);
     e->gathered_bytes += t->size;
     e->pending++;
+}
+
+void txns_report_progress(nd_engine *e)
+{
+    for (txn *t = e->txns->first; t; t = t->next) {
+        uint64_t moved_ms = e->backlog.sealed_ms;
+        for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++)
+            if (group_set_contains(&t->groups, i) && batches_moved_ms(e, &e->groups[i]) < moved_ms)
+                moved_ms = batches_moved_ms(e, &e->groups[i]);
+        progress_renew(e, &t->to, &t->start_ms, moved_ms);
+    }
+}
+
+void txns_send_progress(nd_engine *e, const txn *first)
+{
+    for (const txn *t = first; t; t = t->next)
+        progress_send(e, &t->to, PROGRESS_MADE);
 }
 
 /* Finds a replicated group of the transaction for which this worker has no valid lease. Returns the group's first
@@ -227,6 +246,7 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 /* Removes the transaction from the queue. `before` is its predecessor, or NULL if it is the first. */
 static void dequeue_txn(nd_engine *e, txn *before, txn *t)
 {
+    progress_renew(e, &t->to, &t->start_ms, progress_now_ms(e));
     *(before ? &before->next : &e->txns->first) = t->next;
     if (e->txns->last == t)
         e->txns->last = before;

@@ -61,6 +61,7 @@ typedef struct txn {
     uint32_t locked; /* a vShard whose lock the transaction must wait for, or ND_VSHARD_NONE */
     uint32_t away;   /* a vShard to whose leader the transaction must be forwarded, or ND_VSHARD_NONE */
     lock_waits waits;
+    uint32_t start_ms; /* start of its deadline in the queue (clients/progress.h) */
     bool writes, needs_space;
     bool wide;        /* the transaction writes to more than one group */
     bool keyed;       /* the transaction has at least one key, so `groups` is not empty */
@@ -149,6 +150,7 @@ txn_commands_to_log(const txn *t); /* returns the commands to log: after a specu
 
 void txn_init(nd_engine *e);
 void txn_free(nd_engine *e);
+void txns_report_progress(nd_engine *e); /* for the queued transactions */
 /* Starts a transaction. Its reply goes to `to`, either at once or after the commit. */
 void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
 /* Encodes the transaction as a request to another worker, and returns the request's entry in the command table. `argv`

@@ -1,0 +1,36 @@
+/* admission.h: admits the work that can finish soon, and leaves the rest in the clients' sockets.
+ *
+ * A write counts from its dispatch to its reply, at the client's worker, and so do the commands behind it. The rate of
+ * replies thus reflects whatever is slowest: a disk, a link, the coordinator or a CPU. The limit on work in flight is
+ * a minimum plus what completes in a short time. Queues further on stay short, and need not refuse anything.
+ *
+ * A connection may always use an equal share of the limit, and send one small command. Beyond that, connections take
+ * turns as room appears.
+ *
+ * A command that waits here has no deadline. So when admitted work stalls, the limit is lifted for a while: the waiting
+ * commands then either run or get their errors, within the limits on memory (backpressure.h).
+ */
+#ifndef ND_ADMISSION_H
+#define ND_ADMISSION_H
+#include "clients/conn.h"
+
+/* The cost of a command is its size, plus these bytes for its handling. */
+#define ADMISSION_COMMAND_BYTES 64
+#define ADMISSION_SCRIPT_BYTES 512
+
+static inline bool admission_is_contended(const nd_engine *e)
+{
+    return __builtin_expect(e->admission.bytes >= e->admission.limit || e->admission.waiting.n, 0);
+}
+
+/* Decides on the connection's next command, under contention. If it returns false, the connection is not served until
+ * its turn comes. */
+bool admission_request(nd_engine *e, conn *c, size_t size);
+/* Charges c->uncharged to the connection's newest slot. */
+void admission_charge(nd_engine *e, conn *c);
+void admission_release(nd_engine *e, conn *c, slot *s);  /* the unanswered slot no longer counts */
+void admission_complete(nd_engine *e, conn *c, slot *s); /* the same, because its reply has come */
+void admission_lift_limit(nd_engine *e);
+void admission_resume_waiting(nd_engine *e); /* call at the end of each turn */
+void admission_update_limit(nd_engine *e);   /* call at the start, and about every 100 ms */
+#endif

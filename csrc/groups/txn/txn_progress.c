@@ -1,0 +1,193 @@
+/* txn_progress.c: see txn_progress.h. */
+#include "groups/txn/txn_progress.h"
+
+#include "clients/progress.h"
+#include "groups/txn/batches.h"
+#include "groups/txn/locks.h"
+
+#define STEP_BYTES_PER_MS 2048 /* a request is not resent before it could have been written at this rate */
+
+/* The second byte of the reply to a query. The reply for any other transaction is "+" alone. */
+enum { HOLDER_IS_SLOW = 's', HOLDER_MOVES = 'm' };
+
+/* ---- at the coordinator ---- */
+
+static void update_moved_time(nd_engine *e, dist_txn *s)
+{
+    uint64_t moved_ms = s->heard_ms;
+    for (const participant *p = s->parts; p < s->parts + s->n; p++)
+        if (p->owes_reply && p->heard_ms < moved_ms)
+            moved_ms = p->heard_ms;
+    if (moved_ms > s->moved_ms)
+        s->moved_ms = moved_ms;
+    if (moved_ms > e->coordinator->queue.moved_ms)
+        e->coordinator->queue.moved_ms = moved_ms;
+}
+
+static bool is_participants_step(const nd_due_step *step)
+{
+    return step->what == ND_DUE_LOCK || step->what == ND_DUE_SLICE;
+}
+
+void txn_progress_begin_step(nd_engine *e, dist_txn *s, const nd_due_step *step)
+{
+    if (step->what == ND_DUE_JUDGE || step->what == ND_DUE_RESULT || (step->what == ND_DUE_SLICE && step->part == 0))
+        update_moved_time(e, s); /* a round has ended */
+    if (is_participants_step(step))
+        s->parts[step->part].owes_reply = true;
+    size_t size = step->what == ND_DUE_SLICE ? s->parts[step->part].commands.len : 0;
+    for (uint32_t i = 0; step->what == ND_DUE_COMMIT && i < s->n; i++)
+        size += s->parts[i].commands.len;
+    if (size >= STEP_BYTES_PER_MS * ND_LATER_MS)
+        nd_sequencer_delay_resend(e->coordinator->sequencer, step, dist_txn_now(e) + size / STEP_BYTES_PER_MS);
+}
+
+void txn_progress_step_succeeded(const nd_engine *e, dist_txn *s, const nd_due_step *step)
+{
+    s->heard_ms = dist_txn_now(e);
+    if (!is_participants_step(step))
+        return;
+    s->parts[step->part].heard_ms = s->heard_ms;
+    s->parts[step->part].owes_reply = false;
+}
+
+void txn_progress_take_notice(nd_engine *e, dist_txn *s, const dest *to, uint8_t notice)
+{
+    const uint32_t what = call_kind(to), part = call_participant_index(to);
+    if (!dist_txn_is_sequenced(s) && what >= ASK_OPTIMISTIC_READ && what <= ASK_COORDINATOR) {
+        s->began_ms = progress_start_ms(e, notice);
+        progress_send(e, &s->to, notice);
+    }
+    if (!dist_txn_is_sequenced(s) || (what >= ASK_OPTIMISTIC_READ && what != ASK_PAGES) || part >= s->n)
+        return;
+    participant *p = &s->parts[part];
+    s->heard_ms = dist_txn_now(e);
+    if (what != ND_DUE_COMMIT && what != ND_DUE_SETTLE) {
+        p->heard_ms = s->heard_ms;
+        p->asked_ms = p->asked_ms ? s->heard_ms : 0;
+    }
+    if (what != ASK_PAGES && call_attempt(to) == (s->tx.count & 0xFFFF))
+        nd_sequencer_delay_resend(e->coordinator->sequencer, &(nd_due_step){what, s->id, part, s->tx}, s->heard_ms);
+}
+
+bool txn_progress_renew(nd_engine *e, const dest *to, uint64_t *began_ms, uint64_t moved_ms)
+{
+    if (!progress_restart_wait(e, &(uint32_t){(uint32_t)*began_ms}, moved_ms))
+        return false;
+    *began_ms = dist_txn_now(e);
+    progress_send(e, to, PROGRESS_MADE);
+    return true;
+}
+
+static void renew_transaction(nd_engine *e, dist_txn *s, uint64_t moved_ms)
+{
+    if (txn_progress_renew(e, &s->to, &s->began_ms, moved_ms))
+        nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, s->began_ms, dist_txn_deadline(e, s->began_ms));
+    for (batch_member *m = s->batch ? s->batch->first : NULL; m; m = m->next)
+        if (!m->answered)
+            txn_progress_renew(e, &m->to, &m->began_ms, moved_ms);
+}
+
+/* Renews the transactions under way, and adds the vShards of those that have stood still for a while to `stuck`. */
+static void renew_running(nd_engine *e, vshard_bits *stuck)
+{
+    const coordinator *all = e->coordinator;
+    for (uint32_t i = 0; i < all->cap; i++) {
+        dist_txn *s = all->v[i];
+        if (!s || !dist_txn_is_sequenced(s))
+            continue;
+        update_moved_time(e, s);
+        if (s->answered)
+            continue;
+        renew_transaction(e, s, s->moved_ms);
+        const bool is_stuck = dist_txn_now(e) > s->began_ms + e->cfg.deadline_ms / 4;
+        for (uint32_t k = 0; is_stuck && s->tx.count && k < s->n; k++)
+            bit_set(stuck->bits, s->parts[k].vshard);
+    }
+}
+
+/* Renews the transactions that wait for earlier ones, in the sequencer or for a batch. */
+static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
+{
+    const coordinator *all = e->coordinator;
+    for (uint32_t i = 0; i < all->cap; i++) {
+        dist_txn *s = all->v[i];
+        bool moves = s && dist_txn_is_sequenced(s) && !s->answered && !s->tx.count;
+        for (uint32_t k = 0; moves && k < s->n; k++)
+            moves = !bit_is_set(stuck->bits, s->parts[k].vshard);
+        if (moves)
+            renew_transaction(e, s, all->queue.moved_ms);
+    }
+    for (batch_member *m = all->queue.first; m; m = m->next)
+        if (!vshards_intersect(stuck, &m->vshards))
+            txn_progress_renew(e, &m->to, &m->began_ms, all->queue.moved_ms);
+}
+
+void txn_progress_report(nd_engine *e)
+{
+    for (uint32_t vshard = e->vshard_first; vshard <= e->vshard_last && e->locked_n; vshard++) {
+        const vshard_lock *v = &e->locks->v[vshard];
+        for (deferred_cmd *k = v->first; k; k = k->next)
+            if (k->row != e->lock_row || !deferred_is_past_deadline(e, k)) /* otherwise it was cancelled */
+                progress_renew(e, &k->to, &k->start_ms, v->moved_ms);
+    }
+    vshard_bits stuck = e->coordinator->queue.troubled;
+    renew_running(e, &stuck);
+    renew_waiting(e, &stuck);
+}
+
+static uint8_t holder_state(const nd_engine *e, const nd_tx *tx)
+{
+    for (uint32_t i = 0; i < e->coordinator->cap; i++) {
+        const dist_txn *s = e->coordinator->v[i];
+        if (!s || nd_tx_cmp(&s->tx, tx) != 0)
+            continue;
+        if (s->batch && txn_batch_is_slow(e, s))
+            return HOLDER_IS_SLOW;
+        return dist_txn_now(e) < s->moved_ms + 2 * ND_HOLD_MS ? HOLDER_MOVES : 0; /* since the previous query */
+    }
+    return 0;
+}
+
+void txn_progress_answer_query(nd_engine *e, const nd_arg *number, const dest *to)
+{
+    nd_tx tx;
+    const uint8_t reply[2] = {'+', nd_tx_decode(number, &tx) ? holder_state(e, &tx) : 0};
+    deliver_reply(e, to, reply, reply[1] ? 2 : 1);
+}
+
+/* ---- at a participant ---- */
+
+static void restart_deadline(nd_engine *e, deferred_cmd *k, uint8_t notice)
+{
+    k->has_grace = notice == PROGRESS_SLOW;
+    k->start_ms = (uint32_t)progress_start_ms(e, notice);
+    progress_send(e, &k->to, notice);
+}
+
+void txn_progress_start_grace(nd_engine *e, deferred_cmd *k)
+{
+    /* Near the deadline, the notice might arrive after the client has had its error. */
+    const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)dist_txn_now(e), e->cfg.deadline_ms * 3 / 4);
+    if (k->row != e->lock_row && !too_late)
+        restart_deadline(e, k, PROGRESS_SLOW);
+}
+
+void txn_progress_end_grace(nd_engine *e, deferred_cmd *k)
+{
+    if (k->has_grace)
+        restart_deadline(e, k, PROGRESS_MADE);
+}
+
+void txn_progress_take_reply(nd_engine *e, uint32_t vshard, const uint8_t *reply, size_t n)
+{
+    vshard_lock *v = &e->locks->v[vshard];
+    if (result_is_retryable(reply, n)) /* a coordinator that is computing a result answers no queries */
+        return;
+    const uint8_t state = n == 2 && reply[0] == '+' ? reply[1] : 0;
+    v->slow = v->state == STATE_LOCKED && state == HOLDER_IS_SLOW;
+    if (state)
+        v->moved_ms = dist_txn_now(e);
+    for (deferred_cmd *k = v->first; k; k = k->next)
+        (v->slow ? txn_progress_start_grace : txn_progress_end_grace)(e, k);
+}
