@@ -8,8 +8,8 @@
  * reported numbers. On a worker's own port, PUBSUB reports only that worker's share, because cluster clients add up
  * the replies of all workers.
  *
- * Messages are not stored. A subscriber that reads too slowly is closed (PUBSUB_BYTES_MAX), and messages for an
- * overloaded worker are dropped. A restarted worker gets the others' counts again.
+ * Messages are not stored. A subscriber that reads too slowly is closed (PUBSUB_BYTES_MAX), and messages for a
+ * hung worker are dropped (publishers.h). A restarted worker gets the others' counts again.
  */
 #ifndef ND_PUBSUB_H
 #define ND_PUBSUB_H

@@ -49,8 +49,8 @@ void admission_charge(nd_engine *e, conn *c)
     slot *s = conn_slot_at(c, c->tail - 1);
     if (s->state == SLOT_READY)
         return;
-    s->cost = (uint32_t)c->uncharged;
-    s->is_alone = !a->bytes && s->cost <= SMALL_BYTES;
+    s->cost = (uint32_t)c->uncharged + (e->shared_n && !s->write ? c->reply_bytes : 0);
+    s->is_alone = s->write && !a->bytes && s->cost <= SMALL_BYTES;
     a->active += !c->admitted;
     a->bytes += s->cost;
     c->admitted += s->cost;
@@ -71,13 +71,15 @@ void admission_release(nd_engine *e, conn *c, slot *s)
     s->cost = 0;
 }
 
-void admission_complete(nd_engine *e, conn *c, slot *s)
+void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes)
 {
     admission *a = &e->admission;
     if (s->is_alone) { /* the estimate rises slowly, since the write may have waited for other workers' clients */
         const uint32_t took_ms = (uint32_t)(e->now_us / 1000) - s->start_ms, most_ms = a->latency_ms * 5 / 4 + 1;
         a->latency_ms = took_ms < most_ms ? took_ms : most_ms;
     }
+    if (!s->write)
+        c->reply_bytes = (uint32_t)((7ull * c->reply_bytes + reply_bytes) / 8);
     a->completed += s->cost;
     c->has_turn &= c->resuming;
     admission_release(e, c, s);

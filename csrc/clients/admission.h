@@ -17,6 +17,8 @@
 /* The cost of a command is its size, plus these bytes for its handling. */
 #define ADMISSION_COMMAND_BYTES 64
 #define ADMISSION_SCRIPT_BYTES 512
+/* In a cluster, reads count too, with the size of the connection's recent replies. This is the first estimate. */
+#define ADMISSION_REPLY_BYTES 8192
 
 static inline bool admission_is_contended(const nd_engine *e)
 {
@@ -28,8 +30,8 @@ static inline bool admission_is_contended(const nd_engine *e)
 bool admission_request(nd_engine *e, conn *c, size_t size);
 /* Charges c->uncharged to the connection's newest slot. */
 void admission_charge(nd_engine *e, conn *c);
-void admission_release(nd_engine *e, conn *c, slot *s);  /* the unanswered slot no longer counts */
-void admission_complete(nd_engine *e, conn *c, slot *s); /* the same, because its reply has come */
+void admission_release(nd_engine *e, conn *c, slot *s);                      /* the unanswered slot no longer counts */
+void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes); /* the same, because its reply has come */
 void admission_lift_limit(nd_engine *e);
 void admission_resume_waiting(nd_engine *e); /* call at the end of each turn */
 void admission_update_limit(nd_engine *e);   /* call at the start, and about every 100 ms */

@@ -60,6 +60,7 @@ conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
     c->origin.gen = ++e->next_gen;
     c->port_kind = (uint8_t)port_kind;
     c->resp = 2;
+    c->reply_bytes = ADMISSION_REPLY_BYTES;
     c->opened_us = c->last_us = c->took_us = c->unauthenticated_us = e->now_us;
     nd_resp_init(&c->scan);
     nd_reply_init(&c->out);
@@ -331,7 +332,7 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         return;
     }
     if (s->cost)
-        admission_complete(e, c, s);
+        admission_complete(e, c, s, n);
     if (s->write) {
         c->writing--;
         c->wrote_us = e->now_us;

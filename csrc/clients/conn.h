@@ -75,6 +75,8 @@ struct conn {
     size_t uncharged;        /* the cost of the command or transaction that has no slot yet */
     size_t unadmitted;       /* the cost of the command that waits for admission, or 0 */
     uint64_t ticket;         /* its place in the order of waiting connections; 0 once it was admitted */
+    uint32_t reply_bytes;    /* the expected size of the reply to a read that is not answered at once */
+    size_t published;        /* bytes since the last check (channels/publishers.h) */
     bool has_turn;           /* it has waited for admission, and may exceed its share */
     bool full;               /* the output is at its limit, so commands wait until the client reads */
     bool starved;            /* the connection waits for room in the memory budget of all clients (budget.h) */

@@ -195,6 +195,11 @@ struct nd_engine {
         const conn *exempt; /* it may exceed the budget, because waiting clients hold all of it */
     } budget;
     admission admission;
+    struct { /* channels/publishers.h */
+        list paused;
+        uint64_t moved_ms; /* when no receiver was last behind, or the backlog shrank */
+        uint64_t backlog;  /* the largest backlog at the last check */
+    } publishers;
     struct {                   /* clients/backpressure.h */
         uint64_t sealed_ms;    /* when the log was last ready for an append */
         uint64_t drained_ms;   /* when the store last had room, or a checkpoint made progress towards it */
@@ -208,7 +213,8 @@ struct nd_engine {
     uint32_t halted_n;                   /* groups that are halted; almost always none */
     uint32_t shared_n;                   /* groups with members elsewhere */
     uint64_t tail_bytes;
-    remote *remotes; /* array of REMOTES_MAX */
+    remote *remotes;                  /* array of REMOTES_MAX */
+    const struct nd_carrier *carrier; /* the transport of their lanes, or NULL */
     uint32_t remotes_n, remote_id;
     uint32_t member; /* this worker's member id in replicated groups; 0 = none yet */
     bool went_on;    /* see nd_engine_forwarding_resumed */

@@ -2,6 +2,8 @@
 #include "engine/remotes.h"
 
 #define MESSAGE_BYTES 1048576 /* a message is closed above it; one command may be larger */
+#define LANE_BUSY_BYTES 65536 /* a stream with so many bytes under way for a whole tick is limited by its link */
+enum { STREAM_LOG = 1, STREAM_QUERY = 2 };
 
 remote *remote_find_or_add(nd_engine *e, uint32_t member)
 {
@@ -17,6 +19,7 @@ remote *remote_find_or_add(nd_engine *e, uint32_t member)
     remote *r = &e->remotes[at];
     e->remotes_n += at == e->remotes_n;
     r->member = member;
+    r->lane = NULL;
     r->first = 0;
     r->end = ND_VSHARDS;
     r->origin = (origin){.gen = r->origin.gen + 1}; /* discards pending replies to the slot's previous user */
@@ -90,6 +93,42 @@ bool remote_has_outgoing_messages(const nd_engine *e)
         if (e->remotes[i].commands.b.len || e->remotes[i].replies.b.len || e->remotes[i].messages.b.len)
             return true;
     return false;
+}
+
+static nd_stream_bytes count_bytes(const nd_engine *e, const remote *r, uint32_t stream)
+{
+    if (!r->up || !r->lane || !e->carrier || !e->carrier->endpoint || !e->carrier->count_bytes)
+        return (nd_stream_bytes){0};
+    return e->carrier->count_bytes(e->carrier->endpoint, r->lane->conn, stream);
+}
+
+uint64_t remote_backlog(const nd_engine *e, const remote *r)
+{
+    const nd_stream_bytes query = count_bytes(e, r, STREAM_QUERY);
+    return r->messages.b.len + query.written - query.acked;
+}
+
+static bool is_sending_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
+{
+    return now->acked > before->acked && now->acked + LANE_BUSY_BYTES <= before->written;
+}
+
+static bool is_receiving_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
+{
+    return now->received > before->received && now->delivered < before->received;
+}
+
+void remotes_observe_lanes(nd_engine *e)
+{
+    for (remote *r = e->remotes; r < e->remotes + e->remotes_n; r++) {
+        const nd_stream_bytes log = count_bytes(e, r, STREAM_LOG), query = count_bytes(e, r, STREAM_QUERY);
+        if (is_sending_slowly(&r->log, &log))
+            r->log_moved_ms = e->now_us / 1000;
+        if (is_sending_slowly(&r->query, &query) || is_receiving_slowly(&r->query, &query))
+            r->query_moved_ms = e->now_us / 1000;
+        r->log = log;
+        r->query = query;
+    }
 }
 
 void remotes_free(nd_engine *e)

@@ -6,6 +6,7 @@
 #define ND_REMOTES_H
 #include "engine/dest.h"
 #include "engine/engine.h"
+#include "net/carrier.h"
 
 /* cffi:begin */
 #define ND_REMOTE_COMMANDS 1
@@ -52,8 +53,13 @@ struct remote { /* a member on another node */
     uint32_t first, end; /* the vShards of that worker */
     bool up;
     mail commands, replies, messages;
-    bytes begun;   /* the parts received so far of a multi-part reply */
-    origin origin; /* orders the member's commands like one client's: its reads wait for its writes */
+    bytes begun;                /* the parts received so far of a multi-part reply */
+    origin origin;              /* orders the member's commands like one client's: its reads wait for its writes */
+    const nd_lane *lane;        /* or NULL */
+    nd_stream_bytes log, query; /* the lane's streams at the last tick */
+    uint64_t log_moved_ms, query_moved_ms; /* when each last carried a part of something that takes several ticks */
+    uint32_t answered_id;                  /* the forwarded command that it answered last */
+    uint64_t answered_ms;
 };
 
 static inline bool remote_owns_vshard(const remote *r, uint32_t vshard)
@@ -75,5 +81,8 @@ void remote_drop_partial_reply(remote *r); /* drops a partly received reply */
 /* Reserves n bytes in a pub/sub message to the member. Returns NULL if it is unreachable or too far behind. */
 uint8_t *remote_reserve_pubsub_message(nd_engine *e, uint32_t number, size_t n);
 bool remote_has_outgoing_messages(const nd_engine *e);
+/* Returns the bytes of commands, replies and messages that have yet to reach the member, as far as they are known. */
+uint64_t remote_backlog(const nd_engine *e, const remote *r);
+void remotes_observe_lanes(nd_engine *e); /* call at each tick */
 void remotes_free(nd_engine *e);
 #endif

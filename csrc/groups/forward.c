@@ -439,8 +439,10 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         g->away.unsent = g->away.first;
         g->away.refused = g->away.term;
     } else {
-        if (!before && get32(q + 12) && q[REPLY_PREFIX] != '-') /* later commands may still be in the lane */
-            g->away.moved_ms = progress_now_ms(e);
+        if (get32(q + 12) && q[REPLY_PREFIX] != '-') {
+            from->answered_id = k->id;
+            from->answered_ms = progress_now_ms(e);
+        }
         dequeue_command(e, g, before, k);
         deliver_forwarded_reply(e, k, from, q + REPLY_PREFIX, get32(q + 12));
         free(k);
@@ -467,15 +469,24 @@ static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint3
     return k;
 }
 
+/* Returns when the command last came closer to its reply. `r` has the group's commands that were sent, or is NULL. */
+static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remote *r, const forward_cmd *k)
+{
+    if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
+        const bool follows = (int32_t)(k->id - r->answered_id) > 0;
+        return follows && r->answered_ms > r->query_moved_ms ? r->answered_ms : r->query_moved_ms;
+    }
+    return g->leads && (g->open || g->sealed) ? batches_moved_ms(e, g) : g->away.moved_ms; /* see forward_dispatch */
+}
+
 static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 {
-    const bool waits_for_log = g->leads && (g->open || g->sealed); /* see forward_dispatch */
-    const uint64_t log_ms = waits_for_log ? batches_moved_ms(e, g) : 0;
+    const remote *r = g->away.sent ? remote_find_or_add(e, g->away.member) : NULL;
     for (forward_cmd *k = g->away.first; k; k = k->next) {
         /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
         if (g->away.term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
             k->start_ms = now_ms;
-        progress_renew(e, &k->to, &k->start_ms, !k->sent && log_ms > g->away.moved_ms ? log_ms : g->away.moved_ms);
+        progress_renew(e, &k->to, &k->start_ms, command_moved_ms(e, g, r, k));
     }
 }
 

@@ -27,6 +27,11 @@ typedef struct nd_quic_event {
     int64_t code;
 } nd_quic_event;
 
+typedef struct nd_stream_bytes { /* all zero if the connection is gone */
+    uint64_t written, acked;
+    uint64_t received, delivered; /* bytes are delivered once their frame is complete */
+} nd_stream_bytes;
+
 typedef struct nd_carrier {
     nd_quic *endpoint;
     int (*read)(nd_quic *endpoint, nd_quic_event *events, uint32_t max);
@@ -36,6 +41,8 @@ typedef struct nd_carrier {
     int32_t timer;       /* a timerfd that fires when it is time to read and send */
     uint64_t armed, own; /* the timer's expiry, and the owner's own deadline, in ns on send's clock */
     uint64_t frames_in, bytes_in, frames_out, bytes_out; /* traffic that bypassed the owner */
+    /* Like nd_quic_backlog, it asks for the event ND_QUIC_ACKED. */
+    nd_stream_bytes (*count_bytes)(nd_quic *endpoint, uint32_t conn, uint32_t stream);
 } nd_carrier;
 int nd_carrier_deadline_passed(const nd_carrier *c); /* whether the owner's deadline has passed */
 /* Whether the timer has expired. After a stall, read before sending, or live peers would be taken for dead. */

@@ -468,9 +468,19 @@ void nd_quic_close(nd_quic *q)
     free(q);
 }
 
+static nd_stream_bytes count_stream_bytes(nd_quic *q, uint32_t conn, uint32_t stream)
+{
+    const struct conn *c = find_by_id(q, conn);
+    if (!c || c->ended)
+        return (nd_stream_bytes){0};
+    const struct receiver *r = &c->in[stream];
+    return (nd_stream_bytes){c->out[stream].written, nd_quic_acked(q, conn, stream), r->total,
+                             r->total - r->len + r->given};
+}
+
 void nd_quic_as_carrier(nd_quic *q, nd_carrier *out)
 {
-    *out = (nd_carrier){q, nd_quic_read, nd_quic_write, nd_quic_send, .timer = -1};
+    *out = (nd_carrier){q, nd_quic_read, nd_quic_write, nd_quic_send, .timer = -1, .count_bytes = count_stream_bytes};
 }
 
 void identity_release(struct identity *one)

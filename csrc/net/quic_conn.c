@@ -133,6 +133,7 @@ static int on_stream_data(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_
         return NGTCP2_ERR_CALLBACK_FAILURE;
     memcpy(r->data + r->len, data, len);
     r->len += (uint32_t)len;
+    r->total += len;
     return 0;
 }
 

@@ -45,6 +45,7 @@ struct sender {
 struct receiver {
     uint8_t *data;
     uint8_t *outgrown; /* an earlier `data` that the last events still point into */
+    uint64_t total;    /* all bytes that have arrived */
     uint32_t len, size;
     uint32_t given; /* bytes delivered by the last events */
     uint32_t rest;  /* remaining bytes of a frame that is delivered in pieces */

@@ -14,6 +14,7 @@
 
 #include "base/slot.h"
 #include "channels/monitor.h"
+#include "channels/publishers.h"
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
@@ -373,6 +374,8 @@ static bool channel_command(nd_engine *e, conn *c, const nd_cmdrow *row, const n
 {
     if (row->key_first && argc > 1 && !conn_serves_slot(e, c, &argv[1]))
         return true;
+    if ((row->flags & ND_CMD_CHANGES) && publishers_pause_if_behind(e, c, args_bytes(argv, argc)) && c->scan.want > 0)
+        return false;
     if ((row->flags & ND_CMD_CHANGES) && c->head != c->tail && pipeline_should_queue(c))
         pipeline_add_publish(e, c, row, argv, argc);
     else if (conn_is_idle_else_defer_command(c, argv, argc))
@@ -433,7 +436,7 @@ static bool dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 /* Whether the scanned command, of this size, must wait for admission. */
 static bool must_wait_for_admission(nd_engine *e, conn *c, size_t size)
 {
-    if (!c->writing && !c->queueing) {
+    if (!c->admitted && !c->queueing) {
         const nd_cmdrow *row = nd_cmdtab_find(e->tab, c->scan.argv, c->scan.argc);
         if (!row || !(row->flags & (ND_CMD_WRITE | ND_CMD_SCRIPT)))
             return false;
@@ -447,7 +450,7 @@ static inline void charge_dispatched_command(nd_engine *e, conn *c, uint32_t tai
     c->uncharged += size + ADMISSION_COMMAND_BYTES;
     if (c->queueing || c->solo == SOLO_WAITS)
         return;
-    if (c->writing && c->tail != tail)
+    if (c->tail != tail && c->tail != c->head && (c->writing || e->shared_n))
         admission_charge(e, c);
     c->uncharged = 0;
 }

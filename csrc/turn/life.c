@@ -343,6 +343,7 @@ void nd_engine_free(nd_engine *e)
     free(e->resume.v);
     free(e->budget.starved.v);
     free(e->admission.waiting.v);
+    free(e->publishers.paused.v);
     free(e->py_queue.v);
     free(e->open_groups.v);
     free(e->argv);

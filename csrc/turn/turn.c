@@ -2,6 +2,7 @@
 #include "turn/turn.h"
 
 #include "channels/monitor.h"
+#include "channels/publishers.h"
 #include "channels/pubsub.h"
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
@@ -65,6 +66,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
         nd_reply_free(&e->reply);
     budget_resume_waiting(e);
     admission_resume_waiting(e);
+    publishers_resume(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     more = more || turn_time_exceeds_budget(e, e->remote_ns);
     e->txns->left = false; /* reported once; the end of the append in flight triggers the next */
@@ -81,6 +83,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     uint32_t now_ms = (uint32_t)(now_us / 1000);
     const bool catches_up = now_us < e->script->catch_up_us; /* replies that came during a long command are unread */
     backlog_begin_tick(e);
+    remotes_observe_lanes(e);
     batches_report_progress(e);
     txns_report_progress(e);
     clients_expire_pause(e);

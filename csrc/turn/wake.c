@@ -112,10 +112,13 @@ void nd_wake_free(nd_wake *w)
     free(w);
 }
 
-void nd_wake_set_transport(nd_wake *w, nd_carrier *carrier) { w->carrier = carrier; }
+void nd_wake_set_transport(nd_wake *w, nd_carrier *carrier) { w->engine->carrier = w->carrier = carrier; }
 
 void nd_wake_set_lane(nd_wake *w, uint32_t member, nd_lane *lane)
 {
+    remote *r = remote_find_or_add(w->engine, member);
+    if (r)
+        r->lane = lane;
     uint32_t at = 0;
     while (at < w->lanes_n && w->lanes[at].member != member)
         at++;

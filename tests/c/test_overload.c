@@ -196,6 +196,51 @@ static void unadmitted_writes_learn_of_a_hung_disk(void)
     end_all(ws, &c, 1);
 }
 
+/* The subscriber's worker takes no turns at first, and the messages exceed what the ring's queue holds. */
+static void a_publisher_waits_for_another_worker(void)
+{
+    enum { N = 60 };
+    static const char head[] = "*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1100000\r\n";
+    worker ws[WORKERS];
+    start_both(ws);
+    client cs[2] = {connect_to(&ws[0]), connect_to(&ws[1])};
+    lines(&cs[1], "SUBSCRIBE c\r\n");
+    expect(ws, &cs[1], "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
+    for (int i = 0; i < N; i++)
+        say(&cs[0], "publish", "c", value, sizeof value);
+    while (!ws[0].engine->publishers.paused.n) {
+        client_io(&cs[0]);
+        turn_if_called(&ws[0], 0);
+        ND_ASSERT(replies(&cs[0]) < N);
+    }
+    while (cs[1].in_len < N * (strlen(head) + sizeof value + 2))
+        if (!client_io(&cs[1]) && !turn_if_called(&ws[1], 0) && !turn_if_called(&ws[0], 0) && !client_io(&cs[0]))
+            ND_ASSERT(somebody_is_called(ws, cs, 2));
+    expect_only(ws, &cs[0], ":1\r\n", N);
+    end_all(ws, cs, 2);
+}
+
+/* Each has begun a command of several large arguments, and together they hold all the memory for clients. */
+static void partly_read_commands_do_not_block_each_other(void)
+{
+    enum { N = 6, MEMBERS = 8, BYTES = 100000 };
+    worker ws[WORKERS];
+    client cs[N];
+    clients_bytes_max = 1 << 20;
+    start_both(ws);
+    clients_bytes_max = 0;
+    connect_all(ws, cs, N);
+    for (int i = 0; i < N; i++) {
+        lines(&cs[i], "*%d\r\n$4\r\nsadd\r\n$1\r\n%d\r\n", 2 + MEMBERS, i);
+        for (int k = 0; k < MEMBERS; k++)
+            cs[i].out_len += (size_t)sprintf((char *)cs[i].out + cs[i].out_len, "$%d\r\n%0*d\r\n", BYTES, BYTES, k);
+    }
+    serve(ws, cs, N, 1);
+    for (client *c = cs; c < cs + N; c++)
+        expect_only(ws, c, ":8\r\n", 1);
+    end_all(ws, cs, N);
+}
+
 int main(void)
 {
     choose_keys();
@@ -209,5 +254,7 @@ int main(void)
     connections_share_a_short_queue();
     the_limit_follows_the_rate();
     unadmitted_writes_learn_of_a_hung_disk();
+    a_publisher_waits_for_another_worker();
+    partly_read_commands_do_not_block_each_other();
     return 0;
 }

@@ -89,7 +89,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "subscribe", 12, -2, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "unsubscribe", 13, -1, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "psubscribe", 14, -2, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
-    ND_ASSERT(nd_cmdtab_add(t, "publish", 15, 3, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "publish", 15, 3, ND_CMD_PUBSUB | ND_CMD_CHANGES, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.read", 53, 4, ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.exec", 54, 4, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.watch", 55, -2, ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);

@@ -1,0 +1,59 @@
+/* publishers.c: see publishers.h. */
+#include "channels/publishers.h"
+
+#include "channels/pubsub.h"
+#include "clients/progress.h"
+#include "engine/remotes.h"
+
+#define CHECK_BYTES 16384 /* a client is checked whenever it has published this much */
+#define BACKLOG_BYTES_MAX 1048576
+#define HELD_AS_PUBLISHER (ND_WORKERS_MAX + 1) /* a value of conn.held */
+
+static uint64_t largest_backlog(const nd_engine *e)
+{
+    uint64_t largest = 0;
+    for (uint32_t i = 0; i < e->cfg.workers + e->remotes_n; i++) {
+        const uint64_t n =
+            i < e->cfg.workers ? e->pubsub->peers[i].messages.len : remote_backlog(e, &e->remotes[i - e->cfg.workers]);
+        largest = n > largest ? n : largest;
+    }
+    return largest;
+}
+
+static bool must_wait(nd_engine *e)
+{
+    const uint64_t backlog = largest_backlog(e);
+    if (e->publishers.backlog <= BACKLOG_BYTES_MAX || backlog < e->publishers.backlog)
+        e->publishers.moved_ms = progress_now_ms(e);
+    e->publishers.backlog = backlog;
+    return backlog > BACKLOG_BYTES_MAX && progress_now_ms(e) < e->publishers.moved_ms + e->cfg.deadline_ms;
+}
+
+bool publishers_pause_if_behind(nd_engine *e, conn *c, size_t size)
+{
+    c->published += size;
+    if (c->published < CHECK_BYTES || c->held)
+        return false;
+    if (!must_wait(e)) {
+        c->published = 0;
+        return false;
+    }
+    c->held = HELD_AS_PUBLISHER;
+    list_push(&e->publishers.paused, c->idx);
+    return true;
+}
+
+void publishers_resume(nd_engine *e)
+{
+    list *paused = &e->publishers.paused;
+    if (__builtin_expect(!paused->n, 1) || must_wait(e))
+        return;
+    for (uint32_t i = 1; i <= paused->n; i++) { /* the first has just had the room, so it goes last */
+        conn *c = e->conns[paused->v[i % paused->n]];
+        if (c && c->held == HELD_AS_PUBLISHER) {
+            c->held = 0;
+            conn_resume(e, c);
+        }
+    }
+    paused->n = 0;
+}
