@@ -26,7 +26,6 @@ from tools.support.wire import ErrorReply
 
 RESTART_SECONDS_MAX = 30.0
 PARENT_DEATH_SECONDS_MAX = 30.0
-DEADLINE_SECONDS = 1.0
 
 
 @pytest.fixture
@@ -126,7 +125,6 @@ def test_write_in_flight_to_a_dying_worker_is_unknown_or_retryable_never_silent(
 
 # Proves: P5
 def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: Node, seed: int) -> None:
-    node.settings["clients.deadline_ms"] = int(DEADLINE_SECONDS * 1000)
     node.start()
     foreign, own = key_of_worker(node, 0), key_of_worker(node, 1)
     with shared_connection(node, 1, REPLY_SECONDS_MAX) as link, shared_connection(node, 1, REPLY_SECONDS_MAX) as other:
@@ -135,7 +133,7 @@ def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: 
         os.kill(victim, signal.SIGSTOP)
         try:
             link.send(("SET", foreign, "during"), ("GET", foreign))
-            assert retried(lambda: other.call("SET", own, "x")) == b"OK" and other.call("GET", own) == b"x"
+            assert other.call("SET", own, "x") == b"OK" and other.call("GET", own) == b"x"
             replies = [link.read(), link.read()]
         finally:
             os.kill(victim, signal.SIGCONT)
