@@ -151,7 +151,9 @@ class ClientsSection(Struct, frozen=True):
         describe_setting("handshakes", "Concurrent TLS handshakes per worker. Others wait."),
     ] = 256
     deadline_ms: Annotated[
-        int, Meta(ge=10, le=600_000), describe_setting("ms", "Time without progress after which a command fails with -DEADLINE or -UNKNOWN.")
+        int,
+        Meta(ge=10, le=600_000),
+        describe_setting("ms", "Time without progress after which a command fails with -DEADLINE or -UNKNOWN."),
     ] = 4_000
     script_ms_max: Annotated[
         int,

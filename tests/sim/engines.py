@@ -44,7 +44,6 @@ from tests.sim.store import Snapshot
 from workers.commands.table import build_cmdtab
 from workers.shard.turn import TurnRunner
 
-DEADLINE_MS = 3_000
 TICK_US = 100_000
 NO_SPACE_TICKS = 10
 WALL_MS = 1_700_000_000_000  # when every run begins
@@ -208,11 +207,11 @@ class EngineProcess(Process):
         for vshard in range(VSHARDS):
             self._rows.assign_vshard(vshard, group_of_vshard(vshard, groups))
         sizes = {"output_bytes_max": 1 << 30, "query_bytes_max": 1 << 26, "forward_bytes_max": 1 << 24}
-        config = EngineConfig(
-            0, 1, groups, self.life + 1, 64, DEADLINE_MS, **sizes, gather_bytes_max=1 << 25, moved=False
-        )
+        shape = self.cluster.spec.transactions
+        sizes |= {"gather_bytes_max": shape.queue_bytes, "admit_bytes_min": shape.queue_bytes // 4}
+        config = EngineConfig(0, 1, groups, self.life + 1, 64, shape.deadline_ms, **sizes, moved=False)
         self.engine = engine = Engine(config, self._rows, table(), self._shm.metrics(1))
-        for kind, text in native.error_reply_texts(DEADLINE_MS).items():
+        for kind, text in native.error_reply_texts(shape.deadline_ms).items():
             engine.set_error_text(kind, text)
         engine.level(levels.OWN)
         engine.set_member_number(self.node)

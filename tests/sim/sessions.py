@@ -18,6 +18,10 @@ PATIENCE_US = 12_000_000
 AGAIN_US = (1_000, 60_000)
 
 
+def is_overload(reply: Reply) -> bool:
+    return isinstance(reply, ErrorReply) and reply.kind == "OVERLOAD"
+
+
 class Sessions:
     """All clients of a run; a workload like those of workloads.py."""
 
@@ -194,6 +198,8 @@ class Client:
         self.link.fill()
         replies = self.link.take(self.wanted)
         if replies is not None:
+            if self.sessions.shape.wait_us_max and any(map(is_overload, replies)):
+                raise Violation(f"overload: client {self.number} got {replies}")
             self.wanted = 0
             self.cluster.client_messages += 1
             self.world.after(self.world.between(100, 500), self._told, self.asked, replies)

@@ -75,6 +75,8 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     neighbours: bool = False  # keys share vShards
     think_us: int = 60_000
     wait_us_max: int = 0  # once all groups have leaders, every request is answered within this time; 0: no bound
+    deadline_ms: int = 3_000
+    queue_bytes: int = 1 << 25  # the backlog of a worker; it admits a quarter of that at first
 
 
 class FaultShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

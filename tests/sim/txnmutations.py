@@ -39,6 +39,11 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         SPECS,
         ((ORDER, "if (nd_tx_cmp(&t->tx, &tx) != 0 || t->stage == WAITS)", "if (t->stage != ENDS)"),),
     ),
+    "steps-wait-for-the-backlog": Mutation(
+        "lock requests wait for room in a backlog that their own transactions fill",
+        ("overload",),
+        ((LOCKS, "if (postpone_step_for_checkpoint(e, to))", "if (e->gathered_bytes > e->gather_max)"),),
+    ),
     "nobody-asks": Mutation(
         "nobody asks about a lock that stays open",
         SPECS,
