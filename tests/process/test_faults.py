@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node import Node, retried, wait_for
+from tests.process.node import REPLY_S, Node, retried, wait_for
 from tests.process.recorder import REPLY_SECONDS_MAX, Recorder
 from tests.process.scene import key_of_worker, new_node, shared_connection, start_recorded_load
 from tests.seeds import run_seed
@@ -127,7 +127,7 @@ def test_write_in_flight_to_a_dying_worker_is_unknown_or_retryable_never_silent(
 def test_stopped_worker_means_deadline_errors_in_time_and_others_unharmed(node: Node, seed: int) -> None:
     node.start()
     foreign, own = key_of_worker(node, 0), key_of_worker(node, 1)
-    with shared_connection(node, 1, REPLY_SECONDS_MAX) as link, shared_connection(node, 1, REPLY_SECONDS_MAX) as other:
+    with shared_connection(node, 1, REPLY_S) as link, shared_connection(node, 1, REPLY_S) as other:
         assert retried(lambda: link.call("SET", foreign, "before")) == b"OK"
         victim = node.pids()["worker-0"]
         os.kill(victim, signal.SIGSTOP)
