@@ -335,6 +335,36 @@ static const char *damage_refusal(const nd_engine *e, const nd_cmdrow *row, uint
     return halted && !damage_allows_command(e, row) ? halted : disk_damage_refusal(e, row, vshard);
 }
 
+/* Adds a write to the log, unless it is refused, changes nothing or must wait. */
+static void check_and_submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                   uint32_t argc, const dest *to, origin *from)
+{
+    const char *fenced = error_if_vshard_fenced(e, row, vshard, argv);
+    if (fenced) {
+        deliver_error(e, to, fenced);
+        return;
+    }
+    if (cold_fetch_may_be_needed(e, row, vshard, argv) && noop_needs_cold_data(e, row, vshard, argv, argc, to)) {
+        /* Fetch the samples it needs from object storage before logging, so the client's commands stay in order. */
+        cold_fetch_enqueue(e, row, vshard, argv, argc, to);
+        return;
+    }
+    if (row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, to))
+        return;
+    const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
+    if ((refused || noop_is_likely(e, row, vshard, argc)) &&
+        noop_try_without_logging(e, row, vshard, argv, argc, to, from))
+        return;
+    if (refused) {
+        e->m->overload_refusals++;
+        deliver_error(e, to, e->texts[e->refuse]);
+        return;
+    }
+    if (from)
+        window_reserve_for_command(e, row, vshard, argv, argc, from);
+    submit_write(e, row, vshard, argv, argc, to, from);
+}
+
 void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                       const dest *to, origin *from)
 {
@@ -353,30 +383,7 @@ void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
     if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, row, vshard, argv, argc, to))
         return;
     if (row->flags & ND_CMD_WRITE) {
-        const char *fenced = error_if_vshard_fenced(e, row, vshard, argv);
-        if (fenced) {
-            deliver_error(e, to, fenced);
-            return;
-        }
-        if (cold_fetch_may_be_needed(e, row, vshard, argv) && noop_needs_cold_data(e, row, vshard, argv, argc, to)) {
-            /* Fetch the samples it needs from object storage before logging, so the client's commands stay in order. */
-            cold_fetch_enqueue(e, row, vshard, argv, argc, to);
-            return;
-        }
-        if (row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, to))
-            return;
-        const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
-        if ((refused || noop_is_likely(e, row, vshard, argc)) &&
-            noop_try_without_logging(e, row, vshard, argv, argc, to, from))
-            return;
-        if (refused) {
-            e->m->overload_refusals++;
-            deliver_error(e, to, e->texts[e->refuse]);
-            return;
-        }
-        if (from)
-            window_reserve_for_command(e, row, vshard, argv, argc, from);
-        submit_write(e, row, vshard, argv, argc, to, from);
+        check_and_submit_write(e, row, vshard, argv, argc, to, from);
         return;
     }
     e->m->commands_read++;
