@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: 'a committed transaction was applied only in part'
           runbook: docs/runbook.md#nodedbtransactiondamaged
+      - alert: NodedbEngineDown
+        expr: 'nodedb_engines_state > 1 or nodedb_index_ready == 0 or nodedb_table_ready == 0'
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'a search index or SQL table of worker {{ $labels.core }} cannot answer'
+          runbook: docs/runbook.md#nodedbenginedown
       - alert: NodedbMoveStuck
         expr: 'nodedb_moves_blocked > 0'
         for: 5m

@@ -30,6 +30,7 @@ from nodedb_node.native import engine as native
 from nodedb_node.native import wake
 from nodedb_node.native.access import AccessEngine
 from nodedb_node.native.engine import Engine, EngineConfig
+from nodedb_node.native.metrics import EngineState
 from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.sequencer import set_paged_copy_threshold, set_staging_threshold
@@ -447,8 +448,10 @@ class Worker:
             admin.tracking.subscribe(self.log.replicating_groups, now)
         self.turns.on_deadlines(late)
         self.eviction.refresh()
-        self.log.filling = self.engines.is_backfilling or self.access.find_user(DEFAULT) is None
-        self.log.slow = self.link.is_slow
+        if self.engines.tick():
+            self.schedule_turn()
+        self.log.filling = self.engines.state is EngineState.FILLING or self.access.find_user(DEFAULT) is None
+        self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
         self.sidecar_memory.enforce_budget()
         admin.record_sync_latency(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:

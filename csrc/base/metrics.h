@@ -51,6 +51,11 @@ typedef struct nd_index_row {
     char why[160]; /* why the index cannot answer queries */
 } nd_index_row;
 
+/* What other workers need to know of one change feed (groups/engines/feed.h). */
+typedef struct nd_feed_row {
+    uint64_t lagging; /* the set of indexes whose writers must slow down */
+} nd_feed_row;
+
 /* The statistics of a graph whose home vShard this worker leads. */
 #define ND_GRAPH_ROWS 50
 typedef struct nd_graph_row {
@@ -91,6 +96,7 @@ typedef struct nd_metrics {
     uint64_t index_starts;
     uint64_t tables_behind; /* changes not yet sent to the SQL process */
     uint64_t tables_starts;
+    uint64_t engines_state; /* EngineState in nodedb_node/native/metrics.py */
     uint64_t store_hidden_rows;
     uint64_t store_filter_bytes, store_filter_builds, store_filter_skips, store_absent_reads;
     uint64_t graphs, graph_nodes, graph_edges; /* totals of the graphs whose home this worker leads */
@@ -126,6 +132,8 @@ typedef struct nd_metrics {
     nd_group_row groups[ND_GROUPS_MAX];
     nd_index_row indexes[ND_INDEX_ROWS];
     nd_index_row tables[ND_INDEX_ROWS];
+    nd_index_row sidecar_problems[8]; /* by the name of the process */
+    nd_feed_row feeds[2];
     nd_graph_row largest_graphs[ND_GRAPH_ROWS];
     nd_command_row by_command[ND_COMMAND_ROWS]; /* last, so that frequent readers can skip it */
 } nd_metrics;

@@ -57,7 +57,7 @@ void log_resume_writers(nd_engine *e)
     const bool rows_full = nd_store_is_full(e->store) != 0;
     if (!e->store_full)
         e->backlog.drained_ms = progress_now_ms(e);
-    e->store_full = e->feed_full || rows_full;
+    e->store_full = rows_full;
     e->backlog.store_overflows =
         rows_full && e->refuse < 0 && (e->backlog.store_overflows || nd_store_overflows(e->store));
     if (e->gather_max == max || e->gathered_bytes > max / 2 || e->store_full)

@@ -152,6 +152,8 @@ struct nd_engine {
     nd_cmdtab *tab;
     nd_metrics *m;
     nd_ringset *rings;
+    nd_shm *pacing_shm; /* groups/engines/pacing.h */
+    list paced;
     nd_routing_table *page;
     int epoll_fd;
     int listen_fd[4]; /* by port kind, | ND_LISTEN_TLS */
@@ -181,9 +183,8 @@ struct nd_engine {
     uint64_t window;     /* unacknowledged reply bytes that a worker may send to another worker's client */
     bool leaving;        /* set by nd_engine_begin_drain */
     bool tells;          /* backpressure.taken has grown since the rings were last flushed */
-    bool store_full;     /* writes that need space wait for a checkpoint, or for the index process */
+    bool store_full;     /* writes that need space wait for a checkpoint */
     bool probes;         /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
-    bool feed_full;      /* set by nd_engine_feed_pause_writes */
     conn **conns;        /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;

@@ -13,6 +13,7 @@
 #include "groups/engines/vector_sets.h"
 
 #define ROW_BYTES 20
+#define OMITTED_US 80000     /* bounds how often a leader is asked whose reply has left a group out */
 #define ASK_AGAIN_US 1000000 /* how long a follower waits for the leader's applied index before it asks again */
 
 void follower_read_init(nd_engine *e)
@@ -37,6 +38,7 @@ bool follower_read_handle_request(nd_engine *e, const nd_cmdrow *row, const dest
 {
     if (row != e->follower_reads->row)
         return false;
+    e->follower_reads->awaited = true;
     bytes out = {0};
     *bytes_reserve(&out, 1) = 'c';
     out.len = 1;
@@ -84,6 +86,8 @@ void follower_read_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size
     if (call_attempt(to) != asked->number)
         return; /* ignore the reply to an older request */
     asked->open = false;
+    if (asked->signals)
+        (void)nd_eventfd_signal(e->follower_reads->eventfd);
     if (n == 0 || p[0] != 'c')
         return;
     for (size_t at = 1; n - at >= ROW_BYTES; at += ROW_BYTES) {
@@ -93,6 +97,52 @@ void follower_read_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size
             nd_closed_timestamp_add(&e->follower_reads->closed[number], e->groups[number].applied, &mark);
     }
 }
+
+int follower_read_check_replica(nd_engine *e, const group *g, uint64_t since_us)
+{
+    if (holds_leader_lease(g))
+        return ND_REPLICAS_CURRENT;
+    if (!since_us || g->halted || g->damaged || e->follower_reads->clears[g - e->groups])
+        return ND_REPLICAS_UNUSABLE;
+    nd_closed *closed = &e->follower_reads->closed[g - e->groups];
+    const nd_closed_mark *mark = nd_closed_timestamp_latest_applied(closed, g->applied);
+    if (mark && mark->asked_us >= since_us)
+        return ND_REPLICAS_CURRENT;
+    return closed->n && closed->marks[closed->n - 1].asked_us >= since_us ? ND_REPLICAS_BEHIND : ND_REPLICAS_ASKING;
+}
+
+static int ask_for_query(nd_engine *e, group *g, uint64_t since_us)
+{
+    const remote *leader = g->leader && g->leader != e->member ? remote_find_or_add(e, g->leader) : NULL;
+    if (!leader || e->leaving)
+        return e->leaving ? ND_REPLICAS_UNUSABLE : ND_REPLICAS_BEHIND;
+    follower_read_request *last = &e->follower_reads->asks[leader - e->remotes];
+    const uint16_t before = last->number;
+    request_applied_indexes(e, g, last->asked_us >= since_us ? OMITTED_US : 0);
+    last->signals = true;
+    return last->number == before ? ND_REPLICAS_BEHIND : ND_REPLICAS_ASKING;
+}
+
+int nd_engine_check_replicas(nd_engine *e, const uint8_t vshards[128], uint64_t since_us)
+{
+    int result = ND_REPLICAS_CURRENT;
+    for (uint32_t v = 0; v < ND_VSHARDS; v++) {
+        if (!(vshards[v / 8] >> v % 8 & 1))
+            continue;
+        if (v < e->vshard_first || v > e->vshard_last)
+            return ND_REPLICAS_UNUSABLE;
+        group *g = replicated_group_of(e, v);
+        v = vshard_group(e, v)->last > v ? vshard_group(e, v)->last : v;
+        if (!g)
+            continue;
+        int state = follower_read_check_replica(e, g, since_us);
+        state = state == ND_REPLICAS_ASKING ? ask_for_query(e, g, since_us) : state;
+        result = state > result ? state : result;
+    }
+    return result;
+}
+
+void nd_engine_set_replicas_eventfd(nd_engine *e, int fd) { e->follower_reads->eventfd = fd; }
 
 /* ---- reads ---- */
 

@@ -19,12 +19,21 @@ int nd_engine_set_conn_staleness(nd_engine *e, uint32_t conn, uint32_t gen, uint
 /* Stops follower reads on the group until a snapshot is installed, because the replica's rows are about to be
  * deleted. */
 void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t group);
+
+#define ND_REPLICAS_CURRENT 0
+#define ND_REPLICAS_BEHIND 1 /* a leader's reply or its entries are awaited */
+#define ND_REPLICAS_ASKING 2 /* likewise, and the next turn sends a request */
+#define ND_REPLICAS_UNUSABLE 3
+/* Checks whether this worker has every write to these vShards (1024 bits) that was acknowledged before since_us, and
+ * asks their leaders if necessary. With since_us = 0, only a leader has. Returns ND_REPLICAS_*. */
+int nd_engine_check_replicas(nd_engine *e, const uint8_t vshards[128], uint64_t since_us);
+void nd_engine_set_replicas_eventfd(nd_engine *e, int fd); /* it is signalled when those leaders reply */
 /* cffi:end */
 
 typedef struct follower_read_request { /* the latest request for a leader's applied indexes (nd.closed) */
     uint64_t asked_us;
     uint16_t number;
-    bool open;
+    bool open, signals; /* signals: a query waits for the reply */
 } follower_read_request;
 
 typedef struct follower_reads { /* one per worker */
@@ -33,6 +42,8 @@ typedef struct follower_reads { /* one per worker */
     follower_read_request asks[REMOTES_MAX];
     uint32_t readers; /* number of connections that accept stale reads */
     uint32_t ms;      /* the lowest staleness bound of the connections that accept stale reads */
+    bool awaited;     /* a follower has asked this leader, and so waits for the commit index */
+    int eventfd;
     const nd_cmdrow *row;
 } follower_reads;
 
@@ -41,6 +52,8 @@ void follower_read_free(nd_engine *e);
 void follower_read_on_close(nd_engine *e, conn *c);
 void follower_read_tick(nd_engine *e); /* asks the leaders for their applied indexes; called about every 100 ms */
 
+/* Like nd_engine_check_replicas, for one replicated group. It leaves the asking to the caller. */
+int follower_read_check_replica(nd_engine *e, const group *g, uint64_t since_us);
 /* Tries to serve a read from this follower's replica. Returns false if the command must go to the leader. */
 bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                          uint32_t argc, const dest *to);

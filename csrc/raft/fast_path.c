@@ -428,6 +428,17 @@ static void schedule_commit_notice(const nd_fast_path *s, nd_fast_path_state *st
         state->news_us = now_us + s->limits.news_us;
 }
 
+void nd_fast_path_hurry_commit_notices(nd_fast_path *s)
+{
+    for (uint32_t group = 0; group < ND_GROUPS_MAX; group++) {
+        held *h = s->groups[group];
+        if (h && h->state.leads && (h->state.news_us || h->busy)) {
+            h->state.news_us = 1;
+            add_to_busy_list(s, h);
+        }
+    }
+}
+
 void nd_fast_path_on_messages_sent(nd_fast_path *s, uint64_t now_us)
 {
     uint32_t kept = 0;

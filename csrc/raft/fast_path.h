@@ -94,7 +94,8 @@ const uint32_t *nd_fast_path_entry_sizes(const nd_fast_path *s, uint32_t group, 
 void nd_fast_path_drop_entry_sizes(nd_fast_path *s, uint32_t group, uint64_t index);
 void nd_fast_path_release(nd_fast_path *s, uint32_t group);
 
-bool nd_fast_path_has_work(const nd_fast_path *s); /* whether commits or messages may be pending */
+void nd_fast_path_hurry_commit_notices(nd_fast_path *s); /* makes the delayed commit indexes due at once */
+bool nd_fast_path_has_work(const nd_fast_path *s);       /* whether commits or messages may be pending */
 
 /* Whether this replica leads the group, and can accept this many more bytes in this turn. */
 bool nd_fast_path_can_propose_bytes(const nd_fast_path *s, uint32_t group, uint64_t bytes, uint64_t turn);

@@ -64,7 +64,7 @@ static void shrink_buffer(buffer *b)
 /* Removes the terms that no document has any more, with their texts. */
 static void compact_terms(nd_index *x, const uint32_t *to)
 {
-    uint32_t n = 0;
+    uint32_t n = 0, old_terms = 0;
     uint64_t texts = 0;
     for (uint32_t i = 0; i < x->terms_n; i++) {
         term t = x->terms[i];
@@ -85,7 +85,9 @@ static void compact_terms(nd_index *x, const uint32_t *to)
         t.text = texts;
         texts += t.len;
         x->terms[n++] = t;
+        old_terms += i < x->old_terms;
     }
+    x->old_terms = old_terms;
     x->terms_n = n;
     x->texts.len = texts;
     shrink_buffer(&x->texts);
@@ -108,7 +110,8 @@ static uint64_t move_stored_text(const nd_index *x, uint64_t was, buffer *kept)
 static void compact_columns(nd_index *x, const uint32_t *to, buffer *kept)
 {
     for (uint32_t f = 0; f < x->fields_n; f++) {
-        const column *c = &x->columns[f];
+        column *c = &x->columns[f];
+        grid_renumber(x, c, to);
         const uint64_t size = x->fields[f].dimension;
         for (uint32_t i = 0; i < x->documents_n; i++) {
             if (to[i] == NONE)

@@ -71,6 +71,7 @@ void nd_index_free(nd_index *x)
     for (uint32_t i = 0; i < x->fields_n; i++) {
         free(x->columns[i].number);
         free(x->columns[i].latitude);
+        free(x->columns[i].cells.p);
         free(x->columns[i].kept);
         free(x->columns[i].more);
         free(x->columns[i].given);
@@ -310,6 +311,7 @@ static void compact_if_due(nd_index *x)
 
 static void drop_vshard_documents(nd_index *x, uint32_t vshard)
 {
+    x->missed_writes += x->full;
     for (uint32_t i = 0; i < x->documents_n && x->in_vshard[vshard]; i++)
         if (has_bit(x->alive, i) && x->documents[i].vshard == vshard)
             mark_deleted(x, i);
@@ -559,9 +561,8 @@ static void set_expiry(nd_index *x, uint32_t number, int64_t expire_ms)
 }
 
 /* Applies one record. Returns 1 if the document is in the index, 0 if it is not, or -EBADMSG. A value that does not fit
- * its field keeps the document out, and is counted. only_deletes: the old version of the document goes, and the new one
- * is left out. */
-static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
+ * its field keeps the document out, and is counted. */
+static int apply_record(nd_index *x, const uint8_t *p, uint32_t size)
 {
     uint32_t key_len = 0;
     uint16_t vshard = ND_VSHARDS;
@@ -574,6 +575,11 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
         return -EBADMSG;
     const uint8_t *key = p + RECORD_HEADER;
     const uint32_t fields = RECORD_HEADER + key_len;
+    if (x->full) {
+        x->missed_writes += !(nd_load64(p) >> 48 & RECORD_SCANNED);
+        x->missed_deletions += fields == size;
+        return 0;
+    }
     if (2ull * x->key_used >= x->key_mask)
         rebuild_key_table(x);
     uint32_t *slot = key_slot(x, key, key_len);
@@ -586,8 +592,7 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
     }
     if (gone != NONE)
         mark_deleted(x, gone);
-    x->full |= only_deletes && fields < size;
-    if (fields == size || only_deletes)
+    if (fields == size)
         return 0;
     if (x->documents_n == x->documents_cap)
         index_resize(x, x->documents_cap + x->documents_cap / 4 + 4ull);
@@ -613,6 +618,9 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_
     if (gone != NONE)
         index_reuse_nodes(x, gone, n);
     x->words[n] = index_terms(x, p, size, fields);
+    for (column *c = x->columns; c < x->columns + x->fields_n; c++)
+        if (c->latitude)
+            grid_add(x, c, n);
     set_expiry(x, n, expire_ms);
     *slot = x->documents_n++;
     x->alive[n / 64] |= 1ull << n % 64;
@@ -633,9 +641,9 @@ uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n)
     return bytes;
 }
 
-/* Frees dead documents, then spare capacity and graphs, until the indexes fit. Returns their bytes. The lower bounds
- * keep an index at its limit from being rewritten for every record. */
-static uint64_t reclaim_memory(nd_index *const *places, uint32_t n, uint64_t bytes_max)
+/* Frees dead documents, then spare capacity and graphs, until the indexes fit. The lower bounds keep
+ * an index at its limit from being rewritten for every record. */
+static void reclaim_memory(nd_index *const *places, uint32_t n, uint64_t bytes_max)
 {
     for (uint32_t i = 0; i < n; i++)
         if (places[i] && places[i]->dead_size > places[i]->live_size / 32)
@@ -649,12 +657,10 @@ static uint64_t reclaim_memory(nd_index *const *places, uint32_t n, uint64_t byt
             if (x->documents_cap > x->documents_n + x->documents_n / 16 + 1)
                 index_resize(x, x->documents_n + x->documents_n / 32 + 1);
         }
-    return nd_indexes_bytes(places, n);
 }
 
 int nd_indexes_apply_records(nd_index *const *places, uint32_t n, const uint8_t *p, uint64_t len, uint64_t bytes_max)
 {
-    uint64_t bytes = nd_indexes_bytes(places, n);
     while (len >= RECORD_HEADER) {
         uint32_t size;
         uint16_t place, vshard;
@@ -668,36 +674,43 @@ int nd_indexes_apply_records(nd_index *const *places, uint32_t n, const uint8_t 
             for (uint32_t i = 0; i < n; i++)
                 if (places[i])
                     drop_vshard_documents(places[i], vshard);
-            bytes = nd_indexes_bytes(places, n);
         }
         nd_index *x = place < n ? places[place] : NULL;
         if (x) {
-            if (bytes > bytes_max)
-                bytes = reclaim_memory(places, n, bytes_max);
-            const uint64_t before = x->bytes;
-            if (apply_record(x, p, size, bytes > bytes_max) < 0)
+            if (apply_record(x, p, size) < 0)
                 return -EBADMSG;
             compact_if_due(x);
-            /* Compact, so that the caller sees when there is room again. */
-            if (x->full && x->dead_size > x->live_size / 8)
-                compact_and_rehash(x);
-            bytes += x->bytes - before;
         }
         p += size;
         len -= size;
     }
+    if (nd_indexes_bytes(places, n) > bytes_max)
+        reclaim_memory(places, n, bytes_max);
     return len ? -EBADMSG : 0;
 }
 
-int nd_indexes_full(nd_index *const *places, uint32_t n)
+void nd_index_set_full(nd_index *x) { x->full = true; }
+
+uint32_t nd_index_take_new_terms(nd_index *x)
 {
-    for (uint32_t i = 0; i < n; i++)
-        if (places[i] && places[i]->full)
-            return 1;
-    return 0;
+    const uint32_t first = x->old_terms;
+    x->old_terms = x->terms_n;
+    return first;
 }
 
-void nd_index_clear_full(nd_index *x) { x->full = false; }
+uint32_t nd_indexes_with_new_terms(nd_index *const *places, uint32_t n, uint32_t *found)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < n; i++)
+        if (places[i] && places[i]->old_terms < places[i]->terms_n)
+            found[count++] = i;
+    return count;
+}
+
+bool nd_index_has_term(const nd_index *x, const uint8_t *text, uint32_t len)
+{
+    return index_find_term(x, text, len) != NONE;
+}
 
 void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
 {
@@ -706,6 +719,8 @@ void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
                             .bytes = x->bytes,
                             .refused = x->refused,
                             .compactions = x->compactions,
+                            .missed_writes = x->missed_writes,
+                            .missed_deletions = x->missed_deletions,
                             .full = x->full};
     for (uint32_t i = 0; i < x->fields_n; i++)
         out->drawn += x->columns[i].hnsw ? hnsw_size(x->columns[i].hnsw) : 0;

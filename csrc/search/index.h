@@ -51,14 +51,17 @@ nd_index *nd_index_new(const nd_index_field *fields, uint32_t n);
 void nd_index_free(nd_index *x);
 /* Adds a stop word. */
 void nd_index_add_stop_word(nd_index *x, const uint8_t *word, uint32_t len);
-/* Applies concatenated records to the indexes in `places`, where unused slots are NULL. While their live data exceeds
- * bytes_max, only deletions are applied, and an index that misses a document is marked full. Returns 0 or -EBADMSG. */
+/* Applies concatenated records to the indexes in `places`, where unused slots are NULL. If they then exceed bytes_max,
+ * it frees what they can spare; the caller must check whether that was enough. Returns 0 or -EBADMSG. */
 int nd_indexes_apply_records(nd_index *const *places, uint32_t n, const uint8_t *records, uint64_t len,
                              uint64_t bytes_max);
 uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n); /* returns the indexes' total memory */
-int nd_indexes_full(nd_index *const *places, uint32_t n);       /* whether any index has hit the memory limit */
-/* Clears the index's `full` flag, because all rows are about to be sent again. */
-void nd_index_clear_full(nd_index *x);
+/* Makes an empty index stand for one that did not fit into memory. It only counts the records that it gets. */
+void nd_index_set_full(nd_index *x);
+/* Returns the number of the first term that was added since the last call. */
+uint32_t nd_index_take_new_terms(nd_index *x);
+uint32_t nd_indexes_with_new_terms(nd_index *const *places, uint32_t n, uint32_t *found); /* lists their places */
+bool nd_index_has_term(const nd_index *x, const uint8_t *text, uint32_t len);
 /* Does up to a millisecond of background work on graphs. Returns 0 if none is left for now. */
 int nd_indexes_build_step(nd_index *const *places, uint32_t n, uint64_t bytes_max);
 /* Returns a vector field's graph, or NULL. Any change of the index may free it. */
@@ -75,9 +78,10 @@ typedef struct nd_index_stats {
     uint64_t documents, words; /* totals over the served vShards */
     uint64_t held;             /* documents in all vShards */
     uint64_t terms, bytes, refused;
-    uint64_t drawn;       /* vectors in graphs */
-    uint64_t compactions; /* each compaction may renumber the terms */
-    uint32_t full;        /* the index hit the memory limit, so queries would miss later documents */
+    uint64_t drawn;                           /* vectors in graphs */
+    uint64_t compactions;                     /* each compaction may renumber the terms */
+    uint64_t missed_writes, missed_deletions; /* while it is full */
+    uint32_t full;
 } nd_index_stats;
 void nd_index_stats_get(const nd_index *x, nd_index_stats *out);
 const uint32_t *nd_index_documents_by_vshard(const nd_index *x); /* 1024 counts */

@@ -50,6 +50,8 @@ typedef struct document {
 typedef struct column { /* one field's values, by document */
     double *number;     /* also a place's longitude; NaN = none */
     double *latitude;
+    buffer cells; /* the grid of the locations (grid.c) */
+    uint64_t cells_sorted;
     uint64_t *kept; /* a stored text: its offset in index.kept << 24 | its length; 0 = none */
     uint64_t
         *more; /* like `kept`, of ND_INDEX_MULTI: further numbers, or pairs of them, as doubles; or further vectors */
@@ -92,6 +94,8 @@ struct nd_index {
     uint64_t words_in_vshard[ND_VSHARDS];
     uint8_t vshards[ND_VSHARDS / 8];
     uint64_t refused, bytes, compactions;
+    uint64_t missed_writes, missed_deletions;
+    uint32_t old_terms; /* the terms that nd_index_take_new_terms has reported */
     bool full;
 };
 
@@ -122,6 +126,10 @@ void free_champion_lists(nd_index *x);
 void index_reuse_nodes(nd_index *x, uint32_t gone, uint32_t number);
 void index_renumber_nodes(nd_index *x, const uint32_t *to);
 void index_drop_graphs(nd_index *x);
+/* The grid of locations (grid.c). grid_find sets the bits of all documents in a circle, and of some near it. */
+void grid_add(nd_index *x, column *c, uint32_t number);
+void grid_renumber(nd_index *x, column *c, const uint32_t *to);
+void grid_find(const column *c, double longitude, double latitude, double radians, uint64_t *bits);
 /* Removes dead documents, and renumbers the rest. */
 void index_compact(nd_index *x);
 #endif

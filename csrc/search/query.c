@@ -71,8 +71,6 @@ static void eval_column(const nd_query *q, const nd_node *n, uint64_t *out)
             holds = lacks_field(x, n->field, i);
         else if (lacks_field(x, n->field, i))
             holds = false;
-        else if (n->op == ND_NODE_CIRCLE)
-            holds = haversine_metres(n->low, n->high, c->number[i], c->latitude[i]) <= n->radius;
         else
             holds = nearest_vector_distance(x, n->field, i, n->vector) <= n->radius;
         if (!holds && c->number && c->more && c->more[i] && n->op != ND_NODE_MISSING)
@@ -81,11 +79,29 @@ static void eval_column(const nd_query *q, const nd_node *n, uint64_t *out)
     }
 }
 
-/* Returns a bitmap of the documents that a KEYS or PATTERN node matches. */
-static uint64_t *match_keys_or_pattern(const nd_index *x, const nd_node *n)
+static void eval_circle(const nd_query *q, const nd_node *n, const uint64_t *candidates, uint64_t *out)
+{
+    const column *c = &q->x->columns[n->field];
+    for (uint32_t k = 0; k < WORDS; k++) {
+        out[k] = 0;
+        for (uint64_t left = candidates[q->first / 64 + k] & q->x->served[q->first / 64 + k]; left; left &= left - 1) {
+            const uint32_t i = q->first + k * 64 + (uint32_t)__builtin_ctzll(left);
+            if (haversine_metres(n->low, n->high, c->number[i], c->latitude[i]) <= n->radius ||
+                (c->more && extra_value_matches(q->x, n, c->more[i])))
+                out[k] |= 1ull << i % 64;
+        }
+    }
+}
+
+/* Returns a bitmap of the documents that a KEYS or PATTERN node matches, or that a CIRCLE may match. */
+static uint64_t *list_documents(const nd_index *x, const nd_node *n)
 {
     uint64_t *found = calloc(bitmap_bytes(x->documents_cap) / 8 + 1, sizeof *found);
     ND_ASSERT(found);
+    if (n->op == ND_NODE_CIRCLE) {
+        grid_find(&x->columns[n->field], n->low, n->high, n->radius / EARTH_M, found);
+        return found;
+    }
     if (n->op == ND_NODE_PATTERN) {
         match_pattern_documents(x, n, found);
         return found;
@@ -174,6 +190,9 @@ static void eval_node(nd_query *q, uint32_t i, uint64_t *out, double *scores)
         memcpy(out, q->cursors[i].listed + q->first / 64, WINDOW / 8);
         for (uint32_t d = 0; scores && q->nodes[i].weight != 0 && d < WINDOW; d++)
             scores[d] += has_bit(out, d) ? q->nodes[i].weight : 0;
+        return;
+    case ND_NODE_CIRCLE:
+        eval_circle(q, &q->nodes[i], q->cursors[i].listed, out);
         return;
     case ND_NODE_ALL:
         memset(out, 0xFF, WINDOW / 8);
@@ -304,8 +323,8 @@ nd_query *nd_query_new(nd_index *x, const nd_node *nodes, uint32_t n, const nd_q
     }
     for (uint32_t i = 0; i < n; i++) {
         prepare_word(q, i);
-        if (nodes[i].op == ND_NODE_KEYS || nodes[i].op == ND_NODE_PATTERN)
-            q->cursors[i].listed = match_keys_or_pattern(x, &nodes[i]);
+        if (nodes[i].op == ND_NODE_KEYS || nodes[i].op == ND_NODE_PATTERN || nodes[i].op == ND_NODE_CIRCLE)
+            q->cursors[i].listed = list_documents(x, &nodes[i]);
         if (i < phrase_end && q->cursors[i].term != NONE && x->terms[q->cursors[i].term].places.len == 0)
             q->cursors[i].term = NONE; /* a tag has no positions */
         if (nodes[i].op == ND_NODE_PHRASE)

@@ -8,7 +8,7 @@
 
 typedef struct cursor { /* a position in a posting list; number: the document of the entry before `at` */
     uint32_t number, at, place, entry, term;
-    uint64_t *listed;    /* for KEYS and PATTERN: bitmap of all matching documents */
+    uint64_t *listed;    /* for KEYS and PATTERN: bitmap of all matches; for CIRCLE, of the candidates */
     double *score_table; /* for a frequent word: scores by term frequency and document length */
 } cursor;
 

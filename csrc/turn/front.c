@@ -27,6 +27,8 @@
 #include "clients/turn_time.h"
 #include "commands/cmd_util.h"
 #include "engine/group.h"
+#include "groups/engines/feed.h"
+#include "groups/engines/pacing.h"
 #include "groups/apply.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
@@ -607,6 +609,8 @@ static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
             }
             if (__builtin_expect(c->tracker != NULL, 0))
                 tracking_record_reads(e, c, c->last, c->scan.argv, c->scan.argc);
+            if (__builtin_expect(feed_is_active(e), 0))
+                pace_indexed_writes(e, c, c->last, c->scan.argv, c->scan.argc);
             e->m->commands++;
             if (monitor_is_active(e))
                 monitor_show_command(e, c, c->scan.argv, c->scan.argc);

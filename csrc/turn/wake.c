@@ -9,6 +9,7 @@
 
 #include "engine/entry.h"
 #include "engine/remotes.h"
+#include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/raft_bundle.h"
 #include "groups/txn/txn.h"
@@ -567,6 +568,9 @@ static void send_remote_messages(nd_wake *w)
 
 static void send_raft_messages(nd_wake *w, uint64_t now_us)
 {
+    if (w->engine->follower_reads->awaited)
+        nd_fast_path_hurry_commit_notices(w->fast_path);
+    w->engine->follower_reads->awaited = false;
     if (!nd_fast_path_has_work(w->fast_path))
         return;
     for (uint32_t i = 0; i < w->lanes_n; i++) {

@@ -16,6 +16,7 @@ from nodedb_node.admin.facts import NodeFacts, ProcessFacts, ProcessState
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.native.metrics import EngineState
 from nodedb_node.placement.planner import format_numbered
 
 HALTED_SHOWN_MAX = 4
@@ -146,6 +147,8 @@ def _check_replicas(facts: NodeFacts) -> ReadinessCheck:
     if not facts.catching_up:
         return ReadinessCheck("replicas", ok=True)
     text = f"the copies of {format_numbered('group', list(facts.catching_up))} have not caught up since the start"
+    if any(worker.counters.values["engines_state"] == EngineState.COLD for worker in facts.workers):
+        text = "this node's search indexes or SQL tables are being rebuilt, or do not answer"
     return ReadinessCheck("replicas", ok=False, detail=f"{text}: stop no other node meanwhile")
 
 

@@ -285,6 +285,12 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter("store_evictions", "store_evictions", "rows", "Clean rows dropped from memory."),
     _define_counter("store_expired_rows", "store_expired", "rows", "Rows deleted because they expired."),
     _define_counter("expired_fields", "fields_expired", "fields", "Hash fields deleted because they expired."),
+    _define_gauge(
+        "engines_state",
+        "engines_state",
+        "1",
+        "Search indexes and SQL tables: 0 ready, 1 scanning new data, 2 failed, 3 rebuilding or not answering.",
+    ),
     _define_gauge("index_behind", "index_behind", "rows", "Changed rows not yet sent to the index process."),
     _define_gauge("arrays_running", "arrays_running", "1", "1 while the array process runs."),
     _define_counter(

@@ -300,7 +300,7 @@ def build_status_document(
         generation=now.generation,
         ready=not failed,
         reasons=failed,
-        warnings=(*damage, *_collect_warnings(nodes, now.subsystems)),
+        warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_sidecar_warnings(now)),
         damage=damage,
         checks=checks,
         uptime_seconds=now.uptime_seconds,
@@ -377,6 +377,10 @@ def _describe_store_damage(now: NodeFacts) -> str:
     if count := sum(worker.counters.values["store_damaged_vshards"] for worker in now.workers):
         return f"{count} of its vShards"
     return "a store's file" if any(worker.counters.values["store_file_damaged"] for worker in now.workers) else ""
+
+
+def _sidecar_warnings(now: NodeFacts) -> list[str]:
+    return sorted({row.why for worker in now.workers for row in worker.counters.sidecar_problems})
 
 
 def _damage_warnings(now: NodeFacts, nodes: Iterable[NodeStatus]) -> Iterator[str]:

@@ -91,7 +91,7 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
         yield examine.check_sync_times(syncs)
     yield examine.check_quic_library(fastest_carrier().name)
     yield _check_rdma(config)
-    if missing := extras.find_missing_dependency(config):
+    if missing := extras.find_missing_dependency(config) or extras.find_load_failure():
         yield examine.failure_finding("packages", missing.problem, missing.advice)
     yield _check_ports_free(config)
 

@@ -295,9 +295,18 @@ class ControlProcess:
         def worker_start_counts() -> tuple[int, ...]:
             return tuple(self._memory.life(Process(worker + 1)).generation for worker in range(self._boot.workers))
 
+        def engine_states() -> list[int]:
+            return [self._memory.shared.metrics(worker + 1).engines_state for worker in range(self._boot.workers)]
+
         was_alone = self._boot.cluster is None
         safety = QuorumGuard(
-            self._membership, found, self._own_report, worker_start_counts, self._boot.board_fds, was_alone
+            self._membership,
+            found,
+            self._own_report,
+            worker_start_counts,
+            self._boot.board_fds,
+            was_alone,
+            engine_states,
         )
         self._sources.catching_up = safety.lagging_groups
         return safety

@@ -20,6 +20,7 @@ from nodedb_node.membership import rules
 from nodedb_node.membership.cluster import Cluster, node_of
 from nodedb_node.membership.documents import MembersDocument
 from nodedb_node.membership.placement import planned_replica_nodes
+from nodedb_node.native.metrics import EngineState
 from nodedb_node.placement import quorum
 from nodedb_node.placement.catchup import CatchUpTracker
 from nodedb_node.rpc.reports import NodeReport
@@ -41,11 +42,13 @@ class QuorumGuard:
         starts: Callable[[], tuple[int, ...]],
         board_fds: Sequence[int],
         was_alone: bool,
+        engines: Callable[[], list[int]],
     ) -> None:
         """starts: returns each worker's process generation. was_alone: the node had no peers until now, so it has
-        nothing to catch up on."""
+        nothing to catch up on. engines: returns each worker's EngineState."""
         self._membership, self._reports, self._own_report, self._starts = membership, reports, own_report, starts
-        self._board_fds = board_fds
+        self._board_fds, self._engines = board_fds, engines
+        self._is_starting = False  # since a worker started, the replicas and their indexes have not been complete
         self._started = starts() if was_alone else ()
         self._catch_up = CatchUpTracker(membership.me.number, set())
 
@@ -131,13 +134,17 @@ class QuorumGuard:
     # ---- catching up ----
 
     def lagging_groups(self) -> tuple[int, ...]:
-        """Returns the groups whose local replica has not caught up since its worker started."""
+        """Returns the groups whose local replica has not caught up since its worker started, or all of them
+        while indexes or tables are being rebuilt."""
         if (starts := self._starts()) != self._started:
-            self._started = starts
+            self._started, self._is_starting = starts, True
             own = self._membership.me.number
             leaving = {move.group for move in self._cluster.moves if move.source == own}
             self._catch_up = CatchUpTracker(own, self._assigned_groups() | leaving)
-        return tuple(sorted(self._catch_up.behind))
+        behind, states = self._catch_up.behind, self._engines()
+        self._is_starting &= bool(behind) or EngineState.FILLING in states
+        is_cold = EngineState.COLD in states or (self._is_starting and EngineState.FILLING in states)
+        return tuple(sorted(behind | self._assigned_groups() if is_cold else behind))
 
     def _assigned_groups(self) -> set[int]:
         """Returns the groups that should have a replica here, except those that are still moving to this node."""

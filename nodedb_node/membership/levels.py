@@ -26,6 +26,7 @@ SCORERS = 7  # search scorers (workers/engines/search/scorers.py), and Chinese t
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
 SEARCH_COLUMNS = 10  # index processes that run the first steps of FT.AGGREGATE: workers/engines/search/aggregate.py
 SEARCH_RECHECK = 11  # hits that are compared with their documents: workers/engines/search/recheck.py
+SEARCH_REPLICAS = 11  # searches that any node's replicas answer: workers/engines/search/dispatch.py
 VECTOR_TYPES = 8  # vector fields of BFLOAT16, INT8 and UINT8: workers/engines/search/schema.py
 SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time: csrc/commands/series/cmd_series_find.c
 GATHERING = 7  # nodes that follow every group for a while: placement.py

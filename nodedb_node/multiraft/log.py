@@ -96,6 +96,7 @@ class RaftLog:
         self._compaction = LogCompactor(parts, self._alone, self.halted, now_us)
         self._slow_told = self._leaving = False
         self.filling = False  # search indexes or SQL tables are being built, so this process asks not to lead
+        self.cold = False  # its indexes or tables cannot answer, so this process hands over what it leads
         self.slow = False  # the node is much slower than its peers, so this process hands over what it leads
         self._snapshot_disk = disk = parts.snapshots
         self._executor = None if disk is None else SnapshotExecutor(disk, parts.multi.transfers)
@@ -637,7 +638,7 @@ class RaftLog:
         if self._alone.proposed is None:
             self._alone.sync_raft_state()
             self._multi.tick(now_us)
-            gives = self.shared and (self._leaving or self.slow or self.nospace() or self.clock.is_wrong)
+            gives = self.shared and (self._leaving or self.slow or self.cold or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
             self._multi.declines = gives or bool(self._older) or self.filling or bool(self.damaged.groups)
             if gives:

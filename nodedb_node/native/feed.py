@@ -1,16 +1,24 @@
 """csrc/groups/engines/feed.h: which rows have changed, for an index process. Does I/O: it reads the engine's rows."""
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import Engine
+from nodedb_node.native.shm import SharedMemory
+
+CURRENT: int = lib.ND_REPLICAS_CURRENT
+ASKING: int = lib.ND_REPLICAS_ASKING
+UNUSABLE: int = lib.ND_REPLICAS_UNUSABLE
 
 
-class ChangedRows(NamedTuple):
-    """Encoded changed rows. All changes up to number `taken` have now been delivered."""
+def start_pacing(engine: Engine, shm: SharedMemory) -> None:
+    """Lets the engine hold back clients that write faster than the sidecars follow: csrc/groups/engines/pacing.h."""
+    lib.nd_engine_start_pacing(engine.handle, shm.handle)
 
-    taken: int
-    data: bytes
+
+def resume_paced_clients(engine: Engine) -> bool:
+    """Returns True if any clients were held back. They then need a turn."""
+    return bool(lib.nd_engine_resume_paced_clients(engine.handle))
 
 
 class ChangeFeed:
@@ -18,7 +26,7 @@ class ChangeFeed:
 
     def __init__(self, engine: Engine, of: int) -> None:
         """`of` is the feed's number, below ND_FEEDS."""
-        self._engine, self._of = engine, of
+        self._engine, self.number = engine, of
         self._bytes, self._len = ffi.new("const uint8_t **"), ffi.new("uint64_t *")
 
     @property
@@ -28,22 +36,36 @@ class ChangeFeed:
     def open(self, place: int, followed: bytes) -> bool:
         """Declares which rows the index in this place follows, and starts its backfill. An empty declaration removes
         the index. Returns False if it has an invalid path."""
-        return bool(lib.nd_engine_feed_open(self._handle, self._of, place, followed, len(followed)) == 0)
+        return bool(lib.nd_engine_feed_open(self._handle, self.number, place, followed, len(followed)) == 0)
 
-    def latest_change_number(self) -> int:
-        return int(lib.nd_engine_feed_change_count(self._handle, self._of))
+    def unsent(self) -> int:
+        """The number of queued changes of all indexes."""
+        return int(lib.nd_engine_feed_unsent(self._handle, self.number))
 
-    def leads(self, vshards: bytes) -> bool:
-        """Whether this worker leads all vShards in the 1024-bit map, so that its feed has every acknowledged write."""
-        return bool(lib.nd_engine_feed_leads_vshards(self._handle, vshards))
+    def noted(self, place: int) -> int:
+        """The number of changes that were ever queued for this place."""
+        return int(lib.nd_engine_feed_noted(self._handle, self.number, place))
+
+    def taken(self, place: int) -> int:
+        """How many of them have left the queue."""
+        return int(lib.nd_engine_feed_taken(self._handle, self.number, place))
+
+    def check_replicas(self, vshards: bytes, since_us: int = 0) -> int:
+        """Whether the feed has all writes to the vShards in the 1024-bit map that were acknowledged before `since_us`.
+        With 0, only a leader's has. Returns ND_REPLICAS_*."""
+        return int(lib.nd_engine_check_replicas(self._handle, vshards, since_us))
+
+    def signal_leader_replies(self, eventfd: int) -> None:
+        """Has the descriptor signalled when a leader that `check_replicas` has asked replies."""
+        lib.nd_engine_set_replicas_eventfd(self._handle, eventfd)
 
     def left(self, place: int) -> int:
         """VShards still to be scanned for the index."""
-        return int(lib.nd_engine_feed_vshards_left(self._handle, self._of, place))
+        return int(lib.nd_engine_feed_vshards_left(self._handle, self.number, place))
 
     def unscanned_vshards(self) -> int:
         """VShards still to be scanned for any index."""
-        return int(lib.nd_engine_feed_unscanned_count(self._handle, self._of))
+        return int(lib.nd_engine_feed_unscanned_count(self._handle, self.number))
 
     @staticmethod
     def is_valid(followed: bytes) -> bool:
@@ -52,25 +74,25 @@ class ChangeFeed:
 
     def is_backfilled(self, place: int, vshards: bytes) -> bool:
         """Whether all of these vShards, as 1024 bits, have been scanned for the index."""
-        return bool(lib.nd_engine_feed_is_backfilled(self._handle, self._of, place, vshards))
+        return bool(lib.nd_engine_feed_is_backfilled(self._handle, self.number, place, vshards))
 
-    def pause_writes(self, held: bool) -> None:
-        """Pauses or resumes writes."""
-        lib.nd_engine_feed_pause_writes(self._handle, self._of, held)
+    def lagging_indexes(self, now_ms: int) -> int:
+        """The indexes with a long backlog, for `lagging` in nd_feed_row."""
+        return int(lib.nd_engine_feed_lagging_indexes(self._handle, self.number, now_ms))
 
-    def documents(self, keys: bytes, names: bytes) -> bytes:
+    def documents(self, keys: bytes, names: bytes, since_us: int = 0) -> bytes:
         """The contents of documents (csrc/groups/engines/search_documents.h), as many as fit into one answer."""
-        lib.nd_engine_read_documents(self._handle, keys, len(keys), names, len(names), self._bytes, self._len)
+        lib.nd_engine_read_documents(self._handle, keys, len(keys), names, len(names), since_us, self._bytes, self._len)
         return bytes(ffi.buffer(self._bytes[0], self._len[0]))
 
     def changed_records(self, place: int, keys: bytes, fingerprints: list[float]) -> bytes:
         """The current records of those of the first keys whose indexed fields no longer have these fingerprints."""
         lib.nd_engine_feed_changed_records(
-            self._handle, self._of, place, keys, fingerprints, len(fingerprints), self._bytes, self._len
+            self._handle, self.number, place, keys, fingerprints, len(fingerprints), self._bytes, self._len
         )
         return bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b""
 
-    def take(self, rows: int, now_ms: int) -> ChangedRows:
+    def take(self, rows: int, now_ms: int) -> bytes:
         """Returns the records of about `rows` more rows. They are empty if no change is pending."""
-        taken = lib.nd_engine_feed_next_records(self._handle, self._of, rows, now_ms, self._bytes, self._len)
-        return ChangedRows(int(taken), bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b"")
+        lib.nd_engine_feed_next_records(self._handle, self.number, rows, now_ms, self._bytes, self._len)
+        return bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b""

@@ -157,9 +157,16 @@ class SearchIndex:
         self._served = vshards
         lib.nd_index_set_served_vshards(self.handle, vshards)
 
-    def clear_full(self) -> None:
-        """Clears `full`: all rows are about to be sent again."""
-        lib.nd_index_clear_full(self.handle)
+    def set_full(self) -> None:
+        """Makes this empty index only count its records."""
+        lib.nd_index_set_full(self.handle)
+
+    def take_new_terms(self) -> Iterator[bytes]:
+        """Yields the words and tags that were added since the last call."""
+        return map(self.term_text, range(lib.nd_index_take_new_terms(self.handle), self.stats().terms))
+
+    def has_term(self, term: bytes) -> bool:
+        return bool(lib.nd_index_has_term(self.handle, term, len(term)))
 
     def document_frequency(self, term: bytes) -> int:
         return int(lib.nd_index_document_frequency(self.handle, term, len(term)))
@@ -277,6 +284,7 @@ class IndexSlots:
     def __init__(self) -> None:
         self._indexes: list[SearchIndex | None] = [None] * PLACES
         self._handles = ffi.new("nd_index *[]", PLACES)
+        self._found = ffi.new("uint32_t[]", PLACES)
 
     def put(self, place: int, index: SearchIndex | None) -> None:
         self._handles[place] = index.handle if index else ffi.NULL
@@ -291,9 +299,9 @@ class IndexSlots:
         """The memory of all indexes together."""
         return int(lib.nd_indexes_bytes(self._handles, PLACES))
 
-    def is_full(self) -> bool:
-        """Whether any index has missed a document."""
-        return bool(lib.nd_indexes_full(self._handles, PLACES))
+    def with_new_terms(self) -> list[int]:
+        """The places of the indexes for which `take_new_terms` has something."""
+        return [*self._found[0 : lib.nd_indexes_with_new_terms(self._handles, PLACES, self._found)]]
 
     def maintain_graphs(self, bytes_max: int) -> bool:
         """Does one step of background work on the HNSW graphs. Returns False if there is none."""

@@ -44,6 +44,7 @@ _HALT_BYTES: int = ffi.sizeof(_HALT)
 _WHY_AT: int = next(field.offset for name, field in _HALT.fields if name == "why")
 _HALTS_MAX: int = lib.ND_HALTS_MAX
 _TABLES_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "tables")
+_PROBLEMS_AT: int = ffi.offsetof("nd_metrics", "sidecar_problems")
 _INDEX_WORDS = struct.Struct("=6Q64s160s")
 _INDEXES_MAX: int = lib.ND_INDEX_ROWS
 _GRAPHS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "largest_graphs")
@@ -130,6 +131,15 @@ class IndexState(IntEnum):
     DOWN = 4  # the index's process does not reply
 
 
+class EngineState(IntEnum):
+    """Whether a worker's search indexes and SQL tables can answer. Of several states, the highest counts."""
+
+    WARM = 0
+    FILLING = 1  # a new index or table, or rows that have arrived, are being scanned
+    FAILED = 2  # a process cannot start or keeps dying, which waiting does not cure
+    COLD = 3  # a process is rebuilding all its data after a start, or does not answer
+
+
 class IndexRow(Struct, frozen=True):
     """The metrics of a search index or a table at one worker: its documents or rows, including replicas, and how many
     of its `parts` (vShards) remain to be scanned. `why` is the reason if it is down."""
@@ -193,6 +203,7 @@ class ProcessCounters(Struct, frozen=True):
     indexes: tuple[IndexRow, ...] = ()
     tables: tuple[IndexRow, ...] = ()
     graphs: tuple[GraphRow, ...] = ()  # only the largest graphs
+    sidecar_problems: tuple[IndexRow, ...] = ()  # the names of processes that cannot serve, and why
 
 
 def decode(raw: bytes | memoryview) -> ProcessCounters:
@@ -215,7 +226,8 @@ def decode(raw: bytes | memoryview) -> ProcessCounters:
     starts = range(_MEMBERS_AT, _MEMBERS_AT + _MEMBERS_MAX * _MEMBER_WORDS, _MEMBER_WORDS)
     members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in takewhile(words.__getitem__, starts))
     followed = tuple(_decode_index_rows(raw, _INDEXES_AT)), tuple(_decode_index_rows(raw, _TABLES_AT))
-    return ProcessCounters(values, histograms, groups, members, *followed, tuple(_decode_graph_rows(raw)))
+    problems = tuple(_decode_index_rows(raw, _PROBLEMS_AT))
+    return ProcessCounters(values, histograms, groups, members, *followed, tuple(_decode_graph_rows(raw)), problems)
 
 
 def read_command_counters(metrics: Any) -> dict[str, CommandRow]:
@@ -267,6 +279,12 @@ def publish_index_metrics(metrics: Any, indexes: Iterable[IndexRow]) -> None:
 def publish_table_metrics(metrics: Any, tables: Iterable[IndexRow]) -> None:
     """Replaces the table rows in an nd_metrics."""
     _write_metric_rows(metrics, _TABLES_AT, tables)
+
+
+def publish_sidecar_problems(metrics: Any, problems: Mapping[str, str]) -> None:
+    """Replaces the reasons why sidecars cannot serve, by their kinds, in an nd_metrics."""
+    rows = [IndexRow(kind, IndexState.DOWN, why=why) for kind, why in problems.items()]
+    _write_metric_rows(metrics, _PROBLEMS_AT, rows[: len(metrics.sidecar_problems) - 1])
 
 
 def _write_metric_rows(metrics: Any, first: int, followed: Iterable[IndexRow]) -> None:

@@ -78,6 +78,8 @@ def test_a_search_at_any_node_finds_what_was_written_at_others(cluster: LocalClu
     query = ("FT.SEARCH", "idx", "turn | 140", "WITHSCORES", "NOCONTENT", "LIMIT", 0, 100)
     first, *others = (client.execute_command(*query) for client in clients)
     assert first[0] == 40 and others == [first, first]
+    _, cursor = clients[0].execute_command("FT.AGGREGATE", "idx", "*", "LOAD", 1, "title", "WITHCURSOR", "COUNT", 30)
+    assert clients[1].execute_command("FT.CURSOR", "READ", "idx", cursor)[0][0] == 10
     clients[2].execute_command("FT.DROPINDEX", "idx")
     assert clients[0].execute_command("FT._LIST") == []
 

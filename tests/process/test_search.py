@@ -5,6 +5,7 @@ import os
 import random
 import signal
 import struct
+import subprocess
 import sys
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -147,10 +148,11 @@ def test_an_index_survives_a_restart_and_the_death_of_its_process(tmp_path: Path
 
 
 def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
-    """A package that its process needs is missing until it is installed."""
+    """A package that its process needs is missing until it is installed. SQL's parser fails to load."""
     package = tmp_path / "packages/Stemmer.py"
     package.parent.mkdir()
     package.write_text("raise ModuleNotFoundError(name='Stemmer')")
+    package.with_name("postgast.py").write_text("raise OSError('/lib/parser.so: undefined symbol: strlcpy')")
     python = tmp_path / "python"  # of the node's processes
     python.write_text(f'#!/bin/sh\nPYTHONPATH="{package.parent}:$PYTHONPATH" exec {sys.executable} "$@"')
     python.chmod(0o755)
@@ -179,6 +181,11 @@ def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
         assert (told["name"], told["documents"], told["refused"], told["scanned_percent"]) == ("goods", 2, 1, 100)
         found.dropindex()
         wait_for(lambda: not shown(), "the index to go")
+        with pytest.raises(redis.ResponseError, match=r"sql process cannot start: OSError.*strlcpy"):
+            client.execute_command("SQL", "SELECT 1")
+        wait_for(lambda: ["strlcpy" in line for line in status(node)["warnings"]] == [True], "the warning")
+    argv = [python, "-m", "nodedb_node", "doctor", "--data-dir", tmp_path]
+    assert "postgast fails to load: OSError" in subprocess.run(argv, capture_output=True, text=True, check=False).stdout
 
 
 def status(node: Node) -> Any:

@@ -1,5 +1,6 @@
 """The index of one process against a plain model: after any changes the same documents are found."""
 
+import math
 import random
 import struct
 from collections import defaultdict
@@ -360,7 +361,7 @@ def test_rewritten_documents_do_not_fill_an_index() -> None:
     indexes = IndexManager(1 << 20, lambda: 0)
     indexes.open({0: Schema("idx", 1, "HASH", [""], [Field("v", "v", "VECTOR", dimension=1000)], [])})
     for number in range(3000):
-        key, value = b"%02d" % (number % 100), struct.pack("<BBHI", 0, 1, 0, 4000) + bytes(4000)
+        key, value = b"%02d" % (number % 100), struct.pack("<BBHI", 0, 1, 0, 4000) + struct.pack("f", number) * 1000
         indexes.apply_changes(struct.pack("<IHHqI", 22 + len(value), 0, 0, 0, 2) + key + value)
     assert indexes.answer(CountTerms(1, []), 0, ALL).documents == 100
 
@@ -379,6 +380,43 @@ def test_a_full_index_asks_for_its_rows_once_there_is_room() -> None:
     indexes.apply_changes(b"".join(rows[2990:]))
     indexes.track_rescan(1, done=True)
     assert indexes.answer(CountTerms(1, []), 0, ALL).documents == 10
+
+
+@pytest.mark.parametrize(("built", "victim"), [([1, 2], 1), ([1], 2)])
+def test_a_new_index_is_evicted_first_and_otherwise_the_largest(built: list[int], victim: int) -> None:
+    indexes, schemas = IndexManager(1 << 20, lambda: 0), {0: SCHEMA, 1: Schema("other", 2, "HASH", [""], FIELDS, [])}
+    indexes.open(schemas)
+    indexes.mark_built(built)
+    for place, count in enumerate((35, 25)):
+        for number in range(count):
+            row = record(b"%d" % number, {"code": b"%10000d" % number + b"x" * 5000})
+            indexes.apply_changes(row[:4] + struct.pack("<H", place) + row[6:])
+    with pytest.raises(Refused, match="OVERLOAD"):
+        indexes.answer(CountTerms(victim, []), 0, ALL)
+    assert indexes.answer(CountTerms(3 - victim, []), 0, ALL).documents == (25, 35)[victim - 1]
+    assert indexes.take_indexes_to_rebuild() == []
+    indexes.open({victim - 1: schemas[victim - 1]})
+    assert indexes.take_indexes_to_rebuild() == [victim]
+
+
+def test_circles_and_stems_are_found_across_compactions() -> None:
+    """Half of the places are at the poles or the 180th meridian."""
+    group, rng, places = Group(), random.Random(run_seed()), dict[bytes, tuple[float, float]]()
+    for number in range(24_000):
+        key = b"%d" % rng.randrange(6000)
+        places[key] = tuple(rng.choice((-end, end)) * (1 - rng.random() ** rng.choice((1, 9))) for end in (180, 90))
+        group.put(key, {"place": b"%r,%r" % places[key], "title": b"walk%dings" % number})
+    assert group.index.stats().compactions and [*find([group], f"walk{number}ing")] == [key]
+    points = {
+        key: (math.cos(y) * math.cos(x), math.cos(y) * math.sin(x), math.sin(y))
+        for key, (x, y) in ((key, map(math.radians, place)) for key, place in places.items())
+    }
+    for key in rng.sample([*places], 60):
+        radians = 10 ** rng.uniform(-5, 0.4)
+        circle = QueryCondition(lib.ND_NODE_CIRCLE, field=SCHEMA.field_number("place"), radius=radians * 6372797.560856)
+        circle = circle._replace(low=places[key][0], high=places[key][1])
+        inside = sum(math.dist(points[key], point) <= 2 * math.sin(radians / 2) for point in points.values())
+        assert group.index.search([circle], ResultOptions(), lambda: True)[0] == inside
 
 
 def test_a_conjunction_scores_its_matches_as_a_disjunction_does():

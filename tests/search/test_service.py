@@ -7,15 +7,16 @@ import socket
 import subprocess
 import sys
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 import uvloop
 
 from nodedb_node.config import MIB, StoreSection
 from nodedb_node.host.budget import compute_worker_limits
-from nodedb_node.native.feed import ChangedRows
+from nodedb_node.native.feed import CURRENT, UNUSABLE
 from workers.engines.search.service import INDEXES
+from workers.sidecar import health
 from workers.sidecar.dependencies import SQL, missing_package_error
 from workers.sidecar.link import Link, ProcessExited, Refused
 from workers.sidecar.manager import Sidecar
@@ -30,12 +31,12 @@ def test_a_package_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
-    feed = Mock(latest_change_number=lambda: 0, left=lambda place: 0, take=lambda rows, now_ms: ChangedRows(0, b""))
-    feed.leads.side_effect = [True, False]
+    feed = Mock(unsent=lambda: 0, noted=lambda place: 0, taken=lambda place: 0, take=lambda rows, now_ms: b"")
+    feed.check_replicas.side_effect = [CURRENT, UNUSABLE]
     config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=60_000))
 
     async def ask() -> None:
-        host = Mock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
+        host = MagicMock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
         beside = Sidecar(host, feed, INDEXES, Mock(), Mock())
         beside._places, beside._link, beside._opened = {1: 0}, Mock(full=False), True
         await beside.wait_caught_up([1], bytes(128))
@@ -90,3 +91,18 @@ def test_sidecars_borrow_from_the_rows_and_never_exceed_the_budget() -> None:
         assert child.wait(30) == -signal.SIGKILL and reasons[0].startswith("OOM")
     memory.enforce_budget()
     assert limits[-1] == share.rows and memory.data_allowance("sql", 30 * MIB) == share.sidecar_data
+
+
+@pytest.mark.parametrize(("runs", "silent_s", "replaced_s"), [(False, 1, 10), (True, 5, 300)])
+def test_a_hung_process_is_replaced_long_before_a_busy_one(
+    monkeypatch, runs: bool, silent_s: int, replaced_s: int
+) -> None:
+    monkeypatch.setattr(health, "read_activity", lambda pid: (7, runs))
+    monkeypatch.setattr(health, "publish_sidecar_problems", Mock())
+    sidecars, link = health.SidecarHealth(), Mock(heard=1, is_closed=False, is_awaited=True)
+    watchdog = sidecars.watch("index", 0, link)
+    for now_s in (n / 2 for n in range(2 * replaced_s + 1)):
+        sidecars.tick(now_s, 4, None)
+        assert (watchdog.is_silent, link.close.called) == (now_s >= silent_s, now_s == replaced_s)
+    link.heard += 1
+    assert not watchdog.is_silent

@@ -1,7 +1,7 @@
 """Snapshots count only if the sequencer stood still while they were taken."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import msgspec
 import pytest
@@ -65,8 +65,8 @@ class BusySidecar:
     def __init__(self) -> None:
         self.unsent_changes, self.arrivals, self.full = 0, [600, 0], False
 
-    def vshards_left_to_scan(self, table):
-        return 0
+    def is_scanned(self, tables, vshards):
+        return True
 
     def send_changes(self):
         self.unsent_changes = self.unsent_changes if self.full else max(0, self.unsent_changes - 256)
@@ -82,7 +82,7 @@ class BusySidecar:
 
 
 def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() -> None:
-    host = Mock()
+    host = MagicMock()
     host.boot.config.clients.deadline_ms = 4_000
     service = SqlService(host, Mock(), Mock())
     service.sidecar = BusySidecar()

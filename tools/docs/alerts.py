@@ -52,6 +52,10 @@ ALERTS = (
         "NodedbTransactionDamaged", "increase({transactions_damaged}[1h]) > 0", 1, "critical",
         "a committed transaction was applied only in part",
     ),
+    Alert(
+        "NodedbEngineDown", "{engines_state} > 1 or {index_ready} == 0 or {table_ready} == 0", 10, "warning",
+        "a search index or SQL table of worker {{ $labels.core }} cannot answer",
+    ),
     Alert("NodedbMoveStuck", "{moves_blocked} > 0", 5, "warning", "{{ $value }} moves of groups are blocked"),
     Alert(
         "NodedbMirrorBehind", "{mirror_lag_seconds} > 60 or {mirrors_not_following} > 0", 5, "warning",

@@ -482,6 +482,16 @@ def writes_sql(options: argparse.Namespace) -> bool:
     return bool(options.fault == "mixed" and not options.no_sql)
 
 
+def has_warm_copy(cluster: LocalCluster) -> bool:
+    """Whether so many nodes have all indexes and tables ready that each group's three replicas include one."""
+    warm = 0
+    for node in cluster.numbers:
+        with contextlib.suppress(OSError, Failed, StartError):
+            document = cluster.document(node)
+            warm += {one.state for one in document.indexes} | {one.state for one in document.tables} == {"ready"}
+    return warm > max(0, len(cluster.numbers) - 3)
+
+
 def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mirror: LocalMirror | None) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
@@ -491,7 +501,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     if mirror:
         mirror.start()
         transfers.watch_mirror(mirror.node.port(1))
-    searches = SearchClients(shared, SEARCHING, seed, not options.no_sql)
+    searches = SearchClients(shared, SEARCHING, seed, not options.no_sql, lambda: has_warm_copy(cluster))
     readers = ReadCheckClients(shared, seed)
     trackers = TrackingClients(shared, TRACKERS if options.fault == "mixed" else 0, seed)
     queries = QueryClients(shared, QUERYING if options.queries else 0, seed)

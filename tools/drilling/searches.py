@@ -2,14 +2,16 @@
 
 Invariant: under any fault, a query returns exactly its client's current documents, or an error. Each client writes its
 own documents sequentially. After a write with an unknown outcome, the document is never written again, and may have
-either value.
+either value. All clients also rewrite a few shared documents, which must match their query as they are returned. While
+keys can be read and some node has the index and the table, queries may fail only briefly.
 """
 
 from __future__ import annotations
 
 import random
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, call_with_retries
@@ -22,16 +24,27 @@ FIRST_S_MAX = 60.0
 THINK_S_MAX = 0.05
 SQL_SHARE = 0.2
 GONE = b""  # the value of a document that was deleted
+SHARED, STEADY = 8, 3  # the number of shared documents, and of those that always match
+SHARED_SEARCH = ("FT.SEARCH", INDEX, "@owner:{north}", "SORTBY", "value", "RETURN", 2, "owner", "value")
+SHARED_AGGREGATE = ("FT.AGGREGATE", INDEX, "@owner:{north}", "LOAD", 2, "word", "value", "SORTBY", 1, "@value")
+PROBE_S = 0.5
+DOWN_S_MAX = 15.0
 
 
 class SearchClients(ClientThreads):
     """The clients that search."""
 
-    def __init__(self, ports: Sequence[int], count: int, seed: int, sql: bool) -> None:
+    def __init__(
+        self, ports: Sequence[int], count: int, seed: int, sql: bool, has_warm_copy: Callable[[], bool]
+    ) -> None:
         """With `sql`, the clients also query a table over the same documents."""
         self.done = Counter[str]()  # answers that were checked, by command
         self._ports, self._seed, self._sql = ports, seed, sql
-        super().__init__(partial(self._run_client, number) for number in range(count))
+        self._has_warm_copy = has_warm_copy
+        self._steady = set[int]()  # the shared documents that exist and always match
+        probes = [("FT.SEARCH", INDEX, "*"), *[("SQL", f"SELECT count(*) FROM {INDEX}")] * sql]
+        watchers = [partial(self._watch_availability, port, probe) for port in ports for probe in probes]
+        super().__init__([*(partial(self._run_client, number) for number in range(count)), *watchers])
 
     def start(self) -> None:
         fields = ("owner", "TAG", "word", "TEXT", "value", "NUMERIC")
@@ -58,9 +71,41 @@ class SearchClients(ClientThreads):
                         if not isinstance(answer, ErrorReply):
                             self.done["SQL statements" if asks_sql else "searches"] += 1
                             self.strange += writer.find_violations(to_search_reply(answer) if asks_sql else answer)
+                        self._check_shared_documents(link, writer.rng)
                         self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX))
             except OSError:
                 self._stopping.wait(RECONNECT_S)
+
+    def _check_shared_documents(self, link: Connection, rng: random.Random) -> None:
+        number, command = rng.randrange(SHARED), rng.choice((SHARED_SEARCH, SHARED_AGGREGATE))
+        owner = "north" if number < STEADY else rng.choice(("north", "south"))
+        fields = "owner", owner, "word", owner, "value", rng.randrange(1000) * SHARED + number
+        if not isinstance(link.call("HSET", f"{INDEX}:shared:{number}", *fields), ErrorReply) and number < STEADY:
+            self._steady.add(number)
+        expected = self._steady.copy()
+        if isinstance(answer := link.call(*command), list):
+            rows = [row for row in answer if isinstance(row, list)]
+            values = [int(row[3]) for row in rows if row[1] == b"north" and isinstance(row[3], bytes)]
+            if len(values) < len(rows) or values != sorted(values) or expected - {value % SHARED for value in values}:
+                self.strange.append(f"{command} returns {answer}")
+
+    def _watch_availability(self, port: int, probe: Sequence[str]) -> None:
+        excused_at = time.monotonic()
+        while not self._stopping.wait(PROBE_S):
+            try:
+                with Connection(port, REPLY_S_MAX) as link:
+                    answer, asked_at = link.call(*probe), time.monotonic()
+                    is_down = isinstance(answer, ErrorReply) and not isinstance(link.call("DBSIZE"), ErrorReply)
+                    is_down &= time.monotonic() < asked_at + PROBE_S  # otherwise the keys were away too
+            except OSError:
+                is_down = False
+            if not (is_down and self._has_warm_copy()):
+                excused_at = time.monotonic()
+            elif time.monotonic() > excused_at + DOWN_S_MAX:
+                self.strange.append(
+                    f"{probe[0]} fails at port {port} for {DOWN_S_MAX} s, while keys are read: {answer!r}"
+                )
+                return
 
 
 def to_search_reply(table: Reply) -> Reply:

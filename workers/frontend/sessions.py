@@ -11,7 +11,7 @@ import os
 import signal
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -84,6 +84,7 @@ from workers.frontend.versioned_requests import VersionedCalls
 from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.series_outbox import OutboxSender
 from workers.shard.turn import TurnRunner
+from workers.sidecar.health import SidecarHealth
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
@@ -140,6 +141,7 @@ class OwningWorker:
     current_boot: Callable[[], BootParams]  # the BootParams is replaced when the member list changes
     remote_workers: Callable[[], RemoteWorkers | None]  # returns None until the node is in a cluster
     mirror_source: Callable[[], SourceLink | None]  # returns None unless the cluster is a mirror
+    sidecar_health: SidecarHealth = field(default_factory=SidecarHealth)
 
     @property
     def boot(self) -> BootParams:

@@ -22,7 +22,7 @@ from workers.sidecar.wire import Begin
 
 
 def run(module: str) -> int:
-    """Runs the module's coroutine `serve(fd, begin)`, or tells the worker which package it lacks. argv: the stream's
+    """Runs the module's coroutine `serve(fd, begin)`, or tells the worker why it cannot. argv: the stream's
     descriptor, the worker's pid, and the rest as msgpack in hexadecimal digits."""
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
     begin = msgspec.msgpack.decode(rest, type=Begin)
@@ -30,9 +30,9 @@ def run(module: str) -> int:
     try:
         with without_garbage_collection():
             serve = import_module(module).serve
-    except ImportError as error:
-        log.error("an import failed", error=error)
-        link.send_startup_error(fd, dependencies.install_message(error.name or str(error)))
+    except Exception as error:  # noqa: BLE001 - a library may fail to load in any way
+        log.exception("an import failed", error=error)
+        link.send_startup_error(fd, dependencies.load_failure_message(begin.name.partition("-")[0], error))
         return ExitCode.UNAVAILABLE.value
     set_key_family_table(begin.families)
     pin.die_with_parent(parent)

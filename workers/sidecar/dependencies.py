@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from importlib.util import find_spec
 
@@ -20,6 +21,14 @@ def install_message(module: str) -> str:
     what, advice = (extra.feature, extra.advice) if extra else ("search", "install it where it is missing")
     line = f"ERR {what} needs the package {package} on every node: {advice}"
     return f"{line}, and restart that node" if module == SHAPES else line
+
+
+def load_failure_message(kind: str, error: Exception) -> str:
+    """Returns the error that clients get if the code of this kind of process cannot be loaded."""
+    if isinstance(error, ModuleNotFoundError) and error.name:
+        return install_message(error.name)
+    cause = re.sub(r"/\S*/", "", " ".join(str(error).split()))  # one line, without directories
+    return f"ERR the {kind} process cannot start: {type(error).__name__}: {cause}"
 
 
 def missing_package_error(*more: str, always: Iterable[str] = PACKAGES) -> str:

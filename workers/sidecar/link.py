@@ -10,6 +10,7 @@ import asyncio
 import socket
 import struct
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import cache
 from typing import Any, cast
 
@@ -21,7 +22,7 @@ from workers import resp
 from workers.tasks import Tasks
 
 HEAD = struct.Struct("<IBI")
-RECORDS, CALL, ANSWER, REFUSAL, END = range(5)
+RECORDS, CALL, ANSWER, REFUSAL, END, PING = range(6)
 
 
 def send_startup_error(fd: int, why: str) -> None:
@@ -29,6 +30,9 @@ def send_startup_error(fd: int, why: str) -> None:
     body = why.encode()
     with socket.socket(fileno=fd) as stream:
         stream.sendall(HEAD.pack(len(body), END, 0) + body)
+        with suppress(OSError):  # if this side closed first, a failed write could keep the other from reading
+            while stream.recv(1 << 16):
+                pass
 
 
 ENDED = "TRYAGAIN the helper process has ended and is restarting: try again in a moment"
@@ -58,12 +62,13 @@ class Link(asyncio.Protocol):
         answer: Callable[[bytes], Any],
         records: Callable[[bytes], None],
         ended: Callable[[], None],
+        buffer_bytes: int = 4 << 20,
     ) -> None:
         """answer: returns a request's reply or an awaitable for it, or raises Refused; records: receives changed rows;
         ended: called when the stream closes."""
         self._answer, self._records, self._ended = answer, records, ended
         self._transport: asyncio.Transport | None = None
-        self._buffer = bytearray()
+        self._buffer, self._buffer_bytes = bytearray(), buffer_bytes
         # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
         self._calls: dict[int, tuple[asyncio.Future[Any], Any]] = {}
         self._number = 0
@@ -71,29 +76,30 @@ class Link(asyncio.Protocol):
         self.full = False  # the send buffer is full
         self.drained: Callable[[], None] = lambda: None
         self.why = ""  # the error for clients if the other side cannot serve
+        self.is_closed = False
+        self.heard = 0  # grows with each sign of life from the other side
 
     # ---- what asyncio calls ----
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(high=4 << 20)
+        self._transport.set_write_buffer_limits(high=self._buffer_bytes)
 
     def pause_writing(self) -> None:
         self.full = True
 
     def resume_writing(self) -> None:
         self.full = False
+        self.heard += 1
         self.drained()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-        calls, self._calls = self._calls, {}
-        for future, _ in calls.values():
-            if not future.done():
-                future.set_result(ProcessExited(self.why or ENDED))
+        self._transport, self.is_closed = None, True
+        self.fail_calls(self.why or ENDED)
         self._ended()
 
     def data_received(self, data: bytes) -> None:
+        self.heard += 1
         if not self._buffer and len(data) >= HEAD.size:
             size, kind, number = HEAD.unpack_from(data)
             if len(data) == HEAD.size + size:  # mostly one whole frame arrives
@@ -117,8 +123,11 @@ class Link(asyncio.Protocol):
             self._records(body)
         elif kind == CALL:
             self._begin_request(number, body)
+        elif kind == PING:
+            self._send(ANSWER, number, msgspec.msgpack.encode(None))
         elif kind == END:
             self.why = body.decode()
+            self.close()
         elif (call := self._calls.pop(number, None)) is not None and not call[0].done():
             call[0].set_result(_decode_reply(kind, body, call[1]))
 
@@ -155,10 +164,30 @@ class Link(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def fail_calls(self, why: str) -> None:
+        """Makes the open calls fail with ProcessExited."""
+        calls, self._calls = self._calls, {}
+        for future, _ in calls.values():
+            if not future.done():
+                future.set_result(ProcessExited(why))
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the other side has something to do."""
+        return bool(self._calls) or self.full
+
+    def probe(self) -> None:
+        """Asks the other side for a sign of life."""
+        self._send(PING, 0, b"")
+
+    def ping(self) -> Coroutine[Any, Any, Any]:
+        """The coroutine returns when the other side has processed all earlier frames, or raises Refused."""
+        return self.call(None, None, PING)
+
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
 
-    def call(self, question: Any, answer: Any) -> Coroutine[Any, Any, Any]:
+    def call(self, question: Any, answer: Any, kind: int = CALL) -> Coroutine[Any, Any, Any]:
         """Sends a request at once. The coroutine returns its reply as type `answer`, or raises Refused."""
         self._number = self._number % 0xFFFFFFFF + 1
         future = asyncio.get_running_loop().create_future()
@@ -166,7 +195,7 @@ class Link(asyncio.Protocol):
             future.set_result(ProcessExited(self.why or ENDED))
         else:
             self._calls[self._number] = future, answer
-            self._send(CALL, self._number, msgspec.msgpack.encode(question))
+            self._send(kind, self._number, msgspec.msgpack.encode(question))
         return self._await_reply(self._number, future)
 
     async def _await_reply(self, number: int, future: asyncio.Future[Any]) -> Any:

@@ -21,24 +21,29 @@ from nodedb_node.errors import Kind
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind, Engine
-from nodedb_node.native.feed import ChangeFeed
+from nodedb_node.native.feed import CURRENT, ChangeFeed
 from nodedb_node.native.index import PLACES
+from nodedb_node.native.metrics import EngineState
 from nodedb_node.native.page import RoutingTableReader
+from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
+from workers.shard.turn import TurnRunner
 from workers.sidecar.acceptor import Acceptor
+from workers.sidecar.dependencies import load_failure_message
+from workers.sidecar.health import ENDED_AT_START, SidecarHealth, Watchdog
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.spawn import spawn
 
 ROWS = 256  # rows sent per batch, which takes under a millisecond
+BURST_ROWS = 8192  # so many unsent changes slow no writer down while the stream has room
 OLD_DECLARATIONS_MAX = 50  # while the cluster may have nodes below levels.SEARCH_RULES
-BEHIND_MAX = 65_536  # writes wait while more changes than this are unsent
 PATIENCE = 0.8  # the share of the deadline for which a request waits out temporary failures
 MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
-STUCK_MS = 1_000  # a sidecar that reads nothing for this long no longer holds back writes
 AGAIN_S = 0.5  # delay before a dead sidecar is restarted
 AGAIN_S_MAX = 30.0  # the longest delay, for one that keeps dying before its first reply
+FAILURES_MAX = 3  # a process that ends so many times without finishing its first scan has failed
 
 
 class OwningWorker(Protocol):
@@ -49,7 +54,10 @@ class OwningWorker(Protocol):
     metrics: Any
     page: RoutingTableReader
     store: Store
+    shm: SharedMemory
+    sidecar_health: SidecarHealth
     sidecar_memory: SidecarMemory
+    turns: TurnRunner
 
     @property
     def boot(self) -> BootParams: ...
@@ -80,13 +88,14 @@ class SidecarSpec(NamedTuple):
     unknown: str  # the error for a number that no declaration has
     base_bytes: int  # the memory that such a process takes before it holds any data
     connects_as: AdoptedKind | None = None  # its client type, if it connects to its worker: workers/sidecar/client.py
+    buffer_bytes: int = 4 << 20  # how much may wait in the stream, ahead of any request
+    only_reads: bool = False  # requests have no effects, so they may fail as soon as the process stalls
 
 
 class WaitingRequest(NamedTuple):
     """A request that waits until earlier changes are sent and its indexes are filled."""
 
-    noted: int
-    places: list[int]
+    noted: dict[int, int]  # the number of changes so far, by place
     vshards: bytes  # a 1024-bit map; the backfill of other vShards does not delay the request
     ready: asyncio.Future[str]  # the error, or ""
 
@@ -113,8 +122,12 @@ class Sidecar(Generic[D]):
         self._opened = False  # the process has its declarations; rows sent earlier would be lost
         self._up = asyncio.Event()  # set together with _opened
         self._waiting: list[WaitingRequest] = []
-        self.taken = self._told_ms = 0
-        self._held = self._asked = False
+        self._asked = False
+        self._row = host.metrics.feeds[feed.number]
+        self._row.lagging = 0
+        self._watchdog: Watchdog | None = None
+        self._rebuilding = True  # since the worker or the process started, no scan is known to have ended
+        self._failures = 0
         self._why = ""  # the error for clients while the process cannot start
         self._again_s = AGAIN_S
         self._retry: asyncio.TimerHandle | None = None  # the timer of the next start
@@ -130,7 +143,7 @@ class Sidecar(Generic[D]):
     @property
     def unsent_changes(self) -> int:
         """The number of changes not yet sent to the process."""
-        return self._feed.latest_change_number() - self.taken
+        return self._feed.unsent()
 
     @property
     def cluster_apply_level(self) -> int:
@@ -144,13 +157,52 @@ class Sidecar(Generic[D]):
         return PLACES if self.cluster_apply_level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
 
     @property
-    def is_backfilling(self) -> bool:
-        """Whether the process is running and its initial scan of the rows is incomplete."""
-        return self._link is not None and self.active and self._feed.unscanned_vshards() > 0
+    def state(self) -> EngineState:
+        """Whether the indexes or tables can answer."""
+        if not self.active:
+            return EngineState.WARM
+        if self._why or self._failures >= FAILURES_MAX:
+            return EngineState.FAILED
+        if self._rebuilding or (self._watchdog is not None and self._watchdog.is_silent):
+            return EngineState.COLD
+        return EngineState.FILLING if self._feed.unscanned_vshards() else EngineState.WARM
+
+    @property
+    def _is_stalled(self) -> bool:
+        return self._watchdog is not None and self._watchdog.is_stalled
+
+    def tick(self) -> None:
+        """Runs on each of the worker's ticks, once it has the catalog."""
+        self._rebuilding &= self.active
+        self._publish_backlog()
+        if self._link is None or not self._opened:
+            return
+        if self._is_stalled:
+            self._fail_waiting_requests(self._silence_message)
+            if self._program.only_reads:
+                self._link.fail_calls(self._silence_message)
+        elif self._rebuilding and not self._feed.unscanned_vshards():
+            self.spawn(self._finish_rebuild_after(self._link.ping()))
+
+    async def _finish_rebuild_after(self, confirmed: Awaitable[None]) -> None:
+        await confirmed
+        self._rebuilding, self._failures = self._link is None, 0
 
     def leads_vshards(self, vshards: bytes) -> bool:
         """Whether this worker leads all vShards in the 1024-bit map."""
-        return self._feed.leads(vshards)
+        return self._feed.check_replicas(vshards) == CURRENT
+
+    def is_scanned(self, numbers: Sequence[int], vshards: bytes) -> bool:
+        """Whether these vShards have been scanned for these declarations. Raises Refused."""
+        return all(self._feed.is_backfilled(self.feed_slot(number), vshards) for number in numbers)
+
+    def require_ready(self, number: int, vshards: bytes) -> None:
+        """Raises Refused if a request would have to wait for a build, or for a process that does not answer."""
+        if not self.is_scanned([number], vshards):
+            raise Refused(self._timeout_message([self.feed_slot(number)]))
+        if self.state is EngineState.COLD:
+            rebuilt = f"TRYAGAIN the {self._program.follows} is being rebuilt: try again in a moment"
+            raise Refused(rebuilt if self._rebuilding else self._silence_message)
 
     def vshards_left_to_scan(self, number: int) -> int:
         """VShards still to be scanned for one declaration."""
@@ -161,6 +213,7 @@ class Sidecar(Generic[D]):
     def set_declarations(self, declared: Iterable[D]) -> None:
         """Sets the indexes or tables that the sidecar maintains."""
         self._declared = {one.number: one for one in declared}
+        self._rebuilding &= bool(self._declared)
         for number in [number for number in self._places if number not in self._declared]:
             self._feed.open(self._places.pop(number), b"")
         free = iter(sorted({*range(PLACES)} - {*self._places.values()}))
@@ -188,6 +241,11 @@ class Sidecar(Generic[D]):
             return str(error)
         return ""
 
+    def report_load_failure(self, error: Exception) -> str:
+        """Tells operators that a library of this engine failed to load in the worker. Returns the error for clients."""
+        self._host.sidecar_health.report(self._program.name, why := load_failure_message(self._program.name, error))
+        return why
+
     def rescan(self, number: int) -> None:
         """Sends all rows of one declaration again. Requests about it wait for that."""
         self._feed.open(self.feed_slot(number), self._declared[number].feed())
@@ -201,6 +259,7 @@ class Sidecar(Generic[D]):
     async def _reset_backoff_after(self, opened: Awaitable[None]) -> None:
         await opened
         self._why, self._again_s = "", AGAIN_S
+        self._host.sidecar_health.report(self._program.name, "")
 
     def spawn(self, work: Awaitable[Any]) -> None:
         """Runs `work` as a background task."""
@@ -218,7 +277,7 @@ class Sidecar(Generic[D]):
     def _start(self) -> None:
         """Starts the process. If that fails, requests get the reason until a later attempt succeeds."""
         program = self._program
-        link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, pid))
+        link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, pid), program.buffer_bytes)
         try:
             bytes_max = self._host.sidecar_memory.data_allowance(program.name, program.base_bytes)
             on_kill = partial(setattr, link, "why")
@@ -237,6 +296,7 @@ class Sidecar(Generic[D]):
         else:
             self.starts += 1
             self._link, link.drained = link, self.send_changes
+            self._watchdog = self._host.sidecar_health.watch(program.name, pid, link)
             self.spawn(self._connect(link, stream))
 
     async def _connect(self, link: Link, stream: socket.socket) -> None:
@@ -258,25 +318,32 @@ class Sidecar(Generic[D]):
 
     def _on_process_exit(self, link: Link, pid: int) -> None:
         """Reaps the process after its stream has closed, resets the feed, and schedules a restart."""
-        self._link, self._opened = None, False
+        self._link, self._watchdog, self._opened, self._rebuilding = None, None, False, True
+        self._failures += self.active or not link.heard
         self._up.clear()
         os.kill(pid, 9)
         os.waitpid(pid, 0)
         for number, place in self._places.items():
             self._feed.open(place, self._declared[number].feed())
-        self._schedule_restart("has ended", link.why)
+        keeps_crashing = not link.heard and self._failures > 1
+        self._schedule_restart("has ended", link.why or ENDED_AT_START.format(kind=self._program.name) * keeps_crashing)
 
     def _schedule_restart(self, what: str, why: str) -> None:
         """Schedules the next start. Until then requests fail with `why`, or wait if it is empty."""
         self._why = why
         log.error(f"the {self._program.name} process {what}, and will be restarted", after_s=self._again_s, why=why)
-        for waiting in self._waiting:
-            if why and not waiting.ready.done():
-                waiting.ready.set_result(why)
+        self._host.sidecar_health.report(self._program.name, why)
+        if why or self._host.boot.others:  # another node may answer sooner
+            self._fail_waiting_requests(why or ENDED)
         if self._retry is not None:
             self._retry.cancel()
         self._retry = self._host.loop.call_later(self._again_s, self._restart)
         self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
+
+    def _fail_waiting_requests(self, why: str) -> None:
+        while self._waiting:
+            if not (ready := self._waiting.pop().ready).done():
+                ready.set_result(why)
 
     def _restart(self) -> None:
         if self._link is None and (self.active or self._asked):
@@ -299,26 +366,23 @@ class Sidecar(Generic[D]):
 
     def send_changes(self) -> None:
         """Sends one batch of changed rows, and schedules the rest for later turns of the loop."""
-        link, now_ms = self._link, self._host.time_ms()
-        behind = self.unsent_changes
+        link = self._link
         if link is None or not self._opened or link.full:
-            self._apply_write_backpressure(behind > BEHIND_MAX and now_ms - self._told_ms < STUCK_MS)
+            self._publish_backlog()
             return
-        self._told_ms = now_ms
-        self._apply_write_backpressure(behind > BEHIND_MAX)
-        self.taken, records = self._feed.take(ROWS, now_ms)
-        if records:
+        if records := self._feed.take(ROWS, self._host.time_ms()):
             link.send_records(records)
+        self._publish_backlog()
         self._release_ready_requests()
-        if not self._again and (records or self.unsent_changes or self._feed.unscanned_vshards()):
+        if not self._again and (self.unsent_changes or self._feed.unscanned_vshards()):
             self._again = True
             self._host.loop.call_soon(self._continue_sending_changes)
 
-    def _apply_write_backpressure(self, held: bool) -> None:
-        held = held and self.active  # without an index, nothing would release the hold
-        if held != self._held:
-            self._held = held
-            self._feed.pause_writes(held)
+    def _publish_backlog(self) -> None:
+        """Has the writers of lagging indexes slowed down, unless the process could not answer queries anyway."""
+        is_saturated = self._row.lagging or (self._link is not None and self._link.full)
+        is_slow = (is_saturated or self.unsent_changes > BURST_ROWS) and self.state <= EngineState.FILLING
+        self._row.lagging = self._feed.lagging_indexes(self._host.time_ms()) if is_slow else 0
 
     def _continue_sending_changes(self) -> None:
         self._again = False
@@ -329,8 +393,8 @@ class Sidecar(Generic[D]):
         for waiting in self._waiting:
             if waiting.ready.done():
                 continue
-            filled = (self._feed.is_backfilled(place, waiting.vshards) for place in waiting.places)
-            if waiting.noted <= self.taken and all(filled):
+            filled = (self._feed.is_backfilled(place, waiting.vshards) for place in waiting.noted)
+            if all(noted <= self._feed.taken(place) for place, noted in waiting.noted.items()) and all(filled):
                 waiting.ready.set_result("")
             else:
                 left.append(waiting)
@@ -344,24 +408,28 @@ class Sidecar(Generic[D]):
             raise Refused(self._program.unknown)
         return self._places[number]
 
-    async def wait_caught_up(self, numbers: Sequence[int], vshards: bytes) -> Link:
-        """Waits until the process has been sent all earlier changes in these vShards, which must be led here. Raises
-        Refused at the deadline."""
+    async def wait_caught_up(
+        self, numbers: Sequence[int], vshards: bytes, since_us: int = 0, patience: float = PATIENCE
+    ) -> Link:
+        """Waits until the process has been sent all earlier changes in these vShards, which must be led here, or be
+        current as of `since_us` (replicas.py). Raises Refused after `patience` of the deadline."""
         places = [self.feed_slot(number) for number in numbers]
-        if not self._feed.leads(vshards):
+        if self._feed.check_replicas(vshards, since_us) != CURRENT:
             raise Refused(MOVED)
+        if self._is_stalled:
+            raise Refused(self._silence_message)
         ready = self._host.loop.create_future()
-        self._waiting.append(WaitingRequest(self._feed.latest_change_number(), places, vshards, ready))
+        self._waiting.append(WaitingRequest({place: self._feed.noted(place) for place in places}, vshards, ready))
         self.send_changes()
         try:
             if not ready.done():  # usually it is already done
-                async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+                async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * patience / 1000):
                     await ready
         except TimeoutError:
             raise Refused(self._timeout_message(places)) from None
         if ready.result():
             raise Refused(ready.result())
-        if not self._feed.leads(vshards):  # the rows of vShards that moved during the wait may be gone
+        if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait
             raise Refused(MOVED)
         for vshard in self._host.store.damaged():  # the feed leaves out what it cannot read
             if int.from_bytes(vshards, "little") >> vshard & 1:
@@ -373,6 +441,10 @@ class Sidecar(Generic[D]):
         if self._link is None:
             raise Refused(self._why or ENDED)
         return self._link
+
+    @property
+    def _silence_message(self) -> str:
+        return f"TRYAGAIN the {self._program.name} process did not answer: try again in a moment"
 
     def _timeout_message(self, places: list[int]) -> str:
         left, follows = sum(map(self._feed.left, places)), self._program.follows

@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from nodedb_node.native.metrics import IndexRow, IndexState
+from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Refused
 
 MEASURED_S = 1.0  # maximum age of the metrics
 ROW_S = 0.01  # extra age allowed per index or table, so that polling many does not slow the worker
-SILENT_S = 5.0  # a process that does not reply within this time is shown as down
 
 
 class MetricsPoller:

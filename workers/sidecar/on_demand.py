@@ -13,6 +13,7 @@ from typing import Any
 from nodedb_node import log
 from nodedb_node.native.engine import AdoptedKind
 from workers.sidecar.acceptor import Acceptor
+from workers.sidecar.health import ENDED_AT_START
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.manager import OwningWorker
 from workers.sidecar.spawn import spawn
@@ -52,6 +53,7 @@ class OnDemandSidecar:
         if self._opening is None:
             self._opening = asyncio.ensure_future(self._try_start())
         outcome = await asyncio.shield(self._opening)
+        self._host.sidecar_health.report(self._kind, str(outcome) if isinstance(outcome, Refused) else "")
         if isinstance(outcome, Refused):
             raise Refused(str(outcome))
         return outcome
@@ -77,7 +79,10 @@ class OnDemandSidecar:
         pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, self._acceptor.door)
         self.starts += 1
         await host.loop.create_unix_connection(lambda: link, sock=stream)
+        host.sidecar_health.watch(self._kind, pid, link)
+        link.why = link.why or ENDED_AT_START.format(kind=self._kind)
         await link.call(self._greeting, None)
+        link.why = ""
         return link
 
     def _on_process_exit(self, pid: int) -> None:

@@ -11,12 +11,14 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 import msgspec
 
 from nodedb_node.errors import Kind
-from nodedb_node.native.feed import ChangeFeed
+from nodedb_node.native.feed import ChangeFeed, resume_paced_clients, start_pacing
+from nodedb_node.native.metrics import EngineState
 from nodedb_node.native.store import DAMAGED, FENCE_LOADING
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import OwningWorker, Sidecar
+from workers.sidecar.replicas import ReplicaBarrier
 from workers.sidecar.wire import Routed, Share
 
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
@@ -28,6 +30,8 @@ S = TypeVar("S")
 
 class ClusterClient(Protocol):
     """How a service reaches the rest of the cluster."""
+
+    replicas: ReplicaBarrier
 
     def shares(self) -> list[Share]:
         """The current leaders' shares, which cover each vShard exactly once. Raises Refused."""
@@ -98,6 +102,10 @@ class Router(Generic[C]):
         self._routes: list[Route] = []  # the routing table from which _shares was computed
         self._shares: list[Share] = []
         self.version = 0  # the version of the catalog
+        self._has_catalog = False
+        self.state = host.metrics.engines_state = EngineState.FILLING  # as of the last tick
+        self.replicas = ReplicaBarrier(host, ChangeFeed(host.engine, 0))
+        start_pacing(host.engine, host.shm)
         self._services = [engine(host, ChangeFeed(host.engine, engine.FEED), self) for engine in engines]
         self._sidecars = [service.sidecar for service in self._services]
         self._attached: list[FeedlessService] = []
@@ -116,6 +124,7 @@ class Router(Generic[C]):
 
     def adopt(self, version: int, data: bytes) -> None:
         """Hands the catalog to all services, unless they already have this version or a newer one."""
+        self._has_catalog = True
         if version > self.version:
             self.version = version
             catalog = msgspec.msgpack.decode(data, type=self._catalog)
@@ -132,13 +141,20 @@ class Router(Generic[C]):
                 return True
         return False
 
-    @property
-    def is_backfilling(self) -> bool:
-        """Whether any sidecar is still being filled. The worker should not become a leader until then."""
-        return any(sidecar.is_backfilling for sidecar in self._sidecars)
+    def tick(self) -> bool:
+        """Checks the sidecars, and updates `state`. Returns True if clients have been resumed, which need a turn."""
+        host = self._host
+        host.sidecar_health.tick(host.loop.time(), host.boot.config.clients.deadline_ms / 1000, host.metrics)
+        if self._has_catalog:
+            for sidecar in self._sidecars:
+                sidecar.tick()
+            self.state = host.metrics.engines_state = max(sidecar.state for sidecar in self._sidecars)
+        self.replicas.wake()
+        return resume_paced_clients(host.engine)
 
     def send_changes(self) -> None:
         """Sends changed rows to the sidecars that follow them."""
+        self.replicas.wake()
         for sidecar in self._sidecars:
             if sidecar.active:
                 sidecar.send_changes()

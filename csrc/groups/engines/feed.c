@@ -18,6 +18,19 @@
 #define SCAN_WANTED 1 /* scan flag: some index needs the vShard's rows */
 #define SCAN_ANEW 2   /* scan flag: first drop the vShard's documents from all indexes */
 #define NO_PREFIX UINT32_MAX
+#define LAG_MS 250
+#define LAG_ROWS_MIN 64
+#define TABLE_SLOTS_MIN 64u
+
+/* A double-buffered queue of changed keys {u16 vShard, u32 length, key}: append to `waiting`, read from `taking`. */
+typedef struct key_queue {
+    bytes waiting, taking;
+    size_t taking_at;
+    uint32_t waiting_n, n; /* the keys in `waiting`, and in both */
+    uint32_t *table, mask; /* hash set of the keys in `waiting`; each slot holds a key's offset + 1 */
+    int64_t period_ms;     /* when the current period of at least LAG_MS began */
+    uint64_t taken, rate;  /* the keys taken in this period, and per LAG_MS in the one before */
+} key_queue;
 
 struct followed {
     uint8_t type;
@@ -29,6 +42,10 @@ struct followed {
     uint8_t *text;
     uint8_t scans[ND_VSHARDS]; /* by vShard: 1 if it must still be scanned for this index */
     uint32_t unscanned;
+    uint32_t place;
+    uint64_t bit; /* in sets of indexes */
+    key_queue queue;
+    followed *next; /* in the list that begins at feed.first */
 };
 
 /* A key prefix that an index covers. To find all prefixes that match a key, start at the longest and follow
@@ -49,19 +66,20 @@ static void free_declaration(followed *f)
     free(f->paths);
     free(f->fields);
     free(f->text);
+    free(f->queue.waiting.p);
+    free(f->queue.taking.p);
+    free(f->queue.table);
     free(f);
 }
 
 void feed_free(nd_engine *e)
 {
+    free(e->paced.v);
     for (feed *d = e->feed; d < e->feed + ND_FEEDS; d++) {
         for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
             if (d->indexes[i])
                 free_declaration(d->indexes[i]);
-        free(d->waiting.p);
-        free(d->taking.p);
         free(d->out.p);
-        free(d->table);
         free(d->prefixes);
     }
 }
@@ -86,6 +104,7 @@ static followed *parse_declaration(const uint8_t *p, uint64_t n)
     f->prefixes = f->fields + f->fields_n;
     f->text = calloc_or_abort(n, 1);
     memcpy(f->text, p, n);
+    f->bit = 1ull << nd_sip13(&(nd_sip){0, 0}, p, n) % 64;
     size_t at = 4;
     for (uint32_t i = 0; i < f->fields_n + f->prefixes_n; i++) {
         ND_ASSERT(at + 2 <= n && at + 2 + get16(f->text + at) <= n);
@@ -121,6 +140,25 @@ int nd_feed_is_valid(const uint8_t *p, uint64_t n)
     return 1;
 }
 
+static void give_turn(feed *d, followed *f)
+{
+    f->next = NULL;
+    *(d->first ? &d->last->next : &d->first) = f;
+    d->last = f;
+}
+
+static void drop_queue(feed *d, const followed *gone)
+{
+    followed *f = d->first;
+    d->first = NULL;
+    for (followed *next; f; f = next) {
+        next = f->next;
+        if (f != gone)
+            give_turn(d, f);
+    }
+    d->unsent -= gone->queue.n;
+}
+
 int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *p, uint64_t n)
 {
     feed *d = &e->feed[of];
@@ -129,6 +167,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
     if (n && !f)
         return -EINVAL;
     if (d->indexes[place]) {
+        drop_queue(d, d->indexes[place]);
         free_declaration(d->indexes[place]);
         d->indexes_n--;
     }
@@ -143,6 +182,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
         }
         return 0;
     }
+    f->place = place;
     d->indexes_n++;
     d->cursor = 0; /* restart the current vShard's scan, so that it covers this index too */
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
@@ -242,65 +282,79 @@ static uint32_t longest_prefix(feed *d, const nd_arg *key)
     return filter_graph_key_match(d, first_matching_prefix(d, low ? low - 1 : NO_PREFIX, key), key);
 }
 
+bool feed_covers_key(feed *d, uint64_t indexes, const nd_arg *key)
+{
+    for (uint32_t i = longest_prefix(d, key); i != NO_PREFIX; i = filter_graph_key_match(d, d->prefixes[i].parent, key))
+        if (d->indexes[d->prefixes[i].place]->bit & indexes)
+            return !is_ignored_key(d, key);
+    return false;
+}
+
 /* ---- queueing changed keys ---- */
 
 /* Hashes a key with SipHash. The hash's secret is made of memory addresses, which clients cannot know, so they cannot
  * force collisions. */
-static uint64_t keyed_hash(const feed *d, const uint8_t *key, uint32_t len)
+static uint64_t keyed_hash(const key_queue *q, const uint8_t *key, uint32_t len)
 {
-    return nd_sip13(&(nd_sip){(uintptr_t)d, (uintptr_t)&keyed_hash}, key, len);
+    return nd_sip13(&(nd_sip){(uintptr_t)q, (uintptr_t)&keyed_hash}, key, len);
 }
 
-static void grow_table(feed *d)
+static void grow_table(key_queue *q)
 {
-    d->mask = d->mask ? d->mask * 2 + 1 : 1023;
-    free(d->table);
-    d->table = calloc_or_abort(d->mask, sizeof *d->table);
-    for (size_t at = 0; at < d->waiting.len;) {
-        const uint32_t len = get32(d->waiting.p + at + 2);
-        uint64_t h = keyed_hash(d, d->waiting.p + at + KEY_HEADER, len);
-        while (d->table[h & d->mask])
+    q->mask = q->mask ? q->mask * 2 + 1 : TABLE_SLOTS_MIN - 1;
+    free(q->table);
+    q->table = calloc_or_abort(q->mask, sizeof *q->table);
+    for (size_t at = 0; at < q->waiting.len;) {
+        const uint32_t len = get32(q->waiting.p + at + 2);
+        uint64_t h = keyed_hash(q, q->waiting.p + at + KEY_HEADER, len);
+        while (q->table[h & q->mask])
             h++;
-        d->table[h & d->mask] = (uint32_t)at + 1;
+        q->table[h & q->mask] = (uint32_t)at + 1;
         at += KEY_HEADER + len;
     }
 }
 
 static void rescan_vshard(feed *d, uint32_t vshard);
 
-/* Queues a changed key if an index covers it. A key that is already in the queue is not added again, since its row is
+/* Queues a changed key for one index. A key that is already in the queue is not added again, since its row is
  * only read later. */
-static void queue_changed_key(feed *d, uint32_t vshard, const nd_arg *key)
+static void queue_changed_key(feed *d, followed *f, uint32_t vshard, const nd_arg *key)
 {
-    if (longest_prefix(d, key) == NO_PREFIX || is_ignored_key(d, key))
-        return;
-    if (2 * d->waiting_n >= d->mask)
-        grow_table(d);
-    uint64_t h = keyed_hash(d, key->ptr, key->len);
-    for (uint32_t at; (at = d->table[h & d->mask]) != 0; h++) {
-        const uint8_t *p = d->waiting.p + at - 1;
+    key_queue *q = &f->queue;
+    if (2 * q->waiting_n >= q->mask)
+        grow_table(q);
+    uint64_t h = keyed_hash(q, key->ptr, key->len);
+    for (uint32_t at; (at = q->table[h & q->mask]) != 0; h++) {
+        const uint8_t *p = q->waiting.p + at - 1;
         if (get32(p + 2) == key->len && memcmp(p + KEY_HEADER, key->ptr, key->len) == 0)
             return;
     }
-    if (d->waiting_n == FEED_WAITING_MAX || d->waiting.len > UINT32_MAX / 2) {
+    if (d->unsent == FEED_WAITING_MAX || q->waiting.len > UINT32_MAX / 2) {
         rescan_vshard(d, vshard);
         return;
     }
-    d->table[h & d->mask] = (uint32_t)d->waiting.len + 1;
-    uint8_t *p = bytes_reserve(&d->waiting, KEY_HEADER + key->len);
+    q->table[h & q->mask] = (uint32_t)q->waiting.len + 1;
+    uint8_t *p = bytes_reserve(&q->waiting, KEY_HEADER + key->len);
     put16(p, (uint16_t)vshard);
     put32(p + 2, key->len);
     memcpy(p + KEY_HEADER, key->ptr, key->len);
-    d->waiting.len += KEY_HEADER + key->len;
-    d->waiting_n++;
-    d->noted++;
+    q->waiting.len += KEY_HEADER + key->len;
+    q->waiting_n++;
+    if (q->n++ == 0)
+        give_turn(d, f);
+    d->noted[f->place]++;
+    d->unsent++;
 }
 
 void feed_on_key_change(nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
-    for (uint32_t i = 0; i < ND_FEEDS; i++)
-        if (e->feed[i].indexes_n)
-            queue_changed_key(&e->feed[i], vshard, key);
+    for (feed *d = e->feed; d < e->feed + ND_FEEDS; d++) {
+        if (!d->indexes_n || is_ignored_key(d, key))
+            continue;
+        for (uint32_t i = longest_prefix(d, key); i != NO_PREFIX;
+             i = filter_graph_key_match(d, d->prefixes[i].parent, key))
+            queue_changed_key(d, d->indexes[d->prefixes[i].place], vshard, key);
+    }
 }
 
 /* Appends a record that drops the vShard's documents from all indexes. */
@@ -570,27 +624,31 @@ static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
 
 /* ---- handing records to Python ---- */
 
-int nd_engine_feed_leads_vshards(nd_engine *e, const uint8_t vshards[128])
+uint64_t nd_engine_feed_lagging_indexes(nd_engine *e, uint32_t of, int64_t now_ms)
 {
-    for (uint32_t v = 0; v < ND_VSHARDS; v++) {
-        if (!(vshards[v / 8] >> v % 8 & 1))
-            continue;
-        const group *g = replicated_group_of(e, v);
-        if (v < e->vshard_first || v > e->vshard_last || (g && !holds_leader_lease(g)))
-            return 0;
+    uint64_t lagging = 0;
+    for (followed *f = e->feed[of].first; f; f = f->next) {
+        key_queue *q = &f->queue;
+        const uint64_t passed_ms = (uint64_t)(now_ms - q->period_ms);
+        if (passed_ms >= LAG_MS) {
+            q->rate = q->taken * LAG_MS / passed_ms;
+            q->taken = 0;
+            q->period_ms = now_ms;
+        }
+        lagging |= q->n > LAG_ROWS_MIN + (q->rate > q->taken ? q->rate : q->taken) ? f->bit : 0;
     }
-    return 1;
+    return lagging;
 }
 
-void nd_engine_feed_pause_writes(nd_engine *e, uint32_t of, bool held)
+uint64_t nd_engine_feed_unsent(const nd_engine *e, uint32_t of) { return e->feed[of].unsent; }
+
+uint64_t nd_engine_feed_noted(const nd_engine *e, uint32_t of, uint32_t place) { return e->feed[of].noted[place]; }
+
+uint64_t nd_engine_feed_taken(const nd_engine *e, uint32_t of, uint32_t place)
 {
-    e->feed[of].held = held;
-    e->feed_full = false;
-    for (uint32_t i = 0; i < ND_FEEDS; i++)
-        e->feed_full |= e->feed[i].held;
+    const followed *f = e->feed[of].indexes[place];
+    return e->feed[of].noted[place] - (f ? f->queue.n : 0);
 }
-
-uint64_t nd_engine_feed_change_count(const nd_engine *e, uint32_t of) { return e->feed[of].noted; }
 
 uint32_t nd_engine_feed_vshards_left(const nd_engine *e, uint32_t of, uint32_t place)
 {
@@ -608,36 +666,38 @@ bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t plac
 
 uint32_t nd_engine_feed_unscanned_count(const nd_engine *e, uint32_t of) { return e->feed[of].unscanned; }
 
-/* Swaps the two buffers of changed keys once the one being read, `taking`, is used up. Returns false if no changed key
- * is left. */
-static bool swap_buffers(feed *d)
+/* Removes the first entry of a queue that is not empty. It stays valid until the next call. */
+static const uint8_t *take_changed_key(key_queue *q)
 {
-    if (d->taking_at < d->taking.len)
-        return true;
-    const bytes empty = {d->taking.p, 0, d->taking.cap};
-    d->taking = d->waiting;
-    d->taking_at = 0;
-    d->waiting = empty;
-    if (d->waiting_n)
-        memset(d->table, 0, (d->mask + 1ull) * sizeof *d->table);
-    d->waiting_n = 0;
-    return d->taking.len > 0;
+    if (q->taking_at == q->taking.len) {
+        free(q->taking.p);
+        free(q->table);
+        q->taking = q->waiting;
+        q->waiting = (bytes){0};
+        q->table = NULL;
+        q->taking_at = q->waiting_n = q->mask = 0;
+    }
+    const uint8_t *entry = q->taking.p + q->taking_at;
+    q->taking_at += KEY_HEADER + get32(entry + 2);
+    q->n--;
+    q->taken++;
+    return entry;
 }
 
-uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
-                                     uint64_t *n)
+void nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
+                                 uint64_t *n)
 {
     feed *d = &e->feed[of];
     d->out.len = 0;
-    while (rows && d->out.len < OUT_BYTES && !e->fatal && swap_buffers(d)) {
-        const uint8_t *q = d->taking.p + d->taking_at;
-        const nd_arg key = {q + KEY_HEADER, get32(q + 2)};
-        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
-             i = filter_graph_key_match(d, d->prefixes[i].parent, &key))
-            append_record(e, d, d->prefixes[i].place, get16(q), &key, now_ms);
-        d->taking_at += KEY_HEADER + key.len;
-        d->taken++;
-        rows--;
+    /* Half is left for a pending scan, which must end even if writes never do. */
+    const uint32_t scan_rows = d->unscanned ? rows / 2 : 0, bytes_max = d->unscanned ? OUT_BYTES / 2 : OUT_BYTES;
+    for (followed *f; rows > scan_rows && d->out.len < bytes_max && !e->fatal && (f = d->first) != NULL; rows--) {
+        const uint8_t *entry = take_changed_key(&f->queue);
+        d->unsent--;
+        d->first = f->next;
+        if (f->queue.n)
+            give_turn(d, f);
+        append_record(e, d, f->place, get16(entry), &(nd_arg){entry + KEY_HEADER, get32(entry + 2)}, now_ms);
     }
     for (uint32_t looked = 1; rows && looked && d->out.len < OUT_BYTES && !e->fatal;) {
         looked = scan_next_rows(e, d, now_ms);
@@ -645,5 +705,4 @@ uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, i
     }
     *p = d->out.p;
     *n = d->out.len;
-    return d->taken;
 }

@@ -1,10 +1,10 @@
 /* feed.h: the change feed, which sends the current contents of changed rows (search/record.h) to the worker's sidecar
  * processes. The search and SQL sidecars each have their own feed.
  *
- * When a key that an index covers changes, its name is queued once. Its row is read when Python takes the next records,
- * and only declared fields are sent. A new index is filled by a scan of all vShards; a vShard whose rows were dropped
- * or replaced in bulk is scanned again. A query waits until Python has taken all changes queued before the query, and
- * the scan has finished.
+ * When a key that an index covers changes, its name is queued once for that index. The queues take turns, so one index
+ * does not wait for the backlog of another. A row is read when Python takes the next records, and only declared fields
+ * are sent. A new index is filled by a scan of all vShards; a vShard whose rows were dropped or replaced in bulk is
+ * scanned again. A query waits until Python has taken its index's earlier changes, and the scan has finished.
  */
 #ifndef ND_FEED_H
 #define ND_FEED_H
@@ -23,22 +23,22 @@
  * prefixes, each as {u16 length, bytes}. n = 0 removes the index. Returns -EINVAL if a field's JSON path is invalid. */
 int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *p, uint64_t n);
 int nd_feed_is_valid(const uint8_t *p, uint64_t n); /* whether nd_engine_feed_open would accept the declaration */
-uint64_t nd_engine_feed_change_count(const nd_engine *e,
-                                     uint32_t of); /* returns the number of key changes ever queued */
+uint64_t nd_engine_feed_unsent(const nd_engine *e, uint32_t of); /* returns the number of changes in all queues */
+/* These return how many changes were ever queued for the index at position `place`, and how many have left its queue. */
+uint64_t nd_engine_feed_noted(const nd_engine *e, uint32_t of, uint32_t place);
+uint64_t nd_engine_feed_taken(const nd_engine *e, uint32_t of, uint32_t place);
 /* Returns in *p and *n the change records for about `rows` more rows, valid until the next call. *n is 0 if there is
- * nothing to send. The result is the total number of queued key changes that have been returned so far. */
-uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
-                                     uint64_t *n);
+ * nothing to send. */
+void nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
+                                 uint64_t *n);
 /* Compares the first `count` of the keys {u32 length, bytes} with their fingerprints (search/record.h) in the index at
  * position `place`. Returns in *p and *n the current records of those that differ, valid until the next call. The
  * records have the position 0. This worker must have the keys' vShards. */
 void nd_engine_feed_changed_records(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *keys,
                                     const double *fingerprints, uint32_t count, const uint8_t **p, uint64_t *n);
-/* Pauses or resumes the worker's writes, as backpressure while the feed's sidecar process is too far behind. */
-void nd_engine_feed_pause_writes(nd_engine *e, uint32_t of, bool held);
-/* Whether this worker leads all vShards in the 1024-bit set, with a lease. If so, no other node can have acknowledged a
- * write that this worker's change feeds have not seen. */
-int nd_engine_feed_leads_vshards(nd_engine *e, const uint8_t vshards[128]);
+/* Returns the set of the indexes whose queues hold more than about a quarter of a second of work. In such a set, an
+ * index has the same bit in all workers, which it may share with others. */
+uint64_t nd_engine_feed_lagging_indexes(nd_engine *e, uint32_t of, int64_t now_ms);
 /* Returns the number of vShards still to be scanned to fill the index at position `place` of the feed `of`. */
 uint32_t nd_engine_feed_vshards_left(const nd_engine *e, uint32_t of, uint32_t place);
 uint32_t nd_engine_feed_unscanned_count(const nd_engine *e,
@@ -47,7 +47,7 @@ uint32_t nd_engine_feed_unscanned_count(const nd_engine *e,
 bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128]);
 /* cffi:end */
 
-#define FEED_WAITING_MAX 1048576 /* most changed keys in the queue; beyond that, the key's vShard is rescanned */
+#define FEED_WAITING_MAX 1048576 /* most changed keys in all queues; beyond that, the key's vShard is rescanned */
 
 typedef struct followed followed;
 typedef struct feed_prefix feed_prefix;
@@ -59,16 +59,12 @@ typedef struct feed {
     uint32_t prefixes_n;
     uint8_t scans[ND_VSHARDS]; /* pending scan of each vShard: 0 or SCAN_* bits (feed.c) */
     uint32_t unscanned;        /* number of vShards with a pending scan */
-    /* Double-buffered queue of changed keys {u16 vShard, u32 length, key}: append to `waiting`, read from `taking`. */
-    bytes waiting, taking;
-    size_t taking_at;
-    uint32_t waiting_n;
-    uint32_t *table, mask; /* hash set of the keys in `waiting`; each slot holds a key's offset + 1 */
-    uint64_t noted, taken;
+    followed *first, *last;    /* the indexes that have queued keys, in the order of their turns */
+    uint64_t unsent;
+    uint64_t noted[ND_FEED_INDEXES_MAX]; /* by position */
     bytes out;
     uint32_t scanning; /* the vShard being scanned */
     uint64_t cursor;
-    bool held;        /* writes are paused because this feed's sidecar process lags */
     bool sees_graphs; /* the feed's indexes may cover the internal keys that store graphs */
 } feed;
 
@@ -81,5 +77,7 @@ static inline bool feed_is_active(const nd_engine *e)
 }
 void feed_on_key_change(nd_engine *e, uint32_t vshard, const nd_arg *key);
 void feed_on_vshard_change(nd_engine *e, uint32_t vshard);
+/* Whether an index of this set (nd_engine_feed_lagging_indexes) covers the key. */
+bool feed_covers_key(feed *d, uint64_t indexes, const nd_arg *key);
 void feed_free(nd_engine *e);
 #endif

@@ -9,6 +9,7 @@
 #include "engine/group.h"
 #include "groups/apply.h"
 #include "groups/engines/feed.h"
+#include "groups/follower_read.h"
 
 #define ANSWER_BYTES 1048576 /* no more documents are added once the result has this size */
 #define HEAD_BYTES 5
@@ -97,7 +98,7 @@ static nd_arg next_arg(const uint8_t *p, uint64_t *at)
 }
 
 uint32_t nd_engine_read_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_len, const uint8_t *names,
-                                  uint64_t names_len, const uint8_t **p, uint64_t *len)
+                                  uint64_t names_len, uint64_t since_us, const uint8_t **p, uint64_t *len)
 {
     bytes *out = &e->feed[ND_FEED_SEARCH].out;
     uint32_t argc = 2, n = 0;
@@ -118,8 +119,10 @@ uint32_t nd_engine_read_documents(nd_engine *e, const uint8_t *keys, uint64_t ke
         argv[1] = next_arg(keys, &at);
         const uint32_t vshard = nd_vshard_of_key(&argv[1]);
         reply.len = 0;
+        const group *g = replicated_group_of(e, vshard);
+        const bool is_current = g && follower_read_check_replica(e, g, since_us) == ND_REPLICAS_CURRENT;
         if (vshard < e->vshard_first || vshard > e->vshard_last ||
-            !run_read_under_lease(e, replicated_group_of(e, vshard), row, vshard, argv, argc, &reply))
+            !run_read_under_lease(e, is_current ? NULL : g, row, vshard, argv, argc, &reply))
             break;
         add_document(out, &reply);
     }

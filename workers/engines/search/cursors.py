@@ -38,14 +38,14 @@ class CursorRegistry:
 
     def __init__(self, node: int, worker: int, random_bits: Callable[[int], int]) -> None:
         self._owner, self._random_bits = node << WORKER_BITS | worker, random_bits
-        self._open = dict[tuple[int, int], Cursor]()  # by index number and cursor id
+        self._open = dict[tuple[str, int], Cursor]()  # by index and cursor id
 
     def drop_expired(self, now_ms: int) -> None:
         """Deletes the expired cursors."""
         for name in [name for name, cursor in self._open.items() if cursor.until_ms <= now_ms]:
             del self._open[name]
 
-    def open(self, index: int, rows: Rows, count: int, idle_ms: int, now_ms: int) -> tuple[Rows, int]:
+    def open(self, index: str, rows: Rows, count: int, idle_ms: int, now_ms: int) -> tuple[Rows, int]:
         """Returns the first `count` rows, and the id of a cursor for the rest, or 0 if none remain."""
         self.drop_expired(now_ms)
         if len(rows) <= count:
@@ -60,7 +60,7 @@ class CursorRegistry:
         self._open[index, number] = Cursor(rows[count:], count, idle_ms, now_ms + idle_ms)
         return rows[:count], number
 
-    def read(self, index: int, number: int, count: int, now_ms: int) -> tuple[Rows, int]:
+    def read(self, index: str, number: int, count: int, now_ms: int) -> tuple[Rows, int]:
         """Returns the next rows and the cursor id, or 0 at the end. Count 0 uses the cursor's own. Raises
         SchemaError."""
         cursor = self._open.get((index, number))
@@ -73,7 +73,7 @@ class CursorRegistry:
             del self._open[index, number]
         return rows, number if cursor.rows else 0
 
-    def drop(self, index: int, number: int) -> None:
+    def drop(self, index: str, number: int) -> None:
         """Deletes a cursor. Raises SchemaError if it does not exist."""
         if self._open.pop((index, number), None) is None:
             raise SchemaError(f"Cursor not found, id: {number}")

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from workers.engines.search.geofence import Geofences
 
 LATE = "DEADLINE the query took too long: narrow it, or raise its TIMEOUT"
+RETRY_MS = 60_000  # an evicted index whose rows have changed is tried again after this, and then after twice as long
 
 
 class MatchedColumns(NamedTuple):
@@ -54,6 +55,13 @@ class MatchedColumns(NamedTuple):
     keys: bytes | DictionaryColumn  # empty if not requested, as are the next two
     scores: bytes
     fingerprints: bytes
+
+
+class Eviction(NamedTuple):
+    """The circumstances in which an index was freed for lack of memory."""
+
+    documents: int
+    retry_at_ms: int
 
 
 class LoadedIndex:
@@ -67,6 +75,14 @@ class LoadedIndex:
         self.places: Geofences | None = None
         self.lacks = ""  # the error for clients if a package that the index needs is missing
         self.rescanning = False  # the index ran out of memory, and its rows are being sent again
+        self.is_built = False  # its first scan has ended
+        self.eviction: Eviction | None = None
+        self.retry_ms = RETRY_MS
+        self.needed_bytes = 0  # the most that it had when it was evicted
+
+    @property
+    def memory_bytes(self) -> int:
+        return int(self.index.stats().bytes) + (self.places.memory_bytes if self.places else 0)
 
     def set_fences(self, fences: list[Fence]) -> None:
         """Sets the index's geofences."""
@@ -99,6 +115,10 @@ class IndexManager:
         self._held: dict[int, LoadedIndex] = {}  # by slot in the change feed
         self._by_number: dict[int, LoadedIndex] = {}
         self._geofences: dict[int, Geofences] = {}  # by slot in the change feed
+        self._fences: Sequence[Fence] = ()
+        self._evicted = list[LoadedIndex]()
+        self._newest = dict[str, LoadedIndex]()  # by name; during FT.ALTER, the earlier index has the same
+        self.on_replaced: Callable[[], None] = lambda: None  # called when indexes have been added, freed or dropped
         self.graphed = False  # some index has an HNSW field
 
     def open(self, wanted: dict[int, Schema], fences: Sequence[Fence] = ()) -> None:
@@ -106,29 +126,62 @@ class IndexManager:
         for place in [place for place, held in self._held.items() if held.schema != wanted.get(place)]:
             self._places.put(place, None)
             del self._held[place]
+        for place in wanted.keys() - self._held.keys():
+            self._put(place, LoadedIndex(wanted[place]))
+        self._fences = fences
+        self._update_lookups()
+
+    def _put(self, place: int, held: LoadedIndex) -> None:
+        self._held[place] = held
+        self._places.put(place, held.index)
+
+    def _update_lookups(self) -> None:
         around = dict[str, list[Fence]]()
-        for fence in fences:
+        for fence in self._fences:
             around.setdefault(fence.index, []).append(fence)
-        for place, schema in wanted.items():
-            if place not in self._held:
-                held = self._held[place] = LoadedIndex(schema)
-                self._places.put(place, held.index)
-            self._held[place].set_fences(around.get(schema.name, []))
+        self._newest = {one.schema.name: one for one in sorted(self._held.values(), key=lambda one: one.schema.number)}
+        self._evicted = [held for held in self._held.values() if held.eviction]
+        for held in self._held.values():
+            if not held.eviction:
+                held.set_fences(around.get(held.schema.name, []) if self._newest[held.schema.name] is held else [])
         self._by_number = {held.schema.number: held for held in self._held.values()}
         self._geofences = {place: held.places for place, held in self._held.items() if held.places is not None}
-        self.graphed = any(field.uses_hnsw for schema in wanted.values() for field in schema.fields)
+        self.graphed = any(field.uses_hnsw for held in self._held.values() for field in held.schema.fields)
+        self.on_replaced()
 
-    def apply_changes(self, records: bytes) -> list[FenceCrossing]:
+    def apply_changes(self, records: bytes | bytearray) -> list[FenceCrossing]:
         """Indexes changed rows, and returns their geofence crossings."""
-        if not self._geofences:
-            self._places.take(records, self._memory_limit())
-            return []
-        from workers.engines.search.geofence import apply_change_records
+        crossings = list[FenceCrossing]()
+        if self._geofences:
+            from workers.engines.search.geofence import apply_change_records
 
-        changed = bytearray(records)
-        crossings = apply_change_records(changed, self._geofences)
-        self._places.take(changed, self._memory_limit())
+            crossings = apply_change_records(records := bytearray(records), self._geofences)
+        self._places.take(records, self._memory_limit())
+        while self._places.size() > self._memory_limit() and len(self._evicted) < len(self._held):
+            self._evict_one()
+        for place in self._places.with_new_terms():
+            self._held[place].stems.add_new_words(self._held[place].index)
         return crossings
+
+    def _evict_one(self) -> None:
+        """Frees an index: one that FT.ALTER is replacing, else one in its first build, else the largest."""
+
+        def rank(held: LoadedIndex) -> tuple[bool, bool, int]:
+            is_new = not held.is_built and held.index.stats().held > 0
+            return self._newest[held.schema.name] is not held, is_new, held.memory_bytes
+
+        victim = max((held for held in self._held.values() if not held.eviction), key=rank)
+        victim.needed_bytes = max(victim.needed_bytes, victim.memory_bytes)
+        self._empty(victim, Eviction(victim.index.stats().held, self._now_ms() + victim.retry_ms))
+
+    def _empty(self, old: LoadedIndex, eviction: Eviction | None) -> None:
+        held = LoadedIndex(old.schema)
+        held.eviction, held.rescanning, held.retry_ms = eviction, old.rescanning, old.retry_ms
+        held.needed_bytes = old.needed_bytes
+        if eviction:
+            held.index.set_full()
+        self._put(next(place for place, one in self._held.items() if one is old), held)
+        self._update_lookups()
 
     def _memory_limit(self) -> int:
         """Returns the memory available to the C indexes."""
@@ -146,7 +199,7 @@ class IndexManager:
         """Returns the HNSW fields by the labels of their saved graphs. An altered index keeps its labels."""
         return {
             to_bytes(f"{held.schema.name}\0{field.name}"): FieldGraph(held.index, number)
-            for held in self._held.values()
+            for held in self._newest.values()
             for number, field in enumerate(held.schema.fields)
             if field.uses_hnsw
         }
@@ -161,20 +214,35 @@ class IndexManager:
     def vectors_by_vshard(self) -> dict[int, int]:
         """Counts the vectors in each vShard, as one for each document and vector field."""
         found: dict[int, int] = {}
-        for held in self._held.values():
+        for held in self._newest.values():
             if fields := sum(field.kind == "VECTOR" for field in held.schema.fields):
                 for vshard, documents in held.index.documents_by_vshard().items():
                     found[vshard] = found.get(vshard, 0) + fields * documents
         return found
 
     def take_indexes_to_rebuild(self) -> list[int]:
-        """The numbers of full indexes, once deletions have freed a quarter of the memory. Each is returned once."""
-        if not self._places.is_full() or 4 * self._places.size() > 3 * self._memory_limit():
-            return []
-        found = [held for held in self._held.values() if held.index.stats().full and not held.rescanning]
+        """The numbers of evicted indexes that may fit by now. Each is returned once."""
+        found = [held for held in self._evicted if not held.rescanning and self._may_fit(held)]
         for held in found:
             held.rescanning = True
         return [held.schema.number for held in found]
+
+    def _may_fit(self, held: LoadedIndex) -> bool:
+        """Whether it has lost a quarter of the documents that did fit, or has more room, or is due for a retry."""
+        if held.eviction is None or self._newest[held.schema.name] is not held:
+            return False
+        stats, room = held.index.stats(), self._memory_limit() - self._places.size()
+        if stats.missed_writes and self._now_ms() > held.eviction.retry_at_ms:
+            held.retry_ms *= 2
+            return True
+        if 4 * room > 5 * held.needed_bytes:
+            held.needed_bytes = room  # other processes may take it meanwhile, and must not take turns with this one
+            return True
+        return bool(4 * stats.missed_deletions > held.eviction.documents)
+
+    def mark_built(self, numbers: list[int]) -> None:
+        for held in filter(None, map(self.find, numbers)):
+            held.is_built = not held.rescanning
 
     def track_rescan(self, number: int, done: bool) -> None:
         """Records that the worker has begun to resend an index's rows or, with `done`, that it has finished."""
@@ -182,20 +250,21 @@ class IndexManager:
             return
         held.rescanning = not done
         if not done:
-            held.index.clear_full()
+            self._empty(held, None)
 
     def answer(self, question: Question, until_ms: int, vshards: bytes) -> Any:
-        """Answers a request for these vShards, or if empty, for those of the previous request. Raises Refused."""
+        """Answers a request for these vShards. Raises Refused."""
         held = self.find(question.index)
         if held is None:
             raise Refused(UNKNOWN)
-        if vshards:
+        if vshards and not isinstance(question, GetIndexStats):  # changing them visits every document
             held.index.restrict_to_vshards(vshards)
         stats = held.index.stats()
         match question:
             case GetIndexStats():
-                size = stats.bytes + (held.places.memory_bytes if held.places else 0)
-                sizes = stats.documents, stats.terms, size, stats.refused
+                bits, counts = int.from_bytes(vshards, "little"), held.index.documents_by_vshard() if vshards else {}
+                documents = sum(count for vshard, count in counts.items() if bits >> vshard & 1)
+                sizes = documents, stats.terms, held.memory_bytes, stats.refused
                 return IndexStats(*sizes, bool(stats.full), stats.held, stats.drawn)
             case _ if held.lacks:
                 raise Refused(held.lacks)
@@ -203,7 +272,7 @@ class IndexManager:
                 raise Refused("TRYAGAIN the index is being rebuilt: try again in a moment")
             case _ if stats.full:
                 raise Refused(
-                    "OVERLOAD the index ran out of memory and is missing documents: raise [index] memory_bytes_max, "
+                    "OVERLOAD the index ran out of memory: raise [index] memory_bytes_max, "
                     "delete documents, or drop an index"
                 )
             case CountTerms(_, patterns):

@@ -41,7 +41,6 @@ from workers.engines.search.wire import (
     UNKNOWN,
     Aggregate,
     CompletePage,
-    CountVectors,
     DocumentBatch,
     FetchDocuments,
     FindHits,
@@ -51,6 +50,7 @@ from workers.engines.search.wire import (
     PartialAggregate,
     PartQuestion,
     PeerQuery,
+    Poll,
     PublishCrossings,
     Question,
     ReadCursor,
@@ -117,7 +117,7 @@ class Process:
             self._tasks.start(self._build_hnsw_graphs())
 
     def _request_index_rebuilds(self) -> None:
-        """Requests the rows of indexes that ran out of memory, once memory is free again."""
+        """Requests the rows of indexes that ran out of memory, once they may fit."""
         if numbers := self.indexes.take_indexes_to_rebuild():
             self._tasks.start(self.link.call(ResendRows(numbers), None))
 
@@ -136,13 +136,15 @@ class Process:
             case CompletePage(asked, page):
                 return self._run_command(asked, page)
             case OpenIndexes(indexes, fences, lexicon):
+                self.indexes.on_replaced = lambda: self._files.set_graphs(self.indexes.hnsw_fields())
                 self.indexes.open(indexes, fences)
-                self._files.set_graphs(self.indexes.hnsw_fields())
                 self.lexicon = lexicon
                 return self._request_index_rebuilds()
             case Rescan(number, done):
                 return self.indexes.track_rescan(number, done)
-            case CountVectors():
+            case Poll(built):
+                self.indexes.mark_built(built)
+                self._request_index_rebuilds()
                 return self.indexes.vectors_by_vshard()
             case PeerQuery(question, vshards):
                 wanted = decode(question, PartQuestion)
@@ -176,7 +178,7 @@ class Process:
     async def _run_command(self, asked: RunCommand, page: Page | None = None) -> bytes | Page:
         held = self.indexes.find(asked.index)
         if held is None:
-            return resp.error(UNKNOWN)
+            raise Refused(UNKNOWN)
         try:
             if (run := self._runs.get(asked.argv[0].lower())) is not None:
                 return await run(held.schema, asked.argv[2:], asked)
@@ -253,14 +255,15 @@ class Process:
         if not wanted.cursor:
             return await others.offload(len(rows), lambda _: aggregate.encode_reply(rows, asked.resp))
         return _cursor_reply(
-            *self.cursors.open(schema.number, rows, wanted.cursor, wanted.idle_ms, wall_ms()), asked.resp
+            *self.cursors.open(_cursor_scope(schema), rows, wanted.cursor, wanted.idle_ms, wall_ms()), asked.resp
         )
 
     def _read_cursor(self, asked: ReadCursor) -> bytes:
+        scope = _cursor_scope(held.schema) if (held := self.indexes.find(asked.index)) else ""
         try:
             if asked.count >= 0:
-                return _cursor_reply(*self.cursors.read(asked.index, asked.number, asked.count, wall_ms()), asked.resp)
-            self.cursors.drop(asked.index, asked.number)
+                return _cursor_reply(*self.cursors.read(scope, asked.number, asked.count, wall_ms()), asked.resp)
+            self.cursors.drop(scope, asked.number)
             return resp.OK
         except SchemaError as error:
             return resp.error(str(error))
@@ -271,6 +274,11 @@ def _packed_partial_result(
 ) -> PartialAggregate:
     part = aggregate.partial_aggregation(schema, question, matches, check)
     return PartialAggregate(part.total, table.pack_table(part.table))
+
+
+def _cursor_scope(schema: Schema) -> str:
+    """Identifies an index across FT.ALTER. It includes the prefixes, since they decide who may read a cursor."""
+    return repr((schema.name, schema.prefixes))
 
 
 def _cursor_reply(rows: Rows, cursor: int, version: int) -> bytes:
@@ -345,7 +353,7 @@ class DistributedQuery:
         )
 
     async def _query_remote(self, question: Question, answer: Any) -> list[Any]:
-        scatter = Scatter(self._index, msgspec.msgpack.encode(question), self._asked.others)
+        scatter = Scatter(self._index, msgspec.msgpack.encode(question), self._asked.others, self._asked.since_us)
         parts = await self._process.link.call(scatter, list[bytes])
         return [msgspec.msgpack.decode(part, type=answer) for part in parts]
 
@@ -364,7 +372,7 @@ class DistributedQuery:
                 raise Refused(LATE)
             some = slice(at, at + FETCHED_AT_ONCE)
             compared = fingerprints[some] if self.supports_recheck else []
-            wanted = FetchDocuments(self._index, keys[some], compared, [*selections])
+            wanted = FetchDocuments(self._index, keys[some], compared, [*selections], self._asked.since_us)
             for places, batch in await self._process.link.call(wanted, BATCHES):
                 found.changed.update(records_by_key(batch.changed))
                 for documents, contents in zip(found.contents, batch.contents, strict=True):

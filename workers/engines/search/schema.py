@@ -151,6 +151,11 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         """The tokenizer's ND_TEXT_* flags for this index (csrc/search/text.h)."""
         return int((self.language == CHINESE) * lib.ND_TEXT_IDEOGRAPHS | self.legacy * lib.ND_TEXT_LEGACY)
 
+    def extends(self, old: Schema) -> bool:
+        """Whether this is `old` with added fields."""
+        shortened = structs.replace(self, number=old.number, fields=self.fields[: len(old.fields)])
+        return len(self.fields) > len(old.fields) and shortened == old
+
     def fold_word(self, word: str) -> bytes:
         """The word as the index stores it."""
         return normalize_term(word, self.tokenizer_flags)

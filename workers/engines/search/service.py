@@ -6,6 +6,7 @@ Does I/O: it waits.
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from typing import Any, ClassVar
 
@@ -14,25 +15,24 @@ import msgspec
 from nodedb_node._native import lib
 from nodedb_node.membership.levels import SEARCH_RULES
 from nodedb_node.native.feed import ChangeFeed
-from nodedb_node.native.kernels import slot_of_key
+from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import IndexRow, publish_index_metrics
 from nodedb_node.partition import VSHARDS
-from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
+from workers.engines.search.dispatch import QueryDispatcher, has_other_copies
+from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
-from workers.engines.search.page import Document, Page
-from workers.engines.search.schema import IndexCatalog, Schema, length_prefixed, to_bytes
+from workers.engines.search.page import Page
+from workers.engines.search.schema import IndexCatalog, Schema, to_bytes
 from workers.engines.search.wire import (
     UNKNOWN,
     CompletePage,
-    CountVectors,
-    DocumentBatch,
-    FetchDocuments,
     GetIndexProgress,
     GetIndexStats,
     IndexStats,
     OpenIndexes,
     PeerQuery,
+    Poll,
     PublishCrossings,
     QueryIndex,
     ReadCursor,
@@ -41,43 +41,61 @@ from workers.engines.search.wire import (
     Rescan,
     ResendRows,
     RunCommand,
+    RunQuery,
     Scatter,
     ToWorker,
 )
 from workers.sidecar import hnsw_files
+from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Link, Refused, decode
-from workers.sidecar.manager import MOVED, MOVED_S, PATIENCE, OwningWorker, Sidecar, SidecarSpec
-from workers.sidecar.metrics import SILENT_S, MetricsPoller, index_state, metrics_row_or_down
+from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker, Sidecar, SidecarSpec
+from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.wire import Share
 
 FENCE = "__fence__:"  # prefix of the channel on which a geofence's crossings are published
-INDEXES = SidecarSpec("workers.engines.search", "index", "index", UNKNOWN, base_bytes=36 << 20)
-FILLED_BYTES_MAX = 1 << 17  # the most document bytes in a page that the worker encodes itself
-RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE go to the client at once
+INDEXES = SidecarSpec(
+    "workers.engines.search", "index", "index", UNKNOWN, base_bytes=36 << 20, buffer_bytes=1 << 16, only_reads=True
+)
 REPLY = bytes | Page
-DOCUMENTS = list[Document | str]  # a str is an error
+LARGE_DOCUMENTS = 100_000  # with so many in a worker, a scan is worth the cores of other nodes
+REPLICA_PATIENCE = PATIENCE / 4  # the share of the deadline for which one of several copies may wait for its backlog
 
 
 class SearchService:
     """One worker's search service, which passes queries to its index process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SEARCH
-    REQUESTS: ClassVar[tuple[type, ...]] = (QueryIndex, GetIndexProgress, ReadDocuments, ReadMatches)
+    REQUESTS: ClassVar[tuple[type, ...]] = (QueryIndex, GetIndexProgress, ReadDocuments, ReadMatches, RunQuery)
 
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
-        self._feed = feed
+        self._feed, self._replicas = feed, peers.replicas
         self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._on_process_request, self._build_open_index_request)
         self.schemas = IndexCatalog()
+        self._documents, self._dispatcher = (
+            DocumentReader(host, feed, peers, self.sidecar),
+            QueryDispatcher(host, peers, self),
+        )
+        self.command = self._dispatcher.command
+        self._by_number = dict[int, Schema]()
+        self._earlier = dict[int, Schema]()  # by the number of an altered index: the one that answers during its build
+        self._rows = dict[int, IndexRow]()  # the metrics of each index, as of the last poll
         self.vectors: dict[int, int] = {}  # the number of vectors in each vShard, as of the last poll
         self._legacy = self.sidecar.cluster_apply_level < SEARCH_RULES
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_index_metrics)
 
     def adopt(self, schemas: IndexCatalog) -> None:
         """Applies a new version of the cluster's index catalog."""
-        self.schemas = schemas
-        self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in schemas.indexes)
+        before = {index.name: index for index in self.schemas.indexes}
+        earlier, self._earlier = self._earlier, {}
+        for index in schemas.indexes:
+            old = earlier.get(last.number, last) if (last := before.get(index.name)) else None
+            if old is not None and index.extends(old) and len(schemas.indexes) + len(self._earlier) < PLACES:
+                self._earlier[index.number] = old
+        self.schemas, self._by_number = schemas, {index.number: index for index in schemas.indexes}
+        indexes = (*schemas.indexes, *self._earlier.values())
+        self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in indexes)
         if not schemas.indexes:  # no index process will start, so delete the saved HNSW graphs here
             self.sidecar.spawn(hnsw_files.prune_graph_files(f"{self._host.boot.worker_dir}/{hnsw_files.INDEXES}"))
 
@@ -93,55 +111,72 @@ class SearchService:
 
     # ---- requests ----
 
-    async def command(self, number: int, argv: list[bytes], version: int) -> bytes:
-        """Runs a client's command in the index process, and returns its reply. It waits out temporary failures, such as
-        a change of leader. Raises Refused."""
-        deadline_ms = self._host.boot.config.clients.deadline_ms
-        until = self._host.loop.time() + deadline_ms * PATIENCE / 1000
-        while True:
-            try:
-                async with asyncio.timeout(deadline_ms / 1000):
-                    return await self._try_command(number, argv, version, deadline_ms)
-            except TimeoutError:
-                raise Refused("DEADLINE the index did not answer in time: narrow the query, or try again") from None
-            except resp.ReplyError as error:
-                if not str(error).startswith(RETRIED) or self._host.loop.time() > until:
-                    raise
-                await asyncio.sleep(MOVED_S)
+    def numbers_to_try(self, number: int, argv: list[bytes]) -> list[int]:
+        """The index, and the one before FT.ALTER unless the command names an added field. Raises Refused."""
+        if number not in self._by_number:
+            raise Refused(UNKNOWN)
+        if (old := self._earlier.get(number)) is None:
+            return [number]
+        added = b"|".join(
+            re.escape(to_bytes(field.name)) for field in self._by_number[number].fields[len(old.fields) :]
+        )
+        named = re.compile(rb"^(?:%b)$|[@|](?:%b)(?!\w)" % (added, added))
+        return [number] if any(named.search(word.replace(b"\\", b"")) for word in argv[2:]) else [number, old.number]
 
-    async def _try_command(self, number: int, argv: list[bytes], version: int, deadline_ms: int) -> bytes:
+    def is_large_scan(self, number: int, argv: list[bytes]) -> bool:
+        """Whether the command aggregates a whole large index, or compares all its vectors."""
+        if number not in self._rows or self._rows[number].held < LARGE_DOCUMENTS or number not in self._by_number:
+            return False
+        matched, is_knn, _ = argv[2].partition(b"=>")
+        has_graph = any(field.uses_hnsw for field in self._by_number[number].fields)
+        return matched.strip(b"( )") == b"*" and (not has_graph if is_knn else argv[0].lower() == b"ft.aggregate")
+
+    async def run(self, number: int, argv: list[bytes], version: int, shares: list[Share], since_us: int) -> bytes:
+        """Runs a client's command on these shares, coordinated by this worker's index process. Raises ReplyError."""
         boot = self._host.boot
         place, others, vshards = (boot.node_number, int(boot.worker)), list[Share](), bytes(VSHARDS // 8)
-        for share in self._shares():
+        for share in shares:
             if (share.node, share.worker) == place:
                 vshards = share.vshards
             else:
                 others.append(share)
-        usual_ms = int(self.schemas.settings.get("TIMEOUT", 0))
-        self._rebuild_on_level_change()
-        link = await self.sidecar.wait_caught_up([number], vshards)
-        asked = RunCommand(
-            number, argv, version, deadline_ms, self.sidecar.cluster_apply_level, usual_ms, vshards, others, not others
-        )
+        link = await self._catch_up(number, vshards, since_us)
+        deadline_ms, usual_ms = boot.config.clients.deadline_ms, int(self.schemas.settings.get("TIMEOUT", 0))
+        level = self.sidecar.cluster_apply_level
+        asked = RunCommand(number, argv, version, deadline_ms, level, usual_ms, vshards, others, not others, since_us)
         found: bytes | Page = await link.call(asked, REPLY)
         if isinstance(found, bytes):
             return found
-        return (
-            found.encode_reply(version)
-            if self._fill_page_with_documents(number, found)
-            else bytes(await link.call(CompletePage(asked, found), bytes))
+        if await self._documents.fill_page(asked, found):
+            return found.encode_reply(version)
+        return bytes(await link.call(CompletePage(asked, found), bytes))
+
+    async def _catch_up(self, number: int, vshards: bytes, since_us: int) -> Link:
+        """Returns when the index process has been sent all acknowledged writes to these vShards. Raises Refused, and
+        does so early if another copy of the index may answer."""
+        self._rebuild_on_level_change()
+        if number in self._earlier or has_other_copies(self._host.boot):
+            self.sidecar.require_ready(number, vshards)
+        if since_us:
+            await self._replicas.wait(vshards, since_us)
+        return await self.sidecar.wait_caught_up(
+            [number], vshards, since_us, REPLICA_PATIENCE if since_us else PATIENCE
         )
 
-    def _fill_page_with_documents(self, number: int, page: Page) -> bool:
-        """Reads the page's documents. Returns False if they are large or unreadable, or have changed or moved."""
-        assert page.unread is not None
-        batch = self._read_batch(FetchDocuments(number, page.keys, page.fingerprints, [page.unread.names]))
-        is_usable = not batch.changed and len(batch.contents[0]) <= FILLED_BYTES_MAX
-        documents = decode(batch.contents[0], DOCUMENTS) if is_usable else []
-        if len(documents) < len(page.rows) or str in map(type, documents):
+    async def wait_until_built(self, number: int) -> None:
+        """Waits a few seconds at most until all leaders have scanned their rows for the index."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+                while number in self._by_number and not await self._is_built(number):
+                    await asyncio.sleep(MOVED_S)
+
+    async def _is_built(self, number: int) -> bool:
+        try:
+            return not self.sidecar.vshards_left_to_scan(number) and not any(
+                one.left for one in await self.indexing_progress(number)
+            )
+        except resp.ReplyError:
             return False
-        page.add_documents(documents)
-        return True
 
     def has_worker(self, node: int, worker: int) -> bool:
         boot = self._host.boot
@@ -153,22 +188,20 @@ class SearchService:
         asked = QueryIndex(question.index, msgspec.msgpack.encode(question), owner)
         return msgspec.msgpack.decode(await self._ask(owner.worker, asked), type=bytes)
 
-    async def answer(self, request: QueryIndex | GetIndexProgress | ReadDocuments | ReadMatches) -> Any:
+    async def answer(self, request: QueryIndex | GetIndexProgress | ReadDocuments | ReadMatches | RunQuery) -> Any:
         """The reply to another worker's request about this worker's share; raises Refused."""
         match request:
-            case QueryIndex(index, question, share):
-                return msgspec.Raw(await self._query_worker_vshards(index, question, share))
+            case QueryIndex(index, question, share, since_us):
+                link = await self._catch_up(index, share.vshards, since_us)
+                return msgspec.Raw(bytes(await link.call(PeerQuery(question, share.vshards), msgspec.Raw)))
+            case RunQuery():
+                return await self._dispatcher.answer(request)
             case GetIndexProgress(index, share):
                 return await self.local_indexing_progress(index, share)
             case ReadDocuments(keys, names, _):
                 return msgspec.Raw(self._feed.documents(keys, names))
             case ReadMatches(wanted, _):
-                return self._read_batch(wanted)
-
-    async def _query_worker_vshards(self, number: int, question: bytes, share: Share) -> bytes:
-        self._rebuild_on_level_change()
-        link = await self.sidecar.wait_caught_up([number], share.vshards)
-        return bytes(await link.call(PeerQuery(question, share.vshards), msgspec.Raw))
+                return self._documents.read_local(wanted)
 
     async def local_indexing_progress(self, number: int, share: Share) -> Progress:
         """Returns the index's backfill progress and statistics. Raises Refused."""
@@ -186,11 +219,17 @@ class SearchService:
         self._poller.poll(metrics, self.sidecar.active)
 
     async def _metric_rows(self) -> list[IndexRow]:
-        rows = [await metrics_row_or_down(schema.name, self._metric_row(schema)) for schema in self.schemas.indexes]
+        self._rows = rows = {
+            one.number: await metrics_row_or_down(one.name, self._metric_row(one)) for one in self.schemas.indexes
+        }
         with suppress(Refused, TimeoutError):
             async with asyncio.timeout(SILENT_S):
-                self.vectors = await self.sidecar.require_link().call(CountVectors(), dict[int, int]) if rows else {}
-        return rows
+                poll = Poll([number for number, row in rows.items() if row.ready])
+                self.vectors = await self.sidecar.require_link().call(poll, dict[int, int]) if rows else {}
+        for number in [*self._earlier]:
+            if await self._is_built(number) and self._earlier.pop(number, None) is not None:
+                self.adopt(self.schemas)
+        return [*rows.values()]
 
     async def _metric_row(self, schema: Schema) -> IndexRow:
         found = await self.local_indexing_progress(schema.number, Share(0, 0, b""))
@@ -215,9 +254,9 @@ class SearchService:
         if isinstance(asked, Scatter):
             index, question = asked.index, asked.question
             return asyncio.gather(
-                *(self._ask(share.worker, QueryIndex(index, question, share)) for share in asked.shares)
+                *(self._ask(share.worker, QueryIndex(index, question, share, asked.since_us)) for share in asked.shares)
             )
-        return self._fetch_documents(asked)
+        return self._documents.fetch(asked)
 
     async def _resend_rows(self, link: Link, numbers: list[int]) -> None:
         """Sends all rows of these indexes again, unless they are dropped or the process ends meanwhile."""
@@ -228,54 +267,3 @@ class SearchService:
                 while self.sidecar.vshards_left_to_scan(number):
                     await asyncio.sleep(MOVED_S)
                 await link.call(Rescan(number, done=True), None)
-
-    def _read_batch(self, wanted: FetchDocuments) -> DocumentBatch:
-        """Reads the first documents from this worker's rows."""
-        keys, place = length_prefixed(wanted.keys), self.sidecar.feed_slot(wanted.index)
-        batch = _batch_of([self._feed.documents(keys, length_prefixed(names or ())) for names in wanted.selections])
-        changed = self._feed.changed_records(place, keys, wanted.fingerprints[: batch.count])
-        return DocumentBatch(batch.count, batch.contents, changed)
-
-    def _fetch_documents(self, wanted: FetchDocuments) -> Any:
-        """Reads documents from their leaders, synchronously if all are local."""
-        routes, places = self._host.page.routes(), dict[tuple[int, int], list[int]]()
-        for at, key in enumerate(wanted.keys):
-            route = routes[vshard_of_slot(slot_of_key(key))]
-            places.setdefault((route.node, int(route.worker)), []).append(at)
-        if [*places] == [(self._host.boot.node_number, int(self._host.boot.worker))]:
-            batch = self._read_batch(wanted)
-            if batch.count == len(wanted.keys):
-                return [([*range(batch.count)], batch)]
-        return self._fetch_from_leaders(wanted, places)
-
-    async def _fetch_from_leaders(
-        self, wanted: FetchDocuments, places: dict[tuple[int, int], list[int]]
-    ) -> list[tuple[list[int], DocumentBatch]]:
-        told = (self._fetch_from_leader(Share(*place, b""), wanted, found) for place, found in places.items())
-        return [part for parts in await asyncio.gather(*told) for part in parts]
-
-    async def _fetch_from_leader(
-        self, share: Share, wanted: FetchDocuments, places: list[int]
-    ) -> list[tuple[list[int], DocumentBatch]]:
-        parts = []
-        while places:
-            fingerprints = [wanted.fingerprints[at] for at in places if wanted.fingerprints]
-            some = FetchDocuments(wanted.index, [wanted.keys[at] for at in places], fingerprints, wanted.selections)
-            if (share.node, share.worker) == (self._host.boot.node_number, int(self._host.boot.worker)):
-                batch = self._read_batch(some)
-            elif fingerprints:
-                batch = decode(await self._ask(share.worker, ReadMatches(some, share)), DocumentBatch)
-            else:
-                keys = length_prefixed(some.keys)
-                asked = [ReadDocuments(keys, length_prefixed(names or ()), share) for names in some.selections]
-                batch = _batch_of([await self._ask(share.worker, one) for one in asked])
-            if not batch.count:
-                raise Refused(MOVED)
-            parts.append((places[: batch.count], batch))
-            places = places[batch.count :]
-        return parts
-
-
-def _batch_of(contents: list[bytes]) -> DocumentBatch:
-    """Each of `contents` is an array with a 32-bit length: csrc/groups/engines/search_documents.h."""
-    return DocumentBatch(min(int.from_bytes(one[1:5]) for one in contents), [*map(msgspec.Raw, contents)])

@@ -1,6 +1,6 @@
 """Stemming, by which a search for "running" also finds "runs". Pure.
 
-Each word of an index is stemmed once, when a query first needs it. A query term expands to all words with its stem, so
+Each word of an index is stemmed once, when it first appears. A query term expands to all words with its stem, so
 the documents store nothing extra.
 """
 
@@ -16,7 +16,7 @@ from workers.engines.search.schema import CHINESE
 
 @cache
 def stemmer(language: str) -> Stemmer.Stemmer:
-    return Stemmer.Stemmer("english" if language == CHINESE else language)  # ideographs have no stems
+    return Stemmer.Stemmer("english" if language == CHINESE else language, 0)  # ideographs have no stems
 
 
 def stem(language: str, word: bytes) -> bytes:
@@ -33,17 +33,21 @@ class StemIndex:
 
     def __init__(self, language: str) -> None:
         self._language = language
-        self._compactions = self._seen = 0
-        self._words: dict[bytes, list[bytes]] = {}
+        self._forms: dict[bytes, tuple[bytes, ...]] = {}  # by stem: the words that differ from it
+        self._count = 0  # of those words
+
+    def add_new_words(self, index: SearchIndex) -> None:
+        for word in index.take_new_terms():
+            root = word if word[0] == TAG_MARK else stem(self._language, word)
+            if root != word and word not in (known := self._forms.get(root, ())):
+                self._forms[root] = (*known, word)
+                self._count += 1
+        if self._count > 2 * index.stats().terms:  # most have left the index
+            left = ((root, tuple(filter(index.has_term, words))) for root, words in self._forms.items())
+            self._forms = {root: words for root, words in left if words}
+            self._count = sum(map(len, self._forms.values()))
 
     def words_with_stem(self, index: SearchIndex, wanted: bytes) -> list[bytes]:
         """Returns the index's words with this stem, in byte order."""
-        stats = index.stats()
-        if stats.compactions != self._compactions:  # a compaction has renumbered the terms
-            self._compactions, self._seen, self._words = int(stats.compactions), 0, {}
-        for number in range(self._seen, stats.terms):
-            word = index.term_text(number)
-            if word[0] != TAG_MARK:
-                self._words.setdefault(stem(self._language, word), []).append(word)
-        self._seen = int(stats.terms)
-        return sorted(self._words.get(wanted, []))
+        itself = [wanted] if stem(self._language, wanted) == wanted else []
+        return sorted(filter(index.has_term, [*itself, *self._forms.get(wanted, ())]))

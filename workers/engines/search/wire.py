@@ -39,7 +39,8 @@ class RunCommand(Struct, frozen=True, tag="ask"):
     usual_ms: int  # the default query timeout; 0 = timeout_ms
     vshards: bytes  # a bitmap of the vShards that this process answers for
     others: list[Share]
-    reads_documents: bool = False  # the worker leads all keys, and completes a page itself
+    reads_documents: bool = False  # the worker completes a page itself
+    since_us: int = 0  # the query's start, if it reads this node's replicas; 0 if it reads the leaders
 
 
 class CompletePage(Struct, frozen=True, tag="complete"):
@@ -64,11 +65,13 @@ class Rescan(Struct, frozen=True, tag="rescan"):
     done: bool
 
 
-class CountVectors(Struct, frozen=True, tag="vectors"):
-    """Requests the number of indexed vectors in each vShard."""
+class Poll(Struct, frozen=True, tag="poll"):
+    """Reports the indexes whose scans have ended. Answer: the number of indexed vectors in each vShard."""
+
+    built: list[int]
 
 
-ToIndex = OpenIndexes | RunCommand | CompletePage | PeerQuery | Rescan | CountVectors
+ToIndex = OpenIndexes | RunCommand | CompletePage | PeerQuery | Rescan | Poll
 
 # ---- from the index process ----
 
@@ -79,6 +82,7 @@ class Scatter(Struct, frozen=True, tag="scatter"):
     index: int  # the index's number
     question: bytes
     shares: list[Share]
+    since_us: int  # as in RunCommand
 
 
 class FetchDocuments(Struct, frozen=True, tag="fetch"):
@@ -88,6 +92,7 @@ class FetchDocuments(Struct, frozen=True, tag="fetch"):
     keys: list[bytes]
     fingerprints: list[float]  # of each key when it matched; empty if the documents are not to be compared
     selections: list[list[bytes] | None]  # lists of fields to read; None selects all
+    since_us: int  # as in RunCommand
 
 
 class DocumentBatch(Struct, frozen=True, array_like=True):
@@ -129,6 +134,16 @@ class QueryIndex(Struct, frozen=True, tag="search"):
 
     index: int
     question: bytes
+    share: Share
+    since_us: int = 0  # as in RunCommand; only within a node
+
+
+class RunQuery(Struct, frozen=True, tag="run"):
+    """Has a worker of another node run a client's command, if it can without waiting for a build. Answer: the reply."""
+
+    index: int
+    argv: list[bytes]
+    resp: int
     share: Share
 
 

@@ -197,14 +197,15 @@ class SqlService:
 
         Tables that are still loading are refused at once, since distributed transactions wait meanwhile."""
         sidecar = self.sidecar
-        while not (left := sum(map(sidecar.vshards_left_to_scan, tables))):
+        while sidecar.is_scanned(tables, vshards):
             link = await sidecar.wait_caught_up(tables, vshards)
             behind = -1
             while sidecar.unsent_changes not in (0, behind):  # no progress: the stream is full
                 behind = sidecar.unsent_changes
                 sidecar.send_changes()
-            if not sidecar.unsent_changes and not any(map(sidecar.vshards_left_to_scan, tables)):
+            if not sidecar.unsent_changes and sidecar.is_scanned(tables, vshards):
                 return link
+        left = sum(map(sidecar.vshards_left_to_scan, tables))
         raise Refused(f"TRYAGAIN the table is still loading, with {left} vShards to go: try again in a moment")
 
     def copy_metrics(self, metrics: Any) -> None:

@@ -140,6 +140,8 @@ async def alter_index(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         return _check_index_buildable(ctx, schemas.with_added_fields(schema, fields))
 
     await ctx.indexes.change(altered)
+    if schema := ctx.search.schemas.find(to_str(argv[1])):
+        await ctx.search.wait_until_built(schema.number)
     return resp.OK
 
 

@@ -293,8 +293,8 @@ async def sql(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     try:
         is_quick = len(text) <= SHORT_CHARS and is_loaded()
         first, beginning = _leading_keywords(text) if is_quick else await asyncio.to_thread(_leading_keywords, text)
-    except ImportError as error:
-        return resp.error(missing_package_error(always=SQL) or f"ERR SQL cannot start: {error}")
+    except (ImportError, OSError, AttributeError) as error:  # the parser's library, or a symbol in it, is missing
+        return resp.error(missing_package_error(always=SQL) or ctx.sql.sidecar.report_load_failure(error))
     except SqlError as error:
         return resp.error(f"ERR {error.message}")
     if beginning.removesuffix(" ;") == "SHOW TABLES":

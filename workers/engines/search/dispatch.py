@@ -1,0 +1,136 @@
+"""Chooses the copy of an index that answers a client's query.
+
+A node that has a replica of every group answers by itself, so each node adds throughput. Otherwise the leaders answer.
+They also share a scan of a large index, which then runs on the cores of all nodes. A copy that is being built or does
+not reply refuses at once, and the next one is tried. Does I/O: it waits, with a clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+from typing import Protocol
+
+from nodedb_node.clocks.system import now_us
+from nodedb_node.config import ENTRY_BYTES_MAX
+from nodedb_node.host.boot import BootParams
+from nodedb_node.membership.levels import SEARCH_REPLICAS
+from nodedb_node.membership.placement import planned_replica_nodes
+from nodedb_node.partition import VSHARDS, bounds
+from workers import resp
+from workers.engines.search.wire import RunQuery
+from workers.sidecar.link import Refused, decode
+from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker
+from workers.sidecar.router import ClusterClient
+from workers.sidecar.wire import Share
+
+RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE are not waited out
+LATE = "DEADLINE the index did not answer in time: narrow the query, or try again"
+TOO_LARGE = "TRYAGAIN this node's index cannot answer, and the reply is too large to pass on: use another node"
+OTHER_NODES_MAX = 2  # how many are tried in one round
+
+
+class LocalIndexes(Protocol):
+    """The part of SearchService that the dispatcher needs."""
+
+    async def run(self, number: int, argv: list[bytes], version: int, shares: list[Share], since_us: int) -> bytes: ...
+    def numbers_to_try(self, number: int, argv: list[bytes]) -> list[int]: ...
+    def is_large_scan(self, number: int, argv: list[bytes]) -> bool: ...
+
+
+def has_other_copies(boot: BootParams) -> bool:
+    return boot.cluster is not None and len(boot.cluster.nodes) > 1 and boot.cluster.level >= SEARCH_REPLICAS
+
+
+def worker_shares(boot: BootParams) -> list[Share]:
+    """The vShards of each of this node's workers."""
+    ranges = pairwise((*bounds(boot.groups, boot.workers)[: boot.workers], VSHARDS))
+    bitmaps = (((1 << end) - (1 << first)).to_bytes(VSHARDS // 8, "little") for first, end in ranges)
+    return [Share(boot.node_number, worker, vshards) for worker, vshards in enumerate(bitmaps)]
+
+
+class QueryDispatcher:
+    """Runs the queries of one worker's clients."""
+
+    def __init__(self, host: OwningWorker, peers: ClusterClient, local: LocalIndexes) -> None:
+        self._host, self._peers, self._local = host, peers, local
+        self._boot: BootParams | None = None  # from which _replicas was computed
+        self._replicas = list[Share]()
+        self._turn = 0
+
+    async def command(self, number: int, argv: list[bytes], version: int) -> bytes:
+        """Returns a command's reply. It waits out temporary failures, such as a change of leader. Raises ReplyError."""
+        loop, deadline_s = self._host.loop, self._host.boot.config.clients.deadline_ms / 1000
+        until, pause_s = loop.time() + deadline_s * PATIENCE, MOVED_S / 8
+        while True:
+            errors = list[str]()
+            for index in self._local.numbers_to_try(number, argv):
+                for attempt in self._attempts(index, argv):
+                    try:
+                        async with asyncio.timeout(deadline_s):
+                            return await attempt(index, argv, version)
+                    except TimeoutError:
+                        raise Refused(LATE) from None
+                    except resp.ReplyError as error:
+                        if str(error).startswith("DEADLINE") or loop.time() > until:
+                            raise
+                        errors += [str(error)] if index == number else []
+            if lasting := [error for error in errors if not error.startswith(RETRIED)]:
+                raise Refused(lasting[0])
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, MOVED_S)
+
+    async def answer(self, asked: RunQuery) -> bytes:
+        """Runs a command that another node has passed on."""
+        run = self._on_replicas if self._replica_shares() else self._on_leaders
+        reply = await run(asked.index, asked.argv, asked.resp)
+        if len(reply) > ENTRY_BYTES_MAX:
+            raise Refused(TOO_LARGE)
+        return reply
+
+    def _attempts(
+        self, number: int, argv: list[bytes]
+    ) -> Iterator[Callable[[int, list[bytes], int], Awaitable[bytes]]]:
+        boot, has_replicas = self._host.boot, bool(self._replica_shares())
+        prefers_leaders = not has_replicas or self._local.is_large_scan(number, argv)
+        if prefers_leaders:
+            yield self._on_leaders
+        if has_replicas:
+            yield self._on_replicas
+        if has_other_copies(boot) and sum(map(len, argv)) < ENTRY_BYTES_MAX // 2:
+            yield from (partial(self._on_node, share) for share in self._other_nodes())
+        if not prefers_leaders:
+            yield self._on_leaders
+
+    def _other_nodes(self) -> list[Share]:
+        """Returns a worker of each of a few other nodes. It prefers leaders, which are alive and usually warm."""
+        boot, self._turn = self._host.boot, self._turn + 1
+        leaders = list[Share]()
+        with suppress(Refused):
+            leaders = [share for share in self._peers.shares() if share.node != boot.node_number]
+        at = self._turn % max(1, len(leaders))
+        workers = {share.node: share.worker for share in leaders[at:] + leaders[:at]}
+        nodes = [*workers, *(node.number for node in boot.others if node.number not in workers)]
+        return [Share(node, workers.get(node, 0), b"") for node in nodes[:OTHER_NODES_MAX]]
+
+    def _replica_shares(self) -> list[Share]:
+        """The shares of this node's workers if they have a replica of every group, and otherwise none."""
+        if (boot := self._host.boot) is not self._boot:
+            self._boot, self._replicas, cluster = boot, [], boot.cluster
+            if cluster is not None and has_other_copies(boot):
+                holders = [planned_replica_nodes(cluster, group) for group in range(cluster.count)]
+                if all(boot.node_number in one for one in (*holders, *(move.before.holders for move in cluster.moves))):
+                    self._replicas = worker_shares(boot)
+        return self._replicas
+
+    def _on_replicas(self, number: int, argv: list[bytes], version: int) -> Awaitable[bytes]:
+        return self._local.run(number, argv, version, self._replicas, now_us())
+
+    def _on_leaders(self, number: int, argv: list[bytes], version: int) -> Awaitable[bytes]:
+        return self._local.run(number, argv, version, self._peers.shares(), 0)
+
+    async def _on_node(self, share: Share, number: int, argv: list[bytes], version: int) -> bytes:
+        return bytes(decode(await self._peers.ask(share.worker, RunQuery(number, argv, version, share)), bytes))
