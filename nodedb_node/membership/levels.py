@@ -47,6 +47,7 @@ SQL_PREFIX_MARKS = (
 SQL_CHECKED_TEXT = 9  # columns of the types varchar(n) and json, whose values are checked: engines/sql/schema/table.py
 SQL_OWNED_TABLES = 9  # tables with constraints and indexes, whose keys only SQL writes: engines/sql/schema/table.py
 SQL_DEFINITIONS = 10  # sequences, enums, comments and the actions of foreign keys: workers/engines/sql/schema/table.py
+SQL_FURTHER_TYPES = 11  # arrays, time, interval, inet, timestamp(n), recorded indexes: engines/sql/schema/table.py
 SQL_LOCKS = 10  # the lock table, and definitions that a rollback undoes: workers/engines/sql/locks/, ddl/block.py
 CHECKSUMS = 10  # checksums of the rows in a store's file: csrc/store/damage.h
 JOURNAL = 11  # appends that are durable only in the node's journal: nodedb_node/storage/journal.py

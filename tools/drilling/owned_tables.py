@@ -22,7 +22,9 @@ SETUP = (
     "CREATE INDEX IF NOT EXISTS wallets_by_balance ON wallets (balance)",
     f"INSERT INTO wallets SELECT i, 'owner' || i, {OPENING} FROM range({WALLETS}) r(i) ON CONFLICT DO NOTHING",
     "CREATE TABLE IF NOT EXISTS members (id bigserial PRIMARY KEY, name text NOT NULL UNIQUE, client int)",
-    "CREATE TABLE IF NOT EXISTS notes (member bigint NOT NULL REFERENCES members, client int)",
+    "CREATE TABLE IF NOT EXISTS notes (member bigint NOT NULL REFERENCES members, client int, "
+    "made timestamptz(0) DEFAULT now(), kept interval DEFAULT '90 min', tags text[] DEFAULT '{a,b}')",
+    "CREATE INDEX IF NOT EXISTS notes_by_tags ON notes USING gin (tags)",
     "CREATE SEQUENCE IF NOT EXISTS badge_numbers",
     "CREATE TABLE IF NOT EXISTS badges (number bigint DEFAULT nextval('badge_numbers'), "
     "name text NOT NULL REFERENCES members (name) ON DELETE CASCADE ON UPDATE CASCADE)",
@@ -37,6 +39,7 @@ TABLES = ("wallets", "members", "notes", "badges", "bookings", "prices")
 VIOLATIONS = {  # queries that must give no rows
     "a name is taken twice": "SELECT name FROM members GROUP BY name HAVING count(*) > 1",
     "a note has no member": "SELECT * FROM notes WHERE member NOT IN (SELECT id FROM members)",
+    "a note has lost a default": "SELECT * FROM notes WHERE (kept = '1:30:00' AND tags[2] = 'b') IS NOT TRUE",
     "a show is overbooked": "SELECT show_id FROM bookings GROUP BY show_id HAVING count(*) > 1",
     "a migration is applied in part": f"""SELECT count(*) FROM prices
         WHERE migration = (SELECT count(*) FROM migrations) HAVING count(*) <> {PRICES}""",

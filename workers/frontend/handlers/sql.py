@@ -50,7 +50,6 @@ from workers.sidecar.link import Refused
 
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
 ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
-SQL_FURTHER_TYPES = 11  # the apply level for Table.needs_further_types
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
 
 
@@ -168,7 +167,7 @@ class AuthorizedCatalog:
         ):
             message = "older nodes know neither sequences, enums, comments nor the actions of foreign keys"
             raise SqlError("0A000", message, "finish the upgrade")
-        if self._service.sidecar.cluster_apply_level < SQL_FURTHER_TYPES and any(
+        if self._service.sidecar.cluster_apply_level < levels.SQL_FURTHER_TYPES and any(
             one.needs_further_types for one in asked.tables
         ):
             raise SqlError("0A000", "older nodes do not know this type of column or index", "finish the upgrade")
