@@ -305,7 +305,7 @@ class WalSection(Struct, frozen=True):
     segment_bytes: Annotated[
         int,
         Meta(ge=20 * MIB, le=1 * GIB),
-        describe_setting("bytes", "Size of a log file. Files are pre-zeroed and recycled."),
+        describe_setting("bytes", "Size to which log files grow. Files are pre-zeroed and recycled."),
     ] = 64 * MIB
     backend: Annotated[
         Literal["auto", "uring", "thread"],

@@ -72,6 +72,7 @@ static int allow_map_resize(const tally *t)
 static int tally_batch(tally *t, uint32_t slice, uint32_t over, uint64_t *hash)
 {
     const uint64_t bytes_max = t->bytes + BATCH_BYTES;
+    const uint32_t turn = nd_background_begin_turn();
     nd_walk w;
     int rc = nd_walk_open(&w, t->io, t->txn, slice, *hash);
     for (uint32_t n = 0; rc == 0 && w.more && ((n < BATCH_ROWS && t->bytes < bytes_max) || w.row.hash == *hash); n++) {
@@ -83,6 +84,7 @@ static int tally_batch(tally *t, uint32_t slice, uint32_t over, uint64_t *hash)
     *hash = w.row.hash;
     rc = rc < 0 ? rc : w.more;
     nd_walk_close(&w);
+    nd_background_end_turn(turn);
     return rc;
 }
 

@@ -116,6 +116,19 @@ typedef int (*part_fn)(nd_ckpt *c, nd_wtx *w, const part *p);
 /* A transaction's largest share of the free disk space: replaced pages are freed only two transactions later. */
 #define TXN_DISK_SHARE 16
 
+/* Ends a transaction. Only the commit writes to the disk, so only that takes a turn. */
+static int end_write_txn(nd_ckpt *c, nd_wtx *w, int rc)
+{
+    const uint32_t turn = rc == 0 ? nd_background_begin_job_turn(&c->turns) : 0;
+    const uint64_t began_us = now_us();
+    rc = nd_lmdb_write_end(c->io, w, rc);
+    if (rc == 0 && c->turn_is_full)
+        nd_background_resize_turns(&c->turns, now_us() - began_us);
+    c->turn_is_full = false;
+    nd_background_end_turn(turn);
+    return rc;
+}
+
 static int run_write_txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
 {
     int rc = -EOVERFLOW;
@@ -127,7 +140,7 @@ static int run_write_txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
         rc = nd_lmdb_save_next_slice_number(c->io, &w, c->slice_next);
         if (rc == 0)
             rc = fn(c, &w, p);
-        rc = nd_lmdb_write_end(c->io, &w, rc);
+        rc = end_write_txn(c, &w, rc);
     }
     return rc;
 }
@@ -246,9 +259,10 @@ static bool stop_requested(nd_ckpt *c)
 }
 
 /* Whether a transaction of this size may take more rows. */
-static bool txn_has_room(const nd_ckpt *c, uint64_t rows, uint64_t bytes, uint64_t disk_bytes)
+static bool txn_has_room(nd_ckpt *c, uint64_t rows, uint64_t bytes, uint64_t disk_bytes)
 {
-    return rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max &&
+    c->turn_is_full = !nd_background_turn_has_room(&c->turns, rows, bytes);
+    return !c->turn_is_full && rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max &&
            estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
 }
 
@@ -404,7 +418,7 @@ static int run_maintenance_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
     if (rc < 0)
         return rc;
     rc = nd_quarantine_if_damaged(c->io, ND_MARK_FILE, chore(c, &w));
-    rc = nd_lmdb_write_end(c->io, &w, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
+    rc = end_write_txn(c, &w, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
     return rc == 0 ? 1 : rc == -ENOENT ? 0 : rc == -EOVERFLOW ? 1 : rc;
 }
 
@@ -435,6 +449,8 @@ static void notify_loop_thread(nd_ckpt *c)
 static void run_requested_checkpoint(nd_ckpt *c)
 {
     uint64_t start = now_us();
+    c->turns.growth = 0; /* these rows may cost more than the last ones */
+    c->turns.fastest_us = 0;
     int result = nd_damage_marks_sync(c->io);
     if (result == 0)
         result = write_checkpoint(c);
@@ -533,6 +549,7 @@ void nd_ckpt_stop(nd_ckpt *c)
         return;
     pthread_mutex_lock(&c->lock);
     c->stop = true;
+    c->turns.urgent = true;
     pthread_cond_broadcast(&c->wake);
     pthread_mutex_unlock(&c->lock);
     pthread_join(c->thread, NULL);
@@ -561,10 +578,12 @@ int nd_ckpt_poll(nd_ckpt *c)
 
 void nd_ckpt_wait(nd_ckpt *c)
 {
+    const bool was_urgent = atomic_exchange(&c->turns.urgent, true);
     pthread_mutex_lock(&c->lock);
     while (c->running && !c->stuck)
         pthread_cond_wait(&c->wake, &c->lock);
     pthread_mutex_unlock(&c->lock);
+    c->turns.urgent = was_urgent;
 }
 
 void nd_ckpt_build_filter(nd_ckpt *c, const nd_filter_build *build)

@@ -12,6 +12,7 @@
 #define ND_CKPT_H
 #include <stdatomic.h>
 
+#include "base/background.h"
 #include "store/filter.h"
 #include "store/lmdbio.h"
 #include "store/memtable.h"
@@ -67,6 +68,8 @@ typedef struct nd_ckpt {
     uint32_t slice_next;
     _Atomic uint32_t committed;
     _Atomic bool punches; /* requests that holes be punched for all free pages */
+    nd_background_job turns;
+    bool turn_is_full; /* the turn's size has limited the next transaction */
     uint64_t duration_us;
     nd_href *sorted; /* the current job's rows, sorted by hash */
     size_t sorted_max;

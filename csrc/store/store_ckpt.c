@@ -131,6 +131,8 @@ int nd_store_checkpoint_fd(nd_store *s) { return s->ckpt.event_fd; }
 
 int nd_store_checkpoint_thread(nd_store *s) { return s->ckpt.thread_id; }
 
+void nd_store_set_checkpoint_urgent(nd_store *s, bool urgent) { s->ckpt.turns.urgent = urgent; }
+
 /* Raises each vShard's applied index to its group's after a checkpoint, even if it had nothing to write. */
 static void advance_applied_indexes(nd_store *s)
 {

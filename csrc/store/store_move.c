@@ -8,6 +8,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "store/install.h"
 #include "store/store_impl.h"
 #include "store/tree_tail.h"
@@ -52,6 +53,7 @@ typedef struct run_row {
 } run_row;
 
 struct nd_run {
+    nd_background_job turns;
     const nd_run_piece *pieces;
     run_row *rows; /* in LMDB's order */
     size_t count, capacity, written;
@@ -326,7 +328,7 @@ static size_t run_txn_end(const nd_run *run, const nd_store *s, uint64_t *bytes)
         nd_disk_row row;
         *bytes +=
             install_run_decode_row(run, end, &row) + (install_of_row(run, end)->has_earlier_run ? s->io.page_bytes : 0);
-    } while (++end < run->count && *bytes < most);
+    } while (++end < run->count && *bytes < most && nd_background_turn_has_room(&run->turns, 0, *bytes));
     return end;
 }
 
@@ -381,7 +383,13 @@ int nd_install_run_write(nd_run *run)
         rc = nd_lmdb_write_begin(&s->io, 4 * bytes + 256 * (uint64_t)s->io.page_bytes, &w);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_write_end(&s->io, &w, install_run_write_rows(run, &s->io, &w, end));
+        rc = install_run_write_rows(run, &s->io, &w, end);
+        const uint32_t turn = nd_background_begin_job_turn(&run->turns);
+        const uint64_t began_us = nd_clock_us();
+        rc = nd_lmdb_write_end(&s->io, &w, rc);
+        if (turn != 0)
+            nd_background_resize_turns(&run->turns, nd_clock_us() - began_us);
+        nd_background_end_turn(turn);
     }
     for (; rc == 0 && run->written < end; run->written++) {
         nd_install *in = install_of_row(run, run->written);

@@ -21,11 +21,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/background.h"
 #include "wal/walio_impl.h"
 #include "wal/walprep.h"
 
-#define SPACE_CHECK_BYTES (4u * 1024 * 1024) /* bytes appended between checks of the free space */
-#define SPACE_CHECK_US 100000                /* longest time between those checks */
+#define SPACE_CHECK_BYTES (1024u * 1024) /* bytes appended between checks of the free space */
+#define SPACE_CHECK_US 100000            /* longest time between those checks */
 #define PAGE 4096
 #define UNSYNCED_BYTES_MAX 262144 /* about what a disk takes in one request */
 
@@ -114,7 +115,8 @@ static int segment_describe(nd_walio *io, uint64_t number, uint64_t bytes, nd_wa
 static int request_next_segment(nd_walio *io)
 {
     ND_ASSERT(io->current.head.number < UINT32_MAX);
-    int rc = segment_describe(io, io->current.head.number + 1, io->cfg.segment_bytes, &io->next);
+    const uint64_t doubled = 2 * io->current.head.bytes, most = io->cfg.segment_bytes;
+    int rc = segment_describe(io, io->current.head.number + 1, doubled < most ? doubled : most, &io->next);
     if (rc == 0)
         nd_walprep_request_segment(io->prep, &io->next);
     return rc;
@@ -123,7 +125,7 @@ static int request_next_segment(nd_walio *io)
 /* Switches to the next segment, ready or not, for an append of this size. Another is requested once it is ready. */
 static int rotate_segment(nd_walio *io, uint64_t append_bytes)
 {
-    int fd = -1, rc = nd_walprep_take_segment(io->prep, &fd, &io->next.bytes);
+    int fd = -1, rc = nd_walprep_take_segment(io->prep, append_bytes, &fd, &io->next.bytes);
     if (rc < 0)
         return rc;
     close(io->current.fd);
@@ -131,7 +133,6 @@ static int rotate_segment(nd_walio *io, uint64_t append_bytes)
     io->used = ND_WAL_SEGMENT_HEADER_BYTES;
     if (rc == 1)
         return request_next_segment(io);
-    nd_walprep_expedite_segment(io->prep, append_bytes);
     io->stats.waits++;
     return 0;
 }
@@ -265,10 +266,12 @@ static int submit_parked_append(nd_walio *io)
         io->cached_fd = -1;
     }
     if (io->current.fd < 0) {
-        int rc = nd_walprep_take_segment(io->prep, &io->current.fd, &io->current.head.bytes);
+        int rc = nd_walprep_take_segment(io->prep, io->at.bytes, &io->current.fd, &io->current.head.bytes);
         if (rc <= 0 || (rc = request_next_segment(io)) < 0)
             return rc;
     }
+    if (io->used > io->current.head.bytes / 2)
+        nd_walprep_skip_turns(io->prep);
     io->parked = false;
     return submit_append(io);
 }
@@ -390,6 +393,8 @@ int nd_walio_reap(nd_walio *io, uint64_t *seq)
     io->stats.appends++;
     io->stats.bytes += io->at.bytes;
     io->stats.last_us = now_us() - io->submitted_us;
+    if (io->at.bytes <= ND_JOURNAL_APPEND_BYTES_MAX)
+        nd_background_on_append(io->stats.last_us);
     if (io->cfg.sync_us != NULL)
         nd_hist_add(io->cfg.sync_us, io->stats.last_us);
     *seq = io->at.sequence;

@@ -38,12 +38,12 @@ typedef struct nd_walio_cfg {
     uint32_t flags_first;         /* flags of the first append: ND_WAL_FLAG_AGAIN or 0 */
     uint32_t sector_bytes;        /* what the disk rewrites at once, as nd_wal_append.sector */
     uint64_t first_segment_bytes; /* small, so that a start does not wait for zeros; multiples of 4096 */
-    uint64_t segment_bytes;
-    uint64_t buffer_bytes;     /* appends up to this go through the registered buffer */
-    uint64_t free_floor_bytes; /* below this much free space only `reserve` appends are taken */
-    uint32_t spares_max;       /* segment files kept for recycling; none below the floor */
-    nd_hist *sync_us;          /* borrowed histogram of append durations, or NULL */
-    nd_walio_fault *fault;     /* NULL outside tests; borrowed until close */
+    uint64_t segment_bytes;       /* each segment is twice as large as the last, up to this */
+    uint64_t buffer_bytes;        /* appends up to this go through the registered buffer */
+    uint64_t free_floor_bytes;    /* below this much free space only `reserve` appends are taken */
+    uint32_t spares_max;          /* segment files kept for recycling; none below the floor */
+    nd_hist *sync_us;             /* borrowed histogram of append durations, or NULL */
+    nd_walio_fault *fault;        /* NULL outside tests; borrowed until close */
 } nd_walio_cfg;
 
 typedef struct nd_walio_stats {

@@ -15,6 +15,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/background.h"
+
 #define CHUNK_BYTES (256 * 1024)
 #define PAUSE_NS 1000000               /* between chunks: the foreground's syncs come first */
 #define RETRY_NS 50000000              /* retry interval while the disk is full */
@@ -26,8 +28,10 @@ struct nd_walprep {
     pthread_t thread;
     pthread_mutex_t mutex;
     pthread_cond_t wake;
+    nd_background_job turns;
     /* under mutex */
     bool stop, hurry, wanted;
+    bool replaces; /* the wanted segment exists, but is too small */
     nd_wal_segment want;
     uint64_t waiting; /* bytes of the append that waits for it, 0 = none */
     int fd;           /* the prepared segment, if >= 0 */
@@ -91,6 +95,19 @@ static uint64_t awaited_segment_size(nd_walprep *p)
     return bytes;
 }
 
+static int write_zeros(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t off, uint64_t end)
+{
+    const uint32_t turn = p != NULL ? nd_background_begin_job_turn(&p->turns) : 0;
+    int rc = 0;
+    for (; rc == 0 && off < end; off += CHUNK_BYTES) {
+        rc = write_all(fd, zeros, end - off < CHUNK_BYTES ? end - off : CHUNK_BYTES, (off_t)off);
+        if (rc == 0 && p != NULL && !pause_until(p, turn != 0 ? 0 : PAUSE_NS))
+            rc = -ECANCELED;
+    }
+    nd_background_end_turn(turn);
+    return rc;
+}
+
 /* Fills the file with zeros, so that a later sync has no block to allocate and no extent to convert. Does not pause if
  * p is NULL. If an append is waiting, the file ends early, at *bytes_made. */
 static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *bytes_made)
@@ -98,13 +115,11 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
     const uint64_t bytes = *bytes_made;
     if (fallocate(fd, 0, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP && errno != ENOSYS)
         return -errno;
-    for (uint64_t off = 0; off < bytes; off += CHUNK_BYTES) {
-        uint64_t n = bytes - off < CHUNK_BYTES ? bytes - off : CHUNK_BYTES;
-        int rc = write_all(fd, zeros, n, (off_t)off);
+    for (uint64_t off = 0; off < bytes; off += ND_BACKGROUND_TURN_BYTES) {
+        uint64_t n = bytes - off < ND_BACKGROUND_TURN_BYTES ? bytes - off : ND_BACKGROUND_TURN_BYTES;
+        int rc = write_zeros(p, fd, zeros, off, off + n);
         if (rc < 0)
             return rc;
-        if (p != NULL && !pause_until(p, PAUSE_NS))
-            return -ECANCELED;
         if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
             *bytes_made = off + n;
             return ftruncate(fd, (off_t)*bytes_made) != 0 ? -errno : 0;
@@ -213,8 +228,9 @@ static bool has_disk_space(const nd_walprep *p, uint64_t bytes)
 
 static int create_requested_segment(nd_walprep *p, nd_wal_segment *seg, bool waiting)
 {
-    if (p->spares > 0 && seg->bytes == p->cfg.spare_bytes) {
+    if (p->spares > 0) {
         char spare[NAME_BYTES];
+        seg->bytes = p->cfg.spare_bytes;
         spare_name(spare, --p->spares);
         return create_segment_from(p, p->cfg.dirfd, spare, false, seg, p->cfg.open_flags);
     }
@@ -270,9 +286,13 @@ static void publish_result(nd_walprep *p, int fd, uint64_t bytes)
         ND_ASSERT(errno == EAGAIN);
 }
 
-static void run_prepare_segment_job(nd_walprep *p, const nd_wal_segment *want, uint64_t waiting)
+static void run_prepare_segment_job(nd_walprep *p, const nd_wal_segment *want, uint64_t waiting, bool replaces)
 {
     nd_wal_segment seg = *want;
+    char name[NAME_BYTES];
+    segment_name(name, seg.number);
+    if (replaces)
+        unlinkat(p->cfg.dirfd, name, 0); /* if this fails, so does the creation */
     int fd = create_requested_segment(p, &seg, waiting != 0);
     uint64_t small = expedited_segment_size(waiting);
     if (fd == -ENOSPC && waiting != 0 && small < seg.bytes) {
@@ -316,6 +336,7 @@ static void *prep_main(void *arg)
     while (!p->stop) {
         bool wanted = p->wanted && p->error == 0, retire = p->oldest < p->drop_before && p->error == 0;
         nd_wal_segment seg = p->want;
+        const bool replaces = p->replaces;
         uint64_t oldest = p->oldest, waiting = p->waiting;
         uint32_t spares_max = p->spares_max;
         if (!wanted && !retire && (p->spares <= spares_max || p->error != 0)) {
@@ -326,7 +347,7 @@ static void *prep_main(void *arg)
         if (retire) /* first: it frees the room that a new segment may need */
             run_retire_segment_job(p, oldest, spares_max);
         else if (wanted) /* reuses a spare file if there is one, which needs no space */
-            run_prepare_segment_job(p, &seg, waiting);
+            run_prepare_segment_job(p, &seg, waiting, replaces);
         else
             work_remove_spare(p);
         pthread_mutex_lock(&p->mutex);
@@ -384,6 +405,7 @@ void nd_walprep_close(nd_walprep *p)
 {
     pthread_mutex_lock(&p->mutex);
     p->stop = true;
+    p->turns.urgent = true;
     pthread_cond_signal(&p->wake);
     pthread_mutex_unlock(&p->mutex);
     pthread_join(p->thread, NULL);
@@ -399,23 +421,31 @@ void nd_walprep_request_segment(nd_walprep *p, const nd_wal_segment *seg)
     pthread_mutex_lock(&p->mutex);
     ND_ASSERT(!p->wanted && p->fd < 0);
     p->want = *seg;
+    p->replaces = false;
+    p->turns.urgent = false;
     p->wanted = true;
     pthread_cond_signal(&p->wake);
     pthread_mutex_unlock(&p->mutex);
 }
 
-void nd_walprep_expedite_segment(nd_walprep *p, uint64_t bytes)
-{
-    pthread_mutex_lock(&p->mutex);
-    p->hurry = p->wanted;
-    p->waiting = p->wanted ? bytes : 0;
-    pthread_cond_signal(&p->wake);
-    pthread_mutex_unlock(&p->mutex);
-}
+void nd_walprep_skip_turns(nd_walprep *p) { p->turns.urgent = true; }
 
-int nd_walprep_take_segment(nd_walprep *p, int *fd, uint64_t *bytes)
+int nd_walprep_take_segment(nd_walprep *p, uint64_t append_bytes, int *fd, uint64_t *bytes)
 {
     pthread_mutex_lock(&p->mutex);
+    if (p->fd >= 0 && p->made < ND_WAL_SEGMENT_HEADER_BYTES + append_bytes) {
+        const uint64_t needed = expedited_segment_size(append_bytes);
+        close(p->fd);
+        p->fd = -1;
+        p->wanted = p->replaces = true;
+        *bytes = p->want.bytes = needed < p->cfg.spare_bytes ? needed : p->cfg.spare_bytes;
+    }
+    if (p->wanted && p->waiting == 0) {
+        p->turns.urgent = true;
+        p->hurry = true;
+        p->waiting = append_bytes;
+        pthread_cond_signal(&p->wake);
+    }
     int rc = p->error != 0 ? p->error : p->fd >= 0;
     if (rc == 1) {
         *fd = p->fd;

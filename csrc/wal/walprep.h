@@ -19,7 +19,7 @@ typedef struct nd_walprep_cfg {
     int open_flags;       /* flags of the returned descriptors; never O_CREAT */
     uint64_t oldest;      /* number of the oldest segment file there is */
     uint32_t spares_max;  /* initial value; see nd_walprep_set_spares_max */
-    uint64_t spare_bytes; /* only files of this size are kept as spares */
+    uint64_t spare_bytes; /* the largest segment; only files of this size are kept as spares */
     uint64_t keep_free;   /* disk space that a segment leaves free as long as no append waits for it */
 } nd_walprep_cfg;
 
@@ -35,12 +35,11 @@ int nd_walprep_open(const nd_walprep_cfg *cfg, nd_walprep **out);
 void nd_walprep_close(nd_walprep *p); /* stops the thread, and removes an unfinished file */
 void nd_walprep_request_segment(nd_walprep *p,
                                 const nd_wal_segment *seg); /* requests a segment, once the last was taken */
-/* Reports that an append of this size is waiting. The thread stops pausing and makes a smaller segment, which is ready
- * sooner and fits on a fuller disk. */
-void nd_walprep_expedite_segment(nd_walprep *p, uint64_t bytes);
+void nd_walprep_skip_turns(nd_walprep *p); /* the requested segment is needed soon (base/background.h) */
 /* Returns 1 and gives the caller the requested segment's *fd and size, 0 if it is not ready (the thread retries while
- * the disk is full), or -errno after a permanent failure. */
-int nd_walprep_take_segment(nd_walprep *p, int *fd, uint64_t *bytes);
+ * the disk is full), or -errno after a permanent failure. While the append waits, the thread stops pausing, and makes a
+ * segment only a little larger than the append, which is ready sooner and fits on a fuller disk. */
+int nd_walprep_take_segment(nd_walprep *p, uint64_t append_bytes, int *fd, uint64_t *bytes);
 void nd_walprep_drop_before(nd_walprep *p, uint64_t number);
 void nd_walprep_set_spares_max(nd_walprep *p, uint32_t spares_max); /* spare files above that many are removed */
 uint64_t nd_walprep_oldest_segment(nd_walprep *p);                  /* oldest segment file that is still there */

@@ -36,8 +36,9 @@ from nodedb_node.backup.members import (
 )
 from nodedb_node.backup.targets import BackupDestination
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.host.datadir import LayoutFile, read_cluster_file, read_current_layout, read_node_identity
+from nodedb_node.host.datadir import LayoutFile, lock_holder, read_cluster_file, read_current_layout, read_node_identity
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.native import background
 from nodedb_node.native.copy import StoreCopy
 
 SMALL = ("node.json", "layout", "cluster.json", "admin.token", "tls")
@@ -88,6 +89,9 @@ def take_backup(
 ) -> BackupResult:
     """Writes the whole backup. A failure leaves nothing in the target that could be mistaken for one."""
     began = time.monotonic()
+    with suppress(OSError):  # a read-only directory has no lock to ask
+        if running := lock_holder(data_dir):
+            background.attach_to_node(running.pid)
     try:
         head, files, size = _Backup(
             data_dir, target, Throttle(bytes_per_second, progress, estimate_size(data_dir)), others
@@ -110,6 +114,19 @@ def estimate_size(data_dir: str) -> int:
             except FileNotFoundError:  # a segment that was dropped just now
                 continue
     return total
+
+
+def _read_part(source: BinaryIO) -> bytes:
+    """Reads up to PART_BYTES, in turns with the node's own background work."""
+    pieces, missing = [], PART_BYTES
+    while missing:
+        with background.turn():
+            piece = source.read(min(missing, background.TURN_BYTES))
+        if not piece:
+            break
+        pieces.append(piece)
+        missing -= len(piece)
+    return b"".join(pieces)
 
 
 class _Backup:
@@ -215,7 +232,7 @@ class _Backup:
 
     def _write_parts(self, path: str, source: BinaryIO) -> Iterator[FilePart]:
         def write(number: int) -> FilePart | None:
-            if not (data := source.read(PART_BYTES)):
+            if not (data := _read_part(source)):
                 return None
             part = file_part_with_checksum(file_part_name(path, number), data)
             self._target.write(part.name, data)

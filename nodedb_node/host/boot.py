@@ -62,6 +62,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     status_fd: int  # the pipe on which child.py reports readiness to the supervisor
     config: Config
     board_fds: list[int] = []  # by process: memory files where each shows its lanes (transport/board.py)
+    background_fd: int = -1  # the shared memory in which background work takes turns on the disk
     journal_fds: list[int] = []  # the journal's shared memory, then an eventfd for each worker; [] = no journal
     door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none

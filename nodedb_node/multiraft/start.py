@@ -40,7 +40,7 @@ from nodedb_node.storage.recovery import LogDamaged, LogTooNew, RecoveredLog
 from nodedb_node.storage.segments import SegmentUsage
 
 MIB = 1024 * 1024
-FIRST_SEGMENT_BYTES = 4 * MIB  # small, because start-up waits while it is filled with zeros
+FIRST_SEGMENT_BYTES = 2 * MIB  # small, because start-up waits while it is filled with zeros
 BUFFER_BYTES = 2 * MIB  # registered with the kernel, so pinned in memory; larger appends take a buffer of their own
 SPARES_MAX = 2
 FOUNDER = NodeNumber(1)  # the member number of a node without a cluster

@@ -293,6 +293,10 @@ class Store:
         """Returns the kernel's id of the checkpoint thread."""
         return int(lib.nd_store_checkpoint_thread(self.handle))
 
+    def set_checkpoint_urgent(self, urgent: bool) -> None:
+        """An urgent checkpoint does not take turns with the node's other background work."""
+        lib.nd_store_set_checkpoint_urgent(self.handle, urgent)
+
     def checkpoint_fd(self) -> int:
         return int(lib.nd_store_checkpoint_fd(self.handle))
 

@@ -315,6 +315,7 @@ class Supervisor:
             shm_fd=self.shared.fd,
             bell_fds=self.shared.bells,
             board_fds=self.shared.boards,
+            background_fd=self.shared.background,
             journal_fds=self.shared.open_journal(data.layout_dir, config.wal),
             door_fds=self.shared.door,
             status_fd=self.status_write,

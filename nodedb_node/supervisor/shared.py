@@ -16,7 +16,7 @@ from nodedb_node.config import WalSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import reserve, syscalls
 from nodedb_node.host.datadir import sync_dir
-from nodedb_node.native import page
+from nodedb_node.native import background, page
 from nodedb_node.native.shm import SharedMemory, create, wake_all_processes
 from nodedb_node.native.walio import journal_file_bytes, journal_shared_bytes
 from nodedb_node.routing.table import Route
@@ -40,6 +40,8 @@ class SharedResources:
         self._door = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self.door = [end.fileno() for end in self._door]
         self.boards = [syscalls.memfd_create("board") for _ in range(processes)]
+        self.background = syscalls.memfd_create(background.MEMORY_NAME)
+        os.ftruncate(self.background, background.SHARED_BYTES)
         self.journal: list[int] = []
 
     def open_journal(self, layout_dir: str, settings: WalSection) -> list[int]:
@@ -67,7 +69,7 @@ class SharedResources:
         self.memory.unmap()
         for end in self._door:
             end.close()
-        for descriptor in (self.fd, *self.bells, *self.boards, *self.journal):
+        for descriptor in (self.fd, *self.bells, *self.boards, *self.journal, self.background):
             os.close(descriptor)
 
     def publish_routes(self, routes: Sequence[Route]) -> None:

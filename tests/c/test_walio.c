@@ -5,10 +5,13 @@
 #include <fcntl.h>
 #include <liburing.h>
 #include <limits.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/background.h"
+#include "base/clock.h"
 #include "wal_kit.h"
 #include "wal/walio.h"
 
@@ -251,14 +254,22 @@ static void who_waits_gets_what_is_ready(uint32_t backend)
     nd_walio_cfg cfg = config(backend, 1, NULL);
     nd_walio_stats stats;
     nd_walio *io = NULL;
-    cfg.segment_bytes = 256u << 20; /* the pauses alone take a second */
+    const int turns = memfd_create("turns", 0);
+    cfg.first_segment_bytes = 11u << 20;
+    cfg.segment_bytes = 22u << 20;
+    nd_clock_set(1000000);
+    ND_ASSERT(ftruncate(turns, ND_BACKGROUND_SHARED_BYTES) == 0 && nd_background_attach(turns) == 0);
+    nd_background_on_append(1000000);
+    const uint32_t turn = nd_background_begin_turn(); /* the next segment makes no progress until it is needed */
     clear();
-    ND_ASSERT(nd_walio_open(&cfg, &io) == 0);
-    for (uint64_t i = 1; i <= 3; i++)
-        append_durably(io, i, 40000);
+    ND_ASSERT(turn != 0 && nd_walio_open(&cfg, &io) == 0);
+    append_durably(io, 1, 11u << 20);
     nd_walio_stats_get(io, &stats);
     ND_ASSERT(stats.waits == 1 && stats.segment == 2);
-    ND_ASSERT(stats.segment_bytes > 4u << 20 && stats.segment_bytes < cfg.segment_bytes);
+    ND_ASSERT(stats.segment_bytes > 11u << 20 && stats.segment_bytes < cfg.segment_bytes);
+    nd_background_end_turn(turn);
+    nd_clock_set(0);
+    close(turns);
     nd_walio_close(io);
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -47,6 +48,8 @@ def test_workers_stop_and_die_while_the_others_write(tmp_path: Path) -> None:
         recorder.stop()
         recorder.verify(node.port)
         assert len(session_files(node)) == 3
+        attaches = f"from nodedb_node.native import background; assert background.attach_to_node('{node.pid}')"
+        subprocess.run([*node.wrapper, node.python, "-c", attaches], env=node.environment(), check=True)  # as a backup
         assert node.stop() == 0 and not session_files(node)
 
 

@@ -234,3 +234,15 @@ def test_many_small_turns_come_back_in_batches(tmp_path: Path) -> None:
     log.close(mark=True)
     assert seen == dict.fromkeys(range(4), 3002)  # and each term's first
     assert len(calls) <= 4 + 4
+
+
+def test_segments_start_small_and_grow_at_once_for_a_large_append(tmp_path: Path) -> None:
+    config = LogConfig("auto", True, 2 * MIB, 64 << 10, floor_bytes=0)
+    opened = open_log(LogDirectory(str(tmp_path)), config, held([0]), lambda records, n: None, lambda: 1)
+    for size in (50_000, 100_000, 200_000, MIB, MIB):
+        propose(opened, [(0, b"x" * size)])
+    opened.close(mark=False)
+    assert [path.stat().st_size >> 10 for path in sorted(tmp_path.glob("wal-*"))][:5] == [64, 128, 256, 2048, 2048]
+    reopened = open_log(LogDirectory(str(tmp_path)), config, held([0]), lambda records, n: None, lambda: 1)
+    assert reopened.replayed == 5
+    reopened.close(mark=True)

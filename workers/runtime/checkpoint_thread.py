@@ -12,6 +12,7 @@ from workers.shard.checkpoint import Checkpointer
 
 TICK_US = 1_000  # how often the loop's latency is sampled during a checkpoint
 TICK_ROWS = 500  # rows cleaned up per tick, so that one checkpoint's leftovers are gone before the next
+PILED_UP = 1.5  # dirty rows, as a multiple of their limit, from which a checkpoint waits for no turn on the disk
 
 
 class CheckpointThread:
@@ -43,11 +44,10 @@ class CheckpointThread:
 
     def update_boost(self) -> None:
         """Boosts the thread while writes or other operations wait for it, or the next checkpoint is already due."""
-        self._set_boost(
-            self._checkpointer.is_awaited()
-            or self._store.is_full()
-            or (self._checkpointer.running and self._store.read_stats().dirty_bytes > self._dirty_bytes_max)
-        )
+        is_awaited = self._checkpointer.is_awaited() or self._store.is_full()
+        dirty_bytes = self._store.read_stats().dirty_bytes if self._checkpointer.running else 0
+        self._set_boost(is_awaited or dirty_bytes > self._dirty_bytes_max)
+        self._store.set_checkpoint_urgent(is_awaited or dirty_bytes > PILED_UP * self._dirty_bytes_max)
 
     def close(self) -> None:
         """Call this before closing the store, which waits for the thread."""

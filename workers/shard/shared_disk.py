@@ -1,4 +1,4 @@
-"""A worker's part in sharing the node's disk: it joins the journal. Does I/O: shared memory and descriptors."""
+"""A worker's part in sharing the node's disk: the journal, and turns for background work. Does I/O."""
 
 import mmap
 from typing import Any
@@ -8,7 +8,7 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.log import RaftLog
-from nodedb_node.native import wake
+from nodedb_node.native import background, wake
 from nodedb_node.native.walio import JournalLink, create_journal_timer
 from nodedb_node.storage.directory import LogDirectory
 
@@ -19,7 +19,10 @@ class SharedDisk:
         self._unjoined: tuple[LogDirectory, JournalLink] | None = None
 
     def attach_log(self, directory: LogDirectory, opened: RaftLog) -> None:
+        """Call it after recovery, which should wait for no turn."""
         boot = self._boot
+        if boot.background_fd >= 0:
+            background.attach(boot.background_fd)
         if not boot.journal_fds or opened.wake is None:
             return
         memory, *bells = boot.journal_fds
