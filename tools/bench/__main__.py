@@ -36,9 +36,11 @@ from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
+from tools.bench import volume as volume_run
 from tools.bench.cells import BenchCommand, LoadSettings, Measurement
 from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys
 from tools.support.cluster import ROOT
+from tools.support.volume import unavailable
 
 Command = Callable[..., Any]
 
@@ -250,6 +252,24 @@ def scaling(
                 report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, found)]})
     report.print_facts(console, facts)
     console.print(scaling_run.results_table(found))
+
+
+@main.command()
+@directory_option
+@json_option
+@click.option("--workers", multiple=True, type=click.IntRange(1), default=(1, 4, 15), help="Repeat; default: 1, 4, 15.")
+@click.option("--seconds", default=8.0, show_default=True, type=click.FloatRange(1), help="Per measurement.")
+def volume(base: Path, json_path: Path | None, workers: tuple[int, ...], seconds: float) -> None:
+    """Compares numbers of workers with Redis on a volume of 3,000 IOPS, 125 MB/s and 1 ms. Needs root."""
+    if unavailable():
+        raise click.ClickException(unavailable())
+    found = []
+    for one in volume_run.measure(base, sorted(set(workers)), seconds):
+        console.print(f"{one.server}, {one.load}: {one.per_s:,.0f} per s")
+        found.append(one)
+    console.print(volume_run.results_table(found))
+    if json_path:
+        report.write_json(json_path, {"facts": report.machine_facts(), "results": [one._asdict() for one in found]})
 
 
 @main.command()
