@@ -27,6 +27,7 @@ from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import SEQUENCER, planned_replica_nodes
 from nodedb_node.native import engine as native
+from nodedb_node.native import loop as native_loop
 from nodedb_node.native import wake
 from nodedb_node.native.access import AccessEngine
 from nodedb_node.native.engine import Engine, EngineConfig
@@ -188,8 +189,8 @@ class Worker:
         )
         self._build_messaging()
         self._build_periodic_work()
-        watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
-        self.loop.add_reader(*self.turns.hand_to_c(watched, self.log.clock.time, self._finish_wakeup))
+        watched = {wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
+        native_loop.attach(self.turns.hand_to_c(watched, self.log.clock.time, self._finish_wakeup), self.loop)
         self.loop.add_reader(self.store.checkpoint_fd(), self.checkpoint_thread.on_readable)
         self.loop.add_reader(self.checkpoint_thread.timer.fd, self.checkpoint_thread.on_timer)
         self.loop.set_exception_handler(self._stop_on_error)

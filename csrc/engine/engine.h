@@ -156,7 +156,8 @@ struct nd_engine {
     list paced;
     nd_routing_table *page;
     int epoll_fd;
-    int listen_fd[4]; /* by port kind, | ND_LISTEN_TLS */
+    struct turn_events *polled; /* NULL unless a turn/wake.h waits in that set */
+    int listen_fd[4];           /* by port kind, | ND_LISTEN_TLS */
     uint64_t now_us;
     uint64_t stamp;        /* the time for reads, and for clients that wait for a key */
     uint64_t *ends;        /* set by nd_engine_set_replay_limits; NULL = replay all entries */

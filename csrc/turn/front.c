@@ -40,6 +40,7 @@
 #include "store/once.h"
 #include "turn/cold_rows.h"
 #include "turn/eval.h"
+#include "turn/events.h"
 #include "turn/multi.h"
 #include "turn/pipeline.h"
 #include "turn/session.h"
@@ -47,9 +48,8 @@
 #include "waiting/blocking.h"
 
 #define LISTENER 0xFFFFFF00u /* epoll data of listening sockets: LISTENER | port kind */
-#define EVENTS_PER_POLL 512
-#define IN_KEEP 16384 /* an idle connection keeps no larger input buffer than this */
-#define LOOK_AHEAD 16 /* how many pipelined commands have their rows prefetched together */
+#define IN_KEEP 16384        /* an idle connection keeps no larger input buffer than this */
+#define LOOK_AHEAD 16        /* how many pipelined commands have their rows prefetched together */
 #define ACCEPTS_PER_POLL 64
 #define DISCARD_READS_MAX 16 /* most reads per turn from a client whose input is discarded */
 
@@ -877,10 +877,11 @@ static void poll_clients(nd_engine *e)
     struct epoll_event events[EVENTS_PER_POLL];
     e->made = 0;
     e->tls->left = HANDSHAKES_PER_TURN;
-    if (e->resume.n)
+    const bool resumes = e->resume.n != 0; /* which reads and mutes sockets */
+    if (resumes)
         resume_connections(e);
     e->made = 0; /* new input has its own budget, apart from resumed pipelines */
-    int n = epoll_wait(e->epoll_fd, events, EVENTS_PER_POLL, 0);
+    int n = events_take(e, !resumes, events);
     const uint64_t busy_ns = e->busy_ns;
     for (int i = 0; i < n && !turn_is_over(e, busy_ns); i++) { /* epoll reports the rest again */
         uint32_t id = events[i].data.u32;

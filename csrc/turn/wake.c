@@ -3,9 +3,7 @@
 
 #include <errno.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/random.h>
-#include <unistd.h>
 
 #include "engine/entry.h"
 #include "engine/remotes.h"
@@ -14,6 +12,7 @@
 #include "groups/raft_bundle.h"
 #include "groups/txn/txn.h"
 #include "net/frame.h"
+#include "turn/events.h"
 
 #define EVENTS_MAX 1024
 #define MESSAGES_MAX 256
@@ -41,11 +40,12 @@ struct nd_wake {
     nd_wal_index *wal_index;
     uint64_t *last;
     nd_carrier *carrier;
-    int epoll_fd;
+    turn_events polled;
     nd_time *time;
     nd_wake_rest rest;
     void *owner;
     int reported_bits; /* the result bits for which `rest` is called */
+    uint32_t watched;  /* the bits of the descriptors */
     bool lent;
     nd_wake_log log;
     uint32_t cap; /* capacity of log.recs */
@@ -66,10 +66,6 @@ struct nd_wake {
 nd_wake *nd_wake_new(nd_engine *e, nd_fast_path *s, nd_walio *io, nd_wal_index *wal_index, uint64_t *last)
 {
     nd_wake *w = calloc(1, sizeof *w);
-    if (w && (w->epoll_fd = epoll_create1(EPOLL_CLOEXEC)) < 0) {
-        free(w);
-        return NULL;
-    }
     if (w) {
         w->engine = e;
         w->fast_path = s;
@@ -109,7 +105,8 @@ void nd_wake_free(nd_wake *w)
     free(w->left);
     free(w->log.recs);
     free(w->out.p);
-    close(w->epoll_fd);
+    if (w->watched)
+        w->engine->polled = NULL;
     free(w);
 }
 
@@ -157,12 +154,10 @@ void nd_wake_reclaim_log(nd_wake *w, nd_wake_log *log)
 
 int nd_wake_watch_fd(nd_wake *w, int fd, uint32_t what)
 {
-    struct epoll_event event = {.events = EPOLLIN | (what & ND_WAKE_EDGE ? EPOLLET : 0),
-                                .data.u32 = what & ~ND_WAKE_EDGE};
-    return epoll_ctl(w->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
+    w->watched |= what & ~ND_WAKE_EDGE;
+    w->engine->polled = &w->polled;
+    return events_add_source(w->engine, fd, what & ~ND_WAKE_EDGE, what & (ND_WAKE_EDGE | ND_WAKE_BELL));
 }
-
-int nd_wake_fd(const nd_wake *w) { return w->epoll_fd; }
 
 void nd_wake_set_callback(nd_wake *w, nd_time *time, nd_wake_rest rest, void *owner)
 {
@@ -176,13 +171,12 @@ void nd_wake_report_commits(nd_wake *w, uint32_t commits)
     w->reported_bits = ~(ND_TURN_PROPOSE | (commits ? 0 : ND_WAKE_COMMITTED));
 }
 
-static uint32_t poll_ready_descriptors(nd_wake *w)
+uint32_t nd_wake_wait(nd_wake *w, int timeout_ms)
 {
-    struct epoll_event events[8];
-    uint32_t what = 0;
-    for (int n = epoll_wait(w->epoll_fd, events, 8, 0); n > 0; n--)
-        what |= events[n - 1].data.u32;
-    return what;
+    events_wait(w->engine, timeout_ms);
+    const uint32_t ready = (w->polled.sources & w->watched) | (w->polled.n ? ND_WAKE_CLIENTS : 0);
+    w->polled.sources = 0;
+    return ready;
 }
 
 int nd_wake_busy(const nd_wake *w) { return w->log.busy != 0; }
@@ -494,7 +488,7 @@ static int poll_clients(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t tim
 {
     if (!(what & (ND_WAKE_CLIENTS | ND_WAKE_BELL)))
         return 0;
-    return nd_engine_poll(w->engine, now_us, timestamp_for_reads(w, time_ms), what & ND_WAKE_BELL ? 1 : 0);
+    return nd_engine_poll(w->engine, now_us, timestamp_for_reads(w, time_ms), 0); /* the bell need not be read */
 }
 
 /* ---- sending ---- */
@@ -664,19 +658,31 @@ int nd_wake_run(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
     return bits;
 }
 
-void nd_wake_on_readable(nd_wake *w)
+/* Runs one turn or a few, and calls `rest` if work is left. Returns whether it did. */
+static bool run_turns(nd_wake *w, uint32_t what)
 {
     const uint64_t began_us = nd_clock_us();
-    uint64_t now_us = began_us;
-    uint32_t what, unfinished = 0;
     int bits;
-    do { /* another worker's message often arrives during a turn, and Python would only schedule the next one */
+    for (uint64_t now_us = began_us;; what = nd_wake_wait(w, 0) | ND_WAKE_CLIENTS) {
         const int64_t wall_ms = (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000);
         const int64_t time_ms = w->lent ? nd_cluster_time_read(w->time, wall_ms, (int64_t)(now_us / 1000)) : -1;
-        what = poll_ready_descriptors(w) | unfinished;
         bits = time_ms < 0 ? ND_WAKE_UNDONE : nd_wake_run(w, what, now_us, (uint64_t)time_ms);
-        unfinished = ND_WAKE_CLIENTS;
-    } while ((bits & w->reported_bits) == ND_TURN_MORE && (now_us = nd_clock_us()) - began_us < REPEAT_US);
-    if (bits & w->reported_bits) /* a negative error code matches too */
-        w->rest(w->owner, what, bits);
+        /* Another worker's message often arrives during a turn, and Python would only schedule the next one. */
+        if ((bits & w->reported_bits) != ND_TURN_MORE || (now_us = nd_clock_us()) - began_us >= REPEAT_US)
+            break;
+    }
+    w->polled.is_fresh = false;
+    if (!(bits & w->reported_bits)) /* a negative error code has some of them too */
+        return false;
+    w->rest(w->owner, what, bits);
+    return true;
 }
+
+bool nd_wake_run_ready(nd_wake *w, uint32_t ready)
+{
+    const bool called_python = (ready & ~ND_WAKE_LOOP) && run_turns(w, ready);
+    w->polled.is_fresh = false;
+    return called_python || (ready & ND_WAKE_LOOP);
+}
+
+void nd_wake_on_readable(nd_wake *w) { run_turns(w, nd_wake_wait(w, 0)); }

@@ -24,9 +24,10 @@
 /* The descriptors that are readable. */
 #define ND_WAKE_LANES 1
 #define ND_WAKE_CLIENTS 2
-#define ND_WAKE_BELL 4 /* the rings between processes */
+#define ND_WAKE_BELL 4 /* the rings between processes; always watched with ND_WAKE_EDGE */
 #define ND_WAKE_DISK 8
-#define ND_WAKE_EDGE 16 /* for nd_wake_watch_fd: each signal counts once, and nobody reads the descriptor */
+#define ND_WAKE_LOOP 16 /* those of Python's event loop */
+#define ND_WAKE_EDGE 32 /* for nd_wake_watch_fd: each signal counts once, and nobody reads the descriptor */
 
 /* Result bits, in addition to ND_TURN_*. */
 #define ND_WAKE_BACK 256        /* Python must take the log back, and continue with the waiting records */
@@ -78,12 +79,11 @@ void nd_wake_set_lane(nd_wake *w, uint32_t member, nd_lane *lane); /* sets the m
 void nd_wake_set_messages_queued(nd_wake *w, uint32_t waits);
 void nd_wake_lend_log(nd_wake *w, const nd_wake_log *log);
 void nd_wake_reclaim_log(nd_wake *w, nd_wake_log *log);
-/* Makes nd_wake_fd readable whenever fd is. `what` is the descriptor's ND_WAKE_* bit. Returns 0 or -errno. */
+/* Adds fd to the engine's epoll set. `what` is the descriptor's ND_WAKE_* bit. Returns 0 or -errno. */
 int nd_wake_watch_fd(nd_wake *w, int fd, uint32_t what);
-int nd_wake_fd(const nd_wake *w);
 void nd_wake_set_callback(nd_wake *w, nd_time *time, nd_wake_rest rest, void *owner); /* borrowed */
 void nd_wake_report_commits(nd_wake *w, uint32_t commits); /* whether applied entries alone cause a call of `rest` */
-/* Runs one or a few turns when nd_wake_fd is readable, and calls `rest` if work is left. */
+/* Runs one or a few turns for what is readable now, and calls `rest` if work is left. */
 void nd_wake_on_readable(nd_wake *w);
 int nd_wake_busy(const nd_wake *w); /* while it is lent: an append is in flight */
 /* Runs a turn while the log is lent. `time_ms` judges expiry. Returns result bits, or a fatal -errno. */
@@ -92,4 +92,7 @@ int nd_wake_next_unhandled(nd_wake *w, nd_wake_message *out); /* 1 = *out filled
 /* Returns the lane events that are left for Python. They are valid until the lanes are read again. */
 const nd_quic_event *nd_wake_unhandled_events(const nd_wake *w, uint32_t *n);
 /* cffi:end */
+
+uint32_t nd_wake_wait(nd_wake *w, int timeout_ms);  /* returns the readable descriptors, for the next function */
+bool nd_wake_run_ready(nd_wake *w, uint32_t ready); /* as nd_wake_on_readable; true if Python's loop may have work */
 #endif

@@ -52,7 +52,6 @@ class NativeEventLoop:
         self.handle: Any = lib.nd_wake_new(engine, fast_path, io, wal_index, last)
         if self.handle == ffi.NULL:
             raise MemoryError
-        self.fd = int(lib.nd_wake_fd(self.handle))
         self.state = ffi.new("nd_wake_log *")
         self.records = lib.nd_engine_sealed_records(engine)  # the log records, of which `state.proposed` is the count
         self._borrowed = (fast_path, last)
@@ -78,7 +77,7 @@ class NativeEventLoop:
             self.lanes.pop(member, None)
 
     def watch(self, fd: int, what: int) -> None:
-        """Makes `self.fd` readable whenever `fd` is. what: LANES, CLIENTS, BELL or DISK, perhaps with EDGE."""
+        """Runs a turn whenever `fd` is readable. what: LANES, BELL or DISK, perhaps with EDGE."""
         code = lib.nd_wake_watch_fd(self.handle, fd, what)
         if code < 0:
             raise OSError(-code, os.strerror(-code), "a worker's descriptors")
@@ -94,13 +93,8 @@ class NativeEventLoop:
         lib.nd_wake_report_commits(self.handle, commits)
 
     def turn(self) -> None:
-        """Runs one turn when `fd` is readable. An event loop should use `reader`, which bypasses Python."""
+        """Runs a turn for the descriptors that are readable now."""
         lib.nd_wake_on_readable(self.handle)
-
-    @property
-    def reader(self) -> tuple[Any, ...]:
-        """The arguments for the event loop's add_reader(), which make it run turns in C."""
-        return self.fd, lib.nd_wake_on_readable, self.handle
 
     def set_messages_pending(self, waits: bool) -> None:
         """Tells C whether Python has queued messages for other nodes, which must be sent before C's own."""

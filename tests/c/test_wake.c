@@ -466,7 +466,7 @@ static void only_what_is_left_is_told(void)
     const nd_fast_path_msg append = {
         .kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
     hear(&s, ND_FRAME_BUNDLE, append, "an entry");
-    for (struct pollfd p = {.fd = nd_wake_fd(s.wake), .events = POLLIN}; nd_wake_busy(s.wake);) {
+    for (struct pollfd p = {.fd = nd_engine_epoll_fd(s.ws[0].engine), .events = POLLIN}; nd_wake_busy(s.wake);) {
         ND_ASSERT(poll(&p, 1, 60000) == 1);
         nd_wake_on_readable(s.wake);
     }

@@ -163,17 +163,17 @@ class TurnRunner:
 
     # ---- turns in C ----
 
-    def hand_to_c(self, watched: Mapping[int, int], time: Any, left: Callable[[int, int], None]) -> tuple[Any, ...]:
-        """Lets C do turns from now on, and returns the arguments for the loop's add_reader.
+    def hand_to_c(self, watched: Mapping[int, int], time: Any, left: Callable[[int, int], None]) -> NativeEventLoop:
+        """Lets C do turns from now on, and returns what the event loop must run.
 
-        watched: {wake.CLIENTS, …: descriptor}. time: an nd_time *. left: calls finish_wakeup, and must not raise.
+        watched: {wake.BELL, …: descriptor}. time: an nd_time *. left: calls finish_wakeup, and must not raise.
         """
         self._wake = run = self._log.wake
         assert run is not None, "a worker's log is on a real disk"
         run.set_callback(time, left)
         for what, fd in watched.items():
             run.watch(fd, what)
-        return run.reader
+        return run
 
     def share_lanes_with_c(self, lanes: PeerTransport) -> None:
         """Lets C read and send the lanes from now on, if their implementation allows it."""
