@@ -217,7 +217,12 @@ class Worker:
             remote_workers=lambda: self.link.members,
             mirror_source=lambda: self.control.source,
         )
-        return CommandDispatcher(host, lambda: self.statistics.worker_stats(), lambda: self.statistics.command_stats())
+        return CommandDispatcher(
+            host,
+            lambda worker: self.statistics.worker_stats(worker),
+            lambda: self.statistics.reset_counters(),
+            lambda: self.statistics.command_stats(),
+        )
 
     def _build_messaging(self) -> None:
         """Builds the cluster link, the handler of control's messages, and the shutdown sequence."""
@@ -256,6 +261,7 @@ class Worker:
 
     def _build_periodic_work(self) -> None:
         self.statistics = Statistics(
+            shm=self.shm,
             started_us=self.boot.started_us,
             connections_max=self.engine.config.connections_max,
             metrics=self.metrics,

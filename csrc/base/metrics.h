@@ -71,6 +71,14 @@ typedef struct nd_command_row {
     char name[32]; /* "" = the command was never used */
 } nd_command_row;
 
+/* The figures that only INFO shows. Any worker reads them, so they are current before a turn's replies leave. */
+typedef struct nd_info_figures {
+    uint64_t memory_bytes, data_bytes, dirty_rows;
+    uint64_t subscribed, watching; /* connections */
+    uint64_t tracking_clients, tracked_keys, tracked_items, tracked_prefixes;
+    uint64_t at_reset[24]; /* the counters at the last CONFIG RESETSTAT (workers/runtime/statistics.py) */
+} nd_info_figures;
+
 typedef struct nd_metrics {
     uint64_t started_ms;   /* wall clock, written by the supervisor (see also the process table in shm.h) */
     uint64_t heartbeat_us; /* CLOCK_BOOTTIME of the last loop turn */
@@ -121,6 +129,7 @@ typedef struct nd_metrics {
     uint64_t transactions_damaged;
     uint64_t transactions_copied_bytes, transactions_page_requests;
     uint64_t snapshots_sending, rdma_bytes, rdma_fallbacks;
+    nd_info_figures info;
     nd_hist command_us; /* from parsed to reply written, sampled once per turn and batch */
     nd_hist wal_sync_us;
     nd_hist batch_commands;

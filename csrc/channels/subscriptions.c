@@ -36,6 +36,8 @@ static int64_t subscription_index(const conn *c, const topic *t)
     return -1;
 }
 
+static bool has_no_channels(const subscriptions *s) { return !(s->n[0] || s->n[1] || s->n[2]); }
+
 static void subscribe(nd_engine *e, conn *c, uint8_t kind, const nd_arg *name)
 {
     if (!c->subscriptions)
@@ -50,6 +52,7 @@ static void subscribe(nd_engine *e, conn *c, uint8_t kind, const nd_arg *name)
         s->v[kind] = realloc(s->v[kind], s->cap[kind] * sizeof *s->v[kind]);
         ND_ASSERT(s->v[kind]);
     }
+    e->m->info.subscribed += kind != PUBSUB_MONITOR && has_no_channels(s);
     list_push(&t->places, s->n[kind]);
     s->v[kind][s->n[kind]++] = (subscription){t, t->here.n};
     list_push(&t->here, c->idx);
@@ -72,6 +75,7 @@ static void unsubscribe(nd_engine *e, conn *c, uint32_t kind, uint32_t index)
     if (last.topic != t)
         last.topic->places.v[last.place] = index;
     e->pubsub->subscriptions--;
+    e->m->info.subscribed -= kind != PUBSUB_MONITOR && has_no_channels(s);
     send_topic_counts(e, t);
     drop_topic_if_unused(e, t);
 }

@@ -494,6 +494,7 @@ void tracking_disable_for_conn(nd_engine *e, conn *c)
         return;
     list_remove_value(&t->clients, c->idx);
     list_remove_value(&t->broadcast, c->idx);
+    e->m->info.tracked_prefixes -= k->prefixes_n;
     free(k->prefixes.p);
     free(k->now.names.p);
     free(k->next.names.p);
@@ -538,6 +539,7 @@ void nd_engine_track_prefix(nd_engine *e, uint32_t idx, uint32_t gen, const uint
     memcpy(q + 4, p, n);
     c->tracker->prefixes.len += 4 + n;
     c->tracker->prefixes_n++;
+    e->m->info.tracked_prefixes++;
 }
 
 void nd_engine_set_client_caching(nd_engine *e, uint32_t idx, uint32_t gen)
@@ -558,14 +560,6 @@ void nd_engine_set_tracked_keys_max(nd_engine *e, uint64_t keys)
     e->tracking->max = keys;
     while (keys && e->tracking->n > keys)
         evict_tracked_key(e);
-}
-
-void nd_engine_tracking_stats(nd_engine *e, nd_tracking_stats *out)
-{
-    const tracking *t = e->tracking;
-    *out = (nd_tracking_stats){.clients = t->clients.n, .keys = t->n, .items = t->items};
-    for (uint32_t i = 0; i < t->clients.n; i++)
-        out->prefixes += e->conns[t->clients.v[i]]->tracker->prefixes_n;
 }
 
 /* ---- other workers ---- */

@@ -31,10 +31,6 @@ void nd_engine_set_client_caching(nd_engine *e, uint32_t conn, uint32_t gen); /*
 uint32_t nd_engine_tracking_flags(nd_engine *e, uint32_t conn, uint32_t gen); /* returns its flags */
 /* Limits this worker's tracked keys; beyond it, some are invalidated. 0 = no limit. */
 void nd_engine_set_tracked_keys_max(nd_engine *e, uint64_t keys);
-typedef struct nd_tracking_stats {
-    uint64_t clients, keys, items, prefixes; /* items: pairs of key and client */
-} nd_tracking_stats;
-void nd_engine_tracking_stats(nd_engine *e, nd_tracking_stats *out);
 /* cffi:end */
 
 typedef struct tracked_key tracked_key;

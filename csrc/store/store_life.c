@@ -266,12 +266,19 @@ void nd_store_punch_free_pages(nd_store *s)
     nd_ckpt_notify_dropped_slices(&s->ckpt);
 }
 
+uint64_t nd_store_memory_bytes(const nd_store *s)
+{
+    return s->slab.bytes_allocated + s->filters.bytes + s->directory_bytes + sizeof *s;
+}
+
+uint64_t nd_store_dirty_rows(const nd_store *s) { return s->dirty_rows + s->frozen_rows; }
+
 void nd_store_stats_get(nd_store *s, nd_store_stats *out)
 {
+    s->directory_bytes = 0;
     *out = (nd_store_stats){
-        .dirty_rows = s->dirty_rows + s->frozen_rows,
+        .dirty_rows = nd_store_dirty_rows(s),
         .dirty_bytes = s->dirty_bytes + s->frozen_bytes,
-        .memory_bytes = s->slab.bytes_allocated + s->filters.bytes + sizeof *s,
         .checkpoints = s->checkpoints,
         .checkpoint_last_us = s->checkpoint_last_us,
         .cold_reads = s->cold_reads,
@@ -288,7 +295,8 @@ void nd_store_stats_get(nd_store *s, nd_store_stats *out)
         out->answers += v->answers;
         out->resident_rows += v->keys.resident;
         out->rows_with_expiry += v->expiring - v->answers;
-        out->memory_bytes += v->keys.table.dir ? sizeof(uintptr_t) << v->keys.table.dir_bits : 0;
-        out->memory_bytes += v->pages.table.dir ? sizeof(uintptr_t) << v->pages.table.dir_bits : 0;
+        s->directory_bytes += v->keys.table.dir ? sizeof(uintptr_t) << v->keys.table.dir_bits : 0;
+        s->directory_bytes += v->pages.table.dir ? sizeof(uintptr_t) << v->pages.table.dir_bits : 0;
     }
+    out->memory_bytes = nd_store_memory_bytes(s);
 }

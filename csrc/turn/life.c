@@ -60,7 +60,7 @@ static int check_cfg(const nd_engine_cfg *cfg)
 
 static void on_conn_closed(nd_engine *e, conn *c)
 {
-    multi_end(c);
+    multi_end(e, c);
     pipeline_free(e, c);
     blocking_end(e, c);
     pubsub_drop_subscriptions(e, c);
@@ -90,7 +90,7 @@ static bool on_solo_command_reply(nd_engine *e, conn *c, const uint8_t **p, size
     if (c->solo == SOLO_UNLISTED)
         return eval_restart_if_needed(e, c, *p, *n);
     if (c->solo == SOLO_WATCHES)
-        multi_store_watch_versions(c, p, n);
+        multi_store_watch_versions(e, c, p, n);
     return false;
 }
 

@@ -56,10 +56,11 @@ static multi *get_or_create_multi(conn *c)
     return c->multi;
 }
 
-void multi_end(conn *c)
+void multi_end(nd_engine *e, conn *c)
 {
     if (!c->multi)
         return;
+    e->m->info.watching -= c->multi->watches.len != 0;
     free(c->multi->commands.p);
     free(c->multi->watches.p);
     free(c->multi->malformed.v);
@@ -312,18 +313,18 @@ static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t arg
     multi *m = c->multi;
     if (m->queue_failed) {
         c->monitor_lines.len = 0;
-        multi_end(c);
+        multi_end(e, c);
         return refuse_command(e, c, "EXECABORT Transaction discarded because of previous errors.");
     }
     assign_vshard_to_malformed(e, m);
     if (exec_in_pipeline(e, c)) {
-        multi_end(c);
+        multi_end(e, c);
         return true;
     }
     if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     if (m->scripts && m->flushes) {
-        multi_end(c);
+        multi_end(e, c);
         return refuse_command(e, c, FLUSHES_BESIDE_SCRIPTS);
     }
     if (__builtin_expect(e->probes, 0) && cold_rows_park_transaction(e, c, &m->commands, &m->watches))
@@ -338,7 +339,7 @@ static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t arg
         else if (!submit_transaction(e, c, &request, m->writes, needs_locks, m->worker, m->vshard))
             return false;
     }
-    multi_end(c);
+    multi_end(e, c);
     return true;
 }
 
@@ -393,12 +394,13 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
     return true;
 }
 
-void multi_store_watch_versions(conn *c, const uint8_t **p, size_t *n)
+void multi_store_watch_versions(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 {
     const uint8_t *end = memchr(*p, '\n', *n);
     if (*n == 0 || (*p)[0] != '$' || !end)
         return; /* an error: nothing is watched */
     size_t len = strtoull((const char *)*p + 1, NULL, 10);
+    e->m->info.watching += c->multi->watches.len == 0 && len != 0;
     bytes_add(&c->multi->watches, end + 1, len);
     if (c->sidecar)
         return; /* a sidecar gets the versions, to compare them with later ones (workers/engines/sql/txn/marks.py) */
@@ -427,7 +429,7 @@ bool multi_run_control_command(nd_engine *e, conn *c, const nd_cmdrow *row, cons
             return refuse_command(e, c, "ERR DISCARD without MULTI");
         /* fall through */
     default: /* UNWATCH */
-        multi_end(c);
+        multi_end(e, c);
         answer_ok(e, c, "OK");
         return true;
     }
@@ -508,7 +510,7 @@ static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, co
     multi *m = c->multi;
     nd_arg flush[FLUSH_ARGS];
     if (command_has_name(row, "quit") || command_has_name(row, "reset")) {
-        multi_end(c);
+        multi_end(e, c);
         conn_defer_to_python(e, c, row, argv, argc);
         return true;
     }

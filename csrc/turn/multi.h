@@ -20,8 +20,8 @@ bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
 bool multi_submit_cross_vshard(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 
 /* Stores the versions of watched keys from the reply in *p, and replaces that reply with +OK. */
-void multi_store_watch_versions(conn *c, const uint8_t **p, size_t *n);
-void multi_end(conn *c);                            /* discards the transaction and the watched keys */
+void multi_store_watch_versions(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
+void multi_end(nd_engine *e, conn *c);              /* discards the transaction and the watched keys */
 nd_arg multi_watched_keys(const conn *c);           /* encoded as in txn_request */
 uint32_t multi_queued_command_count(const conn *c); /* returns the number of queued commands */
 size_t multi_bytes(const conn *c);                  /* returns the memory of the queued commands */

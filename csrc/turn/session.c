@@ -61,19 +61,6 @@ int nd_engine_client_watched(nd_engine *e, uint32_t idx, size_t *at, nd_arg *key
     return 1;
 }
 
-void nd_engine_client_counts(nd_engine *e, uint32_t *subscribed, uint32_t *watching)
-{
-    *subscribed = *watching = 0;
-    for (uint32_t i = 0; i < e->cfg.connections_max; i++) {
-        uint32_t counts[4] = {0};
-        if (!e->conns[i])
-            continue;
-        pubsub_count_subscriptions(e->conns[i], counts);
-        *subscribed += counts[0] || counts[1] || counts[2];
-        *watching += multi_watched_keys(e->conns[i]).len > 0;
-    }
-}
-
 int nd_engine_client_kill(nd_engine *e, uint32_t idx, uint32_t gen)
 {
     conn *c = conn_find(e, idx, gen);
@@ -97,7 +84,7 @@ int nd_engine_conn_reset(nd_engine *e, uint32_t idx, uint32_t gen)
     if (!c)
         return 0;
     access_init_conn(e, c);
-    multi_end(c);
+    multi_end(e, c);
     pubsub_drop_subscriptions(e, c);
     tracking_disable_for_conn(e, c);
     return 1;

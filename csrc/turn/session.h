@@ -20,8 +20,6 @@ typedef struct nd_client {
 int nd_engine_client_info(nd_engine *e, uint32_t from, nd_client *out);
 /* Iterates over the keys that an open connection watches, with repeats. *at begins at 0. Returns 0 at the end. */
 int nd_engine_client_watched(nd_engine *e, uint32_t conn, size_t *at, nd_arg *key);
-/* Counts the connections that have subscriptions, and those that watch keys. */
-void nd_engine_client_counts(nd_engine *e, uint32_t *subscribed, uint32_t *watching);
 int nd_engine_client_kill(nd_engine *e, uint32_t conn, uint32_t gen); /* closes it; returns 0 if it is gone */
 /* Ends a blocking command as if it had timed out, or with an error. Returns 0 if the client is not blocked. */
 int nd_engine_client_unblock(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t error);

@@ -37,11 +37,23 @@ static void queue_change_notifications(nd_engine *e)
     evict_enforce_limit(e);
 }
 
+static void publish_info_figures(nd_engine *e)
+{
+    nd_info_figures *info = &e->m->info;
+    info->memory_bytes = nd_store_memory_bytes(e->store);
+    info->data_bytes = nd_store_data_bytes(e->store);
+    info->dirty_rows = nd_store_dirty_rows(e->store);
+    info->tracking_clients = e->tracking->clients.n;
+    info->tracked_keys = e->tracking->n;
+    info->tracked_items = e->tracking->items;
+}
+
 void turn_send_forwarded_commands(nd_engine *e)
 {
     if (!e->rings || !peers_have_unsent_commands(e))
         return;
     queue_change_notifications(e);
+    publish_info_figures(e);
     peers_send(e);
 }
 
@@ -50,6 +62,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     e->now_us = now_us;
     log_resume_writers(e);
     queue_change_notifications(e);
+    publish_info_figures(e);
     bool more = e->rings && peers_flush(e); /* first, as a full ring produces error replies */
     for (uint32_t i = 0; i < e->dirty.n; i++) {
         conn *c = e->conns[e->dirty.v[i]];

@@ -82,12 +82,6 @@ class ClientConnections:
             keys.add(bytes(ffi.buffer(key.ptr, key.len)))
         return len(keys)
 
-    def subscriber_and_watcher_counts(self) -> tuple[int, int]:
-        """Returns how many connections have subscriptions, and how many watch keys."""
-        out = ffi.new("uint32_t[2]")
-        lib.nd_engine_client_counts(self._handle, out, out + 1)
-        return out[0], out[1]
-
     def publish(self, channel: bytes, message: bytes) -> None:
         """Publishes a message from the node itself to subscribers on all nodes."""
         lib.nd_engine_publish(self._handle, channel, len(channel), message, len(message))

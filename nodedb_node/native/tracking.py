@@ -28,15 +28,6 @@ class InvalidationReceiver(NamedTuple):
     gen: int = 0
 
 
-class TrackingStats(NamedTuple):
-    """The sizes of one worker's tracking tables."""
-
-    clients: int
-    keys: int
-    items: int  # tracked (key, client) pairs
-    prefixes: int
-
-
 class ClientTracking:
     """The engine's side of CLIENT TRACKING."""
 
@@ -68,8 +59,3 @@ class ClientTracking:
     def subscribe(self, replicated: Sequence[int], now_us: int) -> None:
         """Asks the leaders of all groups but these for their changed keys: csrc/channels/remote_changes.h."""
         lib.nd_engine_subscribe_changes(self._engine.handle, list(replicated), len(replicated), now_us)
-
-    def stats(self) -> TrackingStats:
-        found = ffi.new("nd_tracking_stats *")
-        lib.nd_engine_tracking_stats(self._engine.handle, found)
-        return TrackingStats(found.clients, found.keys, found.items, found.prefixes)

@@ -170,6 +170,9 @@ class HandlerContext(Login, Protocol):
     def settings(self) -> Mapping[str, str]:
         """The settings that CONFIG GET knows, by Redis's names."""
 
+    def worker_stats(self) -> list[WorkerStats]:
+        """The statistics of the workers that the port covers."""
+
     def info(
         self, figures: list[WorkerStats], databases: list[tuple[int, int, int]]
     ) -> Mapping[str, Mapping[str, object]]:

@@ -26,7 +26,7 @@ from workers import resp
 from workers.acl.access import AccessControl
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
-from workers.frontend.server_info import CommandStats, WorkerStats, stats_since
+from workers.frontend.server_info import CommandStats
 from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.wire import Routed
 
@@ -82,13 +82,13 @@ class LocalAdmin:
         worker: int,
         session: Callable[[int, int], Session],
         now_us: Callable[[], int],
-        figures: Callable[[], WorkerStats],
+        reset_counters: Callable[[], None],
         commands: Callable[[], dict[str, CommandRow]],
         configured: Mapping[str, int],
     ) -> None:
         self.engine, self.scripts, self.tracking = engine, scripts, tracking
         self._access, self._worker, self._session, self._now_us = access, worker, session, now_us
-        self._figures, self._commands = figures, commands
+        self._reset_counters, self._commands = reset_counters, commands
         self.live = {name: setting.default for name, setting in live_settings.SETTINGS.items()} | dict(configured)
         self._at_start = dict(self.live)
         self.wanted = 0, self.live[live_settings.EVENTS]  # (time set in ms, classes); time 0 = as configured
@@ -97,8 +97,7 @@ class LocalAdmin:
         self._events: dict[str, deque[tuple[int, int]]] = {}
         self._largest: dict[str, int] = {}
         self._syncs: list[int] = []
-        self._counted: WorkerStats | None = None  # the statistics at the last CONFIG RESETSTAT
-        self._commands_counted: dict[str, CommandRow] = {}
+        self._commands_counted: dict[str, CommandRow] = {}  # at the last CONFIG RESETSTAT
         # maxmemory and its policy, each preceded by the time in ms when it was set; 0 = as configured
         self.memory = 0, self.live[live_settings.MAXMEMORY], 0, self.live[live_settings.POLICY]
         self._bound: Callable[[int, int], None] = lambda most, policy: None
@@ -340,15 +339,14 @@ class LocalAdmin:
                 if reset is not None:
                     self._reset_latency_events(reset)
                 return told_events
-            case requests.GetStats():
-                return stats_since(self._figures(), self._counted) if self._counted else self._figures()
             case requests.GetCommandStats():
                 rows = {name: row.since(self._commands_counted.get(name)) for name, row in self._commands().items()}
                 return {
                     name: CommandStats(row.calls, int(row.seconds * 1e6)) for name, row in rows.items() if row.calls
                 }
             case requests.ResetStats():
-                self._counted, self._commands_counted = self._figures(), self._commands()
+                self._reset_counters()
+                self._commands_counted = self._commands()
                 return None
             case requests.ScriptText(sha):
                 return self.scripts.text(sha)

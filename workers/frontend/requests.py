@@ -104,16 +104,12 @@ class GetLatencyEvents(Struct, frozen=True, tag="latency"):
     reset: list[str] | None = None
 
 
-class GetStats(Struct, frozen=True, tag="count"):
-    """Reads the worker's statistics for INFO. Reply: WorkerStats."""
-
-
 class GetCommandStats(Struct, frozen=True, tag="commands"):
     """Reads the worker's command statistics. Reply: {command: CommandStats}."""
 
 
 class ResetStats(Struct, frozen=True, tag="anew"):
-    """Resets the statistics that GetStats and GetCommandStats return. Reply: null."""
+    """Resets the worker's statistics in INFO. Reply: null."""
 
 
 class ScriptText(Struct, frozen=True, tag="script"):
@@ -174,7 +170,6 @@ Request = (
     | GetChangedSettings
     | GetSlowlog
     | GetLatencyEvents
-    | GetStats
     | GetCommandStats
     | ResetStats
     | ScriptText

@@ -70,34 +70,6 @@ def sum_stats(figures: list[WorkerStats]) -> WorkerStats:
     return WorkerStats(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
 
 
-COUNTED = (
-    "commands",
-    "connections_accepted",
-    "connections_refused",
-    "bytes_in",
-    "bytes_out",
-    "expired",
-    "evicted",
-    "errors",
-    "hits",
-    "misses",
-    "copied_bytes",
-    "page_requests",
-    "expired_fields",
-    "query_limit_closed",
-    "output_limit_closed",
-    "denied_logins",
-    "denied_commands",
-    "denied_keys",
-    "denied_channels",
-)
-
-
-def stats_since(now: WorkerStats, then: WorkerStats) -> WorkerStats:
-    """Returns `now` with its counters relative to `then`."""
-    return now._replace(**{name: getattr(now, name) - getattr(then, name) for name in COUNTED})
-
-
 def human_size(size: int) -> str:
     """Formats a size as Redis does, such as 1.50M."""
     power = min(4, max(0, size.bit_length() - 1) // 10)

@@ -337,6 +337,9 @@ class CommandContext:
         shown = {name: live_settings.format_value(name, value) for name, value in changed.items()}
         return server_info.config_get_values(self._sessions.host.boot) | shown
 
+    def worker_stats(self) -> list[WorkerStats]:
+        return [self._sessions.worker_stats(worker) for worker in self.workers_in_scope()]
+
     def info(
         self, figures: list[WorkerStats], databases: list[tuple[int, int, int]]
     ) -> Mapping[str, Mapping[str, object]]:
@@ -359,9 +362,13 @@ class CommandDispatcher:
     indexes: SharedDocument[EngineCatalog]
 
     def __init__(
-        self, host: OwningWorker, facts: Callable[[], WorkerStats], calls: Callable[[], dict[str, CommandRow]]
+        self,
+        host: OwningWorker,
+        worker_stats: Callable[[int], WorkerStats],
+        reset_counters: Callable[[], None],
+        calls: Callable[[], dict[str, CommandRow]],
     ) -> None:
-        self.host = host
+        self.host, self.worker_stats = host, worker_stats
         clients = host.boot.config.clients
         self.local_admin = LocalAdmin(
             ClientConnections(host.engine),
@@ -371,7 +378,7 @@ class CommandDispatcher:
             int(host.boot.worker),
             self._session_for_client,
             now_us,
-            facts,
+            reset_counters,
             calls,
             {
                 "client-query-buffer-limit": clients.query_bytes_max,

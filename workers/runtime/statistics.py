@@ -1,4 +1,4 @@
-"""Collects a worker's statistics, for INFO and for the node's metrics. Does I/O: the process's resource usage."""
+"""Collects a worker's statistics, for INFO and for the node's metrics. Does I/O: the processes' resource usage."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from nodedb_node import __version__
 from nodedb_node.clocks.system import now_us
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.native.metrics import CommandRow, read_command_counters
+from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
+from nodedb_node.system import read_text
 from workers.frontend import live_settings
 from workers.frontend.local_admin import LocalAdmin
 from workers.frontend.server_info import WorkerStats
@@ -19,12 +21,43 @@ from workers.shard.check import IntegrityChecker
 from workers.shard.sequencer_load import SequencerLoad
 from workers.sidecar.router import Router
 
+COUNTERS = {  # the fields of WorkerStats that CONFIG RESETSTAT resets, with those of nd_metrics
+    "commands": "commands",
+    "connections_accepted": "connections_accepted",
+    "connections_refused": "protected_refusals",
+    "bytes_in": "bytes_in",
+    "bytes_out": "bytes_out",
+    "expired": "store_expired",
+    "evicted": "keys_evicted",
+    "errors": "errors",
+    "hits": "keyspace_hits",
+    "misses": "keyspace_misses",
+    "copied_bytes": "transactions_copied_bytes",
+    "page_requests": "transactions_page_requests",
+    "expired_fields": "fields_expired",
+    "query_limit_closed": "query_limit_closed",
+    "output_limit_closed": "output_limit_closed",
+    "denied_logins": "auth_failures",
+    "denied_commands": "acl_denied_commands",
+    "denied_keys": "acl_denied_keys",
+    "denied_channels": "acl_denied_channels",
+}
+TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
+
+
+def _resource_usage(pid: int) -> tuple[int, int, int]:
+    """Returns a process's user and system time in µs and its resident bytes, or zeros if it has died."""
+    if not (fields := (read_text(f"/proc/{pid}/stat") or "").rpartition(")")[2].split()):
+        return 0, 0, 0
+    return int(fields[11]) * TICK_US, int(fields[12]) * TICK_US, int(fields[21]) * resource.getpagesize()
+
 
 @dataclass(kw_only=True)
 class Statistics:
     started_us: int
     connections_max: int
     metrics: Any
+    shm: SharedMemory
     store: Store
     log: RaftLog
     local_admin: LocalAdmin
@@ -33,55 +66,42 @@ class Statistics:
 
     def __post_init__(self) -> None:
         self._sequencer_load = SequencerLoad(self.metrics)
+        m = self.metrics
+        m.connections = m.info.subscribed = m.info.watching = m.info.tracked_prefixes = 0  # the predecessor's clients
 
-    def worker_stats(self) -> WorkerStats:
-        """Returns this worker's statistics for INFO."""
-        m, stats, spent = self.metrics, self.store.read_stats(), resource.getrusage(resource.RUSAGE_SELF)
-        with open("/proc/self/statm") as file:
-            resident_pages = int(file.read().split()[1])
-        followed, settings = self.local_admin.tracking.stats(), self.local_admin.live
-        subscribed, watching = self.local_admin.engine.subscriber_and_watcher_counts()
+    def worker_stats(self, worker: int) -> WorkerStats:
+        """Returns any worker's statistics for INFO, from shared memory."""
+        m, pid, settings = self.shm.metrics(worker + 1), self.shm.info(worker + 1).pid, self.local_admin.live
+        info, (user_us, system_us, resident_bytes) = m.info, _resource_usage(pid)
+        at_reset = list(info.at_reset)  # first, so that a concurrent reset makes no difference negative
         return WorkerStats(
-            pid=os.getpid(),
+            pid=pid,
             uptime_s=(now_us() - self.started_us) // 1_000_000,
             version=__version__,
             clients=m.connections,
             connections_max=self.connections_max,
             blocked=m.clients_blocked,
-            memory_bytes=stats.memory_bytes,
-            resident_bytes=resident_pages * resource.getpagesize(),
-            changed_rows=stats.dirty_rows,
-            commands=m.commands,
-            connections_accepted=m.connections_accepted,
-            connections_refused=m.protected_refusals,
-            bytes_in=m.bytes_in,
-            bytes_out=m.bytes_out,
-            expired=m.store_expired,
-            errors=m.errors,
-            hits=m.keyspace_hits,
-            misses=m.keyspace_misses,
-            copied_bytes=m.transactions_copied_bytes,
-            page_requests=m.transactions_page_requests,
-            cpu_system_us=int(spent.ru_stime * 1e6),
-            cpu_user_us=int(spent.ru_utime * 1e6),
+            memory_bytes=info.memory_bytes,
+            resident_bytes=resident_bytes,
+            changed_rows=info.dirty_rows,
+            cpu_system_us=system_us,
+            cpu_user_us=user_us,
             maxmemory_policy=live_settings.format_value(live_settings.POLICY, settings[live_settings.POLICY]),
-            data_bytes=self.store.data_bytes(),
+            data_bytes=info.data_bytes,
             maxmemory=settings[live_settings.MAXMEMORY],
-            evicted=m.keys_evicted,
-            tracking_clients=followed.clients,
-            tracked_keys=followed.keys,
-            tracked_items=followed.items,
-            tracked_prefixes=followed.prefixes,
-            subscribed=subscribed,
-            watching=watching,
-            expired_fields=m.fields_expired,
-            query_limit_closed=m.query_limit_closed,
-            output_limit_closed=m.output_limit_closed,
-            denied_logins=m.auth_failures,
-            denied_commands=m.acl_denied_commands,
-            denied_keys=m.acl_denied_keys,
-            denied_channels=m.acl_denied_channels,
+            tracking_clients=info.tracking_clients,
+            tracked_keys=info.tracked_keys,
+            tracked_items=info.tracked_items,
+            tracked_prefixes=info.tracked_prefixes,
+            subscribed=info.subscribed,
+            watching=info.watching,
+            **{name: getattr(m, field) - at_reset[at] for at, (name, field) in enumerate(COUNTERS.items())},
         )
+
+    def reset_counters(self) -> None:
+        """Makes this worker's counters in INFO begin at 0."""
+        for at, field in enumerate(COUNTERS.values()):
+            self.metrics.info.at_reset[at] = getattr(self.metrics, field)
 
     def command_stats(self) -> dict[str, CommandRow]:
         """How often clients sent each command to this worker, and how long its runs took."""

@@ -17,11 +17,10 @@ from workers.frontend.requests import (
     GetCommandStats,
     GetLatencyEvents,
     GetSlowlog,
-    GetStats,
     ResetStats,
     SlowCommand,
 )
-from workers.frontend.server_info import CommandStats, WorkerStats, command_stats, sum_stats
+from workers.frontend.server_info import CommandStats, command_stats, sum_stats
 
 SLOW_COUNT = 10
 SHUTDOWN_WORDS = {b"nosave", b"save", b"now", b"force"}
@@ -30,11 +29,8 @@ SHUTDOWN_WORDS = {b"nosave", b"save", b"now", b"force"}
 async def info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     wanted = {name.decode("latin-1").lower() for name in argv[1:]}
     everything = not wanted or wanted & {"default", "all", "everything"}
-    sections = dict(
-        ctx.info(
-            await ctx.query_workers_in_scope(GetStats(), WorkerStats), await keyspace_stats(ctx, ctx.served_groups())
-        )
-    )
+    databases = await keyspace_stats(ctx, ctx.served_groups()) if everything or "keyspace" in wanted else []
+    sections = dict(ctx.info(ctx.worker_stats(), databases))
     if wanted & {"commandstats", "all", "everything"}:
         sections["commandstats"] = command_stats(
             await ctx.query_workers_in_scope(GetCommandStats(), dict[str, CommandStats])
@@ -49,10 +45,7 @@ async def info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 async def memory_stats(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """MEMORY STATS, with those of Redis's fields that apply here."""
-    counted, rows = (
-        await ctx.query_workers_in_scope(GetStats(), WorkerStats),
-        await keyspace_stats(ctx, ctx.served_groups()),
-    )
+    counted, rows = ctx.worker_stats(), await keyspace_stats(ctx, ctx.served_groups())
     all_, keys = sum_stats(counted), sum(number for number, _, _ in rows)
     overhead = max(0, all_.memory_bytes - all_.data_bytes)
     facts: dict[str, int | float] = {

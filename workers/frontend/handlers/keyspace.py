@@ -86,7 +86,8 @@ async def key_counts(ctx: HandlerContext, groups: Sequence[range]) -> list[tuple
 
 async def keyspace_stats(ctx: HandlerContext, groups: Sequence[range]) -> list[tuple[int, int, int]]:
     """Returns each database's number of keys, number of keys with an expiry, and average TTL in ms."""
-    counts, lives = await asyncio.gather(key_counts(ctx, groups), _average_ttls(ctx, groups))
+    counts = await key_counts(ctx, groups)
+    lives = await _average_ttls(ctx, groups if any(expiring for _, expiring in counts) else ())
     return [(*row, ttl_ms) for row, ttl_ms in zip(counts, lives, strict=True)]
 
 
@@ -103,9 +104,8 @@ async def _average_ttls(ctx: HandlerContext, groups: Sequence[range]) -> list[in
 async def _sum_per_database(ctx: HandlerContext, groups: Sequence[range], command: bytes) -> list[tuple[int, int]]:
     """Runs a command that returns two counts per database in each group, and sums them."""
     sums = [0] * (2 * DATABASES)
-    for counts in await call_each_group(ctx, groups, [command]):
-        assert isinstance(counts, list)
-        sums = [before + more for before, more in zip(sums, counts, strict=True) if isinstance(more, int)]
+    for _, reply in await call_leaders(ctx, groups, lambda _: [command]):
+        sums = [before + int(more) for before, more in zip(sums, reply.split(b":")[1:], strict=True)]
     return list(zip(sums[::2], sums[1::2], strict=True))
 
 

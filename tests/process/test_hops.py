@@ -1,5 +1,6 @@
-"""How many system calls a lone command takes in the workers' loop threads."""
+"""What a command costs the workers: system calls, and waking others."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -33,3 +34,22 @@ def test_a_get_takes_three_system_calls_and_a_hop_four_more(tmp_path: Path) -> N
             calls = "\n".join(line for line in trace.read_text().splitlines() if "resumed>" not in line)
             counts = sorted(between.count("\n") for between in calls.split('"$-1')[1:-1])
             assert 3 <= counts[len(counts) // 4] <= most, calls[-2000:]  # periodic work adds to some
+
+
+def test_info_is_exact_without_asking_the_other_workers(tmp_path: Path) -> None:
+    with new_node(tmp_path, 2).start() as node, shared_connection(node, 0, 90) as link:
+
+        def shows(**fields: int) -> bool:
+            info = link.call("INFO", "clients", "stats", "memory", "persistence")
+            return all(f"\n{name}:{value}\r".encode() in info for name, value in fields.items())
+
+        with shared_connection(node, 1, 90) as watcher, shared_connection(node, 1, 90) as subscriber:
+            key, other = key_of_worker(node, 1), node.pids()["worker-1"]
+            link.pipeline([("GET", key), ("CONFIG", "RESETSTAT"), ("GET", key), ("SET", key, "v")])
+            subscriber.pipeline([("SUBSCRIBE", "a"), ("PSUBSCRIBE", "b*"), ("UNSUBSCRIBE", "a")])
+            watcher.pipeline([("WATCH", key), ("WATCH", "k"), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "p")])
+            os.kill(other, signal.SIGSTOP)
+            assert shows(pubsub_clients=1, watching_clients=1, tracking_clients=1, tracking_total_prefixes=1)
+            assert shows(keyspace_misses=1) and not shows(used_memory_dataset=0) and not shows(used_memory_rss=0)
+            os.kill(other, signal.SIGCONT)
+        wait_for(lambda: shows(pubsub_clients=0, watching_clients=0, tracking_total_prefixes=0), "the clients to go")
