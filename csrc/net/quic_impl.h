@@ -59,6 +59,12 @@ struct identity {
     bool demand;
 };
 
+struct flight_limit { /* see adapt_flight_limit */
+    uint64_t bytes;   /* 0 until the first round ends */
+    uint64_t packets; /* sent in this round */
+    uint64_t losses;  /* lost packets at the start of this round */
+};
+
 struct conn {
     nd_quic *q;
     uint32_t id, tag, cids; /* tag: part of all its connection ids; cids: ids issued so far */
@@ -93,8 +99,9 @@ struct conn {
     bool has_unreported_events; /* has events that are not reported yet */
     bool again;                 /* much was delivered, so another turn must send the peer its credit */
     uint64_t losses;            /* lost packets at the last check */
-    uint64_t unpaced;           /* bytes sent since ngtcp2 last paced it */
-    uint64_t unsent_credit;     /* consumed bytes whose credit may not have been sent */
+    struct flight_limit limit;
+    uint64_t unpaced;       /* bytes sent since ngtcp2 last paced it */
+    uint64_t unsent_credit; /* consumed bytes whose credit may not have been sent */
     int64_t why;
     char text[256];
     uint8_t closing[1280];

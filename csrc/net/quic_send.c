@@ -8,6 +8,9 @@
 #define PIECES 16
 #define TURN_BYTES (512 * KIB) /* most bytes that one connection sends per turn */
 #define IN_FLIGHT_MAX (4 * MIB)
+#define FLIGHT_PACKETS_MIN 10 /* above the number that a peer acknowledges without delay */
+#define ROUND_PACKETS_MIN 32
+#define LOSS_SHARE 16         /* more than one lost packet in so many means that a queue overflows */
 #define FAR (5 * MS)          /* a path with this round-trip time is not on a LAN */
 #define UNPACED_MAX (1 * MIB) /* see conn_after_transmit */
 #define STALL (40 * MS)       /* a stall this long, plus some round trips, suggests that the MTU has shrunk */
@@ -196,15 +199,36 @@ static void flush_batch(struct conn *c, struct batch *b)
     b->len = b->segment = 0;
 }
 
-/* Writes one packet: as much stream data as fits, in stream order, and then ngtcp2's own frames. */
-static ngtcp2_ssize write_packet(struct conn *c, ngtcp2_path *path, uint8_t *to, bool may_send, uint64_t now)
+/* Limits the bytes in flight by the share of lost packets, once per round. ngtcp2's own window never falls below twice
+ * WINDOW_UNIT, which is more than a slow link and its router can hold. */
+static uint64_t adapt_flight_limit(struct conn *c, const conn_info *info)
 {
+    struct flight_limit *limit = &c->limit;
+    const uint64_t most = limit->bytes ? limit->bytes : IN_FLIGHT_MAX, window = most < info->cwnd ? most : info->cwnd;
+    if (limit->packets < ROUND_PACKETS_MIN || limit->packets * c->datagram < window)
+        return most;
+    uint64_t losses = 0;
+    for (int i = 0; i < ND_QUIC_STREAMS; i++)
+        losses += ngtcp2_conn_get_stream_loss_count(c->quic, c->out[i].id);
+    const uint64_t lost = losses - limit->losses, least = FLIGHT_PACKETS_MIN * (uint64_t)c->datagram;
+    const uint64_t next =
+        lost * LOSS_SHARE > limit->packets ? window * 2 / 3 : most + c->datagram + (lost ? 0 : most / 16);
+    *limit = (struct flight_limit){next < least ? least : next < IN_FLIGHT_MAX ? next : IN_FLIGHT_MAX, 0, losses};
+    return limit->bytes;
+}
+
+/* Writes one packet: as much data of the first `streams` streams as fits, and then ngtcp2's own frames. The control
+ * stream goes first. The log and queries take turns, so that a large entry does not hold up forwarded reads. */
+static ngtcp2_ssize write_packet(struct conn *c, ngtcp2_path *path, uint8_t *to, int streams, uint64_t now)
+{
+    static const int ORDERS[2][ND_QUIC_STREAMS] = {{0, 1, 2, 3}, {0, 2, 1, 3}};
+    const int *order = ORDERS[c->limit.packets % 2];
     int last = -1;
-    for (int i = 0; i < ND_QUIC_STREAMS && may_send; i++)
-        if (c->out[i].sent != c->out[i].written && !c->out[i].blocked)
+    for (int i = 0; i < streams; i++)
+        if (c->out[order[i]].sent != c->out[order[i]].written && !c->out[order[i]].blocked)
             last = i;
     for (int i = 0; i <= last; i++) {
-        struct sender *s = &c->out[i];
+        struct sender *s = &c->out[order[i]];
         if (s->sent == s->written || s->blocked)
             continue;
         ngtcp2_vec data[PIECES];
@@ -269,9 +293,10 @@ void conn_transmit(struct conn *c, uint64_t now)
         if (now >= c->probe_at)
             send_mtu_probe(c, now);
     }
+    const uint64_t limit = c->admitted ? adapt_flight_limit(c, &info) : 0;
     while (!c->ended) {
-        bool may_send = c->admitted && info.bytes_in_flight + sent < IN_FLIGHT_MAX;
-        ngtcp2_ssize n = write_packet(c, &ps.path, c->q->batch + b.len, may_send, now);
+        const int streams = !c->admitted ? 0 : info.bytes_in_flight + sent < limit ? ND_QUIC_STREAMS : 1;
+        ngtcp2_ssize n = write_packet(c, &ps.path, c->q->batch + b.len, streams, now);
         if (n < 0) {
             flush_batch(c, &b);
             conn_end_with_error(c, (int)n, now);
@@ -281,6 +306,7 @@ void conn_transmit(struct conn *c, uint64_t now)
             break;
         add_to_batch(c, &b, &ps.path, (uint32_t)n);
         sent += (uint64_t)n;
+        c->limit.packets++;
         if (sent >= TURN_BYTES) {
             c->more = conn_has_data(c);
             break;

@@ -10,6 +10,7 @@ process, on one loop.
 import contextlib
 import ctypes
 import itertools
+import json
 import os
 import shutil
 import subprocess
@@ -211,6 +212,21 @@ def test_packets_that_the_kernel_drops_are_resent(filtered: list[str], loss: str
     with filtered_way(filtered) as made:
         made.drop(*RANDOM, loss)
         made.calls_and_bulk(100, 1 << 20)
+
+
+def test_a_slow_link_with_a_short_queue_drops_few_packets(spaces: list[str]) -> None:
+    """Without GSO, so that the queue counts single packets."""
+    if why := lacking("tc"):
+        pytest.skip(why)
+    with way(spaces, ERRQUEUE) as made, contextlib.ExitStack() as stack:
+        try:
+            inside(spaces[0], "sh", "-c", "tc qdisc replace dev veth0 root tbf rate 20mbit burst 5000 limit 30000")
+        except RuntimeError as error:
+            pytest.skip(f"no tbf here: {error}")
+        stack.callback(inside, spaces[0], "tc", "qdisc", "del", "dev", "veth0", "root")
+        made.calls_and_bulk(10, 6 << 20)
+        (queue,) = json.loads(inside(spaces[0], "tc", "-json", "-stats", "qdisc", "show", "dev", "veth0"))
+        assert queue["drops"] < queue["packets"] / 2
 
 
 def test_datagrams_are_as_large_as_the_interface(filtered: list[str]) -> None:
