@@ -1,8 +1,8 @@
 """Compares the memory that keys take: the growth of the PSS of all the node's processes, against the growth of
 redis-server's RSS.
 
-Invariant: clean pages of the LMDB map do not count (the kernel takes them back at will), everything else does:
-processes, shared memory, rings, dirty file pages. Peak means the largest sample while all keys are overwritten and
+Invariant: the pages of the LMDB map do not count (they are the kernel's page cache), everything else does:
+processes, shared memory, rings, other mapped files. Peak means the largest sample while all keys are overwritten and
 checkpoints run.
 """
 

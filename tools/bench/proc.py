@@ -117,9 +117,10 @@ def rss_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def pss_bytes(pid: int, clean_free: str = "data.mdb") -> int:
-    """Returns a process's PSS, without the clean pages of files whose name ends with `clean_free` (the LMDB map)."""
-    total, exempt, size, dirty = 0, False, 0, 0
+def pss_bytes(pid: int) -> int:
+    """Returns a process's PSS without the read-only LMDB map, which is the kernel's page cache. Even its dirty pages
+    say nothing: until the sync, one written page makes a whole folio of up to 2 MiB count as dirty."""
+    total, exempt = 0, False
     try:
         text = Path(f"/proc/{pid}/smaps").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -127,13 +128,10 @@ def pss_bytes(pid: int, clean_free: str = "data.mdb") -> int:
     for line in text.splitlines():
         key = line.split(None, 1)[0]
         if not key.endswith(":"):
-            total += dirty if exempt else size
-            exempt, size, dirty = line.removesuffix(" (deleted)").endswith(clean_free), 0, 0
-        elif key == "Pss:":
-            size = int(line.split()[1]) * 1024
-        elif key == "Pss_Dirty:":
-            dirty = int(line.split()[1]) * 1024
-    return total + (dirty if exempt else size)
+            exempt = line.removesuffix(" (deleted)").endswith("data.mdb")
+        elif key == "Pss:" and not exempt:
+            total += int(line.split()[1]) * 1024
+    return total
 
 
 def tree_pss_bytes(root: int) -> int:
