@@ -23,6 +23,7 @@ Command = tuple[bytes | str | int, ...]
 
 OVERLOAD = 10
 CONNECTIONS = 8
+PEAK_BATCHES = 8  # unanswered on each connection while the peak is measured; enough to saturate a node
 LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
 BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
@@ -34,7 +35,7 @@ SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH'
 @dataclass(frozen=True)
 class Work:
     operation: Callable[[str, int], list[Command]]  # takes a unique name, and the position in the batch
-    batch: int  # operations that a connection sends together; enough to saturate a node
+    batch: int  # operations that a connection sends together
     batches_max: int = 10**8  # after so many batches the names repeat, which bounds the data
     setup: Sequence[Command] = ()
     consumer: Command = ()  # what further connections wait in
@@ -44,7 +45,7 @@ class Work:
 
 WORKS = {
     "small": Work(lambda name, _: [("SET", f"small:{name}", SMALL)], 256, 4000),
-    "large": Work(lambda name, _: [("SET", f"large:{name}", LARGE)], 2, 1500),
+    "large": Work(lambda name, _: [("SET", f"large:{name}", LARGE)], 1, 3000),
     "multi": Work(lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)], 32),
     "scripts": Work(lambda name, n: [("EVAL", SCRIPT, 2, f"job:{name}", f"wait:{n % 4}", SMALL)], 32),
     "pops": Work(lambda _, n: [("RPUSH", QUEUES[n % len(QUEUES)], SMALL)], 64, consumer=("BLPOP", *QUEUES, 0)),
@@ -133,7 +134,7 @@ async def connect(port: int, tally: Tally) -> AsyncIterator[Link]:
 
 
 class Load:
-    """One kind of work. Without `peak`, each connection waits for its batch. With it, the connections offer OVERLOAD
+    """One kind of work. Without `peak`, the connections wait for replies. With it, they offer OVERLOAD
     times that rate, or the achieved one if that is higher, as far as their sockets take it."""
 
     def __init__(self, work: Work, ports: Sequence[int], peak: float = 0) -> None:
@@ -154,10 +155,11 @@ class Load:
         async with connect(next(self._ports), self.tally) as link, asyncio.TaskGroup() as tasks:
             if self._peak:
                 tasks.create_task(self._offer(link))
-            replies = 0
+            batches = replies = 0
             while True:
-                if not self._peak and replies % len(self._commands) == 0:
+                while not self._peak and batches < replies // len(self._commands) + PEAK_BATCHES:
                     self._send_batch(link)
+                    batches += 1
                 count = await link.read_replies()
                 replies += count
                 self.tally.done += count * self._work.batch / len(self._commands)

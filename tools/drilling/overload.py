@@ -23,6 +23,7 @@ import time
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from nodedb_node.errors import StartError
@@ -61,10 +62,33 @@ class LimitedCluster(LocalCluster):
     def terms(self) -> int:
         return max(sum(replica.term for replica in self.document(node).replicas) for node in self.numbers)
 
-    def call(self, command: Command) -> None:
+    def wait_until_idle(self) -> None:
+        """Waits until the nodes have finished the commands of closed connections."""
+
+        def applied() -> list[int]:
+            return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
+
+        def is_idle() -> bool:
+            before = applied()
+            time.sleep(SAMPLE_S)
+            return applied() == before
+
+        wait_for(is_idle, "the end of the abandoned work", PATIENCE_S)
+
+    def set_up(self, commands: Sequence[Command]) -> None:
+        """Runs the commands. One that times out, as it may while a sidecar starts, is repeated."""
+
+        def has_run(command: Command) -> bool:
+            reply = link.call(*command)
+            if isinstance(reply, ErrorReply) and reply.kind not in ("DEADLINE", "TRYAGAIN", "UNKNOWN"):
+                if "already exists" not in str(reply):
+                    raise Failed(f"{command[0]!s} got {reply}")
+                return True
+            return not isinstance(reply, ErrorReply)
+
         with Connection(self.port(1), PATIENCE_S) as link:
-            if isinstance(reply := link.call(*command), ErrorReply):
-                raise Failed(f"{command[0]!s} got {reply}")
+            for command in commands:
+                wait_for(partial(has_run, command), str(command), PATIENCE_S)
 
 
 @contextmanager
@@ -163,14 +187,20 @@ def _set_cores(cluster: LocalCluster, cores: set[int]) -> None:
 
 def run_cell(cluster: LimitedCluster, work: str, resource: str, options: argparse.Namespace) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
-    terms = cluster.terms()
-    problems = asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s)).problems  # also outwaits the last cell
-    peak = asyncio.run(measure(cluster, {work: 0}, PEAK_S))
-    over = asyncio.run(measure(cluster, {work: peak.rate}, options.seconds))
-    problems += peak.problems + over.problems
+    terms, problems = cluster.terms(), list[str]()
+
+    def run(peak: float, seconds: float) -> Outcome:
+        outcome = asyncio.run(measure(cluster, {work: peak}, seconds))
+        problems.extend(outcome.problems)
+        return outcome
+
+    if WORKS[work].warm_up_s:
+        run(0, WORKS[work].warm_up_s)
+    peak = run(0, PEAK_S)
+    over = run(peak.rate, options.seconds)
     if options.timings and over.rate < THROUGHPUT_MIN * peak.rate:  # so short a peak may have paid for no checkpoint
-        peak = asyncio.run(measure(cluster, {work: 0}, options.seconds))
-        problems += peak.problems
+        cluster.wait_until_idle()
+        peak = run(0, options.seconds)
         if over.rate < THROUGHPUT_MIN * peak.rate:
             problems.append(f"throughput is below {THROUGHPUT_MIN} of the peak")
     if options.timings and resource == "disk-bytes" and over.p99_s > P99_S_MAX:
@@ -196,13 +226,13 @@ def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
         settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
         cluster = stack.enter_context(running(directory, setup, settings))
         for work in filter(cells.get, cells):
-            for command in (("FLUSHALL",), *WORKS[work].setup):
-                cluster.call(command)
+            cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
             for resource in cells[work]:
                 with scarce(resource, cluster, disks, options.disk_mb):
                     figures, problems = run_cell(cluster, work, resource, options)
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
+                cluster.wait_until_idle()
                 if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
                     wait_for(cluster.leaders_are_balanced, "leaders on all nodes", PATIENCE_S)
     return failed
@@ -213,7 +243,7 @@ def main() -> int:
     parser.description = __doc__
     for name, choices in (("--setup", SETUPS), ("--work", WORKS), ("--scarce", RESOURCES)):
         parser.add_argument(name, action="append", choices=choices, help="may be repeated; the default is all")
-    parser.add_argument("--seconds", type=float, default=6, help="of each overload; the default outlasts deadline_ms")
+    parser.add_argument("--seconds", type=float, default=5, help="of each overload; the default outlasts deadline_ms")
     parser.add_argument("--disk-mb", type=float, default=125, help="per second, where the disk's bytes are scarce")
     parser.add_argument("--no-timings", dest="timings", action="store_false", help="for a busy machine")
     options = parser.parse_args()
