@@ -28,6 +28,7 @@ LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
 BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
 LIGHT_PAUSE_S = 0.02
+UNREAD_BYTES_MAX = 24 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
 SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
 SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH', KEYS[2], KEYS[1])"
 
@@ -140,6 +141,7 @@ class Load:
     def __init__(self, work: Work, ports: Sequence[int], peak: float = 0) -> None:
         self.tally = Tally()
         self._work, self._ports, self._peak = work, itertools.cycle(ports), peak
+        self._unread: dict[Link, int] = {}  # by subscriber; a message has the size of its PUBLISH
         self._numbers = itertools.count()
         self._commands = [one for n in range(work.batch) for one in work.operation(f"{BATCH}:{n}", n)]
         self._batch = b"".join(encode(*command) for command in self._commands)
@@ -169,19 +171,24 @@ class Load:
         while True:
             self._send_batch(link)
             await link.writer.drain()
+            while max(self._unread.values(), default=0) > UNREAD_BYTES_MAX:
+                await asyncio.sleep(LIGHT_PAUSE_S)
             due_s = tally.began_s + tally.offered / (OVERLOAD * max(self._peak, tally.rate))
             await asyncio.sleep(max(0, due_s - time.monotonic()))
 
     def _send_batch(self, link: Link) -> None:
         link.writer.write(self._batch.replace(BATCH.encode(), b"%08d" % (next(self._numbers) % self._work.batches_max)))
         self.tally.offered += self._work.batch
+        for subscriber in self._unread:
+            self._unread[subscriber] += len(self._batch)
 
     async def _consume(self) -> None:
         async with connect(next(self._ports), self.tally) as link:
             while True:
                 await link.call(self._work.consumer)
                 while self._work.consumer[0] == "SUBSCRIBE":
-                    await link.receive()
+                    size = len(await link.receive())
+                    self._unread[link] = self._unread.get(link, 0) - size
 
     async def _log_in(self) -> None:
         while True:
