@@ -139,6 +139,7 @@ SCHEDULES = {
         b COMMIT; a COMMIT""",
     "a reader beside a writer": "a SELECT sum(n) FROM w; b UPDATE w SET n = 1; b COMMIT; a COMMIT",
 }
+COMMENT = "/* blob bytea jsonb uuid smallint numeric sum similar regexp_matches */"  # it must change nothing
 NUMBERS = {20, 21, 23, 700, 701, 1700}  # types whose values are compared as numbers: duckdb's types differ
 
 
@@ -195,7 +196,7 @@ def differences(servers: list[str], statements: list[str], options: str = "", ex
 
 
 def test_expressions_mean_the_same_with_and_without_a_table(servers: list[str]) -> None:
-    statements = [f"SELECT {one}{rest}" for one in listed(CONSTANTS) for rest in ("", " FROM a WHERE n = 7")]
+    statements = [f"SELECT {one}{rest}" for one in listed(CONSTANTS) for rest in ("", f" FROM a WHERE n = 7 {COMMENT}")]
     assert differences(servers, statements, "-c TimeZone=Europe/Berlin") == {}
 
 

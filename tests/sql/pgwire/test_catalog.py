@@ -113,6 +113,10 @@ def test_the_catalog_reaches_nothing_else(ask, text) -> None:
         ("SELECT $1::int, $2 FROM users WHERE age = ANY($3) OR age BETWEEN $4 AND 5", [23, 25, 1016, 20]),
         ("SELECT * FROM users WHERE seen > now() - $1 AND seen < $2", [1186, 1184]),
         ("SELECT count(*) FROM users HAVING count(*) > $1", [20]),
+        ("UPDATE users u SET age = $1 WHERE seen < $2 AND $3 RETURNING age + $4", [20, 1184, 16, 20]),
+        ("INSERT INTO users (age) VALUES ($1) ON CONFLICT (key) DO UPDATE SET age = excluded.age + $2", [20, 20]),
+        ("INSERT INTO users (seen, age) SELECT $1, $2", [1184, 20]),
+        ("SELECT 1 FROM (SELECT seen AS age FROM users) s WHERE age = ANY(ARRAY[$1]) FOR UPDATE", [1184]),
         ("SELECT ((( $1", [25]),
     ],
 )

@@ -13,28 +13,21 @@ import functools
 from collections.abc import Iterator
 from typing import Any
 
-import duckdb
-
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres, syntax_tree
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, apply_edits
-from workers.engines.sql.parse.syntax_tree import CLOSED, UNREAD, Node
+from workers.engines.sql.parse.syntax_tree import UNREAD, Node, empty_database
 
 WRAPPER = "WITH written AS ("  # duckdb gives only the trees of queries
 NOWHERE = (1 << 64) - 1
-
-
-@functools.cache
-def _parser() -> duckdb.DuckDBPyConnection:
-    return duckdb.connect(config=CLOSED)
 
 
 @functools.lru_cache(1)
 def parse_write_with_duckdb(statement: Statement) -> Node:
     """duckdb's tree of a write. If duckdb refuses it too, raises PostgreSQL's SqlError."""
     try:
-        with _parser().cursor() as cursor:
+        with empty_database().cursor() as cursor:
             cursor.extract_statements(text := apply_edits(statement.text, _mask_target_names(statement)))
             query = syntax_tree.parse_query(cursor, f"{WRAPPER}{text}\n) SELECT 1")
     except UNREAD:

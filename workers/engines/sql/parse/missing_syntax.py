@@ -14,7 +14,7 @@ from workers.engines.sql.parse.postgres import Tree, deparse, find_nodes, name_p
 from workers.engines.sql.parse.scanner import Edit, apply_edits, quote_identifier, strip_quotes, tokens
 from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
-MENTION = re.compile(r"#|\|/|symmetric|(time|(current_|local)timestamp)\s*\(", re.IGNORECASE)
+MENTION = re.compile(r"#|\|/|symmetric|time(stamp(tz)?)?\s*\(", re.IGNORECASE)
 FUNCTIONS = {"#": "xor", "|/": "sqrt", "||/": "cbrt"}
 
 
@@ -61,7 +61,7 @@ def _supported_equivalent_node(node: Tree) -> Tree | None:
             digits = {"A_Const": {"ival": {"ival": fields.get("typmod", 0)}}}
             return _call_node("time_with_precision", {"SQLValueFunction": {"op": clock[:-2], "typmod": -1}}, digits)
         case {"TypeCast": {"arg": value, "typeName": {"typmods": [{"A_Const": {"ival": digits}}]} as kind}}:
-            if name_parts(kind["names"])[-1] == "time" and "arrayBounds" not in kind:
+            if name_parts(kind["names"])[-1] in ("time", "timestamp", "timestamptz") and "arrayBounds" not in kind:
                 time = {"TypeCast": {"arg": value, "typeName": {"names": kind["names"], "typemod": -1}}}
                 return _call_node("round_time", time, {"A_Const": {"ival": digits}})
     return None

@@ -4,12 +4,15 @@ parsing, never for rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import functools
+from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from typing import Any
 
 import duckdb
 import msgspec
+
+from workers.engines.sql.parse.postgres import walk_nodes
 
 Node = dict[str, Any]  # a part of duckdb's tree of a statement, as JSON
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
@@ -20,6 +23,7 @@ CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "autoload_known_extensions": "false",
     "temp_directory": "",
 }
+WRITTEN = "written"  # the field for the name of a call, if the parser has given it another
 TEXT_MAX = 16_384  # a longer statement is not analysed
 
 
@@ -33,6 +37,11 @@ UNREAD = (UnanalyzableQuery, RecursionError, duckdb.Error)  # a real error is re
 def fold_case(name: str) -> str:
     """Lowercases the ASCII letters of a name, as duckdb does to compare names."""
     return name.encode().lower().decode()
+
+
+@functools.cache
+def empty_database() -> duckdb.DuckDBPyConnection:
+    return duckdb.connect(config=CLOSED)
 
 
 def parse_query(cursor: duckdb.DuckDBPyConnection, text: str) -> Node:
@@ -59,6 +68,19 @@ def string_constant_value(node: Node) -> str | None:
     """The value of a string constant."""
     is_string = node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING"
     return str(node["literal"]["text"]) if is_string else None
+
+
+def constant_text(node: Node) -> str | None:
+    """The value of a string constant under any casts."""
+    return constant_text(node["child"]) if node["class"] == "CAST" else string_constant_value(node)
+
+
+def is_constant(node: Node) -> bool:
+    return is_constant(node["child"]) if node.get("class") == "CAST" else "literal" in node
+
+
+def string_node(text: str) -> Node:
+    return constant_node("STRING", text)
 
 
 def integer_node(value: int) -> Node:
@@ -93,14 +115,33 @@ def renamed_call(call: Node, name: str) -> Node:
 
 
 def replace_node(node: Node, other: Node) -> None:
-    """Replaces a node in place. The other one may contain a copy of it, but not the node itself."""
+    """Replaces a node in place, and keeps its alias. The other may contain a copy of it, but not the node itself."""
+    other = other | {"alias": node.get("alias", "")}
     node.clear()
-    node |= {"alias": ""} | other
+    node |= other
 
 
-def subquery_node(query: Node) -> Node:
-    """Wraps a query as an item of FROM."""
-    return {"type": "SUBQUERY", "alias": "", "subquery": {"node": query, "named_param_map": []}}
+@functools.lru_cache(1_024)
+def _parse_template(expression: str) -> bytes:
+    with empty_database().cursor() as cursor:
+        return msgspec.json.encode(parse_query(cursor, f"SELECT {expression}")["select_list"][0])
+
+
+def fill_template(expression: str, **values: Node) -> Node:
+    """The tree of an expression, with nodes in place of some of its columns."""
+    found: Node = msgspec.json.decode(_parse_template(expression))
+    for use in find_expressions(found, "COLUMN_REF"):
+        replace_node(use, values.get(use["column_names"][0], use))
+    return found
+
+
+def subquery_node(query: Node, names: Sequence[str] = ()) -> Node:
+    """Wraps a query as an item of FROM, whose columns may get other names."""
+    return {"type": "SUBQUERY", "alias": "part", "subquery": {"node": query}, "column_name_alias": [*names]}
+
+
+def select_all(source: Node) -> Node:
+    return build_select([fill_template("*")], source)
 
 
 def build_select(picked: list[Node], source: Node | None = None, where: Node | None = None, groups: int = 0) -> Node:
@@ -125,14 +166,20 @@ def expression_type_names(
     return [str(kind) for kind in cursor.sql(print_query(cursor, build_select(picked, source))).types] if picked else []
 
 
-def walk_nodes(tree: Any, without: str = "") -> Iterator[Node]:
-    """Yields all nodes of a tree in preorder, skipping the fields named `without`."""
-    if isinstance(tree, dict):
-        yield tree
-        tree = [part for name, part in tree.items() if name != without]
-    if isinstance(tree, list):
-        for one in tree:
-            yield from walk_nodes(one, without)
+def child_expressions(node: Node) -> Iterator[Node]:
+    """Yields the expressions and queries that lie directly below a node."""
+    waiting = [*reversed(node.values())]
+    while waiting:
+        if type(part := waiting.pop()) is list:
+            waiting += reversed(part)
+        elif type(part) is dict and "class" not in part and "cte_map" not in part:
+            waiting += reversed(part.values())
+        elif type(part) is dict and part["type"] != "TYPE":
+            yield part
+
+
+def arguments_of(call: Node) -> list[Node]:
+    return [one["expression"] for one in call["arguments"]]
 
 
 def find_expressions(tree: Any, kind: str = "") -> list[Node]:

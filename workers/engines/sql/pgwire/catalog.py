@@ -29,6 +29,7 @@ from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, HELPERS, INFORM
 from workers.engines.sql.pgwire.dialect import VECTORS, Tables, name_array_column_positions, translate_query
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.rewrite import functions
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.run.cancellation import CancellableTask
 from workers.engines.sql.schema.table import enum_labels_by_name
@@ -94,7 +95,8 @@ class CatalogView(CancellableTask):
                 for name, value in variables.items():
                     cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
                 cursor.execute(SEARCH)
-                prepared = prepare_query(cursor, text, parameters, self._dialect, {}, now, self._catalog.enums)
+                context = QueryContext({}, self._catalog.enums, now, is_catalog=True)
+                prepared = prepare_query(cursor, text, parameters, self._dialect, context)
                 return _format_catalog_arrays(
                     prepared.with_client_column_names(fetch_typed_result(bind_read_only(cursor, prepared.text))),
                     name_array_column_positions(question),

@@ -11,12 +11,11 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from workers.engines.sql.database import NO_MATCHES
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
-from workers.engines.sql.rewrite.postgres_semantics import LIKE
+from workers.engines.sql.rewrite.calls import LIKE
 from workers.engines.sql.run.sequence_functions import STATEFUL
 from workers.engines.sql.values.types import BY_OID
 
@@ -87,10 +86,6 @@ def translate_query(text: str) -> str:
         raise SqlError("54000", f"a catalog query can have at most {TEXT_MAX} characters")
     original = parse(text).tree
     tree = msgspec.json.decode(msgspec.json.encode(original))
-    if any(
-        name_parts(call["funcname"])[-1] == "regexp_matches" for call in find_nodes(tree, "FuncCall", "whereClause")
-    ):
-        raise SqlError(*NO_MATCHES)
     shown = {*map(id, _printed_expressions(tree))}
     for target in find_nodes(tree, "ResTarget"):
         if "name" not in target and (name := _original_column_name(target.get("val", {}))):
@@ -183,9 +178,7 @@ def _original_column_name(value: Tree) -> str:
             )
         case {"TypeCast": cast}:
             return _original_column_name(cast["arg"])
-        case {"FuncCall": call} if (name := name_parts(call["funcname"])[-1]).startswith(
-            ("to_reg", "current_", "sha256")
-        ):
+        case {"FuncCall": call} if (name := name_parts(call["funcname"])[-1]).startswith(("to_reg", "current_")):
             return name
     return ""
 
@@ -201,8 +194,6 @@ def _rewrite_node(node: Tree, is_shown: bool) -> Tree | None:
             name = name_parts(parts)[-1]
             if name_parts(parts)[0] in SCHEMAS and not name.endswith("_escape"):  # LIKE and SIMILAR TO have such a call
                 del parts[:-1]
-            if name == "sha256":
-                return _call_node("unhex", dict(node))
             if name.startswith("to_") and name[3:] in NAME_OF and len(call.get("args", ())) == 1:
                 return _object_lookup_node(name[3:], call["args"][0], is_shown)
         case {"A_Expr": {"name": sign, "lexpr": text, "rexpr": {"FuncCall": {"funcname": parts, "args": pattern}}}}:

@@ -10,14 +10,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from workers.engines.sql.parse.syntax_tree import (
-    TEXT_MAX,
-    Node,
-    conjuncts,
-    fold_case,
-    string_constant_value,
-    walk_nodes,
-)
+from workers.engines.sql.parse.postgres import walk_nodes
+from workers.engines.sql.parse.syntax_tree import TEXT_MAX, Node, conjuncts, fold_case, string_constant_value
 from workers.engines.sql.schema.table import KEY, Table
 
 KEYS_MAX = 100  # keys per table in one query

@@ -19,7 +19,7 @@ from workers.engines.sql.parse.syntax_tree import (
     find_expressions,
     fold_case,
 )
-from workers.engines.sql.rewrite.transaction_time import CLOCKS
+from workers.engines.sql.rewrite.postgres_semantics import CLOCKS
 
 NODES_MAX = 5_000  # limits the expansion of nested aliases
 PLAIN = ("CONSTANT", "COMPARISON", "CONJUNCTION", "CASE", "CAST", "OPERATOR", "BETWEEN", "TYPE")
@@ -29,7 +29,7 @@ DISTINCT = {"count", "sum", "avg", "min", "max"}  # aggregates that may also be 
 AGGREGATES = MOMENTS | DISTINCT | {"count_star", "bool_and", "bool_or", "count_if"}
 FUNCTIONS = """SELECT function_name FROM duckdb_functions() WHERE function_type = 'scalar' GROUP BY 1
 HAVING bool_and(stability = 'CONSISTENT' OR (stability = 'CONSISTENT_WITHIN_QUERY' AND len(parameters) > 0))"""
-MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv", "round_even"}
+MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv", "round_even", "error"}
 # Functions that depend on the session.
 TELLING = {"current_setting", "current_schemas", "getvariable", "in_search_path", "age"}
 # Functions that depend on their arguments' names.

@@ -34,7 +34,7 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.plan.join_placement import Shape
 from workers.engines.sql.plan.joins import JoinInputs, TableSchema, input_name
 from workers.engines.sql.plan.name_resolution import MOMENTS, NameResolver, deterministic_functions, is_aggregate
-from workers.engines.sql.rewrite.transaction_time import CLOCKS
+from workers.engines.sql.rewrite.postgres_semantics import CLOCKS
 from workers.engines.sql.values.result_types import empty_table
 from workers.engines.sql.wire import Dialect
 

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import json
 import re
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
+from typing import Any
 
 import duckdb
+import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.syntax_tree import Node, constant_node, function_call_node, string_constant_value
+from workers.engines.sql.parse.syntax_tree import Node, cast_node, constant_text, function_call_node, string_node
 from workers.engines.sql.rewrite import json_values, wide_numerics
+from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
+from workers.engines.sql.values.parameters import array_to_list
+from workers.engines.sql.values.storing import column_values_as_text
+from workers.engines.sql.values.types import type_named
 
 MACROS = r"""CREATE MACRO btrim(x) AS trim(x, ' '), (x, characters) AS trim(x, characters);
 CREATE MACRO initcap(x) AS array_to_string(list_transform(regexp_extract_all(x, '[\pL\pN]+|[^\pL\pN]+'),
@@ -25,7 +34,7 @@ CREATE MACRO convert_to(x, encoding) AS encode(if_utf8(x, encoding));
 CREATE MACRO time_with_precision(x, digits) AS
   x - to_microseconds(microsecond(x) % (10 ** greatest(6 - digits, 0))::BIGINT);
 CREATE MACRO round_time(x, digits) AS
-  time_with_precision(x + to_microseconds(500000 // (10 ** least(digits, 6))::BIGINT), digits);
+  coalesce(time_with_precision(x + to_microseconds(500000 // (10 ** least(digits, 6))::BIGINT), digits), x);
 CREATE MACRO every(x) AS bool_and(x);
 CREATE MACRO date_bin(width, x, origin) AS time_bucket(to_seconds(epoch(width::INTERVAL)), x, origin);
 CREATE MACRO make_interval(years := 0, months := 0, weeks := 0, days := 0, hours := 0, mins := 0, secs := 0) AS
@@ -48,28 +57,6 @@ CREATE MACRO replace_piece(pieces, replaced, n) AS
 CREATE MACRO postgres_regexp_replace(x, pattern, replacement, start, n := 1, flags := '') AS
   left(x, start - 1) || replace_piece(regexp_pieces(x, pattern, '\0', start, flags),
   regexp_pieces(x, pattern, replacement, start, flags), 2 * at_least(n, 0))"""
-# duckdb has functions of these names, but none with this number of arguments or with PostgreSQL's result.
-OVERLOADS = {
-    ("lpad", 2): "(x, n) AS lpad(x, n, ' ')",
-    ("rpad", 2): "(x, n) AS rpad(x, n, ' ')",
-    ("to_hex", 1): "(x) AS lower(CASE typeof(x) WHEN 'INTEGER' THEN right(hex(x), 8) ELSE hex(x) END)",
-    ("date_trunc", 3): "(unit, x, zone) AS timezone(zone, date_trunc(unit, timezone(zone, x::TIMESTAMPTZ)))",
-    ("array_position", 3): "(x, one, start) AS list_position(x[greatest(start, 1):], one) + greatest(start, 1) - 1",
-    ("array_to_string", 3): """(x, separator, filler) AS
-        array_to_string(list_transform(x, lambda one: coalesce(one::VARCHAR, filler)), separator)""",
-}
-BYTEA_OVERLOADS = {  # their first argument is a bytea
-    ("convert_from", 2): "(x, encoding) AS decode(if_utf8(x, encoding))",
-    ("length", 2): "(x, encoding) AS length(decode(if_utf8(x, encoding)))::INTEGER",
-    ("encode", 2): r"""(x, form) AS CASE lower(form) WHEN 'hex' THEN lower(hex(x))
-        WHEN 'base64' THEN regexp_replace(base64(x), '[^=]{76}', '\0' || chr(10), 'g')
-        ELSE error('SQLSTATE 22023: encode supports only hex and base64') END""",
-}
-DECODERS = {  # templates for decode(x, format)
-    "hex": r"""CASE WHEN NOT regexp_full_match(x, '\s*([[:xdigit:]]{2}\s*)*')
-        THEN error('SQLSTATE 22023: invalid hexadecimal data') ELSE unhex(regexp_replace(x, '\s', '', 'g')) END""",
-    "base64": r"from_base64(regexp_replace(x, '\s', '', 'g'))",
-}
 TIME_FIELDS = {
     "YYYY": "%Y", "YY": "%y", "IYYY": "%G", "IW": "%V", "MM": "%m", "FMMM": "%-m", "DDD": "%j", "DD": "%d",
     "FMDD": "%-d", "HH24": "%H", "HH12": "%I", "HH": "%I", "MI": "%M", "SS": "%S", "MS": "%g", "US": "%f",
@@ -82,35 +69,84 @@ TIME_PART = re.compile(rf'(?i:SSSS)|{"|".join(sorted(TIME_FIELDS, reverse=True))
 NUMBER_FORMAT = re.compile(r"(?:FM)?S?([09,G]*)(?:[.D]([09]*))?", re.IGNORECASE)
 
 
+REGEX_PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*+\]?|.", re.DOTALL)
+# The classes of RE2 have only ASCII.
+CLASSES = {
+    r"\w": r"\pL\p{Nd}_",
+    "[:alpha:]": r"\pL",
+    "[:alnum:]": r"\pL\p{Nd}",
+    "[:upper:]": r"\p{Lu}",
+    "[:lower:]": r"\p{Ll}",
+}
+NOT_WORD = r"[^\pL\p{Nd}_]"
+REGEX_ESCAPES = {r"\w": r"[\pL\p{Nd}_]", r"\W": NOT_WORD, r"\Z": r"\z"}
+WILDCARDS = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$"}
+TRUTHS = dict.fromkeys(("t", "true", "y", "yes", "on", "1"), "t") | dict.fromkeys(("no", "off", "n", "0"), "f")
+PRINTED = {"float4_text": "FLOAT", "float8_text": "DOUBLE", "interval_text": "INTERVAL", "texts_text": "VARCHAR[]"}
+
+
 def register_functions(db: duckdb.DuckDBPyConnection) -> None:
     wide_numerics.register_numeric_functions(db)
-    json_values.register_json_functions(db)
-    overloads = [f"CREATE MACRO postgres_{name}{body}" for (name, _), body in (OVERLOADS | BYTEA_OVERLOADS).items()]
-    db.execute("; ".join([MACROS, REGEXP_MACROS, *overloads]))
+    options: dict[str, Any] = {"return_type": "VARCHAR", "type": "arrow", "null_handling": "special"}
+    create: Any = partial(db.create_function, **options)
+    create("text_operation", _by_name(TEXT_OPERATIONS, str), ["VARCHAR", "VARCHAR[]"])
+    create("json_operation", _by_name(json_values.OPERATIONS, json_value), ["VARCHAR", "VARCHAR[]"])
+    for name, kind in PRINTED.items():
+        create(name, lambda values: pa.array(column_values_as_text(values), pa.string()), [kind])
+    db.execute(f"{MACROS}; {REGEXP_MACROS}")
 
 
-def translate_time_format(pattern: Node) -> Node:
-    """Translates a format of to_char into one of strftime. Raises SqlError."""
+def _by_name(operations: Mapping[str, Callable[..., str | None]], parse: Callable[[str], Any]) -> Any:
+    """A function for duckdb that takes an operation's name and a list of operands."""
 
-    def translate_format_field(found: re.Match[str]) -> str:
-        if (part := found[0]) not in TIME_FIELDS and (part.isalnum() or part in '"\\'):
-            raise SqlError("0A000", f'the format "{found.string[:64]}" is not supported', "use strftime or strptime")
-        return TIME_FIELDS.get(part, part.strip('"').replace("%", "%%"))
+    def apply(names: pa.Array, operands: pa.Array) -> pa.Array:
+        read = lru_cache(8)(parse)  # constants come with every row, and no operation changes its operands
+        try:
+            rows = zip(names.to_pylist(), operands.to_pylist(), strict=True)
+            return pa.array([None if None in row else operations[name](*map(read, row)) for name, row in rows], "utf8")
+        except SqlError as error:
+            raise ValueError(f"SQLSTATE {error.code}: {error.message}") from None
 
-    if pattern["class"] == "CAST":
-        return translate_time_format(pattern["child"])
-    if pattern["class"] != "CONSTANT":
-        raise SqlError("0A000", "the format of a date or time must be a constant")
-    return (
-        pattern
-        if (text := string_constant_value(pattern)) is None
-        else constant_node("STRING", TIME_PART.sub(translate_format_field, text))
-    )
+    return apply
 
 
-def to_number_template(pattern: Node) -> str:
+def text_operation_node(name: str, *operands: Node) -> Node:
+    """A call of one of TEXT_OPERATIONS, or its result for constants. Raises SqlError."""
+    if None not in (texts := [*map(constant_text, operands)]):
+        return string_node(TEXT_OPERATIONS[name](*texts))
+    listed = function_call_node("list_value", *(cast_node(dict(one), "VARCHAR") for one in operands))
+    return function_call_node("text_operation", string_node(name), listed)
+
+
+def array_as_list(text: str, element: str = "") -> str:
+    """duckdb's spelling of an array whose elements will get this type. Raises SqlError."""
+    try:
+        return array_to_list(text, kind.oid if (kind := type_named(element)) else 0)
+    except (ValueError, IndexError) as error:
+        raise SqlError("22P02", f"malformed array literal: {error}") from None
+
+
+def _translate_regex(pattern: str, flags: str = "", signs: Mapping[str, str] = REGEX_ESCAPES) -> str:
+    def translate(part: str) -> str:
+        if part[0] != "[":
+            return signs.get(part, part)
+        found = re.sub(r"\\.|\[:\w+:\]", lambda one: CLASSES.get(one[0], one[0]), part)
+        others = found.replace(r"\W", "") if r"\W" in re.findall(r"\\.", part) and len(part) > 4 else ""
+        return f"(?:{others}|{NOT_WORD})" if others and part[1] != "^" else found
+
+    mode = "(?m)" if {"n", "m"} & {*flags} else "" if "p" in flags else "(?s)"
+    return pattern if "l" in flags else mode + "".join(map(translate, REGEX_PART.findall(pattern)))
+
+
+def _translate_time_field(found: re.Match[str]) -> str:
+    if (part := found[0]) not in TIME_FIELDS and (part.isalnum() or part in '"\\'):
+        raise SqlError("0A000", f'the format "{found.string[:64]}" is not supported', "use strftime or strptime")
+    return TIME_FIELDS.get(part, part.strip('"').replace("%", "%%"))
+
+
+def to_number_template(pattern: str | None) -> str:
     """The expression for to_number(x, pattern). It refuses what PostgreSQL would cut or skip. Raises SqlError."""
-    if not (found := NUMBER_FORMAT.fullmatch(string_constant_value(pattern.get("child", pattern)) or "?")):
+    if not (found := NUMBER_FORMAT.fullmatch(pattern or "?")):
         raise SqlError("0A000", "to_number takes only a constant format with a sign, digits, commas and a point")
     whole, scale = "".join(r"\d?" if one.isdigit() else ",?" for one in found[1]), len(found[2] or "")
     return rf"""CASE WHEN NOT regexp_full_match(x, '[+-]?{whole}(\.\d{{0,{scale}}})?')
@@ -118,13 +154,31 @@ def to_number_template(pattern: Node) -> str:
         ELSE CAST(replace(x, ',', '') AS DECIMAL({DIGITS_MAX}, {scale})) END"""
 
 
-def format_as_concat(pattern: str, values: list[Node]) -> Node:
-    """Translates a call of format() into one of concat(). Raises SqlError."""
-    parts, unused = list[Node](), values[::-1]
-    for part in re.findall("%.?|[^%]+", pattern):
-        if part[0] == "%" and part not in ("%s", "%%"):
+def _format(pattern: str, values: str) -> str:
+    def fill(found: re.Match[str]) -> str:
+        if found[0] not in ("%s", "%%"):
             raise SqlError("0A000", "format() supports only %s and %%", "use concat() or printf()")
-        if part == "%s" and not unused:
+        if found[0] == "%s" and not unused:
             raise SqlError("22023", "too few arguments for format()")
-        parts.append(unused.pop() if part == "%s" else constant_node("STRING", part.removeprefix("%")))
-    return function_call_node("concat", *parts)
+        return unused.pop() or "" if found[0] == "%s" else "%"
+
+    unused: list[str | None] = json.loads(values)[::-1]
+    return re.sub("%.?", fill, pattern)
+
+
+TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
+    "array": array_as_list,
+    "bool": lambda text: TRUTHS.get(text.strip().lower(), text.strip()),
+    "bytea": lambda text: bytea_value(text).hex(),
+    "jsonb": jsonb_text,
+    "uuid": uuid_text,
+    "regex": _translate_regex,
+    "similar": partial(_translate_regex, signs=REGEX_ESCAPES | WILDCARDS),
+    "replacement": partial(
+        re.sub, r"\\.?", lambda one: {r"\&": r"\0"}.get(one[0], "\\" * (one[0][1:] not in [*"\\0123456789"]) + one[0])
+    ),
+    "fields": partial(TIME_PART.sub, _translate_time_field),
+    "format": _format,
+    "reverse": lambda text: text[::-1],
+    "upper": lambda text: "".join(one.upper() if len(one.upper()) == 1 else one for one in text),
+}

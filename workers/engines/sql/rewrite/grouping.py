@@ -10,8 +10,8 @@ from workers.engines.sql.parse.syntax_tree import Node, column_ref_node, find_ex
 from workers.engines.sql.values.result_types import IN_PRIMARY_KEY
 
 
-def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> bool:
-    """Adds the used columns that depend on a grouped primary key to GROUP BY. Returns whether any were added."""
+def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> None:
+    """Adds the used columns that depend on a grouped primary key to GROUP BY."""
     groups, sets = query["group_expressions"], query["group_sets"]
     grouped = set[tuple[str, ...]].intersection(
         *({_column_name(groups[place], query) for place in one} for one in sets)
@@ -33,7 +33,6 @@ def add_dependent_columns(query: Node, tables: Mapping[str, pa.Schema]) -> bool:
             groups += [column_ref_node(alias, name) for name in wanted]
     for one in sets:
         one += range(count, len(groups))
-    return len(groups) > count
 
 
 def from_clause_items(source: Node) -> Iterator[Node]:

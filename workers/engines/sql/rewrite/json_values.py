@@ -1,4 +1,4 @@
-"""The operations on JSON that duckdb lacks, as one function for it. Pure.
+"""The operations on JSON that duckdb lacks. Pure.
 
 Operands and results are text. An array of texts is passed as a JSON array.
 """
@@ -8,38 +8,17 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any
 
-import duckdb
-import pyarrow as pa
-
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.column_types import format_jsonb, json_value, sorted_jsonb_keys
+from workers.engines.sql.schema.column_types import format_jsonb, sorted_jsonb_keys
 
-OPERATION = "json_operation"
 ABSENT: Any = object()  # SQL's NULL, since None is JSON's null
 TYPE_NAMES = {type(None): "null", str: "string", Decimal: "number", bool: "boolean", list: "array", dict: "object"}
 RANKS = {kind: str(rank) for rank, kind in enumerate(TYPE_NAMES, 1)}  # in the order of jsonb
 EXPONENT_BIAS = 5 * 10**18
 COMPLEMENTS = str.maketrans("0123456789", "9876543210")
 Path = list[str | None]
-
-
-def register_json_functions(db: duckdb.DuckDBPyConnection) -> None:
-    """Registers the duckdb function, which takes an operation's name and a list of operands."""
-    types: list[Any] = ["VARCHAR", "VARCHAR[]"]
-    options: dict[str, Any] = {"return_type": "VARCHAR", "type": "arrow", "null_handling": "special"}
-    db.create_function(OPERATION, _apply_json_operation, types, **options)
-
-
-def _apply_json_operation(names: pa.Array, operands: pa.Array) -> pa.Array:
-    read = lru_cache(8)(json_value)  # constants come with every row, and no operation changes its operands
-    try:
-        rows = zip(names.to_pylist(), operands.to_pylist(), strict=True)
-        return pa.array([None if None in row else OPERATIONS[name](*map(read, row)) for name, row in rows], pa.string())
-    except SqlError as error:
-        raise ValueError(f"SQLSTATE {error.code}: {error.message}") from None
 
 
 def _as_json(value: Any) -> str | None:

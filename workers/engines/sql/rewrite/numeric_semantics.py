@@ -1,4 +1,4 @@
-"""Keeps arithmetic on numerics decimal, for postgres_semantics.py. Pure: it reads no rows.
+"""Keeps arithmetic on numerics decimal, for calls.py. Pure: it reads no rows.
 
 duckdb divides and averages them as floats, and drops decimal places when it needs one type for several values.
 Invariant: only quotients are rounded, to at least 16 places, and products of more than 20 places.
@@ -7,33 +7,30 @@ Invariant: only quotients are rounded, to at least 16 places, and products of mo
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from decimal import Decimal
 from typing import NamedTuple
-
-import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     cast_node,
+    constant_text,
+    fill_template,
     function_call_node,
     integer_node,
     renamed_call,
     replace_node,
-    string_constant_value,
 )
-from workers.engines.sql.rewrite.type_semantics import Template, TypeOf
+from workers.engines.sql.rewrite.binder import UNKNOWN, cast_to
 from workers.engines.sql.rewrite.wide_numerics import PRODUCT, QUOTIENT
-from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE, PLAIN_NUMERIC
+from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
 NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d{1,4})?", re.ASCII)
-MENTION = re.compile(r"numeric|decimal|avg|sum|\.\d|\d\.", re.IGNORECASE)  # matches any text that may produce a numeric
 INTEGER_DIGITS = {"TINYINT": 3, "SMALLINT": 5, "INTEGER": 10, "BIGINT": 19, "HUGEINT": DIGITS_MAX}
 SHORT_DIGITS = 18  # duckdb multiplies two numerics up to this precision in 64 bits
 SCALE_MIN, SCALE_MAX = 16, 20  # the scale of a rounded result, unless an operand has more
 WHOLE_MIN = DIGITS_MAX - SCALE_MAX  # digits before the point that an operand may always have
-TRIMMED = "rtrim(rtrim(CAST(x AS VARCHAR), '0'), '.')"
 
 
 class DecimalSize(NamedTuple):
@@ -60,101 +57,47 @@ def decimal_size_of_text(text: str) -> tuple[int, int]:
     return DIGITS_MAX if digits > 9 else SHORT_DIGITS, scale  # with room for products
 
 
-def common_scale(kinds: Iterable[str]) -> int | None:
-    """The scale to which values of these types must be cast, or None if duckdb's own choice loses nothing."""
-    sizes = [decimal_size_of_type(kind) for kind in kinds if kind not in ("", '"NULL"')]
-    exact = [size for size in sizes if size is not None]
-    if not exact or len(exact) < len(sizes):
-        return None
+def wide_common_type(kinds: Iterable[str]) -> str:
+    """The type to which values of these types must be cast, or empty if duckdb's own choice loses nothing."""
+    sizes = [*map(decimal_size_of_type, {*kinds} - {"", UNKNOWN})]
+    if not (exact := [*filter(None, sizes)]) or len(exact) < len(sizes):
+        return ""
     scale = max(size.scale for size in exact)
-    return scale if max(size.whole for size in exact) + scale > DIGITS_MAX else None
+    return f"DECIMAL({DIGITS_MAX},{scale})" if max(size.whole for size in exact) + scale > DIGITS_MAX else ""
 
 
-def widen_decimal(value: Node, scale: int) -> Node:
-    return cast_node(value | {"alias": ""}, "DECIMAL", DIGITS_MAX, scale)
+def recursive_type(first: str, later: str) -> str:
+    """The type for a numeric column of a recursive query, whose digits may grow with each step."""
+    if first == later or not (one := decimal_size_of_type(first)) or one.is_integer:
+        return ""
+    is_steady = (other := decimal_size_of_type(later)) and other.scale <= one.scale
+    return f"DECIMAL({DIGITS_MAX},{one.scale if is_steady else max(one.scale, NUMERIC_SCALE)})"
 
 
-class NumericRules:
-    """Rewrites one statement's numeric expressions. Type lookups are slow, so they are made only where needed."""
-
-    def __init__(self, schemas: Iterable[pa.Schema], text: str, template: Template) -> None:
-        scales = {kind.scale for schema in schemas for kind in schema.types if pa.types.is_decimal(kind)}
-        self.apply = bool(scales or MENTION.search(text))
-        self._has_unlimited, self._template = NUMERIC_SCALE in scales, template
-
-    def rewrite_call(self, node: Node, name: str, arguments: list[Node], type_of: TypeOf) -> Node | None:
-        """The replacement for a function or an operator, or None."""
-        if not self.apply:
-            return None
-        if name == "avg" and len(arguments) == 1 and (size := decimal_size_of_type(type_of(arguments[0]))):
-            total, count = (renamed_call(node, other) for other in ("sum", "count"))
-            return _rewrite_division(
-                total, count, DecimalSize(DIGITS_MAX - size.scale, size.scale), DecimalSize(19, 0, True)
-            )
-        if name in ("greatest", "least", "list_value"):
-            return node if self.unify_types(arguments, type_of) else None
-        if name in ("||", "concat", "concat_ws"):
-            texts = [(one, text) for one in arguments if (text := self.as_text(one, type_of))]
-            for one, text in texts:
-                replace_node(one, text)
-            return node if texts else None
-        if not node.get("is_operator") or len(arguments) != 2:
-            return None
-        if name not in ("+", "-", "*", "//", "%"):  # with PostgreSQL's settings, the parser spells / as //
-            return None
-        changed = _cast_numeric_strings(arguments, type_of)
-        if name in ("*", "//") and (left := decimal_size_of_type(type_of(arguments[0]))):
-            right = decimal_size_of_type(type_of(arguments[1]))
-            if right and not (left.is_integer and right.is_integer):
-                better = (_rewrite_multiplication if name == "*" else _rewrite_division)(
-                    arguments[0], arguments[1], left, right
-                )
-                return better or (node if changed else None)
-        return node if changed else None
-
-    def as_text(self, value: Node, type_of: TypeOf) -> Node | None:
-        """The text of a numeric without a declared scale, which has no trailing zeros. None for other values."""
-        is_unlimited = self._has_unlimited and value["class"] == "COLUMN_REF"
-        if is_unlimited and type_of(value) == PLAIN_NUMERIC:
-            return self._template(TRIMMED, value)
-        return None
-
-    def unify_types(self, values: Sequence[Node], type_of: TypeOf) -> bool:
-        """Makes sure that none of several values loses digits to their common type. Returns whether one has changed."""
-        if not self.apply or len(values) < 2:
-            return False
-        changed = _cast_numeric_strings(values, type_of)
-        if all(one["class"] == "CONSTANT" for one in values) or not _has_numeric(values, type_of):
-            return changed
-        if (scale := common_scale(map(type_of, values))) is None:
-            return changed
-        for value in values:
-            replace_node(value, widen_decimal(value, scale))
-        return True
-
-
-def _has_numeric(values: Sequence[Node], type_of: TypeOf) -> bool:
-    for value in (one for one in values if string_constant_value(one) is None):
-        if (kind := type_of(value)).startswith("DECIMAL"):
-            return True
-        if kind not in ("", '"NULL"', *INTEGER_DIGITS):
-            break
-    return False
-
-
-def _cast_numeric_strings(values: Sequence[Node], type_of: TypeOf) -> bool:
-    """Beside a numeric, a string or an untyped parameter is a numeric with all its digits."""
-    strings = [(one, text) for one in values if (text := string_constant_value(one)) and NUMBER.fullmatch(text.strip())]
-    if not strings or not _has_numeric(values, type_of):
-        return False
-    for one, text in strings:
-        replace_node(one, cast_node(dict(one), "DECIMAL", *decimal_size_of_text(text)))
-    return True
+def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[str]) -> Node | str:
+    """The replacement or the implementation of arithmetic, avg, round or trunc on integers and numerics."""
+    one, other = decimal_size_of_type(kinds[0]), decimal_size_of_type(kinds[-1])
+    if not one or not other:
+        return node
+    if name == "avg":
+        sizes = DecimalSize(DIGITS_MAX - one.scale, one.scale), DecimalSize(19, 0, True)
+        return _rewrite_division(renamed_call(node, "sum"), renamed_call(node, "count"), *sizes)
+    if name in ("round", "trunc"):  # the result has the places that were asked for
+        places = constant_text(arguments[1]) or arguments[1].get("literal", {}).get("text", "")
+        is_longer = places.isdecimal() and one.scale < int(places) <= SCALE_MAX
+        return f"x::DECIMAL({min(DIGITS_MAX, one.whole + int(places))}, {int(places)})" if is_longer else node
+    if one.is_integer and other.is_integer:
+        for value in arguments if {*kinds} == {"SMALLINT", "INTEGER"} else ():  # duckdb would narrow a constant
+            replace_node(value, cast_to(value, "INTEGER"))
+        return node
+    if name == "//":
+        return _rewrite_division(arguments[0], arguments[1], one, other)
+    return (name == "*" and _rewrite_multiplication(arguments[0], arguments[1], one, other)) or node
 
 
 def _wide_decimal_call(name: str, left: Node, right: Node, scales: tuple[int, int, int]) -> Node:
     texts = cast_node(left, "VARCHAR"), cast_node(right, "VARCHAR")
-    return widen_decimal(function_call_node(name, *texts, *map(integer_node, scales)), scales[-1])
+    return cast_node(function_call_node(name, *texts, *map(integer_node, scales)), "DECIMAL", DIGITS_MAX, scales[-1])
 
 
 def _rewrite_multiplication(left: Node, right: Node, one: DecimalSize, other: DecimalSize) -> Node | None:
@@ -162,9 +105,7 @@ def _rewrite_multiplication(left: Node, right: Node, one: DecimalSize, other: De
     if one.scale + other.scale > scale and sum(digits) > DIGITS_MAX:
         return _wide_decimal_call(PRODUCT, left, right, (one.scale, other.scale, scale))
     if max(digits) <= SHORT_DIGITS < sum(digits):
-        return function_call_node("*", cast_node(left, "DECIMAL", SHORT_DIGITS + 1, one.scale), right) | {
-            "is_operator": True
-        }
+        return fill_template(f"x::DECIMAL({SHORT_DIGITS + 1}, {one.scale}) * y", x=left, y=right)
     return None
 
 
@@ -176,9 +117,5 @@ def _rewrite_division(left: Node, right: Node, one: DecimalSize, other: DecimalS
         left_scale = max(one.scale, other.scale + scale + 1 - DIGITS_MAX)  # Arrow must compute one more place
         return _wide_decimal_call(QUOTIENT, left, right, (left_scale, other.scale, scale))
     dividend = cast_node(left, "DECIMAL", max(1, whole + one.scale), one.scale)
-    return function_call_node(
-        "decimal_division",
-        dividend,
-        cast_node(right, "DECIMAL", other.whole + other.scale, other.scale),
-        integer_node(scale),
-    )
+    divisor = cast_node(right, "DECIMAL", other.whole + other.scale, other.scale)
+    return function_call_node("decimal_division", dividend, divisor, integer_node(scale))

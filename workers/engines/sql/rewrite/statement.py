@@ -7,38 +7,38 @@ share. A parameter becomes a constant in the syntax tree, so its value is never 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from datetime import datetime
+from collections.abc import Hashable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import duckdb
 import pyarrow as pa
 
-from workers.engines.sql.database import READ_ONLY
+from workers.engines.sql.database import READ_ONLY, connect
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_text import respell_for_duckdb, split_explain
 from workers.engines.sql.parse.missing_syntax import with_known_syntax
-from workers.engines.sql.parse.postgres import SEVERAL
+from workers.engines.sql.parse.postgres import SEVERAL, TOO_DEEP, walk_nodes
 from workers.engines.sql.parse.scanner import HAS_NUL, strip_quotes, tokens
 from workers.engines.sql.parse.syntax_tree import (
+    TEXT_MAX,
+    UNREAD,
+    WRITTEN,
     Node,
     UnanalyzableQuery,
     constant_node,
-    find_expressions,
+    empty_database,
     fold_case,
     parse_query,
     print_query,
-    walk_nodes,
+    replace_node,
+    string_node,
 )
-from workers.engines.sql.rewrite.json_semantics import with_known_operators
-from workers.engines.sql.rewrite.postgres_semantics import Enums, Rewriter, column_names
-from workers.engines.sql.rewrite.transaction_time import freeze_time_functions
-from workers.engines.sql.schema.column_types import CHAR, JSONB
-from workers.engines.sql.values.result_types import (
-    apply_declared_types,
-    declared_type_from_metadata,
-    declared_types_by_name,
-)
+from workers.engines.sql.rewrite.binder import HELD_AS_TEXT, Scope
+from workers.engines.sql.rewrite.json_semantics import OPERATORS, with_known_operators
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
+from workers.engines.sql.schema.column_types import JSONB
+from workers.engines.sql.values.result_types import with_declared_types
 from workers.engines.sql.wire import Dialect
 
 # Table functions that run a string as SQL, change the database, or show other clients' statements. A read-only
@@ -51,6 +51,9 @@ FORBIDDEN = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 CALL = re.compile(r'"?([a-z_]\w*)"?\(.*\)$', re.DOTALL)  # duckdb's name for a column that is a function call
+SYNTAX = OPERATORS | {"date_part": "extract", "regexp_matches": "regexp_like", "regexp_full_match": "similar_to"}
+NULL = constant_node("NULL_LITERAL", "")
+PREPARED_MAX = 256  # queries that the process keeps
 PUBLIC = re.compile(r'\bpublic"?\s*\.', re.IGNORECASE)
 
 
@@ -62,8 +65,7 @@ class PreparedQuery(NamedTuple):
     first_names: Sequence[str]  # the names of the result's first and last columns; a star may stand between them
     last_names: Sequence[str]
     quoted: frozenset[str]  # names that the client chose
-    origins: Mapping[str, str] = {}  # declared types by column name (result_types.py)
-    has_jsonb: bool = False  # JSON that the query computes is jsonb
+    types: Sequence[str] = ()  # of the result's columns, as the binder names them
 
     @property
     def text(self) -> str:
@@ -75,15 +77,14 @@ class PreparedQuery(NamedTuple):
         if not self.explain and len(self.first_names) + len(self.last_names) <= len(names):
             names[: len(self.first_names)] = self.first_names
             names[len(names) - len(self.last_names) :] = self.last_names
-        if self.has_jsonb or any(self.origins.values()):
-            result = apply_declared_types(result, [self._declared_type(field) for field in result.schema])
+        if not self.explain and len(self.types) == len(names):
+            result = with_declared_types(result, [*map(_declared_type, self.types, result.schema.types)])
         return result.rename_columns([new or old for new, old in zip(names, result.column_names, strict=True)])
 
-    def _declared_type(self, field: pa.Field) -> str:
-        origin = self.origins.get(fold_case(field.name), "")
-        if field.type == pa.json_():
-            return origin or JSONB * self.has_jsonb
-        return origin if field.type == pa.string() and origin.startswith(CHAR) else ""
+
+def _declared_type(kind: str, held: pa.DataType) -> pa.DataType | None:
+    is_declared = (kind == JSONB or HELD_AS_TEXT.fullmatch(kind)) and held in (pa.string(), pa.json_())
+    return pa.opaque(pa.string(), kind, "") if is_declared else None
 
 
 def default_column_name(name: str) -> str:
@@ -92,55 +93,90 @@ def default_column_name(name: str) -> str:
     return call[1].removesuffix("_star") if call else name
 
 
+_prepared = dict[Hashable, PreparedQuery]()
+
+
 def prepare_query(
     cursor: duckdb.DuckDBPyConnection,
     text: str,
     parameters: Sequence[str | None],
     dialect: Dialect,
-    tables: Mapping[str, pa.Schema],
-    now: datetime | None = None,
-    enums: Enums | None = None,
-    is_strict: bool = False,
+    context: QueryContext,
 ) -> PreparedQuery:
-    """Checks, binds and rewrites a query. The cursor must have the dialect's settings. now: when the transaction began.
-    Raises SqlError and duckdb.Error."""
-    if "\0" in text or any(value and "\0" in value for value in parameters):
+    """Checks, binds and rewrites a query. The cursor must have the dialect's settings. Raises SqlError and
+    duckdb.Error."""
+    parameters, tables = parameters if "$" in text or "?" in text else (), context.tables
+    if "\0" in (whole := text + "".join(filter(None, parameters))):
         raise SqlError(*HAS_NUL)
-    explain, query = split_explain(
-        respell_for_duckdb(with_known_operators(with_known_syntax(text))) if dialect.postgres else text
-    )
+    schemas = [(name, schema.serialize().to_pybytes()) for name, schema in tables.items()]
+    key = text, (*parameters,), dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
+    if found := _prepared.get(key):
+        return found
+    explain, query = split_explain(_for_duckdb_parser(text) if dialect.postgres else text)
     statements = cursor.extract_statements(query)
     if len(statements) > 1:
         raise SqlError(*SEVERAL)
     if not statements or statements[0].type.name not in ("SELECT", "MULTI"):
         raise SqlError(*READ_ONLY)
-    quoted = {strip_quotes(token.text) for token in tokens(query) if token.kind == "quoted"}
-    found = PreparedQuery(
-        explain, query, (), (), frozenset(quoted.union(*(schema.names for schema in tables.values())))
-    )
+    quoted = frozenset(strip_quotes(token.text) for token in tokens(query) if token.kind == "quoted")
+    found = PreparedQuery(explain, query, (), (), quoted.union(*(schema.names for schema in tables.values())))
     suspect = FORBIDDEN.search(query) or "u&" in query.lower()  # U&"…" can spell any name
     rewrites = dialect.postgres and statements[0].type.name == "SELECT"  # MULTI is a PIVOT, which has no tree
     has_public = bool(tables) and statements[0].type.name == "SELECT" and PUBLIC.search(query) is not None
     if not (suspect or rewrites or has_public or statements[0].named_parameters):
         return found  # the tree of a long statement is expensive
     try:
-        tree = parse_query(cursor, query)
-        _refuse_forbidden_functions(tree)
-        first, last = column_names(tree) if rewrites else ([], [])
+        (tree, uses), rewriter = _parse_checked(cursor, query), Rewriter(cursor, context)
+        for node in uses:
+            if not (name := node["identifier"]).isdecimal() or not 0 < int(name[:9]) <= len(parameters):
+                raise SqlError("42P02", f"there is no parameter ${name[:64]}")
+            replace_node(node, NULL if (value := parameters[int(name) - 1]) is None else string_node(value))
+        changed = (has_public and _without_public_schema(tree)) or uses or rewrites
         if rewrites:
-            kinds = {declared_type_from_metadata(field) for schema in tables.values() for field in schema} - {""}
-            found = found._replace(origins=declared_types_by_name(tree, tables.values()) if kinds else {})
-            found = found._replace(has_jsonb=JSONB in kinds or "jsonb" in query.lower())
-        changed = _bind_parameters(tree, parameters) | (has_public and _without_public_schema(tree))
-        if rewrites:
-            changed |= now is not None and freeze_time_functions(tree, query, now, tables.values())
-            changed |= Rewriter(cursor, tables, query, dialect.zone, enums or {}).rewrite(tree, is_strict)
-        return found._replace(query=print_query(cursor, tree) if changed else query, first_names=first, last_names=last)
+            (first, last), columns = column_names(tree), rewriter.bind_query(tree, Scope({}))
+            found = found._replace(first_names=first, last_names=last, types=[kind for _, kind in columns])
+        found = found._replace(query=print_query(cursor, tree) if changed else query)
     except UnanalyzableQuery:
         hint = "write parameters as $1, $2, and list the values of a PIVOT with IN"
         raise SqlError("0A000", "this form of statement is not supported", hint) from None
     except RecursionError:
-        raise SqlError("54001", "the statement is nested too deeply") from None
+        raise SqlError(*TOO_DEEP) from None
+    if len(_prepared) >= PREPARED_MAX:
+        _prepared.clear()
+    if not rewriter.reads_clock and len(whole) + len(parameters) + len(found.query) <= TEXT_MAX:
+        _prepared[key] = found
+    return found
+
+
+def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dict[int, str]:
+    """The types that their contexts give a query's parameters. An error is reported when the query runs."""
+    with connect(empty_database(), Dialect(True)) as cursor:
+        rewriter = Rewriter(cursor, QueryContext(tables))
+        with suppress(SqlError, *UNREAD):
+            tree, uses = _parse_checked(cursor, split_explain(_for_duckdb_parser(query))[1])
+            for node in (one for one in uses if one["identifier"].isdecimal()):
+                replace_node(node, NULL | {"parameter": int(node["identifier"])})
+            rewriter.bind_query(tree, Scope({}))
+        return rewriter.calls.parameter_types
+
+
+def _for_duckdb_parser(text: str) -> str:
+    return respell_for_duckdb(with_known_operators(with_known_syntax(text)))
+
+
+def _parse_checked(cursor: duckdb.DuckDBPyConnection, query: str) -> tuple[Node, list[Node]]:
+    """The tree of a query that calls no forbidden function, and its parameters. The parser turns some syntax into calls
+    of functions that mean something else, so those get their own names back."""
+    tree, data, parameters = parse_query(cursor, query), query.encode().lower(), list[Node]()
+    for node in walk_nodes(tree):
+        if node.get("type") == "TABLE_FUNCTION" and FORBIDDEN.fullmatch(name := node["function"]["function_name"]):
+            raise SqlError("42501", f"permission denied for function {name}")
+        if (name := node.get("function_name")) in SYNTAX:
+            if name in OPERATORS or not (node["schema"] or data.startswith(name.encode(), node["query_location"])):
+                node[WRITTEN] = SYNTAX[name]
+        elif node.get("class") == "PARAMETER":
+            parameters.append(node)
+    return tree, parameters
 
 
 def _without_public_schema(tree: Node) -> bool:
@@ -150,24 +186,4 @@ def _without_public_schema(tree: Node) -> bool:
     for node, field in found:
         node[field] = ""
         del node["qualified_name"]["path"][-2]
-    return bool(found)
-
-
-def _refuse_forbidden_functions(tree: Node) -> None:
-    for node in walk_nodes(tree):
-        if node.get("type") == "TABLE_FUNCTION" and FORBIDDEN.fullmatch(name := node["function"]["function_name"]):
-            raise SqlError("42501", f"permission denied for function {name}")
-
-
-def _bind_parameters(tree: Node, parameters: Sequence[str | None]) -> bool:
-    """Replaces each parameter by a constant, whose type follows from its context. Returns whether there was any."""
-    found = find_expressions(tree, "PARAMETER")
-    for node in found:
-        name, alias = node["identifier"], node["alias"]
-        if not name.isdecimal() or not 0 < int(name[:9]) <= len(parameters):
-            raise SqlError("42P02", f"there is no parameter ${name[:64]}")
-        value = parameters[int(name) - 1]
-        node.clear()
-        node |= constant_node("NULL_LITERAL", "") if value is None else constant_node("STRING", value)
-        node["alias"] = alias
     return bool(found)

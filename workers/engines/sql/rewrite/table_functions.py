@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from workers.engines.sql.database import NO_MATCHES
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import (
+    WRITTEN,
     Node,
+    arguments_of,
     build_select,
+    child_expressions,
+    fill_template,
     find_expressions,
     fold_case,
     function_call_node,
-    integer_node,
+    replace_node,
     subquery_node,
 )
 from workers.engines.sql.rewrite.grouping import from_clause_items
@@ -19,7 +25,7 @@ def as_subquery(source: Node) -> Node | None:
     """Rewrites a JSON table function, or `unnest` of several arrays, as a subquery. Shorter arrays are padded with
     NULL."""
     call = source["function"]
-    name, arguments = call["function_name"].lower(), [one["expression"] for one in call["arguments"]]
+    name, arguments = call["function_name"].lower(), arguments_of(call)
     if name == "unnest" and len(arguments) > 1:
         picked, arrays = [function_call_node("unnest", one) | {"alias": name} for one in arguments], arguments
     elif picked := [one | {"alias": one["alias"] or name} for one in set_returning_function_columns(call)]:
@@ -28,17 +34,12 @@ def as_subquery(source: Node) -> Node | None:
         return None
     if source.get("with_ordinality") == "WITH_ORDINALITY":
         longest = function_call_node("greatest", *(function_call_node("len", one) for one in arrays))
-        picked.append(
-            function_call_node("unnest", function_call_node("generate_series", integer_node(1), longest))
-            | {"alias": "ordinality"}
-        )
-    return subquery_node(build_select(picked)) | {"column_name_alias": source["column_name_alias"]}
+        picked.append(fill_template("unnest(generate_series(1, x)) AS ordinality", x=longest))
+    return subquery_node(build_select(picked), source["column_name_alias"])
 
 
-def resolve_aliases(query: Node) -> bool:
-    """The alias of a function with one column stands for its value; duckdb would take it for a row. Returns whether
-    the query has changed."""
-    changed = False
+def resolve_aliases(query: Node) -> None:
+    """The alias of a function with one column stands for its value; duckdb would take it for a row."""
     for source in from_clause_items(query["from_table"]):
         if source["type"] != "TABLE_FUNCTION" or not (alias := source["alias"]) or source["column_name_alias"]:
             continue
@@ -47,6 +48,16 @@ def resolve_aliases(query: Node) -> bool:
             own = {id(one) for one in find_expressions(source)}
             for use in find_expressions(query, "COLUMN_REF"):
                 if {*map(fold_case, use["column_names"])} == {fold_case(alias)} and id(use) not in own:
-                    use["column_names"], changed = [alias, (columns and columns[0]["alias"]) or name], True
+                    use["column_names"] = [alias, (columns and columns[0]["alias"]) or name]
                     use["alias"] = use["alias"] or alias * any(use is item for item in query["select_list"])
-    return changed
+
+
+def expand_series(items: list[Node]) -> None:
+    """Among the selected expressions, generate_series gives a row for each value instead of duckdb's list."""
+    for item in items:
+        if (name := item.get("function_name", "").lower()) == "generate_series":
+            replace_node(item, fill_template("unnest(x)", x=item))
+        elif name == "regexp_matches" and WRITTEN not in item:
+            raise SqlError(*NO_MATCHES)
+        elif name != "unnest" and "class" in item:
+            expand_series([*child_expressions(item)])

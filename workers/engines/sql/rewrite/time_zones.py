@@ -13,6 +13,7 @@ from contextlib import suppress
 import duckdb
 
 from workers.engines.sql.database import connect
+from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.syntax_tree import (
     TEXT_MAX,
     UNREAD,
@@ -23,7 +24,6 @@ from workers.engines.sql.parse.syntax_tree import (
     find_expressions,
     parse_query,
     print_query,
-    walk_nodes,
 )
 from workers.engines.sql.schema.table import SAMPLE
 from workers.engines.sql.wire import Dialect

@@ -35,6 +35,7 @@ from workers.engines.sql.plan.join_placement import choose_placement
 from workers.engines.sql.plan.joins import TableSchema, input_name
 from workers.engines.sql.plan.query_split import PARTIALS, SplitQuery, split_query
 from workers.engines.sql.rewrite.functions import register_functions
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext
 from workers.engines.sql.rewrite.statement import PreparedQuery, prepare_query
 from workers.engines.sql.rewrite.time_zones import without_zones
 from workers.engines.sql.run.exchange import RowExchange, Take
@@ -126,7 +127,7 @@ class Query:
         self.guard: Guard = lambda _, hold: hold()
         self.target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
         self.indexes: IndexLookups | None = None
-        self.is_strict = True  # false for defaults and checks, which may have been stored under laxer rules
+        self.is_strict = False  # not for defaults and checks, which may have been stored under laxer rules
         self.reads_store = False  # the rows that an index names come from the store, and not from memory
         self._stored = dict[int, pa.Table]()  # rows read from the store, by table number
         self.now: datetime | None = None  # when its transaction began
@@ -195,16 +196,8 @@ class Query:
                 else arrow_schema_for_table(table)
             )
         with self._open_duckdb_cursor() as cursor:
-            return prepare_query(
-                cursor,
-                self._text,
-                self._parameters,
-                self._dialect,
-                schemas,
-                self.now,
-                enum_labels_by_name(self._visible.tables),
-                self.is_strict,
-            )
+            context = QueryContext(schemas, enum_labels_by_name(self._visible.tables), self.now, self.is_strict)
+            return prepare_query(cursor, self._text, self._parameters, self._dialect, context)
 
     def _plan_reads(self, text: str, tables: list[Table]) -> list[TableRead]:
         """Which rows of each table are needed."""

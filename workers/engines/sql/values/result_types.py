@@ -6,13 +6,12 @@ They are extension types of Arrow, whose values stay as duckdb has them. values/
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.engines.sql.parse.syntax_tree import Node, fold_case, walk_nodes
 from workers.engines.sql.schema.column_types import CHAR, JSON, JSONB
 from workers.engines.sql.schema.table import PRIMARY, Column, Table
 
@@ -89,28 +88,3 @@ def with_declared_types(rows: pa.Table, kinds: Sequence[pa.DataType | None]) -> 
 def extension_types(relation: Any) -> list[pa.DataType | None]:
     """Returns the extension type, or None, for each column of a duckdb relation."""
     return [OF_DUCKDB.get(str(kind)) for kind in relation.types]
-
-
-def apply_declared_types(rows: pa.Table, names: Sequence[str]) -> pa.Table:
-    """Gives columns the extension types for their declared type names."""
-    return with_declared_types(
-        rows, [pa.opaque(pa.string(), one, "") if one not in ("", JSON) else None for one in names]
-    )
-
-
-def declared_types_by_name(tree: Node, schemas: Iterable[pa.Schema]) -> dict[str, str]:
-    """Maps a query's column names and aliases to their declared types, leaving out ambiguous names."""
-    kinds = dict[str, set[str]]()
-    for field in (field for schema in schemas for field in schema):
-        kinds.setdefault(fold_case(field.name), set()).add(declared_type_from_metadata(field))
-    for node in walk_nodes(tree):
-        for name in node.get("column_name_alias") or node.get("aliases") or ():
-            kinds.setdefault(fold_case(name), set()).add("")
-    items = [item for node in walk_nodes(tree) for item in node.get("select_list", ()) if item["alias"]]
-    for item in reversed(items):  # inner queries first
-        kinds.setdefault(fold_case(item["alias"]), set()).update(_possible_declared_types(item, kinds))
-    return {name: min(found) for name, found in kinds.items() if len(found) == 1}
-
-
-def _possible_declared_types(item: Node, kinds: dict[str, set[str]]) -> set[str]:
-    return set(kinds.get(fold_case(item["column_names"][-1]), {""})) if item["class"] == "COLUMN_REF" else {""}

@@ -124,3 +124,11 @@ def normalize_text(text: str, column: Column) -> str:
     if (scale := _precision_and_scale(column.type)[1]) >= NUMERIC_SCALE:
         raise UnsupportedByPlan
     return format(value, f".{scale}f")
+
+
+def number_type(text: str) -> str:
+    """The type of a numeric literal; empty for spellings such as 1e3."""
+    if INTEGER.fullmatch(text):
+        return next((kind for kind in INTEGERS[1:] if -LIMITS[kind] <= int(text) < LIMITS[kind]), "")
+    whole, _, places = text.lstrip("-").partition(".")
+    return f"{DECIMAL}({len(whole + places)},{len(places)})" if NUMBER.fullmatch(text) else ""

@@ -124,3 +124,9 @@ def duckdb_cast_type(oid: int) -> str:
         return f"{BY_ARRAY[oid].duck}[]"
     found = BY_OID.get(oid)
     return "" if found is None or found.duck == "VARCHAR" else found.duck
+
+
+def type_named(name: str) -> Type | None:
+    """The type that has this name in PostgreSQL or in duckdb, with any size."""
+    name = "BPCHAR" if name.startswith("BPCHAR") else name.upper().partition("(")[0]
+    return next((kind for kind in (TEXT, *TYPES) if name in (kind.duck, kind.name.upper())), None)

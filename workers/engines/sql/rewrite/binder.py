@@ -1,0 +1,230 @@
+"""Binds the names in duckdb's tree of a query, and gives its expressions their types. Pure: it reads no rows.
+
+A node keeps its type in the field BOUND. A type has duckdb's name, or the declared one of values/result_types.py, and
+is empty if it cannot be found. What neither a node's form nor signatures.py tells, duckdb is asked about one operation
+on stand-ins for its operands. So its answer serves all statements of the process.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import duckdb
+import msgspec
+import pyarrow as pa
+
+from workers.engines.sql.parse.postgres import walk_nodes
+from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.syntax_tree import (
+    Node,
+    build_select,
+    child_expressions,
+    column_ref_node,
+    fill_template,
+    fold_case,
+    function_call_node,
+    is_constant,
+    print_query,
+    select_all,
+    subquery_node,
+)
+from workers.engines.sql.schema.table import INTEGERS
+from workers.engines.sql.values.result_types import declared_type_from_metadata, empty_table, enum_labels
+from workers.engines.sql.values.scalars import number_type
+
+BOUND = "bound"
+UNKNOWN = "unknown"  # the type of a string, a parameter and NULL, which take another from their context
+ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
+HELD_AS_TEXT = re.compile(r"^(BPCHAR\d+|INET)")
+PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
+STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
+Columns = tuple[tuple[str, str], ...]  # names and types; empty if they cannot be found
+_answers = dict[Hashable, Columns]()
+
+
+class Relation(NamedTuple):
+    """An item of FROM."""
+
+    alias: str
+    columns: Columns
+    merged: frozenset[str] = frozenset()  # columns of USING, which `*` takes from the join's left side
+    is_nullable: bool = False  # an outer join may lack its row
+
+
+class Scope(NamedTuple):
+    """What an expression can refer to, by folded names. Inner relations come first."""
+
+    ctes: Mapping[str, Columns]
+    relations: Sequence[Relation] = ()
+
+    def with_relations(self, relations: Sequence[Relation]) -> Scope:
+        return Scope(self.ctes, [*relations, *self.relations])
+
+    def with_cte(self, name: str, columns: Columns, aliases: list[str]) -> Scope:
+        return Scope({**self.ctes, fold_case(name): as_table_columns(columns, aliases)}, self.relations)
+
+
+def as_table_columns(columns: Columns, aliases: Sequence[str]) -> Columns:
+    names = [*aliases, *(name for name, _ in columns[len(aliases) :])]
+    return tuple(zip(names, ("VARCHAR" if kind == UNKNOWN else kind for _, kind in columns), strict=False))
+
+
+def cast_to(value: Node, kind: str) -> Node:
+    return fill_template(f"CAST(x AS {HELD_AS_TEXT.sub('VARCHAR', kind)})", x=value) | {BOUND: kind}
+
+
+def enum_type(labels: Sequence[str]) -> str:
+    return f"ENUM({', '.join(map(quote_literal, labels))})"
+
+
+def alternatives(node: Node) -> list[Node]:
+    """The values of which COALESCE or CASE gives one."""
+    if node["class"] == "CASE":
+        return [*(check["then_expr"] for check in node["case_checks"]), node["else_expr"]]
+    return list(node["children"]) if node["type"] == "OPERATOR_COALESCE" else []
+
+
+def _stand_in(kind: str, name: str = "") -> Node:
+    """A value that is no constant, and may stand beside an aggregate."""
+    return cast_to(fill_template("CASE WHEN random() < 0 THEN '' END"), kind) | {"alias": name}
+
+
+class Binder:
+    """The types of one statement. An expression's columns and subqueries must be bound before its type is asked."""
+
+    def __init__(self, cursor: duckdb.DuckDBPyConnection, tables: Mapping[str, pa.Schema], is_catalog: bool) -> None:
+        self._cursor, self._is_catalog = cursor, is_catalog
+        self.tables = {fold_case(name): schema for name, schema in tables.items()}
+
+    def _remember(self, question: bytes, bind: Callable[[], duckdb.DuckDBPyRelation]) -> Columns:
+        if (found := _answers.get(key := (self._is_catalog, question))) is None:
+            try:
+                found = tuple(zip((relation := bind()).columns, map(str, relation.types), strict=True))
+            except (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError):
+                return ()  # a real error is reported when the statement runs
+            if len(_answers) >= ANSWERS_MAX:
+                _answers.clear()
+            if len(question) <= QUESTION_BYTES_MAX:
+                _answers[key] = found
+        return found
+
+    def _ask(self, query: Node) -> Columns:
+        return self._remember(msgspec.json.encode(query), lambda: self._cursor.sql(print_query(self._cursor, query)))
+
+    def _ask_type(self, value: Node) -> str:
+        return next((kind for _, kind in self._ask(build_select([value])) if kind != '"NULL"'), "")
+
+    def ask_columns(self, query: Node, scope: Scope) -> Columns:
+        """Has duckdb bind a whole query, for syntax such as PIVOT."""
+        for name in {fold_case(one["table_name"]) for one in walk_nodes(query) if "table_name" in one}:
+            if (columns := self.table_columns(name, scope)) and all(kind for _, kind in columns):
+                row = build_select([_stand_in(kind, column) for column, kind in columns])
+                query = select_all(subquery_node(query))
+                query["cte_map"]["map"].append({"key": name, "value": {"query_node": row}})
+        return self._ask(query)
+
+    def table_columns(self, name: str, scope: Scope) -> Columns:
+        if name in scope.ctes or (schema := self.tables.get(name)) is None:
+            return scope.ctes.get(name, ())
+        held = self._remember(str(schema.types).encode(), lambda: self._cursor.from_arrow(empty_table(schema)))
+        return tuple(
+            (one.name, enum_type(labels) if (labels := enum_labels(one)) else declared_type_from_metadata(one) or kind)
+            for one, (_, kind) in zip(schema, held, strict=False)
+        )
+
+    def function_columns(self, source: Node) -> Columns:
+        kinds = {*map(self.type_of, child_expressions(call := source["function"]))}
+        found = self._ask(select_all(source | {"function": self._on_stand_ins(call)}))
+        return tuple((name, "JSONB" if kind == "JSON" and "JSONB[]" in kinds else kind) for name, kind in found)
+
+    def selected_columns(self, items: list[Node], relations: Sequence[Relation]) -> Columns:
+        found = list[tuple[str, str]]()
+        for item in items:
+            if item["class"] != "STAR":
+                found.append((item["alias"] or item.get("column_names", [""])[-1], self.type_of(item)))
+                continue
+            named = [one for one in relations if fold_case(item["relation_name"]) in ("", one.alias)]
+            if any(map(item.get, STAR_OPTIONS)) or not named or not all(one.columns for one in named):
+                return ()
+            for _, columns, merged, _ in named:
+                found += [one for one in columns if item["relation_name"] or fold_case(one[0]) not in merged]
+        return tuple(found)
+
+    def bind_name(self, node: Node, scope: Scope) -> Relation | None:
+        """Types a column, a field of one, or a whole row. For a row, it returns its relation."""
+        *_, owner, name = "", *map(fold_case, node["column_names"])
+        tables = [one.columns for one in scope.relations if owner in ("", one.alias)]
+        if owner and not tables:
+            self.bind_name(struct := column_ref_node(*node["column_names"][:-1]), scope)
+            tables = [self.fields(struct[BOUND])]
+        for column, kind in (one for columns in tables for one in columns or [(name, "")]):
+            if fold_case(column) == name:
+                node[BOUND] = kind
+                return None
+        row = next((one for one in scope.relations if not owner and one.alias == name), None)
+        fields = [_stand_in(kind or "VARCHAR", column) for column, kind in row.columns] if row else []
+        whole = build_select([column_ref_node(name)], subquery_node(build_select(fields)) | {"alias": name})
+        node[BOUND] = "".join(kind for _, kind in self._ask(whole)) if row else ""
+        return row
+
+    def fields(self, kind: str) -> Columns:
+        is_struct = kind.startswith("STRUCT(") and kind.endswith(")")
+        return tuple((name, str(one)) for name, one in self._cursor.sqltype(kind).children) if is_struct else ()
+
+    def common_type(self, kinds: Iterable[str]) -> str:
+        if len(known := sorted({*kinds} - {UNKNOWN})) < 2 or "" in known:
+            return known[0] if known else UNKNOWN
+        return self._ask_type(function_call_node("list_value", *map(_stand_in, known))).removesuffix("[]")
+
+    def named_type(self, kind: Node) -> str:
+        """The type that a cast names."""
+        if (name := kind.get("type_name", "").upper()) == "LIST":
+            return (element := self.named_type(kind["children"][0])) and f"{element}[]"
+        if name in ("JSONB", "VARCHAR", *INTEGERS):
+            return str(name)
+        return self._ask_type(_stand_in("VARCHAR") | {"type_expr": self._on_stand_ins(kind)})
+
+    def type_of(self, node: Node) -> str:
+        if BOUND not in node:
+            node[BOUND] = self._infer(node)
+        return str(node[BOUND])
+
+    def _infer(self, node: Node) -> str:
+        match node:
+            case {"literal": {"kind": "STRING" | "NULL_LITERAL"}} | {"function_name": "error"}:
+                return UNKNOWN
+            case {"literal": {"kind": "INTEGER" | "NUMERIC", "text": text}} if kind := number_type(text):
+                return kind
+            case {"class": "CAST"}:
+                return self.named_type(node["type_expr"])
+            case {"subquery_type": "SCALAR", "subquery": {"node": query}}:
+                return "".join(kind for _, kind in as_table_columns(query[BOUND][:1], ()))
+            case {"class": "COLUMN_REF" | "STAR" | "LAMBDA"}:
+                return ""
+            case {"type": "ARRAY_CONSTRUCTOR", "children": [_, *_] as values}:
+                kind = self.common_type(map(self.type_of, values))
+                return kind and f"{'VARCHAR' if kind == UNKNOWN else kind}[]"
+        if node["class"] == "SUBQUERY" or PREDICATE.fullmatch(node["type"]):
+            return "BOOLEAN"
+        if values := alternatives(node):
+            return "VARCHAR" if (kind := self.common_type(map(self.type_of, values))) == UNKNOWN else kind
+        kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
+        kind = "" if "" in kinds else self._ask_type(self._on_stand_ins(node))
+        return kind.replace("JSON", "JSONB") if kind in ("JSON", "JSON[]") and kinds & {"JSONB", "JSONB[]"} else kind
+
+    def _on_stand_ins(self, node: Node) -> Node:
+        """A copy without what its type cannot depend on. The constants of a call stay, as in round(x, 2)."""
+
+        def is_option(part: Node) -> bool:
+            return is_constant(part) and not part[BOUND].startswith(("DECIMAL", "DATE", "TIME"))
+
+        def copy(part: Any) -> Any:
+            if not isinstance(part, dict):
+                return [*map(copy, part)] if isinstance(part, list) else part
+            if part.get(BOUND, "") in ("", UNKNOWN) or (not node.get("is_operator") and is_option(part)):
+                return self._on_stand_ins(part) if "class" in part else {key: copy(one) for key, one in part.items()}
+            return _stand_in(part[BOUND], part.get("alias") or part.get("column_names", [""])[-1])
+
+        return {key: copy(one) for key, one in node.items() if not key.startswith("query_location")}
