@@ -79,7 +79,7 @@ class Session:
     def cancel(self):
         self.db.interrupt()
 
-    async def tables(self):
+    async def tables(self, _=None):
         names = [name for (name,) in self.db.execute("SELECT table_name FROM duckdb_tables()").fetchall()]
         return [ListedTable(name, [], self.db.table(name).limit(0).to_arrow_table().schema) for name in names]
 

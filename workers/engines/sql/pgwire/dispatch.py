@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.parse.postgres import Statement, parse
+from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
 from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog, needs_definitions
 from workers.engines.sql.pgwire.parameter_types import infer_types
@@ -32,6 +33,7 @@ class Dispatcher:
         self.user, self._database, self.session, self._catalogs = user, database, session, catalogs
         self._view: CatalogView | None = None
         self._settings = SessionSettings(user, {})
+        self._ping: tuple[str, StatementResult] | None = None  # a query such as SELECT 1, and its result
         self._asked, self._busy = 0, False
         self._transaction = -1  # the transaction for which `session.now` was set
 
@@ -66,7 +68,12 @@ class Dispatcher:
     async def _route_statement(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
         question, tables = await self._classify_query(text)
         if question is not None:
-            return await self._query_catalog(question, tables, parameters, self.session.timeout_ms)
+            if self._ping is not None and self._ping[0] == text:
+                return self._ping[1]
+            found = await self._query_catalog(question, tables, parameters, self.session.timeout_ms)
+            if [one.kind for one in question.tokens] == ["word", "number"]:
+                self._ping = text, found
+            return found
         return await self.session.run_statement(text, parameters)
 
     async def _query_rows(self, text: str, parameters: Sequence[str | None]) -> pa.Table:
@@ -87,7 +94,7 @@ class Dispatcher:
         """The types that the parameters should have."""
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
-        return await asyncio.to_thread(infer_types, text, count, await self._tables())
+        return await asyncio.to_thread(infer_types, text, count, await self._tables(identifiers_in_text(text)))
 
     def cancel(self) -> None:
         """Cancels the running statement with SQLSTATE 57014."""
@@ -101,15 +108,15 @@ class Dispatcher:
             self.session.cancel()
             asyncio.get_running_loop().call_later(AGAIN_S, self._cancel, number)
 
-    async def _tables(self) -> dict[str, pa.Schema]:
-        return {table.name: table.schema for table in await self.session.tables()}
+    async def _tables(self, names: frozenset[str] | None) -> dict[str, pa.Schema]:
+        return {table.name: table.schema for table in await self.session.tables(names)}
 
     async def _classify_query(self, text: str) -> tuple[Statement | None, dict[str, pa.Schema]]:
         """Returns a catalog query and the visible tables. The query is None if the statement is not for the catalog."""
         if not may_query_catalog(text):
             return None, {}
-        tables = await self._tables() if needs_definitions(parse(text)) else {}
-        return await asyncio.to_thread(as_catalog_query, text, tables), tables
+        tables = await self._tables(None if needs_definitions(parse(text)) else frozenset())  # it checks the user too
+        return as_catalog_query(text, tables), tables
 
     async def _query_catalog(
         self, question: Statement, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int

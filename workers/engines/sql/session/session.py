@@ -161,10 +161,10 @@ class Session(SessionState):
             with suppress(Refused):
                 await self.node.note_denial(Denied(self.user, client, error.denied))
 
-    async def tables(self) -> list[ListedTable]:
+    async def tables(self, names: frozenset[str] | None = None) -> list[ListedTable]:
         """Returns the tables that the user may read."""
         self.locks.begin_statement(self.timeout_ms)
-        visible = await self._definitions.retry_after_concurrent_ddl(self.visible_tables)
+        visible = await self._definitions.retry_after_concurrent_ddl(partial(self.visible_tables, names))
         return [
             ListedTable(
                 one.name,
