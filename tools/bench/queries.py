@@ -1,8 +1,8 @@
-"""Small queries beside PostgreSQL: two words, ten neighbours, one row by its key, and Django's statements.
+"""Small queries beside PostgreSQL: two words, ten neighbours, one row by its key, a scan, and Django's statements.
 Does I/O: processes and sockets.
 
-One worker and one client, which sends the same queries to both servers in alternating rounds and no query twice. The
-clients are that of the tests and psycopg, which prepares a statement that it repeats.
+One worker and one client, which sends the same queries to both servers in alternating rounds, and only the scan twice.
+The clients are that of the tests and psycopg, which prepares a statement that it repeats.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ WRITES = {
     "UPDATE": "UPDATE users SET city = city + 1 WHERE key = %s",
     "DELETE": "DELETE FROM users WHERE key = %s",
 }
+LATEST = "SELECT * FROM users ORDER BY score DESC, key DESC LIMIT 20"
 POST = ["id", "slug", "author_id", "title", "views", "price", "is_public", "created"]
 POSTS = "SELECT " + ", ".join(f'"blog_post"."{name}"' for name in POST) + ' FROM "blog_post" WHERE "blog_post".'
 BLOG = """CREATE TABLE blog_author (id bigint PRIMARY KEY);
@@ -56,6 +57,8 @@ DJANGO = {  # as its ORM writes them for these calls
     "get(pk=…)": POSTS + '"id" = %(id)s LIMIT 21',
     "get(slug=…)": POSTS + '"slug" = %(slug)s LIMIT 21',
     "filter(author=…), 4 rows": POSTS + '"author_id" = %(author_id)s ORDER BY "blog_post"."id" DESC',
+    "select_related(), a join": 'SELECT "blog_post"."title", "blog_author"."id" FROM "blog_post" INNER JOIN '
+    '"blog_author" ON ("blog_post"."author_id" = "blog_author"."id") WHERE "blog_post"."id" = %(id)s LIMIT 21',
     "exists()": 'SELECT 1 AS "a" FROM "blog_post" WHERE "blog_post"."id" = %(id)s LIMIT 1',
     "update(views=F(…) + 1)": 'UPDATE "blog_post" SET "views" = ("blog_post"."views" + 1) '
     'WHERE ("blog_post"."id" = %(id)s AND "blog_post"."is_public")',
@@ -214,6 +217,12 @@ def compare_table_queries(servers: ComparedServers, scale: float, count: int) ->
     )
     assert [reply[1][0].decode() for reply in ours] == keys, "the node returns other rows"
     yield line
+    servers.peer.execute("CREATE INDEX ON users (score, key)")  # The node has no ordered index, so it scans.
+    on_both = (partial(fetch_rows, server) for server in (servers.tables, servers.peer))
+    line, (ours, theirs) = compare_query_times("SQL, the latest 20", next(on_both), next(on_both), [LATEST] * count)
+    assert ours == theirs, "the servers return different rows"
+    yield line
+    servers.peer.execute("DROP INDEX users_score_key_idx")
     for verb, text in WRITES.items():
         on_node, on_peer = (partial(write, server, text) for server in (servers.tables, servers.peer))
         line, (ours, theirs) = compare_query_times(

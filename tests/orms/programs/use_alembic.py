@@ -85,6 +85,16 @@ def add() -> object:
         return [(one.id, one.plan, sorted(address.id for address in one.addresses)) for one in loaded]
 
 
+def add_many() -> object:
+    with orm.Session(engine) as session:  # it rolls back
+        many = (Account(name=f"n{n}", balance=n, data=[n], addresses=[Address(zip=f"z{n}")]) for n in range(1_000))
+        session.add_all(many)
+        session.flush()
+        session.expunge_all()
+        loaded = session.scalars(sa.select(Account).options(orm.selectinload(Account.addresses)).order_by(Account.id))
+        return [(one.id, one.name, one.data, [address.zip for address in one.addresses]) for one in loaded]
+
+
 def queries() -> None:
     step("add", add)
     names = sa.select(Account.name).order_by(Account.plan, Account.name)
@@ -118,6 +128,7 @@ def main() -> None:
     step("create", lambda: command.upgrade(config, "head"))
     step("second start", lambda: (command.upgrade(config, "head"), differences()))
     queries()
+    step("add 1,000", add_many)
     Path("migrations/versions/second.py").write_text(MIGRATION)
     step("failed migration", lambda: error_of(lambda: command.upgrade(config, "head")))
     step("after the failure", lambda: (differences(), rows(sa.select(Address)), sa.inspect(engine).get_enums()))

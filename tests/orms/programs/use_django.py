@@ -145,6 +145,18 @@ def queries() -> None:
     step("next id", lambda: authors.get_or_create(name="Dee"))
 
 
+def batches() -> None:
+    from shop.models import Author
+
+    many = Author.objects.bulk_create([Author(name=f"n{n}", data={"text": "x" * 1_100}) for n in range(1_000)])
+    for number, one in enumerate(many):
+        one.age, one.data = number % 90 + 1, [number]
+    ids = [one.id for one in many]
+    step("update 1,000", lambda: Author.objects.bulk_update(many, ["age", "data"]))
+    step("read 1,000", lambda: [*Author.objects.filter(id__in=ids).order_by("id").values_list("id", "age", "data")])
+    step("delete 1,000", lambda: Author.objects.filter(id__in=ids).delete())
+
+
 def main() -> None:
     Path("shop").mkdir()
     Path("shop/models.py").write_text(MODELS)
@@ -161,6 +173,7 @@ def main() -> None:
     connection.close()
     step("second start", lambda: manage("migrate"))
     queries()
+    batches()
     step("failed migration", lambda: error_of(lambda: migrate(0)))
     show_tables("after the failure")
     step("migrate", lambda: migrate(1))

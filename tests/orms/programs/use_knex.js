@@ -39,6 +39,9 @@ async function main() {
   await step("merge", () => db("keepers").insert({ email: "a", shift: "early" }, ["id", "shift"]).onConflict("email").merge());
   await step("group", () => db("keepers").join("pets", "keeper", "keepers.id").select("email").count().groupBy("keepers.id").orderBy("email"));
   await step("json", () => db("keepers").whereJsonSupersetOf("notes", { keys: 2 }).pluck("email"));
+  const emails = Array.from({ length: 1000 }, (_, n) => `n${n}`);
+  await step("insert 1,000", () => db("keepers").insert(emails.map((email) => ({ email })), "id"));
+  await step("delete 1,000", () => db("keepers").whereIn("email", emails).del());
   await step("failed migration", () => db.migrate.latest(only("create", "fail")).catch((error) => error.code));
   await step("columns after the failure", () => columns("pets"));
   await step("migrate", () => db.migrate.latest(only("create", "change")));

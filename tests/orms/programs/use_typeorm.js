@@ -22,6 +22,7 @@ async function main() {
   await step("upsert", async () => (await bands.upsert({ name: "Oak", style: "folk" }, ["name"])).identifiers);
   await step("migrate", async () => [await pending(later), await later.synchronize(), await pending(later)]);
   await step("cascade", async () => [await bands.delete(1), await later.getRepository("song").count()]);
+  await step("save 1,000", async () => (await bands.save(Array.from({ length: 1000 }, (_, n) => ({ name: `n${n}` })))).map((one) => one.id));
   await step("drop", () => db.dropDatabase());
   await Promise.all([db.destroy(), later.destroy()]);
 }
