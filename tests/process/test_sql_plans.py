@@ -142,6 +142,14 @@ def test_a_plan_follows_its_table_and_its_transaction(client):
     assert rows("b") == [(3, "b", 4)]
 
 
+def test_a_statement_may_be_large_if_its_tokens_are_few(node, client):
+    client.execute("CREATE TABLE t (id int PRIMARY KEY, body text)")
+    long = f"SELECT id FROM t /* it's */ WHERE id = 1 AND body IN (E'\\'', '{'+1' * (1 << 20)}')"
+    assert client.execute(long).fetchall() == node.client().execute_command("SQL", long)[1:] == []
+    for start in ("1", "$$'$$", "/* /* */ ' */ 1"):
+        assert outcome(client, f"SELECT {start}{'+1' * (1 << 19)} --'") == "54000"
+
+
 def test_a_lost_right_stops_the_next_statement(node, client):
     keys, read, write = node.client(), "SELECT n FROM t WHERE id = 1", "UPDATE t SET n = 1 WHERE id = 1"
     client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
@@ -168,6 +176,8 @@ def test_the_rows_of_a_query_are_those_of_one_instant(node, client):
             for where in ("bank = 1", "id IN (1, 2, 3, 4)") * 30:
                 found = client.execute(f"SELECT n FROM t WHERE {where}").fetchall()
                 assert found == found[:1] * 4
+                joined = client.execute("SELECT a.n - b.n FROM t a JOIN t b ON b.id = a.bank WHERE a.id = 3")
+                assert joined.fetchall() == [(0,)]
         finally:
             done.set()
     writing.result()
@@ -181,6 +191,12 @@ def test_a_table_beyond_memory_is_read_by_index_trimmed_and_emptied(client):
     wait_for(lambda: outcome(client, "SELECT count(*) FROM t") == "53200", "the table to outgrow its memory")
     for where in ("id = 7", "slug = 's7'", "slug IN ('s7', 's8') AND upper(slug) LIKE '%7'"):
         assert client.execute(f"SELECT id FROM t WHERE {where}").fetchall() == [(7,)]
+    for text, value in {  # duckdb would need the whole table for these
+        "SELECT b.id FROM t a JOIN t b ON b.slug = a.slug WHERE a.id = %s": 7,
+        "SELECT id FROM t WHERE id = ANY(%s) FOR UPDATE": [7, *range(1_000, 2_000)],
+        "UPDATE t SET body = (CASE WHEN id = 7 THEN 'a' END)::varchar(1) WHERE id = ANY(%s) RETURNING id": [7],
+    }.items():
+        assert client.execute(text, [value]).fetchall() == [(7,)]
     assert client.execute("UPDATE t SET body = upper(slug) WHERE id = 7 RETURNING body").fetchall() == [("S7",)]
     assert outcome(client, "DELETE FROM t WHERE id < (SELECT avg(id) FROM t)") == "53200"
     client.execute("BEGIN; INSERT INTO t (id) VALUES (-30); DELETE FROM t WHERE id = 0")

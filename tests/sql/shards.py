@@ -58,11 +58,12 @@ class Shards:
         for shelf in self.shelves:
             shelf.open(dict(enumerate(table for table in tables if table.is_kept_in_memory)))
 
-    def ask(self, text: str, hidden: list[str] | None = None, parameters=(), dialect=DUCKDB) -> Any:
+    def ask(self, text: str, hidden: list[str] | None = None, parameters=(), dialect=DUCKDB, overlays=None) -> Any:
         """The answer as a table of Arrow; raises SqlError."""
 
         async def run() -> Any:
             query = Query(self.homes[0], Visible(self.tables, hidden or []), text, 1000, parameters, dialect)
+            query.overlays = overlays or {}
             try:
                 return await asyncio.to_thread(query.run)
             finally:

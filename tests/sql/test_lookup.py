@@ -149,7 +149,7 @@ def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect, monkeypatch: p
             found = node.answer(text, dialect)
             assert node.way == way, (text, found)
             with monkeypatch.context() as general:
-                general.setattr(queries, "queried_table", lambda *_: None)
+                general.setattr(queries, "queried_tables", lambda *_: None)
                 general.setattr(execute, "may_restrict_keys", lambda *_: False)
                 assert found == node.answer(text, dialect), text
 

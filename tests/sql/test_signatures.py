@@ -101,6 +101,8 @@ def values_of(name, place, family):
         texts += ["2147483647", "-2147483648"]
     if family == "float" and re.match(r"\^|pow|exp|stddev|var|regr|corr", name):  # docs/sql.md lists the difference
         texts = texts[:4]
+    if name == "chr":  # the texts of a table over a prefix may have NUL
+        texts = ["65", "233", "-3"]
     if (name, family) == ("generate_series", "timestamp"):
         texts = texts[:1]
     if (name, place) == ("extract", 0):
@@ -148,7 +150,7 @@ def of_node(cursor, calls):
         return (
             [one for call in calls for one in of_node(cursor, [call])] if calls[1:] else [to_sql_error(error).message]
         )
-    assert all(query.types) or "NULL" in calls[query.types.index("")], f"no type for {calls[query.types.index('')]}"
+    assert all(kind or "NULL" in call for kind, call in zip(query.types, calls, strict=True)), "a type is missing"
     columns = (one.combine_chunks() for one in rows.columns)
     return [(oid_for_arrow_type(one.type), encode_column(one, False).cast("binary").to_pylist()) for one in columns]
 
@@ -209,3 +211,22 @@ def test_an_argument_is_computed_once(cursor):
     nested = "upper(" * 20 + "'a'" + ")" * 20
     drawn = "bool_and(substr('ab', (random() * 2)::int - 1, 1) IN ('', 'a')) FROM range(200)"
     assert of_node(cursor, [nested, drawn]) == [(25, [b"A"]), (16, [b"t"])]
+
+
+@pytest.mark.parametrize(
+    ("call", "wanted"),
+    [
+        ("format('{:.2f}', 1.5::float8)", b"1.50"),
+        ("json_object('a', 'b')", b'{"a":"b"}'),
+        ("list_transform([f], lambda f: f + 1)[1]::text FROM (SELECT 1::float8 AS f)", b"2"),
+        ("s.f || '' FROM (SELECT * EXCLUDE (n) FROM (SELECT 1 AS n, {'f': 1::float8} AS s))", b"1"),
+        ("b::text FROM (WITH t AS (SELECT 1::float8 AS a) SELECT * RENAME (a AS b) FROM t)", b"1"),
+        ("b::text FROM (SELECT 'b' AS k, 1::float8 AS v) PIVOT (sum(v) FOR k IN ('b'))", b"1"),
+        ("length([1, 2]) + cardinality(MAP {1: 2}) + ([0.0] <-> [1.0])", b"4"),
+        ("column_name FROM (DESCRIBE SELECT 1 AS a)", b"a"),
+        ("regexp_full_match('ab', 'a.')", b"t"),
+    ],
+)
+def test_duckdb_s_own_syntax_keeps_working(cursor, call, wanted):
+    (found,) = of_node(cursor, [call])
+    assert found[1] == [wanted], found

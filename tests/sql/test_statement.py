@@ -11,6 +11,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.rewrite.statement import FORBIDDEN
 from workers.engines.sql.run import execute
 from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.values.storing import to_arrow
 from workers.engines.sql.wire import Dialect
 
 BERLIN = Dialect(True, "Europe/Berlin")
@@ -87,4 +88,13 @@ def test_duckdb_s_own_statements_still_work(shards: Shards) -> None:
 def test_fragments_have_the_settings_of_the_session(shards: Shards, monkeypatch, text, way, wanted) -> None:
     monkeypatch.setattr(execute, "SPLIT_BYTES", 0)
     assert rows_of(shards.ask(text, parameters=["2026-01-16"], dialect=BERLIN)) == wanted
+    assert shards.way == way
+
+
+@pytest.mark.parametrize(("bytes_max", "way"), [(1 << 18, "split"), (0, "pulled")])
+def test_a_query_after_a_small_write_is_still_split(shards: Shards, monkeypatch, bytes_max, way) -> None:
+    monkeypatch.setattr(execute, "SPLIT_BYTES", 0)
+    monkeypatch.setattr(execute, "PIECE_BYTES", bytes_max)
+    deleted = {"t": execute.UncommittedRows(["t:8", "t:7"], to_arrow(shards.tables[0], {}))}
+    assert rows_of(shards.ask("SELECT n FROM t ORDER BY n DESC LIMIT 2", overlays=deleted)) == [(6,), (5,)]
     assert shards.way == way

@@ -101,6 +101,8 @@ def to_sql_error(error: Exception) -> SqlError:
         return SqlError("42P01", f'relation "{message.split()[3]}" does not exist')
     if code == "22023" and (raised := RAISED.search(message)):
         return SqlError(raised[1], raised[2])
+    if code == "22P02" and re.search("value is out of range( for the destination|!)", message):
+        return SqlError("22003", message)
     if DIVISION_BY_ZERO.match(message):
         return SqlError("22012", "division by zero")
     if UNDERFLOW in message:

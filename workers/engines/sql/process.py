@@ -26,7 +26,7 @@ from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import LockReply
 from workers.engines.sql.memory.tables import TableCache
 from workers.engines.sql.parse.postgres import parse
-from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.parse.scanner import SHORT_CHARS, identifiers_in_text
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.service import serve_port
 from workers.engines.sql.plan.plans import PlanCache
@@ -138,7 +138,11 @@ class Process:
 
     async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible:
         request = partial(self._call_worker, ListVisible(user, names, block), Visible)
-        return await (self._rights.get((user, names, block), request) if names and len(names) == 1 else request())
+        return await (
+            self._rights.get((user, names, block), request)
+            if names is not None and sum(map(len, names)) < SHORT_CHARS
+            else request()
+        )
 
     async def may_write(self, asked: MayWrite) -> Visible:
         key = asked.user, asked.table, asked.block, *asked.verbs
@@ -181,6 +185,7 @@ def set_memory_limit(bytes_max: int) -> None:
 async def serve(fd: int, begin: Begin) -> None:
     process = Process(begin)
     set_memory_limit(begin.bytes_max)
+    gc.set_threshold(20_000)  # the tree of a batch has many objects, and no cycles
     gc.freeze()  # the libraries' objects stay, so collections need not visit them
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
     async with serve_port(process, process.link) as process.port:

@@ -249,6 +249,9 @@ ToWorker = (
 Place = tuple[int, int]  # a process's node and worker
 
 
+Written = dict[int, tuple[list[str], bytes]]
+
+
 class TakeSnapshot(Struct, frozen=True, tag="hold"):
     """Take a snapshot of these tables for one query. Reply: the row counts. If `engine` differs, they are a bare list,
     which disables fragments in every version."""
@@ -259,6 +262,9 @@ class TakeSnapshot(Struct, frozen=True, tag="hold"):
     engine: str = ""
     dialect: Dialect = DUCKDB
     keys: dict[int, list[str]] = {}  # restricts tables, by number, to these keys; older versions ignore it
+    # By table: the keys that the query's transaction has written, and their new rows as an Arrow stream. They replace
+    # the stored rows, but not in the counts. Versions with another `engine` may ignore it.
+    written: Written = {}
 
 
 class RowCounts(Struct, frozen=True):

@@ -46,13 +46,13 @@ class Segment:
         found[found] = self.hashes[at[found]] == hashes[found]
         return self.order[at[found]]
 
-    def live_rows_mask(self, hashes: Any) -> Any:
-        """The mask of the live rows that have one of these hashes; None stands for all."""
+    def live_rows_mask(self, hashes: Any, excludes: bool) -> Any:
+        """The mask of the live rows with these hashes, or without them; None stands for all."""
         if hashes is None:
             return self.alive
         wanted = np.zeros(len(self.alive), np.bool_)
         wanted[self.find(hashes)] = True
-        return wanted & self.alive
+        return (wanted ^ excludes) & self.alive
 
     def live_row(self, wanted: Any) -> int | None:
         """The number of the live row with this hash, which must be an np.uint64."""
@@ -178,16 +178,16 @@ class ColumnStore:
         tables = [*self._chunks, *(segment.rows for segment in self._segments)]
         self.bytes = sum(table.nbytes for table in tables)
 
-    def snapshot_rows(self, served: Any, now_ms: int, hashes: Any = None) -> list[MaskedRows]:
+    def snapshot_rows(self, served: Any, now_ms: int, hashes: Any = None, excludes: bool = False) -> list[MaskedRows]:
         """Returns a snapshot of the rows in the vShards of the mask `served`, optionally only those with these key
-        hashes."""
-        parts = [(one.rows, one.live_rows_mask(hashes), one.vshards, one.expires) for one in self._segments]
+        hashes, or without them."""
+        parts = [(one.rows, one.live_rows_mask(hashes, excludes), one.vshards, one.expires) for one in self._segments]
         if self._chunks:
-            wanted = self._alive if hashes is None else self._alive & np.isin(np.concatenate(self._hashes), hashes)
+            wanted = self._alive & (hashes is None or np.isin(np.concatenate(self._hashes), hashes, invert=excludes))
             parts.append((pa.concat_tables(self._chunks), wanted, *self._tail_vshards_and_expiries()))
         found = list[MaskedRows]()
         for rows, alive, vshards, expires in parts:
-            shown = alive & served[vshards] & ((expires == 0) | (expires > now_ms))
+            shown = alive & served.take(vshards) & ((expires == 0) | (expires > now_ms))
             if shown.all():
                 found.append(MaskedRows(rows, None))
             elif shown.any():

@@ -20,7 +20,14 @@ from nodedb_node.native.columns import ChangeBatch, ColumnReader, changed_tables
 from nodedb_node.partition import VSHARDS
 from workers.engines.sql.database import ENGINE
 from workers.engines.sql.memory.columns import ColumnStore, MaskedRows
-from workers.engines.sql.memory.snapshot import GONE, PIECE_BYTES, Snapshot, TableRows, serialize_table
+from workers.engines.sql.memory.snapshot import (
+    GONE,
+    PIECE_BYTES,
+    Snapshot,
+    TableRows,
+    deserialize_table,
+    serialize_table,
+)
 from workers.engines.sql.plan.fixed_keys import KEYS_MAX
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
@@ -75,14 +82,16 @@ class CachedTable:
         rows = self.columns.rows_by_key_hash(self.reader.hashes(map(str.encode, keys)), vshards, now_ms)
         return rows if len(rows) < 2 else [pa.concat_tables(rows).combine_chunks()]
 
-    def snapshot_rows(self, keys: list[str] | None, vshards: bytes, now_ms: int) -> list[MaskedRows]:
-        """The rows of these keys, or all rows, as they are now."""
-        if keys is not None and len(keys) <= KEYS_MAX:
+    def snapshot_rows(
+        self, keys: list[str] | None, vshards: bytes, now_ms: int, excludes: bool = False
+    ) -> list[MaskedRows]:
+        """The rows of these keys, of all others, or all rows, as they are now."""
+        if keys is not None and len(keys) <= KEYS_MAX and not excludes:
             return [MaskedRows(rows, None) for rows in self.rows_for_keys(keys, vshards, now_ms)]
         served = np.unpackbits(np.frombuffer(vshards, np.uint8), bitorder="little").astype(np.bool_)
         assert len(served) == VSHARDS
         hashes = None if keys is None else np.array(self.reader.hashes(map(str.encode, keys)), np.uint64)
-        return self.columns.snapshot_rows(served, now_ms, hashes)
+        return self.columns.snapshot_rows(served, now_ms, hashes, excludes)
 
     def _convert_batch(self, batch: ChangeBatch) -> tuple[pa.Table, Any]:
         """The rows with the table's types, and how many values of each did not fit: they are NULL."""
@@ -214,6 +223,9 @@ class TableCache:
         self._moments[asked.moment] = Snapshot(found, vshards, now_ms + asked.keep_ms, asked.dialect)
         rows = [sum(part.size for part in found[number].parts) for number in asked.tables]
         size = sum(count * tables[number].columns.row_bytes for number, count in zip(asked.tables, rows, strict=True))
+        for number, (keys, data) in asked.written.items():  # the leader of vShard 0 has the new rows
+            new = [MaskedRows(deserialize_table(data), None)] * (vshards[0] & 1)
+            found[number].parts[:] = tables[number].snapshot_rows(keys, vshards, now_ms, excludes=True) + new
         return RowCounts(rows, ENGINE, size)
 
     def table_statistics(self, table: int, is_filled: bool = True) -> TableStats:

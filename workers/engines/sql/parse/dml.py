@@ -75,6 +75,7 @@ class Insert:
     overrides: bool = False  # OVERRIDING SYSTEM VALUE
     alias: str = ""
     returning: Expression = ABSENT
+    query_tree: Tree = field(default_factory=dict)
 
 
 class ParsedWrite(NamedTuple):
@@ -158,7 +159,8 @@ class _WriteParser:
         _refuse_if(fields["override"] == "OVERRIDING_USER_VALUE", "OVERRIDING USER VALUE")
         columns = column_list([_target_column(one["ResTarget"]) for one in fields.get("cols", ())])
         overrides, (values, query) = fields["override"] == "OVERRIDING_SYSTEM_VALUE", self._inserted_rows(fields)
-        insert = Insert(self._table, columns, values, query, None, [], "", overrides, self._alias, returning)
+        tree = {} if self._replaced or not query else fields["selectStmt"]["SelectStmt"]
+        insert = Insert(self._table, columns, values, query, None, [], "", overrides, self._alias, returning, tree)
         if (conflict := fields.get("onConflictClause")) is None:
             return insert
         target = conflict.get("infer", {})

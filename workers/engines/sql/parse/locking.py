@@ -24,6 +24,10 @@ class LockMode(IntEnum):
     EXCLUSIVE = 2
 
 
+def has_locking_clause(statement: Statement) -> bool:
+    return "lockingClause" in statement.tree.get("SelectStmt", ()) or bool(split_locking_clauses(statement.text)[1])
+
+
 def without_locking_clauses(text: str) -> str:
     """Returns the statement without its locking clauses."""
     return split_locking_clauses(text)[0]

@@ -218,7 +218,7 @@ def _with_quoted_keywords(text: str, position: int, verb: str) -> Statement | No
     """Definitions, and the targets of writes, accept reserved words such as `user` as names without quotes. So
     does SET with values such as `5s`."""
     locations: set[int] = set()
-    while len(locations) < REPAIRS_MAX and len(locations) * len(text) <= scanner.STATEMENT_BYTES_MAX:
+    while len(locations) < REPAIRS_MAX and len(locations) * len(text) <= scanner.TOKENS_MAX:
         start = len(text[: position - 1].encode())
         word = next((one for one in scanner.scan(text) if one.start >= start), None)
         if position < 2 or word is None or word.kind != "word" or not (word.text[0].isalpha() or verb == "SET"):
@@ -243,7 +243,9 @@ def _parse_with_stack(data: bytes) -> tuple[list[Tree], SqlError | None, int]:
     if len(data) <= SHALLOW_BYTES:
         return _call_parser(data)
     with ThreadPoolExecutor(1) as thread, STACK_LOCK:
-        usual = threading.stack_size(STACK_BYTES + (STACK_PER_BYTE * len(data) >> 20 << 20))
+        usual = threading.stack_size(
+            STACK_BYTES + (STACK_PER_BYTE * min(len(data), 2 * scanner.TOKENS_MAX) >> 20 << 20)
+        )
         try:
             result = thread.submit(_call_parser, data)
         except RuntimeError:

@@ -13,9 +13,16 @@ from typing import Any, NamedTuple, TypeVar
 
 from workers.engines.sql.errors import SqlError
 
-STATEMENT_BYTES_MAX = 1 << 20
+STATEMENT_BYTES_MAX = 17 << 20  # as large as a command
+TOKENS_MAX = 1 << 20  # a tree takes a hundred bytes and more for each
+# A token with the spaces before it. Where the scanner might see it end elsewhere, nothing matches.
+PLAIN_TOKEN = re.compile(
+    rb"""\s*+(?:[eE]'(?>(?:[^'\\]+|\\.|'')*)'(?!\s*+['-])|'[^']*+'|"[^"]*+"|--[^\r\n]*+|(?>/\*.*?(?=/\*|\*/))\*/|"""
+    rb"""\$?\d++|(?![eE]')[\w\x80-\xff][\w$\x80-\xff]*+|(?!/\*)[^\w'"$])""",
+    re.DOTALL,
+)
 SHORT_CHARS = 4_096  # a shorter text is always scanned within milliseconds
-KEPT_CHARS = 1 << 15  # the total length of the texts in one cache, besides the latest
+KEPT_CHARS = 1 << 17  # the total length of the texts in one cache, besides the latest
 REPAIRS_MAX = 100  # the most retries after errors in one text
 MESSAGE_CHARS = 200
 QUERY_STARTS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(")
@@ -55,9 +62,19 @@ def encode_statement(text: str) -> bytes:
         data = text.encode()
     except UnicodeEncodeError:
         raise SqlError("22021", "the statement is not valid UTF-8") from None
+    if most_tokens(data) > TOKENS_MAX:
+        raise SqlError("54000", f"the statement is too long: the limit is {TOKENS_MAX} tokens")
     if len(data) > SHORT_CHARS and (b"+" in data or b"/*" in data):
         _check_operator_runs(data)
     return data
+
+
+def most_tokens(data: bytes) -> int:
+    """An upper bound on the number of tokens, which needs no memory for them."""
+    count = at = 0
+    while count <= TOKENS_MAX < count + len(data) - at and (token := PLAIN_TOKEN.match(data, at)):
+        count, at = count + 1, token.end()
+    return count + len(data) - at
 
 
 def _check_operator_runs(data: bytes) -> None:

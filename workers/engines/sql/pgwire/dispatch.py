@@ -94,7 +94,8 @@ class Dispatcher:
         """The types that the parameters should have."""
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
-        return await asyncio.to_thread(infer_types, text, count, await self._tables(identifiers_in_text(text)))
+        tables = await self._tables(identifiers_in_text(text)) or await self._tables(None)  # it may be a new one
+        return await asyncio.to_thread(infer_types, text, count, tables)
 
     def cancel(self) -> None:
         """Cancels the running statement with SQLSTATE 57014."""

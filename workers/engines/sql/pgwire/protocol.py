@@ -17,7 +17,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.around_queries import Copy, parse_copy, parse_declare, parse_fetch
 from workers.engines.sql.parse.dml import has_returning
-from workers.engines.sql.parse.locking import without_locking_clauses
+from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import QUERY_STARTS, STATEMENT_BYTES_MAX, WRITES, quote_identifier
 from workers.engines.sql.pgwire import wire
@@ -582,7 +582,7 @@ class Protocol:
 
         settings.mark_query_started()
         mode, isolation = CommitMode.READ_ONLY, settings.isolation
-        if first in CHANGING or first == "set" or without_locking_clauses(text) != text:
+        if first in CHANGING or first == "set" or has_locking_clause(postgres.parse(text)):
             mode = self._next_commit_mode()
         self._deferring |= isolation is not Isolation.READ_COMMITTED and first not in CHANGING
         self._deferring |= first == "lock"  # a failed LOCK may hold some locks

@@ -7,21 +7,20 @@ methods raise UnsupportedByPlan.
 from __future__ import annotations
 
 import itertools
-import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Update
 from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, Compute, EvaluationInputs
-from workers.engines.sql.plan.fixed_keys import KEYS_MAX
+from workers.engines.sql.plan.expressions import KEY_PLACE, PLANNED_KEYS_MAX, Compiler, Compute, EvaluationInputs
+from workers.engines.sql.plan.index_choice import choose_index, entry_keys
 from workers.engines.sql.schema.owned_keys import key_builder
-from workers.engines.sql.schema.table import INTEGERS, Column, Index
+from workers.engines.sql.schema.table import INTEGERS, Column, Table
 from workers.engines.sql.values import scalars
 from workers.engines.sql.values.conversion import arrow_type, convert_texts
 from workers.engines.sql.values.result_types import as_extension_type, is_extension_type
@@ -50,56 +49,45 @@ def _conjuncts(condition: Tree) -> list[Tree]:
     return [condition]
 
 
-def _equality_conditions(condition: Tree) -> Iterator[tuple[Tree, Tree, list[Tree]]]:
-    """Yields each conjunct with = or IN, its tested expression, and the values that it is compared with."""
+def _equality_conditions(condition: Tree) -> Iterator[tuple[Tree, Tree, Tree]]:
+    """Yields each conjunct with =, IN or = ANY, its tested expression, and the list or array of its values."""
     for term in _conjuncts(condition):
         match term.get("A_Expr"):
             case {"kind": kind, "name": [{"String": {"sval": "="}}], "lexpr": left, "rexpr": right}:
-                if kind == "AEXPR_IN":
-                    yield term, left, right["List"]["items"]
+                if kind in ("AEXPR_IN", "AEXPR_OP_ANY"):
+                    yield term, left, right
                 elif kind == "AEXPR_OP":
-                    yield from ((term, left, [right]), (term, right, [left]))
+                    yield from ((term, left, {"List": {"items": [right]}}), (term, right, {"List": {"items": [left]}}))
 
 
 class IndexSearch:
-    """A compiled WHERE clause, and the index that serves it. A table over a prefix is searched by key."""
+    """A compiled WHERE or ON, and the index that serves it. A table over a prefix is searched by key."""
 
-    def __init__(self, where: Tree | None, compiler: Compiler) -> None:
-        table, constants, wanted = compiler.table, compiler.without_row(), dict[int, list[Compute]]()
-        terms: dict[int, Tree] = {}
+    def __init__(self, where: Tree | None, compiler: Compiler, outer: Compiler | None = None) -> None:
+        """`outer` has the tables whose columns may give the values. Of joined tables, the first is searched."""
+        self.table = table = compiler.table
+        wanted, terms, outer = dict[int, Compute](), dict[int, Tree](), outer or compiler.without_row()
         for term, node, others in _equality_conditions(where or {}):
-            if (place := compiler.column_position(node)) is not None and len(others) <= KEYS_MAX:
+            if (place := compiler.column_position(node)) is not None:
                 with suppress(UnsupportedByPlan):
                     kind, _, column, _ = compiler.compile(node)
                     if kind != DOUBLE:
-                        wanted[place] = [
-                            constants.compile_conversion(constants.compile(one), kind, column) for one in others
-                        ]
-                        terms[place] = term
-        usable = [
-            one for one in table.indexes if one.is_ready and wanted.keys() >= {*table.column_positions(one.columns)}
-        ]
-        if not usable and KEY_PLACE not in wanted:
+                        wanted[place], terms[place] = outer.compile_elements(others, kind, column), term
+        self.index = choose_index(table, wanted)
+        if self.index is None and KEY_PLACE not in wanted:
             raise UnsupportedByPlan
-        self.table, self.index = table, min(usable, key=_index_rank, default=None)
         places = table.column_positions(self.index.columns) if self.index else [KEY_PLACE]
         self._values = [wanted[place] for place in places]
         self.entry_of = None if self.index is None else key_builder(table, self.index)
-        if math.prod(map(len, self._values)) > KEYS_MAX:
-            raise UnsupportedByPlan
         rest = [term for term in _conjuncts(where or {}) if all(term is not terms[place] for place in places)]
-        self._condition = (
-            compiler.compile_condition({"BoolExpr": {"boolop": "AND_EXPR", "args": rest}}) if rest else None
-        )
+        self._condition = compiler.compile({"BoolExpr": {"boolop": "AND_EXPR", "args": rest}}).compute if rest else None
 
     def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
         """The keys of the index's entries, which for a primary key are those of the rows."""
-        texts = [
-            [scalars.format_value(value) for one in some if (value := one(frame)) is not None] for some in self._values
-        ]
-        if not self.entry_of:
-            return [*filter(self.table.may_contain_key, dict.fromkeys(texts[0]))]
-        return [*dict.fromkeys(filter(None, map(self.entry_of.key_of_values, itertools.product(*texts))))]
+        values = [compute(frame) for compute in self._values]
+        if self.entry_of:
+            return entry_keys(self.entry_of, values, PLANNED_KEYS_MAX)
+        return [key for key in dict.fromkeys(values[0]) if key is not None and self.table.may_contain_key(key)]
 
     def filter_rows(self, frame: EvaluationInputs, rows: Mapping[str, Texts]) -> dict[str, Texts]:
         """Filters the rows that the index found by the remaining conditions."""
@@ -107,10 +95,6 @@ class IndexSearch:
             return dict(rows)
         truths = evaluate_rows(self._condition, frame, [*rows.items()], len(self.table.columns))
         return dict(itertools.compress(rows.items(), truths))
-
-
-def _index_rank(index: Index) -> tuple[bool, bool, int]:
-    return index.number > 0, not index.is_unique, -len(index.columns)
 
 
 class CompiledSetClause:
@@ -153,6 +137,39 @@ def inserted_values(rows: list[list[Expression]], columns: list[Column], compile
     return [[*map(compile_value, row, columns)] for row in rows]
 
 
+def selected_values(query: Tree, columns: list[Column], compiler: Compiler) -> list[list[Compute]]:
+    """Compiles `SELECT a::type, … FROM (VALUES …) AS v (a, …, n) ORDER BY n`, with which SQLAlchemy inserts a batch.
+    Each row begins with its sort key."""
+    match query:
+        case {
+            "fromClause": [{"RangeSubselect": {"subquery": {"SelectStmt": inner}, "alias": {"colnames": listed}}}],
+            "sortClause": [{"SortBy": {"node": order, "sortby_dir": "SORTBY_DEFAULT"}}],
+            "targetList": targets,
+            **others,
+        } if others.keys() == PLAIN_QUERY == inner.keys() - {"valuesLists"} and len(targets) == len(columns):
+            names, rows = name_parts(listed), [one["List"]["items"] for one in inner.get("valuesLists", ())]
+        case _:
+            raise UnsupportedByPlan
+    casts = [one["ResTarget"]["val"].get("TypeCast", {}) for one in targets if "name" not in one["ResTarget"]]
+    used = [
+        name_parts(one.get("ColumnRef", {}).get("fields", ()))
+        for one in (*(one.get("arg", {}) for one in casts), order)
+    ]
+    if (
+        used != [[name] for name in names]
+        or {len({*names}), len(columns) + 1} != {len(names)}
+        or {*map(len, rows)} != {len(names)}
+    ):
+        raise UnsupportedByPlan
+    if not all("ival" in row[-1].get("A_Const", ()) for row in rows):
+        raise UnsupportedByPlan
+    cells = ([{"TypeCast": cast | {"arg": one}} for cast, one in zip(casts, row, strict=False)] for row in rows)
+    return [
+        [compiler.compile(row[-1]).compute, *map(compiler.compile_assignment, own, columns)]
+        for row, own in zip(rows, cells, strict=True)
+    ]
+
+
 class OutputList:
     """A select list, or RETURNING. Unless it has only plain columns, duckdb must give its schema once."""
 
@@ -176,8 +193,9 @@ class OutputList:
     @staticmethod
     def _compile_target(target: Tree, compiler: Compiler) -> Sequence[int | Compute]:
         node = target["val"]
-        if [*map(fold_case, name_parts(node.get("ColumnRef", {}).get("fields", ())))] in ([""], [compiler.alias, ""]):
-            return [*compiler.places.values()]
+        name = [*map(fold_case, name_parts(node.get("ColumnRef", {}).get("fields", ())))]
+        if starred := [own for alias, own in compiler.scopes.items() if name in ([""], [alias, ""])]:
+            return [place for own in starred for place in own.values()]
         if (place := compiler.column_position(node)) is not None:
             return [place]
         kind, compute, _, _ = compiler.compile(node)
@@ -225,32 +243,72 @@ class OutputList:
         return as_extension_type(convert_texts(pa.array(texts, pa.string()), column.type, column.unit), kind)
 
 
-def queried_table(statement: Statement) -> tuple[str, str] | None:
-    """The table and the alias of a query that may be a SingleTableSelect."""
+class Source(NamedTuple):
+    """A table in FROM, and how it is joined to those before it."""
+
+    name: str
+    alias: str
+    condition: Tree | None = None
+    is_outer: bool = False
+
+
+def _sources(item: Tree) -> list[Source]:
+    match item:
+        case {"RangeVar": table} if table.get("schemaname", "public") == "public" and "catalogname" not in table:
+            if len(alias := table.get("alias", {"aliasname": table["relname"]})) == 1:
+                return [Source(table["relname"].lower(), fold_case(alias["aliasname"]))]
+        case {"JoinExpr": {"jointype": "JOIN_INNER" | "JOIN_LEFT" as kind, "quals": on} as join} if len(join) == 4:
+            if (left := _sources(join["larg"])) and len(right := _sources(join["rarg"])) == 1:
+                return [*left, right[0]._replace(condition=on, is_outer=kind == "JOIN_LEFT")]
+    return []
+
+
+def queried_tables(statement: Statement, locks: bool) -> list[Source]:
+    """The tables of a query that may be a PlannedSelect. With `locks`, it must have only one."""
     match statement.tree:
-        case {"SelectStmt": {"fromClause": [{"RangeVar": table}], "whereClause": where, "targetList": _} as query}:
-            alias = table.get("alias", {"aliasname": table["relname"]})
-            is_plain = len(alias) == 1 and table.get("schemaname", "public") == "public" and "catalogname" not in table
-            if is_plain and query.keys() <= QUERY_CLAUSES and any(_equality_conditions(where)):
-                return table["relname"].lower(), fold_case(alias["aliasname"])
-    return None
+        case {"SelectStmt": {"fromClause": [item], "whereClause": where, "targetList": _} as query}:
+            clauses = QUERY_CLAUSES ^ {"lockingClause", "limitOffset"} if locks else QUERY_CLAUSES
+            if query.keys() <= clauses and any(_equality_conditions(where)) and not (locks and "JoinExpr" in item):
+                return _sources(item)
+    return []
 
 
-class SingleTableSelect:
-    """A query on one table that selects expressions or count(*), with any of ORDER BY, LIMIT and OFFSET."""
+def join_rows(
+    search: IndexSearch, is_outer: bool, rows: Iterable[tuple[Row, list[str]]], found: Mapping[str, Texts]
+) -> dict[str, Texts]:
+    """Joins each row with the found rows of its entries."""
+    assert search.entry_of is not None
+    by_entry, joined = dict[str | None, list[Row]](), dict[str, Texts]()
+    missing: list[Row] = [("", [None] * len(search.table.columns))] if is_outer else []
+    for one in found.items():
+        by_entry.setdefault(search.entry_of.key(one[1]), []).append(one)
+    for (key, row), entries in rows:
+        for other, values in [one for entry in entries for one in by_entry.get(entry, ())] or missing:
+            joined[f"{key}\0{other}"] = row + values
+        if len(joined) > PLANNED_KEYS_MAX:
+            raise UnsupportedByPlan
+    return joined
 
-    def __init__(self, query: Tree, compiler: Compiler) -> None:
+
+class PlannedSelect:
+    """A query of expressions or count(*), with any of ORDER BY, LIMIT and OFFSET. An index finds the rows of its first
+    table, and those of each joined table from the tables before it."""
+
+    def __init__(self, query: Tree, sources: list[Source], tables: list[Table], compiler: Compiler) -> None:
+        self.tables, self.joins = tables, list[tuple[IndexSearch, bool]]()
+        for (_, alias, condition, is_outer), table in zip(sources[1:], tables[1:], strict=True):
+            self.joins.append((IndexSearch(condition, compiler.for_table(table, alias), compiler), is_outer))
+            compiler = compiler.joined(alias, table)
         self.search, self._compiler = IndexSearch(query["whereClause"], compiler), compiler
         self._counts = _is_count_star(query["targetList"])
-        if query["limitOption"] == "LIMIT_OPTION_WITH_TIES" or (self._counts and "sortClause" in query):
+        if query["limitOption"] == "LIMIT_OPTION_WITH_TIES" or (
+            self._counts and query.keys() & {"sortClause", "lockingClause"}
+        ):
             raise UnsupportedByPlan
         self._output = None if self._counts else OutputList(query["targetList"], compiler)
         self._order = [self._compile_sort_key(one["SortBy"]) for one in reversed(query.get("sortClause", ()))]
-        constants, bounds = (
-            compiler.without_row(),
-            (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount")),
-        )
-        self._bounds = [constants.compile_conversion(constants.compile(one), "BIGINT") for one in bounds]
+        bounds = (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount"))
+        self._bounds = [compiler.without_row().compile_as(one, "BIGINT") for one in bounds]
         self.schema: pa.Schema | None = None  # the result columns that duckdb describes
 
     def _compile_sort_key(self, order: Tree) -> tuple[Compute, bool, bool]:
@@ -282,17 +340,17 @@ class SingleTableSelect:
 
         rows.sort(key=row_sort_key, reverse=descends)
 
-    def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> pa.Table:
-        """Filters, sorts, limits and projects the rows that the index found."""
+    def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> tuple[pa.Table, list[Row]]:
+        """Filters, sorts, limits and projects the rows that the index found. Also returns those that it shows."""
         rows, (offset, count) = [*self.search.filter_rows(frame, found).items()], [one(frame) for one in self._bounds]
         if min(offset or 0, count or 0) < 0:
             raise UnsupportedByPlan
         if self._output is None:
-            return pa.table([[len(rows)][offset:][:count]], schema=self.schema)
+            return pa.table([[len(rows)][offset:][:count]], schema=self.schema), []
         for place, *how in self._order:
             self._sort(rows, place(frame), *how)
         self._output.schema = self.schema
-        return self._output.result(frame, rows[offset:][:count])
+        return self._output.result(frame, shown := rows[offset:][:count]), shown
 
 
 def _is_count_star(targets: list[Tree]) -> bool:

@@ -1,6 +1,6 @@
 """Compiles expressions over one row from PostgreSQL's tree into Python functions. Pure.
 
-    n > 0 AND name = $1  ->  a function of a Frame, which has the row and the statement's constants
+    n > 0 AND name = $1  ->  a function of EvaluationInputs, which have the row and the statement's constants
 
 Invariant: the result is what duckdb would compute in the session's dialect. Anything else raises UnsupportedByPlan,
 either when it is compiled or when it is computed.
@@ -9,20 +9,24 @@ either when it is compiled or when it is computed.
 from __future__ import annotations
 
 import operator
+import re
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
-from decimal import Context, Decimal
+from decimal import ROUND_HALF_UP, Context, Decimal
 from functools import partial
 from typing import Any, NamedTuple
 
-from workers.engines.sql.parse.dml import EXCLUDED
+from msgspec import structs
+
+from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB, UUID
-from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Table
+from workers.engines.sql.schema.table import DIGITS_MAX, INTEGERS, KEY, Column, Table
 from workers.engines.sql.values import scalars
+from workers.engines.sql.values.parameters import parse_array
 from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, READERS, TEXT, ZONED, UnsupportedByPlan
 from workers.engines.sql.wire import Dialect
 
@@ -39,6 +43,8 @@ COMPARISONS = {
 WIDE = Context(prec=100)
 ARITHMETIC = {"+": (operator.add, WIDE.add), "-": (operator.sub, WIDE.subtract), "*": (operator.mul, WIDE.multiply)}
 TESTS = {"NULL": None, "UNKNOWN": None, "TRUE": True, "FALSE": False}
+PLANNED_KEYS_MAX = 2_000  # keys of one table that a plan looks up
+PLAIN_LIST = re.compile(r"\['[^'\\,]*+'(?:, '[^'\\,]*+')*\]")  # an array parameter, from values/parameters.py
 PLAIN_CALL = {"funcname", "args", "funcformat", "location"}
 
 
@@ -52,6 +58,7 @@ class EvaluationInputs:
     key: str | None = None
     row: Sequence[str | None] = ()  # stored texts
     proposed: Sequence[str | None] = ()  # the row that an upsert proposes
+    cases: dict[object, dict[Any, Any]] = field(default_factory=dict)  # the branches of each CASE, by value
 
 
 Compute = Callable[[EvaluationInputs], Any]
@@ -71,9 +78,7 @@ def literal_kind_and_text(fields: Tree) -> tuple[str, str | None]:
     kind, text = constant_kind_and_text(fields)
     if kind != "fval" or text is None:
         return {"ival": "INTEGER", "boolval": BOOLEAN, "bsval": ""}.get(kind, UNKNOWN), text
-    if scalars.INTEGER.fullmatch(text):
-        return "BIGINT", text
-    return DECIMAL if scalars.NUMBER.fullmatch(text) else "", text
+    return scalars.number_type(text).partition("(")[0], text
 
 
 def _null_propagating_unary(function: Callable[[Any], Any], compute: Compute) -> Compute:
@@ -116,13 +121,27 @@ class Compiler:
     def __init__(
         self, table: Table, dialect: Dialect, slots: Mapping[int, int], alias: str = "", is_upsert: bool = False
     ) -> None:
-        """slots: the places of constants in a Frame, by the `id` of their nodes. Without an alias there is no row."""
+        """slots: the constants' places in the inputs, by the `id` of their nodes. Without an alias there is no row."""
         self.table, self.dialect, self._slots, self.alias, self._is_upsert = table, dialect, slots, alias, is_upsert
         self.places = {} if table.is_owned else {KEY: KEY_PLACE}
         self.places |= {fold_case(column.name): place for place, column in enumerate(table.columns)}
+        self.scopes = {alias: self.places}  # `places` lacks the names that several tables have
+
+    def joined(self, alias: str, table: Table) -> Compiler:
+        """A compiler for rows that go on with the columns of another table."""
+        if not (table.is_owned and self.table.is_owned) or alias in self.scopes:
+            raise UnsupportedByPlan
+        found = self.for_table(structs.replace(self.table, columns=self.table.columns + table.columns), self.alias)
+        own = {fold_case(column.name): place for place, column in enumerate(table.columns, len(self.table.columns))}
+        found.scopes = self.scopes | {alias: own}
+        found.places = {name: at for name, at in found.places.items() if found.table.column_names.count(name) == 1}
+        return found
+
+    def for_table(self, table: Table, alias: str) -> Compiler:
+        return Compiler(table, self.dialect, self._slots, alias)
 
     def without_row(self) -> Compiler:
-        return Compiler(self.table, self.dialect, self._slots)
+        return self.for_table(self.table, "")
 
     def column_at(self, place: int) -> Column:
         return KEY_COLUMN if place == KEY_PLACE else self.table.columns[place]
@@ -132,6 +151,8 @@ class Compiler:
         if "ColumnRef" not in node or not self.alias or (self._is_upsert and self.alias == EXCLUDED):
             return None
         *qualifiers, name = map(fold_case, name_parts(node["ColumnRef"]["fields"]))
+        if len(qualifiers) == 1 and not owner:
+            return self.scopes.get(qualifiers[0], {}).get(name)
         is_own = qualifiers in ([owner or self.alias], ["public", owner or self.alias])
         return self.places.get(name) if is_own or not (qualifiers or self._is_upsert) else None
 
@@ -152,7 +173,17 @@ class Compiler:
     def _resolve_type(self, name: Tree) -> str:
         *schema, last = name_parts(name["names"])
         kind = (POSTGRES_TYPES if self.dialect.postgres else TYPES).get(last)
-        if kind is None or schema not in ([], ["pg_catalog"]) or name.keys() - {"names", "typemod", "location"}:
+        if (
+            kind is None
+            or schema not in ([], ["pg_catalog"])
+            or name.keys()
+            - {
+                "names",
+                "typemod",
+                "location",
+                *["typmods"] * (self.dialect.postgres and last in ("varchar", "numeric")),
+            }
+        ):
             raise UnsupportedByPlan
         return kind
 
@@ -170,9 +201,9 @@ class Compiler:
                 kind = f"enum {column.enum}" if column.labels else scalars.base_type_name(column)
                 return TypedExpression(kind, _null_propagating_unary(scalars.parser_for_column(column), text), column)
             case {"TypeCast": {"arg": inner, "typeName": name}}:
-                return TypedExpression(
-                    kind := self._resolve_type(name), self.compile_conversion(self.compile(inner), kind)
-                )
+                return self._compile_cast(self.compile(inner), name)
+            case {"CaseExpr": case}:
+                return self._compile_case(case)
             case {"BoolExpr": {"boolop": "NOT_EXPR", "args": [inner]}}:
                 return TypedExpression(BOOLEAN, _null_propagating_unary(operator.not_, self.compile_condition(inner)))
             case {"BoolExpr": {"boolop": sign, "args": terms}}:
@@ -194,8 +225,61 @@ class Compiler:
                 return self._compile_call(name, [*map(self.compile, call.get("args", ()))])
         raise UnsupportedByPlan
 
+    def _compile_cast(self, given: TypedExpression, name: Tree) -> TypedExpression:
+        kind, sizes = self._resolve_type(name), [self.compile_as(one, "INTEGER") for one in name.get("typmods", ())]
+        value = self.compile_conversion(given._replace(kind=UNKNOWN) if given.kind == TEXT else given, kind)
+        fitted = _null_propagating_binary(_fit_to_sizes, value, lambda frame: [size(frame) for size in sizes])
+        return TypedExpression(kind, fitted if sizes else value)
+
+    def _compile_case(self, case: Tree) -> TypedExpression:
+        """A CASE that maps the values of one column to constants, as in a bulk update, becomes a dictionary."""
+        branches, constants = [one["CaseWhen"] for one in case["args"]], self.without_row()
+        tests = [one["expr"].get("A_Expr", {}) for one in branches]
+        if "arg" in case or any(one.get("kind") != "AEXPR_OP" or name_parts(one["name"]) != ["="] for one in tests):
+            raise UnsupportedByPlan
+        tested, places = (
+            self.compile(tests[0].get("lexpr", {})),
+            {self.column_position(one.get("lexpr", {})) for one in tests},
+        )
+        if len(places) > 1 or None in places:
+            raise UnsupportedByPlan
+        keys = [constants.compile_as(one["rexpr"], tested.kind, tested.column) for one in tests]
+        results = [constants.compile(one["result"]) for one in branches]
+        results.append(self.compile(case.get("defresult", DEFAULT.node)))
+        kind = max({one.kind for one in results} - {UNKNOWN}, key=_width, default=TEXT)
+        *values, otherwise = (self.compile_conversion(one, kind) for one in results)
+
+        def compute(frame: EvaluationInputs) -> Any:
+            if compute not in frame.cases:
+                for value in values:  # an invalid constant is an error even if no row takes it
+                    value(frame)
+                pairs = zip(keys[::-1], values[::-1], strict=True)
+                frame.cases[compute] = {key(frame): value for key, value in pairs} | {None: otherwise}
+            return frame.cases[compute].get(tested.compute(frame), otherwise)(frame)
+
+        return TypedExpression(kind, compute, None, kind == DECIMAL and all(one.is_literal for one in results))
+
+    def compile_as(self, node: Tree, kind: str, column: Column | None = None) -> Compute:
+        return self.compile_conversion(self.compile(node), kind, column)
+
+    def compile_elements(self, array: Tree, kind: str, column: Column | None) -> Compute:
+        """The values of a list of IN, or of an array of ANY, in a column's type."""
+        match array:
+            case {"List": {"items": items}} | {"A_ArrayExpr": {"elements": items}} if len(items) <= PLANNED_KEYS_MAX:
+                values = [self.compile_as(one, kind, column) for one in items]
+                return lambda frame: [value(frame) for value in values]
+            case {"TypeCast": {"arg": inner, "typeName": {"arrayBounds": [_], "names": names} as name}} if (
+                "typmods" not in name
+            ):
+                if (own := self._resolve_type({"names": names})) == kind or {own, kind} <= {*INTEGERS}:
+                    return self.compile_elements(inner, min(own, kind, key=_width), column if own == kind else None)
+            case _ if self.dialect.postgres and kind in READERS and (text := self.compile(array)).kind == UNKNOWN:
+                read = scalars.parser_for_column(column) if column else READERS[kind]
+                return lambda frame: [read(one) for one in _array_texts(text.compute(frame)) if one is not None]
+        raise UnsupportedByPlan
+
     def compile_condition(self, node: Tree) -> Compute:
-        return self.compile_conversion(self.compile(node), BOOLEAN)
+        return self.compile_as(node, BOOLEAN)
 
     def compile_conversion(self, given: TypedExpression, kind: str, column: Column | None = None) -> Compute:
         """Compiles a lossless conversion to a type, which may be that of `column`."""
@@ -208,6 +292,10 @@ class Compiler:
             )
         if given.kind == UNKNOWN and kind in READERS:
             return _null_propagating_unary(READERS[kind], given.compute)
+        if (given.kind, kind, self.dialect.postgres) == (UNKNOWN, JSONB, True):
+            return _null_propagating_unary(scalars.read_jsonb, given.compute)
+        if given.kind in INTEGERS and kind in INTEGERS[INTEGERS.index(given.kind) :]:
+            return given.compute
         if given.kind in INTEGERS and kind in INTEGERS:
             return _null_propagating_unary(partial(scalars.check_number_range, kind), given.compute)
         if given.kind in INTEGERS and kind in (DECIMAL, DOUBLE):
@@ -224,7 +312,7 @@ class Compiler:
             raise UnsupportedByPlan
         if all(one.kind in INTEGERS for one in typed):
             typed = [one for one in typed if not one.is_literal] or typed
-        kind = max((one.kind for one in typed), key=lambda one: NUMBERS.index(one) if one in NUMBERS else 0)
+        kind = max((one.kind for one in typed), key=_width)
         return (
             kind,
             self.compile_conversion(left, kind, right.column),
@@ -233,7 +321,7 @@ class Compiler:
 
     def _compile_comparison(self, sign: str, left: TypedExpression, right: Tree) -> Compute:
         kind, first, second = self.convert_to_common_type(left, self.compile(right))
-        if kind not in READERS and sign not in ("=", "<>"):
+        if kind not in READERS and (kind == JSONB or sign not in ("=", "<>")):
             raise UnsupportedByPlan
         return _null_propagating_binary(COMPARISONS[sign], first, second)
 
@@ -276,6 +364,8 @@ class Compiler:
             case {"A_Const": fields}:
                 return self._compile_literal(fields)[1]
             case {"TypeCast": {"arg": inner, "typeName": name}} if wanted not in READERS or wanted == DOUBLE:
+                while "TypeCast" in inner and self._resolve_type(inner["TypeCast"]["typeName"]) == wanted:
+                    inner = inner["TypeCast"]["arg"]
                 if self._resolve_type(name) == wanted and (text := self.compile(inner)).kind == UNKNOWN:
                     return text.compute
             case {"ColumnRef": _}:
@@ -291,6 +381,30 @@ class Compiler:
         if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
             return _null_propagating_unary(scalars.format_value, compute)
         raise UnsupportedByPlan
+
+
+def _width(kind: str) -> int:
+    return NUMBERS.index(kind) if kind in NUMBERS else 0
+
+
+def _fit_to_sizes(value: str | Decimal, sizes: list[int]) -> str | Decimal:
+    """A cast to varchar(n) or to numeric(precision, scale)."""
+    match value, sizes:
+        case str(text), [int(length)] if length > 0:
+            return text[:length]
+        case Decimal() as number, [int(digits), int(scale)] if 0 <= scale < digits <= DIGITS_MAX:
+            if (rounded := number.quantize(Decimal(1).scaleb(-scale), ROUND_HALF_UP, WIDE)).adjusted() < digits - scale:
+                return rounded
+    raise UnsupportedByPlan
+
+
+def _array_texts(text: str | None) -> list[Any]:
+    if text and PLAIN_LIST.fullmatch(text):
+        return text[2:-2].split("', '")
+    try:
+        return [] if text is None else parse_array(text)
+    except ValueError:
+        raise UnsupportedByPlan from None
 
 
 def _compile_is_test(test: str, compute: Compute) -> TypedExpression:

@@ -1,7 +1,7 @@
 """Keeps compiled plans by the shapes of their statements. Pure.
 
 Statements have the same shape if they differ only in the values of their constants, so a client that puts its values
-into the text, as Django does, reuses plans too. Invariant: a plan reads each constant from its Frame, and is used only
+into the text, as Django does, reuses plans too. Invariant: a plan reads each constant from its inputs, and is used only
 with the definition of the table that it was compiled for.
 """
 
@@ -22,8 +22,8 @@ from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect
 
-CHARS_MAX = 16_384  # the plan of a longer statement is not kept
-PLANS_MAX, CONSTANTS_MAX = 512, 256  # plans per process, and constants per cached plan
+# A plan weighs one for each constant, and for each 32 characters. The cache is emptied when it is too heavy.
+WEIGHT_MIN, WEIGHT_MAX, CACHE_WEIGHT_MAX = 100, 20_000, 50_000
 Path = tuple[str | int, ...]
 T = TypeVar("T")
 
@@ -34,7 +34,6 @@ class Plan:
 
     table: Table | None = None
     parts: dict[Hashable, Any] = field(default_factory=dict)
-    is_kept: bool = False
 
 
 def _constant_paths(part: Any, path: Path = ()) -> Iterator[Path]:
@@ -46,18 +45,12 @@ def _constant_paths(part: Any, path: Path = ()) -> Iterator[Path]:
             yield from _constant_paths(inner, (*path, step))
 
 
-def _lru_get(cache: dict[Any, T], key: Hashable, make: Callable[[], T]) -> T:
-    cache[key] = found = cache.pop(key) if key in cache else make()
-    if len(cache) > PLANS_MAX:
-        del cache[next(iter(cache))]
-    return found
-
-
 class PlanCache:
     """The plan cache of one process."""
 
     def __init__(self) -> None:
-        self._paths, self._plans = dict[str, list[Path] | None](), dict[Hashable, Plan]()
+        self._paths, self._plans = dict[str, list[Path]](), dict[Hashable, Plan]()
+        self._weight = 0
 
     def bind(
         self, statement: Statement, parameters: Sequence[str | None], dialect: Dialect, now: datetime
@@ -69,18 +62,22 @@ class PlanCache:
             return BoundPlan(Plan(), dialect, EvaluationInputs((), parameters, now))
         found = [literal_kind_and_text(one["A_Const"]) if "A_Const" in one else ("$", None) for one in leaves]
         key = statement.parameterized_text, dialect, *[kind for kind, _ in found]
-        plan = _lru_get(self._plans, key, lambda: Plan(is_kept=True))
+        if (plan := self._plans.get(key)) is None:
+            self._weight += max(WEIGHT_MIN, len(leaves) + len(statement.parameterized_text) // 32)
+            if self._weight > CACHE_WEIGHT_MAX:
+                self._paths, self._plans, self._weight = {}, {}, 0
+            plan = self._plans[key] = Plan()
         return BoundPlan(plan, dialect, EvaluationInputs([text for _, text in found], parameters, now), leaves)
 
     def _constant_nodes(self, statement: Statement) -> list[Tree] | None:
-        def find_constant_paths() -> list[Path] | None:
-            return found if len(found := [*_constant_paths(statement.tree)]) <= CONSTANTS_MAX else None
-
-        if not statement.tree or len(statement.text) > CHARS_MAX:
+        if not statement.tree or len(statement.text) > 16 * WEIGHT_MAX:
             return None
         try:
-            known = _lru_get(self._paths, statement.parameterized_text, find_constant_paths)
-            return None if known is None else [reduce(cast(Any, getitem), path, statement.tree) for path in known]
+            paths = self._paths.get(text := statement.parameterized_text) or [*_constant_paths(statement.tree)]
+            if len(paths) > WEIGHT_MAX:
+                return None
+            self._paths[text] = paths
+            return [reduce(cast(Any, getitem), path, statement.tree) for path in paths]
         except (LookupError, RecursionError):
             return None
 

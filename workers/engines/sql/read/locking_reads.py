@@ -14,6 +14,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.clauses import (
     NOWAIT,
     SKIP,
+    STRENGTHS,
     WAIT,
     LockingSelect,
     UntraceableRows,
@@ -25,6 +26,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import locking_clauses
 from workers.engines.sql.run.execute import LockedView
+from workers.engines.sql.txn.marks import Marks
 from workers.engines.sql.txn.transaction import READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
 
 Views = dict[str, LockedView]
@@ -46,6 +48,7 @@ class RowLocker:
         """permitted: raises unless the user may run statements with these verbs on a table."""
         self._transaction, self._locks, self._select, self._permitted = transaction, locks, select, permitted
         self._step, self._number, self._views = StatementStep(), len(transaction.steps), Views()
+        self.commits_at_once = False  # the commit then finds changed rows, and the statement runs again
 
     async def lock(self, text: str, tables: frozenset[str]) -> tuple[str, Views]:
         """Locks the rows that the statement selects with FOR UPDATE or a similar clause, and takes a shared lock on
@@ -69,6 +72,23 @@ class RowLocker:
         self._step.locked = self._step.taken
         self._transaction.add_step(self._step)
         return plain, self._views
+
+    async def lock_read_rows(self, statement: postgres.Statement, table: str, keys: list[str], marks: Marks) -> bool:
+        """Locks the rows that a plan has read. Returns whether they are unchanged; otherwise `lock` must follow."""
+        match statement.fields.get("lockingClause"):
+            case [{"LockingClause": {"strength": strength, **others}}] if others == {"waitPolicy": WAIT}:
+                await self._permitted(table, ["UPDATE"])
+            case _:
+                return False
+        wanted = dict.fromkeys(
+            map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys)), STRENGTHS[strength]
+        )
+        await self._locks.acquire({table_lock_name(table): Strength.SHARE} | wanted, self._number)
+        if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
+            return False
+        own = {key: marks[key] for key in map(str.encode, keys) if key in marks}
+        self._transaction.add_step(StatementStep(taken=own, locked=own, maybe_unchanged={*keys}))
+        return True
 
     async def _lock_tables(self, text: str, tables: frozenset[str]) -> None:
         """Locks whole tables. The statement keeps its locking clauses, so the commit checks all its reads."""

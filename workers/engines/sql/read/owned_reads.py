@@ -17,7 +17,7 @@ from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 
 NOTHING = StatementStep()
-PLANNED_ROWS_MAX = 200  # the most rows that an index names for a plan; duckdb is faster for more
+PLANNED_ROWS_MAX = 200  # the most rows that an index names for a plan, besides two for each value
 PIPELINE_BYTES = 1 << 16  # the size of commands: they must fit into the socket, or large replies block them
 
 
@@ -105,7 +105,8 @@ class CachingRowReader:
         await self.load_rows_and_entries(rows=keys)
         rows = {key: row for key in keys if (row := self.row(key))}
         if search.index.number:
-            rows = {key: row for key, row in rows.items() if search.entry_of.key(row) in entries}
+            wanted = {*entries}
+            rows = {key: row for key, row in rows.items() if search.entry_of.key(row) in wanted}
             if len(rows) < len(keys):
                 await self.check_stale_reads()
         return rows
@@ -116,7 +117,8 @@ class CachingRowReader:
         ):
             keys = [command[1].decode() for command in some]
             replies = await self._read(keys, some)
-            if sum(len(reply or ()) for reply in replies) > PLANNED_ROWS_MAX:
+            sizes = [len(reply or ()) for reply in replies]
+            if max(sizes) > PLANNED_ROWS_MAX or sum(sizes) > PLANNED_ROWS_MAX + 2 * len(sizes):
                 raise UnsupportedByPlan
             for key, reply in zip(keys, replies, strict=True):
                 self._cache_reply(key, b"SRANDMEMBER", reply)

@@ -218,7 +218,7 @@ class Binder:
         """A copy without what its type cannot depend on. The constants of a call stay, as in round(x, 2)."""
 
         def is_option(part: Node) -> bool:
-            return is_constant(part) and not part[BOUND].startswith(("DECIMAL", "DATE", "TIME"))
+            return "literal" in part or (is_constant(part) and not part[BOUND].startswith(("DECIMAL", "DATE", "TIME")))
 
         def copy(part: Any) -> Any:
             if not isinstance(part, dict):

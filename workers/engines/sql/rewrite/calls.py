@@ -186,8 +186,8 @@ class CallRewriter:
         name, _, kind, implementation = signature
         match implementation.split(" ", 1):
             case ["@refused", advice]:
-                given = ", ".join(map(self._type_of, arguments)).lower()
-                raise SqlError("0A000", f"{name}({given}) is not supported", advice)
+                if all(given := [*map(self._type_of, arguments)]):
+                    raise SqlError("0A000", f"{name}({', '.join(given).lower()}) is not supported", advice)
             case ["@python", operation]:
                 node = text_operation_node(operation, *arguments)
             case ["@json", operation]:
@@ -221,7 +221,9 @@ class CallRewriter:
                 has_group = "(" in re.findall(r"\\.|\[[^\]]*\]|\(\??", texts[1] or "")
                 return f"CASE WHEN regexp_matches(x, y) THEN regexp_extract(x, y, {has_group:d}) END"
             case "format" if "%" in (texts[0] or "%") or "{" not in (texts[0] or ""):  # duckdb's own has {}
-                values = function_call_node("list_value", *(cast_to(one, "VARCHAR") for one in arguments[1:]))
+                values = function_call_node(
+                    "list_value", *(self._convert_argument(one, "output", "") for one in arguments[1:])
+                )
                 return text_operation_node("format", arguments[0], to_json(values))
             case "extract":
                 part = (texts[0] or "epoch").lower()

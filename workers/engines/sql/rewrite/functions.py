@@ -16,7 +16,7 @@ from workers.engines.sql.parse.syntax_tree import Node, cast_node, constant_text
 from workers.engines.sql.rewrite import json_values, wide_numerics
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
-from workers.engines.sql.values.parameters import array_to_list
+from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
 from workers.engines.sql.values.types import type_named
 
@@ -69,7 +69,7 @@ TIME_PART = re.compile(rf'(?i:SSSS)|{"|".join(sorted(TIME_FIELDS, reverse=True))
 NUMBER_FORMAT = re.compile(r"(?:FM)?S?([09,G]*)(?:[.D]([09]*))?", re.IGNORECASE)
 
 
-REGEX_PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*+\]?|.", re.DOTALL)
+REGEX_PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*\]?|.", re.DOTALL)
 # The classes of RE2 have only ASCII.
 CLASSES = {
     r"\w": r"\pL\p{Nd}_",
@@ -167,7 +167,7 @@ def _format(pattern: str, values: str) -> str:
 
 
 TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
-    "array": array_as_list,
+    "array": lambda text: array_as_list(text) if is_array_literal(text) else text,
     "bool": lambda text: TRUTHS.get(text.strip().lower(), text.strip()),
     "bytea": lambda text: bytea_value(text).hex(),
     "jsonb": jsonb_text,

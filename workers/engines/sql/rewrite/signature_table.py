@@ -70,7 +70,7 @@ greatest least(same...)
 ||(printed, printed) text
 concat(output...) text
 concat_ws(text, output...) text
-format(text, output?...) text = @format
+format(text, any?...) text = @format
 length char_length character_length(text) int4 = length(x)
 octet_length(text) int4 = strlen(x)
 length octet_length(bytea) int4 = octet_length(x)
@@ -79,7 +79,7 @@ bit_length(bytea) int4 = 8 * octet_length(x)
 lower initcap md5(text) text
 upper(text) text = CASE WHEN contains(x, 'ß') THEN text_operation('upper', [x]) ELSE native END
 reverse(text) text = @python reverse
-chr(int4) text = CASE x WHEN 0 THEN error('SQLSTATE 54000: null character not permitted') ELSE native END
+chr(int4) text
 ltrim rtrim btrim trim(text, text) text
 ltrim(text) text = ltrim(x, ' ')
 rtrim(text) text = rtrim(x, ' ')
@@ -193,7 +193,7 @@ json_extract_path jsonb_extract_path json_extract_path_text jsonb_extract_path_t
 to_json to_jsonb row_to_json array_to_json json_agg jsonb_agg(any) = @build_json
 json_object_agg jsonb_object_agg(printed, any) = @build_json
 json_build_array jsonb_build_array json_build_object jsonb_build_object(any?...) = @build_json
-json_object(texts, texts?) = @refused use json_build_object
+json_object(texts) = @refused use json_build_object
 
 count(any) int
 sum(int4) int = native

@@ -27,6 +27,7 @@ from workers.engines.sql.database import (
     to_sql_error,
 )
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory.snapshot import PIECE_BYTES, serialize_table
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
 from workers.engines.sql.parse.syntax_tree import CLOSED, UNREAD, fold_case, parse_query
 from workers.engines.sql.plan.fixed_keys import keys_fixed_by_conditions, may_restrict_keys, uses_of_tables
@@ -171,10 +172,17 @@ class Query:
         kept = [read.table.number for read in reads if read.table.is_kept_in_memory and read not in stored]
         keys = {read.table.number: read.keys for read in reads if read.keys is not None}
 
+        scanned = {read.table.name: read.table.number for read in reads if read.keys is None}
+        is_small = sum(one.rows.nbytes + sum(map(len, one.keys)) for one in self.overlays.values()) < PIECE_BYTES
+        sent = [(scanned[name], one) for name, one in self.overlays.items() if is_small and name in scanned]
+        written = {number: (one.keys, serialize_table(one.rows)) for number, one in sent}
+
         async def hold() -> SnapshotSizes:
             if indexes:
                 self._stored = {one.table.number: await indexes.read_rows(one.table, one.keys or []) for one in stored}
-            held = await self._peers.take_snapshots(kept, keys, self._keep_ms, self._dialect)
+            held = await self._peers.take_snapshots(kept, keys, self._keep_ms, self._dialect, written)
+            if held.alike:  # otherwise a view replaces the written rows, in some processes for the second time
+                self.overlays = {name: one for name, one in self.overlays.items() if scanned.get(name) not in written}
             held.rows.update((number, rows.num_rows) for number, rows in self._stored.items())
             if indexes:
                 await indexes.verify_unchanged()
@@ -209,7 +217,7 @@ class Query:
             own = uses.get(fold_case(table.name), []) + uses.get(TARGET, []) * (table == self.target)
             own += [use for name, _, one in self._views_with_tables() if one == table for use in uses.get(name, [])]
             if table.is_owned:
-                reads.append(TableRead(table, None, index_keys_for_query(table, own, self._dialect) or ()))
+                reads.append(TableRead(table, None, index_keys_for_query(table, own)))
             else:
                 reads.append(
                     TableRead(

@@ -29,6 +29,7 @@ from workers.engines.sql.wire import (
     Scan,
     Series,
     TakeSnapshot,
+    Written,
 )
 from workers.sidecar.link import Refused, decode
 from workers.sidecar.wire import Share
@@ -85,11 +86,11 @@ class QueryParticipants:
         return told
 
     async def take_snapshots(
-        self, tables: Sequence[int], keys: dict[int, list[str]], keep_ms: int, dialect: Dialect
+        self, tables: Sequence[int], keys: dict[int, list[str]], keep_ms: int, dialect: Dialect, written: Written
     ) -> SnapshotSizes:
         """Takes a snapshot of these tables in every process that serves vShards. Raises Refused."""
         told = await self._gather_replies(
-            TakeSnapshot(self.moment, [*tables], keep_ms, ENGINE, dialect, keys), [], tables
+            TakeSnapshot(self.moment, [*tables], keep_ms, ENGINE, dialect, keys, written), [], tables
         )
         self.places = [(one.node, one.worker) for one in told]
         answers = [decode(one.answer, RowCounts | list[int]) for one in told]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TypeVar
 
 import pyarrow as pa
@@ -19,9 +20,10 @@ from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.duckdb_text import strip_public_schema
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
-from workers.engines.sql.plan.by_index import queried_table
+from workers.engines.sql.plan.by_index import PlannedSelect, Source, queried_tables
+from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
-from workers.engines.sql.read.locking_reads import Views
+from workers.engines.sql.read.locking_reads import RowLocker, Views
 from workers.engines.sql.read.selections import PlannedQueryRunner
 from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
 from workers.engines.sql.run.peers import SnapshotSizes
@@ -70,30 +72,54 @@ class Queries:
             query.local = local
             return await self._run_query(query, query.describe)
 
-    async def select_by_plan(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> pa.Table | None:
-        """The rows of a query by index. None for other statements, and after errors, which `_query_rows` handles."""
-        node, names = self._state.node, queried_table(statement)
-        if (
-            names is None
-            or not (bound := node.plans.bind(statement, parameters, self._state.dialect, self._state.now)).plan.is_kept
-        ):
+    async def select_by_plan(
+        self, statement: postgres.Statement, parameters: Sequence[str | None], locker: RowLocker | None = None
+    ) -> pa.Table | None:
+        """The rows of a query by index. None for other statements, and after errors, which `query_rows` handles."""
+        state, node = self._state, self._state.node
+        if not (sources := queried_tables(statement, bool(locker))):
             return None
-        selector = PlannedQueryRunner(
-            self._state.transaction,
-            node.fences,
-            KeyClient(node.connections),
-            self._state.visible_tables,
-            self.describe_query,
+        bound, names = (
+            node.plans.bind(statement, parameters, state.dialect, state.now),
+            frozenset(one.name for one in sources),
         )
+        runner = PlannedQueryRunner(state.transaction, node.fences, KeyClient(node.connections))
         try:
-            async with asyncio.timeout(self._state.timeout_s) as self._selection_limit:
-                return await selector.run(statement, *names, bound)
+            async with asyncio.timeout(state.timeout_s) as self._selection_limit:
+                selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
+                found, rows = selection.result(bound.frame, await runner.read(selection, bound.frame, bool(locker)))
         except TimeoutError:
-            raise SqlError(*CANCELLED if self._state.cancelled else TIMED_OUT) from None
+            raise SqlError(*CANCELLED if state.cancelled else TIMED_OUT) from None
         except (UnsupportedByPlan, SqlError):
             return None
         finally:
             self._selection_limit = None
+        if locker and not await locker.lock_read_rows(
+            statement, sources[0].name, [key for key, _ in rows], runner.marks
+        ):
+            return None
+        # A block may have claimed a table, and stored uncommitted rows.
+        return found if await state.visible_tables(names) == visible else None
+
+    async def _plan(
+        self, statement: postgres.Statement, sources: list[Source], bound: BoundPlan, visible: Visible
+    ) -> PlannedSelect:
+        known = {one.name.lower(): one for one in visible.tables if one.is_kept_in_memory}
+        if len(tables := [known[one.name] for one in sources if one.name in known]) < len(sources):
+            raise UnsupportedByPlan
+        build, versions = (
+            partial(PlannedSelect, statement.fields, sources, tables),
+            [(one.number, one.version) for one in tables],
+        )
+        selection = bound.compiled_clause(tables[0], ("SELECT", *versions), build, sources[0].alias)
+        if selection.tables != tables:
+            raise UnsupportedByPlan
+        if selection.schema is None:  # it does not depend on WHERE, which may have thousands of values
+            end = next(at for at, one in enumerate(statement.tokens) if statement.keyword_at(at) == "WHERE")
+            selection.schema = await self.describe_query(
+                visible, statement.text_between_tokens(0, end), bound.frame.parameters
+            )
+        return selection
 
     async def run_read_statement(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
         """The rows of a client's query. With FOR UPDATE it is a step of the transaction, like a write."""

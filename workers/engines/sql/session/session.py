@@ -17,7 +17,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
-from workers.engines.sql.parse.locking import split_locking_clauses, without_locking_clauses
+from workers.engines.sql.parse.locking import has_locking_clause, without_locking_clauses
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
@@ -73,7 +73,7 @@ class Session(SessionState):
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
         """Runs one statement, with values for $1, $2 and so on. Raises SqlError."""
         steps = len(self.transaction.steps)
-        answer = await self._run_as_statement(partial(self._dispatch_statement, text, parameters))
+        answer = await self._run_as_statement(partial(self._dispatch_statement, postgres.parse(text), parameters))
         return replace(answer, deferred=added) if (added := len(self.transaction.steps) - steps) else answer
 
     async def _run_as_statement(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -90,10 +90,9 @@ class Session(SessionState):
                 self.locks.release()
 
     async def _dispatch_statement(
-        self, text: str, parameters: Sequence[str | None], is_locked: bool = False
+        self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
     ) -> StatementResult:
         begun = asyncio.get_running_loop().time()
-        statement = postgres.parse(text)
         if not is_locked and (found := await self._queries.select_by_plan(statement, parameters)) is not None:
             return StatementResult(f"SELECT {found.num_rows}", found)
         text, word = statement.text, statement.verb
@@ -109,9 +108,9 @@ class Session(SessionState):
                 raise SqlError("0A000", "the SQL command has only the isolation level READ COMMITTED", OWN_SESSION)
             return StatementResult(TRANSACTIONS[word], None)
         if word in ("SET", "RESET"):
-            return await self._run_set_statement(text)
-        if word in (*WRITES, *READS) and not is_locked and split_locking_clauses(text)[1]:
-            return await self._with_row_locks(text, parameters)
+            return await self._run_set_statement(statement)
+        if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
+            return await self._with_row_locks(statement, parameters)
         if word in WRITES:
             step = await (self._writes if is_locked else self._large_writes).run_write_statement(text, parameters)
             count = len(step.rows) if step.count is None else step.count
@@ -177,19 +176,14 @@ class Session(SessionState):
     async def _run_show_statement(self, statement: postgres.Statement) -> pa.Table:
         name = statement.fields["name"]
         if name == "tables":
-            return pa.table(
-                {
-                    "name": pa.array(
-                        sorted(one.name for one in (await self.visible_tables()).tables if one.is_table), pa.string()
-                    )
-                }
-            )
+            names = sorted(one.name for one in (await self.visible_tables()).tables if one.is_table)
+            return pa.table({"name": pa.array(names, pa.string())})
         raise SqlError("42704", f'unrecognized configuration parameter "{name}"')
 
-    async def _run_set_statement(self, text: str) -> StatementResult:
-        if (statement := postgres.parse(text)).kind != "ConstraintsSetStmt":
+    async def _run_set_statement(self, statement: postgres.Statement) -> StatementResult:
+        if statement.kind != "ConstraintsSetStmt":
             return _set(statement)
-        names, defers = owned_ddl.parse_set_constraints(text)
+        names, defers = owned_ddl.parse_set_constraints(statement.text)
         names = [name.lower() for name in names]
         if names:
             validate_set_constraints((await self.visible_tables()).tables, names, defers)
@@ -202,11 +196,11 @@ class Session(SessionState):
         values = [list(one) for one in zip(*rows, strict=True)]
         await self._run_as_statement(partial(self._large_writes.insert_copy_batch, table, columns, values))
 
-    async def _with_row_locks(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
+    async def _with_row_locks(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> StatementResult:
         """Runs a statement that has locking clauses."""
         if (mode := self.mode) in REFUSALS:
             raise SqlError(*REFUSALS[mode])
-        take = self.take
+        take, text, plan = self.take, statement.text, partial(self._queries.select_by_plan, statement, parameters)
 
         async def select(query: str, views: Views) -> pa.Table:
             self._queries.views, self.take = views, None
@@ -215,20 +209,21 @@ class Session(SessionState):
             )
 
         async def attempt() -> StatementResult:
+            locker = RowLocker(self.transaction, self.locks, select, self.require_table_access)
+            locker.commits_at_once = at_once
+            if not self.transaction.is_isolated and (found := await plan(locker)) is not None:
+                return StatementResult(f"SELECT {found.num_rows}", found)
             names = identifiers_in_text(text)
             tables = frozenset(
                 one.name.lower() for one in (await self.visible_tables(names)).tables if one.is_kept_in_memory
             )
-            locker = RowLocker(self.transaction, self.locks, select, self.require_table_access)
             plain, self._queries.views = await locker.lock(text, tables)
             self.take = take
-            return await self._dispatch_statement(plain, parameters, is_locked=True)
+            return await self._dispatch_statement(postgres.parse(plain), parameters, is_locked=True)
 
-        self.mode = CommitMode.DEFERRED
+        self.mode, at_once = CommitMode.DEFERRED, mode is CommitMode.AT_ONCE and not take
         try:
-            return await (
-                self._writes.retry_conflicts(attempt, True) if mode is CommitMode.AT_ONCE and not take else attempt()
-            )
+            return await (self._writes.retry_conflicts(attempt, True) if at_once else attempt())
         finally:
             self.mode, self.take, self._queries.views = mode, take, {}
 

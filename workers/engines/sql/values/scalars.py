@@ -15,7 +15,7 @@ from decimal import Decimal
 from typing import Any
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.schema.column_types import UUID, uuid_text
+from workers.engines.sql.schema.column_types import UUID, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import INTEGERS, NUMERIC_SCALE, Column
 
 Read = Callable[[str], Any]
@@ -76,6 +76,9 @@ READERS: dict[str, Read] = {
     ),
     UUID: _make_parser("[0-9a-fA-F-]+", uuid_text),
 }
+
+
+read_jsonb = _make_parser("(?s).*", jsonb_text)
 
 
 def base_type_name(column: Column) -> str:

@@ -20,9 +20,16 @@ from workers.engines.sql.database import ANSWER_BYTES_MAX, NotInMemory
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.dml import ABSENT, DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
-from workers.engines.sql.parse.postgres import find_nodes, parse
+from workers.engines.sql.parse.postgres import Tree, find_nodes, parse
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
-from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, OutputList, evaluate_rows, inserted_values
+from workers.engines.sql.plan.by_index import (
+    CompiledSetClause,
+    IndexSearch,
+    OutputList,
+    evaluate_rows,
+    inserted_values,
+    selected_values,
+)
 from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
@@ -191,7 +198,9 @@ class OwnedTableWriter:
 
     async def rows_to_insert(self, insert: Insert, step: StatementStep) -> PendingRows:
         places, cells, queried = self._column_positions(insert.columns or self._names), Cells(), {}
-        if insert.query:
+        if insert.query and (cells := self._planned_query_cells(places, insert.query_tree)):
+            count = len(cells[places[0]])
+        elif insert.query:
             found = await self._select(insert.query, QueryScope(step))
             _check_value_count(found.num_columns, len(places), bool(insert.columns))
             count, queried = found.num_rows, dict(zip(places, found.columns, strict=False))
@@ -227,6 +236,15 @@ class OwnedTableWriter:
             return [RowChange("", None, row) for row in await self._build_new_rows(cells, part)]
 
         return PendingRows(len(values[0]), changes)
+
+    def _planned_query_cells(self, places: list[int], query: Tree) -> Cells:
+        """The rows of an INSERT's query, if a plan can compute them."""
+        with suppress(UnsupportedByPlan):
+            build = partial(selected_values, query, [self.table.columns[place] for place in places])
+            computes, frame = self._bound.compiled_clause(self.table, "QUERY", build), self._bound.frame
+            rows = sorted(([compute(frame) for compute in row] for row in computes), key=lambda row: row[0])
+            return {place: {at: row[n] for at, row in enumerate(rows)} for n, place in enumerate(places, 1)}
+        return {}
 
     async def _evaluate_values(self, places: list[int], values: list[list[Expression]], step: StatementStep) -> Cells:
         cells, computed = Cells(), list[tuple[int, int, str]]()
