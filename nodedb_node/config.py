@@ -79,7 +79,7 @@ class ClientsSection(Struct, frozen=True):
     connections_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),
-        describe_setting("connections", "Client limit of the node, divided among its workers."),
+        describe_setting("connections", "Client limit of the node. One worker may have them all."),
     ] = 10_000
     query_bytes_max: Annotated[
         int, Meta(ge=1 * MIB, le=1 * GIB), describe_setting("bytes", "Limit on a connection's unparsed input.")
@@ -280,7 +280,9 @@ class CpuSection(Struct, frozen=True):
 
     workers: Annotated[
         Annotated[int, Meta(ge=1, le=WORKERS_MAX)] | Auto,
-        describe_setting("processes", "auto: usable cores minus one, at least 1 and at most one per group."),
+        describe_setting(
+            "processes", "auto: usable cores minus one, but at most one per 512 MiB of memory and one per group."
+        ),
     ] = "auto"
     pin: Annotated[
         bool | Auto, describe_setting("choice", "Pin workers to cores. auto: if a core is spare and no quota applies.")
@@ -337,7 +339,7 @@ class StoreSection(Struct, frozen=True):
         describe_setting(
             "bytes",
             "Rows cached per worker. Writes wait when dirty rows fill it. auto: half of the memory left after "
-            "the processes' own needs, divided among the workers.",
+            "the processes' own needs, which the workers share by need.",
         ),
     ] = "auto"
     maxmemory: Annotated[
@@ -413,8 +415,8 @@ class IndexSection(Struct, frozen=True):
         describe_setting(
             "bytes",
             "Memory for the indexes of one worker, and again for its SQL tables. Above it, queries get OVERLOAD. auto "
-            "is a quarter of the rows' memory, within the node's budget. A number is not checked against the budget. "
-            "The graphs of large vector sets may take as much.",
+            "is a quarter of the rows' memory, which the workers share by need. A number is not checked against the "
+            "node's budget. The graphs of large vector sets may take as much.",
         ),
     ] = "auto"
     vector_set_members_min: Annotated[
@@ -489,10 +491,13 @@ class RingSection(Struct, frozen=True):
     """Shared-memory rings between the processes of the node."""
 
     bytes: Annotated[
-        int,
-        Meta(ge=256 * KIB, le=64 * MIB),
-        describe_setting("bytes", "Size of each ring, a power of two. Each ordered pair of processes has one."),
-    ] = 1 * MIB
+        Annotated[int, Meta(ge=32 * KIB, le=64 * MIB)] | Auto,
+        describe_setting(
+            "bytes",
+            "Size of each ring, a power of two. Each ordered pair of processes has one. auto: 1 MiB, or less so that "
+            "all fit into 32 MiB or 2 MiB per process.",
+        ),
+    ] = "auto"
     overflow_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=4 * GIB),
@@ -734,7 +739,7 @@ def cross_setting_errors(config: Config) -> Iterator[str]:
             clients.tls_crl == "" or (clients.tls != "off" and clients.tls_auth_clients != "no"),
             "[clients] tls_crl needs tls and tls_auth_clients",
         ),
-        (ring.bytes & (ring.bytes - 1) == 0, "[ring] bytes must be a power of two"),
+        (ring.bytes == "auto" or ring.bytes & (ring.bytes - 1) == 0, "[ring] bytes must be a power of two"),
         (
             ring.overflow_bytes >= 2 * ENTRY_BYTES_MAX,
             "[ring] overflow_bytes must hold the largest entry twice, 34 MiB: half is for commands, half for replies",

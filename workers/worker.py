@@ -22,6 +22,7 @@ from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import EXIT_TO_HEAL, StartError
 from nodedb_node.host import child, descriptors
 from nodedb_node.host.boot import BootParams
+from nodedb_node.host.ledger import ROWS, Ledger
 from nodedb_node.ids import GroupId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
@@ -49,6 +50,7 @@ from workers.runtime.control_mail import ControlMessageHandler
 from workers.runtime.event_log import EventLog
 from workers.runtime.expiry import KeyExpirer
 from workers.runtime.housekeeping import Housekeeping
+from workers.runtime.memory_limits import MemoryLimits
 from workers.runtime.shutdown import Shutdown
 from workers.runtime.statistics import Statistics
 from workers.runtime.store_health import StoreHealth, exit_code_for_disk_failure
@@ -128,15 +130,17 @@ class Worker:
         self.metrics = self.shm.metrics(boot.process)
         self.place = child.CpuAffinity(boot)
         self.memory = recovery.worker_memory_budget(boot)
+        self.ledger = Ledger(boot.ledger_fd)
 
     # ---- start and stop ----
 
     def start(self) -> None:
         """Recovers the data, then starts listening."""
         boot = self.boot
+        self.ledger[ROWS][boot.worker] = self.memory.rows  # so that the others make room for the log's replay
         self.store = recovery.open_or_rebuild_store(boot)
         self._store_health = StoreHealth(lambda: self.boot, self.store, self.metrics)
-        self.sidecar_memory = SidecarMemory(self.memory, self.store.set_memory_limit)
+        self.sidecar_memory = SidecarMemory(self.memory, self.ledger, boot.worker)
         self.engine = self._build_engine()
         self.events = EventLog(self.engine)
         self.disk = SharedDisk(boot, self.metrics)
@@ -263,7 +267,7 @@ class Worker:
         self.statistics = Statistics(
             shm=self.shm,
             started_us=self.boot.started_us,
-            connections_max=self.engine.config.connections_max,
+            connections_max=min(self._node_connections_max, self.boot.workers * self.engine.config.connections_max),
             metrics=self.metrics,
             store=self.store,
             log=self.log,
@@ -276,6 +280,15 @@ class Worker:
             checkpoint_thread=self.checkpoint_thread,
             expiry=KeyExpirer(self.engine, self.turns, self.loop),
             reclaimer=Reclaimer(self.store, self.checkpointer),
+        )
+        self._memory_limits = MemoryLimits(
+            budget=self.memory,
+            ledger=self.ledger,
+            worker=self.boot.worker,
+            store=self.store,
+            engine=self.engine,
+            sidecars=self.sidecar_memory,
+            loop=self.loop,
         )
         self._ticker = PeriodicWork(
             loop=self.loop,
@@ -421,6 +434,7 @@ class Worker:
             engine.set_error_text(kind, text)
         self._advertise_nodes(engine)
         engine.attach_rings(self.rings.handle, self.page.handle)
+        engine.share_connection_limit(self.shm.handle, self._node_connections_max)
         return engine
 
     def _advertise_nodes(self, engine: Engine) -> None:
@@ -430,11 +444,14 @@ class Worker:
             tls_port = node.tls_workers if self.boot.ports.tls_workers else node.workers
             engine.advertise_node(node.number, node.host, node.workers, tls_port)
 
+    @property
+    def _node_connections_max(self) -> int:
+        return max(descriptors.CLIENTS_MIN, self.boot.config.clients.connections_max)
+
     def _connections_max(self) -> int:
-        """Returns this worker's share of the node's connection limit, capped by the limit on open files."""
-        share = max(descriptors.CLIENTS_MIN, self.boot.config.clients.connections_max // self.boot.workers)
-        fit = descriptors.max_clients(share, descriptors.open_files_limit())
-        if fit < share:
+        """Returns how many of the node's connections fit within this worker's limit on open files."""
+        fit = descriptors.max_clients(self._node_connections_max, descriptors.open_files_limit())
+        if fit < (share := self._node_connections_max // self.boot.workers):
             log.warning("fewer clients: too few open files are allowed", clients=fit, wanted=share)
         return fit
 
@@ -459,7 +476,7 @@ class Worker:
             self.schedule_turn()
         self.log.filling = self.engines.state is EngineState.FILLING or self.access.find_user(DEFAULT) is None
         self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
-        self.sidecar_memory.enforce_budget()
+        self._memory_limits.update()
         admin.record_sync_latency(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:
             self.documents.publish_changes()

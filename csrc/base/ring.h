@@ -69,6 +69,12 @@ typedef struct nd_ring_rx { /* the consumer's end */
     bool fenced;
 } nd_ring_rx;
 
+/* The largest payload for this ring, which always has room for several records. */
+static inline uint32_t nd_ring_payload_max(const nd_ring_tx *tx)
+{
+    return tx->size / 4 < ND_RING_RECORD_BYTES_MAX ? (uint32_t)(tx->size / 4) : ND_RING_RECORD_BYTES_MAX;
+}
+
 void nd_ring_tx_attach(nd_ring_tx *tx, nd_ring_mem *mem, uint64_t size, uint32_t src, uint32_t dst);
 /* Starts an epoch for a restarted consumer, and discards unpublished records. */
 void nd_ring_tx_begin_epoch(nd_ring_tx *tx, uint32_t dst);

@@ -228,7 +228,7 @@ int nd_ringset_push(nd_ringset *set, uint32_t number, uint8_t type, uint64_t req
         return -EMSGSIZE;
     if (p->state == ND_PROC_DOWN)
         return -EHOSTDOWN;
-    bool direct = p->first == NULL && len <= ND_RING_RECORD_BYTES_MAX;
+    bool direct = p->first == NULL && len <= nd_ring_payload_max(&p->tx);
     if (!direct || !nd_ring_push(&p->tx, type, ND_RING_FIRST, request_id, iov, n))
         if (!overflow_add(set, p, type, request_id, iov, n, len))
             return 0;
@@ -242,10 +242,10 @@ static int push_next_fragment(nd_ring_tx *tx, waiting *w)
     uint64_t total = w->len;
     nd_arg parts[2] = {{.ptr = (const uint8_t *)&total, .len = 0}, {.ptr = w->data + w->sent, .len = w->len - w->sent}};
     uint8_t flags = w->sent == 0 ? ND_RING_FIRST : 0;
-    if (w->sent == 0 && w->len > ND_RING_RECORD_BYTES_MAX)
+    if (w->sent == 0 && w->len > nd_ring_payload_max(tx))
         parts[0].len = PART_HEADER_BYTES;
-    if (parts[0].len + parts[1].len > ND_RING_RECORD_BYTES_MAX) {
-        parts[1].len = ND_RING_RECORD_BYTES_MAX - parts[0].len;
+    if (parts[0].len + parts[1].len > nd_ring_payload_max(tx)) {
+        parts[1].len = nd_ring_payload_max(tx) - parts[0].len;
         flags |= ND_RING_MORE;
     }
     if (!nd_ring_push(tx, w->type, flags, w->request_id, parts, 2))

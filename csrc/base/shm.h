@@ -21,8 +21,8 @@
 #include "base/nd.h"
 
 /* cffi:begin */
-#define ND_PROCS_MAX 65          /* control + ND_WORKERS_MAX */
-#define ND_RING_BYTES_MIN 262144 /* four records of the largest size always fit */
+#define ND_PROCS_MAX 65 /* control + ND_WORKERS_MAX */
+#define ND_RING_BYTES_MIN 32768
 #define ND_RING_BYTES_MAX 67108864
 #define ND_PROC_NONE 0     /* never started */
 #define ND_PROC_STARTING 1 /* the process is starting; messages wait in its rings until it attaches */

@@ -3,6 +3,30 @@
 
 #include <string.h>
 
+uint64_t nd_engine_client_memory(const nd_engine *e) { return e->budget.bytes; }
+
+void nd_engine_limit_client_memory(nd_engine *e, uint64_t bytes)
+{
+    e->budget.eased |= bytes > e->cfg.clients_bytes_max;
+    e->cfg.clients_bytes_max = bytes;
+}
+
+void nd_engine_share_connection_limit(nd_engine *e, nd_shm *node, uint32_t connections_max)
+{
+    e->budget.node = node;
+    e->budget.node_connections_max = connections_max;
+}
+
+bool budget_admits_client(const nd_engine *e)
+{
+    if (!e->budget.node)
+        return true;
+    uint64_t connections = 0;
+    for (uint32_t worker = 0; worker < e->cfg.workers; worker++)
+        connections += __atomic_load_n(&nd_shm_metrics(e->budget.node, worker + 1)->connections, __ATOMIC_RELAXED);
+    return connections < e->budget.node_connections_max;
+}
+
 static void note_freed_memory(nd_engine *e, const conn *c)
 {
     e->budget.eased = true;

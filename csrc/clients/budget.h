@@ -13,6 +13,14 @@
 
 enum { BUDGET_YES, BUDGET_WAIT, BUDGET_NO };
 
+/* cffi:begin */
+uint64_t nd_engine_client_memory(const nd_engine *e);
+void nd_engine_limit_client_memory(nd_engine *e, uint64_t bytes); /* changes clients_bytes_max */
+/* Limits the connections of all workers together. Workers that accept at the same instant may each exceed it by one. */
+void nd_engine_share_connection_limit(nd_engine *e, nd_shm *node, uint32_t connections_max);
+/* cffi:end */
+
+bool budget_admits_client(const nd_engine *e);         /* whether the node is below its limit on connections */
 void budget_update_conn_memory(nd_engine *e, conn *c); /* call after its buffers have changed */
 void budget_release_conn(nd_engine *e, const conn *c); /* call when it closes */
 /* Requests memory for the connection. BUDGET_WAIT: it is not served until there is room. BUDGET_NO: it cannot wait

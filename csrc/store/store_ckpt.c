@@ -184,6 +184,8 @@ uint64_t nd_store_write_count(const nd_store *s) { return atomic_load_explicit(&
 
 void nd_store_set_disk_budget(nd_store *s, uint64_t bytes) { s->room = bytes; }
 
+uint64_t nd_store_cached_bytes(const nd_store *s) { return s->slab.bytes_used + s->filters.bytes; }
+
 void nd_store_set_memory_limit(nd_store *s, uint64_t bytes) { s->cfg.memory_bytes_max = bytes; }
 
 int nd_store_is_dirty(nd_store *s)

@@ -831,7 +831,7 @@ static void accept_clients(nd_engine *e, uint32_t listener)
             continue;
         int one = 1;
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-        if (!conn_new(e, fd, listener & ~ND_LISTEN_TLS, tls))
+        if (!budget_admits_client(e) || !conn_new(e, fd, listener & ~ND_LISTEN_TLS, tls))
             refuse_client(e, fd, tls);
     }
 }
@@ -848,7 +848,7 @@ int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind)
 
 int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *idx, uint32_t *gen)
 {
-    conn *c = conn_new(e, fd, ND_PORT_HTTP, false);
+    conn *c = kind != ND_ADOPT_CLIENT || budget_admits_client(e) ? conn_new(e, fd, ND_PORT_HTTP, false) : NULL;
     if (!c)
         return -EMFILE;
     c->sidecar = kind != ND_ADOPT_CLIENT;

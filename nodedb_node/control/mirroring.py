@@ -143,9 +143,9 @@ class MirrorProcessManager:
     def _child_boot_params(self, link_fd: int) -> BootParams:
         """Returns the mirror process's start-up settings: none of control's descriptors, and no pinning to a core."""
         boot = self._boot
-        cores = sorted({core for some in (*boot.pins, *boot.spares) for core in some})
+        cores = sorted({core for some in (boot.pins[0], *boot.background) for core in some})
         nothing: dict[str, Any] = {"shm_fd": -1, "status_fd": -1, "lane_fd": -1, "bell_fds": [], "board_fds": []}
-        nothing |= {"door_fds": [], "journal_fds": [], "background_fd": -1}
+        nothing |= {"door_fds": [], "journal_fds": [], "background_fd": -1, "ledger_fd": -1}
         return replace(boot, **nothing, link_fd=link_fd, supervisor_pid=os.getpid(), pins=[cores], memory_nodes=[-1])
 
     async def stop(self) -> None:

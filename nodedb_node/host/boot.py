@@ -56,6 +56,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     ports: NodePorts
     pins: list[list[int]]  # by process: the cores it runs on; empty = not pinned
     spares: list[list[int]]  # by process: cores that no worker is pinned to and this one may use for a while
+    background: list[list[int]] = []  # by process: the hardware threads for its sidecars and background threads
     memory_nodes: list[int]  # by process: the NUMA node its memory is bound to; -1 = not bound
     shm_fd: int
     bell_fds: list[int]  # by process: eventfd doorbells
@@ -65,6 +66,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     background_fd: int = -1  # the shared memory in which background work takes turns on the disk
     journal_fds: list[int] = []  # the journal's shared memory, then an eventfd for each worker; [] = no journal
     door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
+    ledger_fd: int = -1  # the counters of ledger.py
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none
     cluster: Cluster | None = None  # None: this node is alone
     to_workers: int = 0  # only for workers.redistribute: the new layout's number of workers
@@ -143,8 +145,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
 
     def background_cores(self, own: int | None) -> list[int]:
         """Returns the cores for the background threads of a process that is pinned to `own`; empty = any."""
-        known = {core for cores in [*self.pins, self.spares[self.process]] for core in cores}
-        return [] if own is None else sorted(known - {own})
+        return [] if own is None else sorted({*self.background[self.process], *self.pins[self.process]} - {own})
 
     @property
     def worker_dir(self) -> str:

@@ -45,7 +45,8 @@ def init_process(argv: list[str], name: str = "") -> BootParams:
 def inherited_fds(boot: BootParams) -> list[int]:
     """Descriptors that the BootParams names; a process that runs before the others has none."""
     several = (boot.commands_fd, boot.link_fd, *boot.bell_fds, *boot.board_fds, *boot.door_fds, *boot.journal_fds)
-    return [fd for fd in (boot.shm_fd, boot.status_fd, boot.lane_fd, boot.background_fd, *several) if fd >= 0]
+    single = (boot.shm_fd, boot.status_fd, boot.lane_fd, boot.background_fd, boot.ledger_fd)
+    return [fd for fd in (*single, *several) if fd >= 0]
 
 
 def _pin_process_to_cores(boot: BootParams) -> None:

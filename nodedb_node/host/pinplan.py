@@ -3,14 +3,15 @@
 Invariant: the plan names only cores this process may use (affinity, online, in `cores`, not reserved), never more
 workers' worth of cores than the cgroup's quota allows by default, and no core twice. A list that cannot be satisfied
 is an error here, before anything starts. Units of planning are cores: one hardware thread of each with smt = "one",
-every thread with smt = "all".
+every thread with smt = "all". Sidecars and background threads run on the threads that carry no worker.
 """
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from nodedb_node.config import WORKERS_MAX, CpuSection
+from nodedb_node.config import CpuSection
 from nodedb_node.host import cgroup
+from nodedb_node.host.budget import workers_for_memory
 from nodedb_node.host.cgroup import Read
 
 
@@ -29,6 +30,7 @@ class CpuTopology(NamedTuple):
     nodes: int
     quota: float | None  # cores' worth of time the cgroup allows; None = no limit
     present: tuple[int, ...] = ()  # numbers of all cores the machine has; empty = not known
+    memory_bytes: int | None = None  # what the machine and the cgroup allow; None = not known
 
 
 class PinningPlan(NamedTuple):
@@ -40,6 +42,7 @@ class PinningPlan(NamedTuple):
     memory_nodes: list[int]
     pinned: bool
     spares: list[list[int]]  # by process: cores that no worker is pinned to, control's among them (aside.py)
+    background: list[list[int]]  # by process: the hardware threads for its sidecars and background threads
     allowed: tuple[int, ...] = ()  # the node's cores, if the [cpu] section restricts them; otherwise empty
     why_not: str = ""  # the reason, if nothing is pinned
 
@@ -62,7 +65,9 @@ def read_topology(read: Read, affinity: Iterable[int]) -> CpuTopology:
     }
     cpus = tuple(Cpu(number, _physical_core_id(read, number), node_of.get(number, 0)) for number in sorted(allowed))
     present = read("/sys/devices/system/cpu/present") or online or ""
-    return CpuTopology(cpus, len(nodes), cgroup.cores_quota(read), tuple(parse_cpu_list(present)))
+    return CpuTopology(
+        cpus, len(nodes), cgroup.cores_quota(read), tuple(parse_cpu_list(present)), cgroup.memory_limit_bytes(read)
+    )
 
 
 def parse_cpu_list(text: str) -> list[int]:
@@ -88,11 +93,11 @@ def plan_cpu_pinning(here: CpuTopology, cpu: CpuSection) -> PinningPlan:
     control = _core_for_control_process(cpu, allowed)
     units = _assignable_cores(allowed, cpu.smt, control)
     usable = len(units) if here.quota is None else max(1, min(len(units), int(here.quota)))
-    workers = min(max(1, usable - 1), WORKERS_MAX) if cpu.workers == "auto" else cpu.workers
+    workers = min(max(1, usable - 1), workers_for_memory(here.memory_bytes)) if cpu.workers == "auto" else cpu.workers
     why_not = _reason_not_to_pin(here, cpu, len(units), workers)
     if why_not:
         nowhere: list[list[int]] = [[] for _ in range(workers + 1)]
-        return PinningPlan(workers, nowhere, [-1] * (workers + 1), False, nowhere, narrowed, why_not)
+        return PinningPlan(workers, nowhere, [-1] * (workers + 1), False, nowhere, nowhere, narrowed, why_not)
     cores = _assign_cores(units, workers, control)
     bind = cpu.numa and here.nodes > 1
     node_of = {c.number: c.node for c in allowed}
@@ -100,7 +105,19 @@ def plan_cpu_pinning(here: CpuTopology, cpu: CpuSection) -> PinningPlan:
     nodes = [node_of[core] if bind and core is not None else -1 for core in cores]
     spares = set(units) - set(cores[1:])
     near = [sorted(c for c in spares if not bind or core is None or node_of[c] == node_of[core]) for core in cores[1:]]
-    return PinningPlan(workers, pins, nodes, True, [[], *near], narrowed)
+    background = [_background_threads(allowed, cores[1:], node) for node in nodes[1:]]
+    return PinningPlan(workers, pins, nodes, True, [[], *near], [[], *background], narrowed)
+
+
+def _background_threads(allowed: Sequence[Cpu], taken: Sequence[int | None], node: int) -> list[int]:
+    """Returns the threads without a worker: those of this NUMA node, or else all. If there are fewer of them than
+    workers, they would be a bottleneck, so the workers' threads are used too."""
+    everywhere = [c.number for c in allowed]
+    for threads in ([c.number for c in allowed if c.node == node], everywhere):
+        free = [number for number in threads if number not in taken]
+        if free and 2 * len(free) >= len(threads):
+            return free
+    return everywhere
 
 
 def _allowed_cpus(here: CpuTopology, cpu: CpuSection) -> list[Cpu]:
@@ -144,15 +161,15 @@ def _core_for_control_process(cpu: CpuSection, allowed: Sequence[Cpu]) -> int | 
 
 
 def _assignable_cores(allowed: Sequence[Cpu], smt: str, control: int | None) -> list[int]:
-    """Cores to plan with, NUMA node by node. An explicit control core represents its physical core."""
+    """Cores to plan with, NUMA node by node, and distinct physical cores before their second threads. An explicit
+    control core represents its physical core."""
     ordered = sorted(allowed, key=lambda c: (c.node, c.core, c.number))
-    if smt == "all":
-        return [c.number for c in ordered]
     first: dict[tuple[int, int], int] = {}
     for c in ordered:
         if c.core not in first or c.number == control:
             first[c.core] = c.number
-    return list(first.values())
+    siblings = [c.number for c in ordered if c.number != first[c.core]] if smt == "all" else []
+    return [*first.values(), *siblings]
 
 
 def _assign_cores(units: list[int], workers: int, control: int | None) -> list[int | None]:

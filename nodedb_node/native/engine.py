@@ -207,6 +207,16 @@ class Engine:
         """Registers another node's address for clients. The ports are those of its worker 0."""
         lib.nd_engine_advertise_node(self.handle, node, host.encode(), port, tls_port)
 
+    def share_connection_limit(self, shm: Any, connections_max: int) -> None:
+        """Refuses clients while all workers together have this many connections."""
+        lib.nd_engine_share_connection_limit(self.handle, shm, connections_max)
+
+    def client_memory(self) -> int:
+        return int(lib.nd_engine_client_memory(self.handle))
+
+    def limit_client_memory(self, bytes_max: int) -> None:
+        lib.nd_engine_limit_client_memory(self.handle, bytes_max)
+
     def attach_rings(self, ringset: Any, page: Any) -> None:
         lib.nd_engine_attach_rings(self.handle, ringset, page)
         self._borrowed += [ringset, page]

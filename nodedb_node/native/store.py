@@ -268,6 +268,10 @@ class Store:
         """Sets how many dirty bytes the disk can take. Beyond that, writes wait for a checkpoint."""
         lib.nd_store_set_disk_budget(self.handle, size)
 
+    def cached_bytes(self) -> int:
+        """The memory that counts against the limit."""
+        return int(lib.nd_store_cached_bytes(self.handle))
+
     def set_memory_limit(self, size: int) -> None:
         """Changes how many bytes of rows are kept in memory; housekeep evicts the rest."""
         lib.nd_store_set_memory_limit(self.handle, size)

@@ -68,6 +68,9 @@ class VectorSetCopies:
         self._handle: Any = ffi.gc(lib.nd_vset_copies_new(bytes_max), lib.nd_vset_copies_free)
         self._bytes = ffi.new("const uint8_t **")
 
+    def set_limit(self, bytes_max: int) -> None:
+        lib.nd_vset_copies_set_limit(self._handle, bytes_max)
+
     def apply_messages(self, messages: bytes, at: int) -> int:
         """Processes messages from offset `at` up to the first query. Returns the offset of the next message."""
         return int(lib.nd_vset_copies_process_messages(self._handle, messages, len(messages), at))

@@ -23,6 +23,7 @@ from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.families import FIXED, families_from_settings
 from nodedb_node.host import descriptors, extras, pinplan, reserve, set_aside, syscalls
 from nodedb_node.host.boot import BootParams, NodePorts, encode
+from nodedb_node.host.budget import ring_bytes
 from nodedb_node.host.child import inherited_fds
 from nodedb_node.host.datadir import DataDir, open_data_dir, reason_not_to_rejoin
 from nodedb_node.host.ports import PortReservation
@@ -287,7 +288,7 @@ class Supervisor:
         self.plan = plan
         self.lane_fds = [lane.fileno() for lane in reservation.lanes]
         self.watch = RestartPolicy(plan.workers + 1, config.supervise)
-        self.shared = SharedResources(plan.workers + 1, config.ring.bytes)
+        self.shared = SharedResources(plan.workers + 1, ring_bytes(config.ring, plan.workers))
         self.notifier = SystemdNotifier()
         self.pids: dict[int, int] = {}  # the process number of each running child, by pid
         self.killed: set[int] = set()  # killed but not yet exited, which a hung disk can delay indefinitely
@@ -311,12 +312,14 @@ class Supervisor:
             ports=reservation.ports,
             pins=plan.pins,
             spares=plan.spares,
+            background=plan.background,
             memory_nodes=plan.memory_nodes,
             shm_fd=self.shared.fd,
             bell_fds=self.shared.bells,
             board_fds=self.shared.boards,
             background_fd=self.shared.background,
             journal_fds=self.shared.open_journal(data.layout_dir, config.wal),
+            ledger_fd=self.shared.ledger_fd,
             door_fds=self.shared.door,
             status_fd=self.status_write,
             config=config,

@@ -16,6 +16,7 @@ from nodedb_node.config import WalSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import reserve, syscalls
 from nodedb_node.host.datadir import sync_dir
+from nodedb_node.host.ledger import Ledger, create_ledger
 from nodedb_node.native import background, page
 from nodedb_node.native.shm import SharedMemory, create, wake_all_processes
 from nodedb_node.native.walio import journal_file_bytes, journal_shared_bytes
@@ -37,6 +38,7 @@ class SharedResources:
             raise StartError(ExitCode.OS, error.strerror or str(error)) from error
         self._metrics = [self.memory.metrics(process) for process in range(processes)]
         self.bells = [os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK) for _ in range(processes)]
+        self.ledger_fd = create_ledger(processes - 1)
         self._door = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self.door = [end.fileno() for end in self._door]
         self.boards = [syscalls.memfd_create("board") for _ in range(processes)]
@@ -69,7 +71,7 @@ class SharedResources:
         self.memory.unmap()
         for end in self._door:
             end.close()
-        for descriptor in (self.fd, *self.bells, *self.boards, *self.journal, self.background):
+        for descriptor in (self.fd, self.ledger_fd, *self.bells, *self.boards, *self.journal, self.background):
             os.close(descriptor)
 
     def publish_routes(self, routes: Sequence[Route]) -> None:
@@ -83,6 +85,9 @@ class SharedResources:
 
     def record_death(self, process: int) -> int:
         """Records the death of a process that has been reaped. Returns the generation of its successor."""
+        if process:  # the other workers may use its connections and memory
+            self._metrics[process].connections = 0
+            Ledger(self.ledger_fd).clear(process - 1)
         generation = self.memory.died(process)
         wake_all_processes(self.bells)
         return generation

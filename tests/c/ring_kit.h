@@ -10,7 +10,7 @@
 #include "base/ringset.h"
 
 #define KIT_PROCS 3
-#define KIT_RING_BYTES ND_RING_BYTES_MIN
+#define KIT_RING_BYTES (4 * ND_RING_RECORD_BYTES_MAX)
 #define KIT_MESSAGE_BYTES_MAX 20000000u
 #define KIT_OVERFLOW_BYTES (2ull * KIT_MESSAGE_BYTES_MAX)
 
@@ -27,14 +27,16 @@ static inline uint64_t kit_seed(void)
     return text ? strtoull(text, NULL, 10) : 1;
 }
 
-static inline kit kit_new(void)
+static inline kit kit_with_rings_of(uint32_t bytes)
 {
-    kit k = {.fd = nd_shm_create(KIT_PROCS, KIT_RING_BYTES)};
+    kit k = {.fd = nd_shm_create(KIT_PROCS, bytes)};
     ND_ASSERT(k.fd >= 0 && nd_shm_map(k.fd, &k.shm) == 0);
     for (int i = 0; i < KIT_PROCS; i++)
         ND_ASSERT((k.bells[i] = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)) >= 0);
     return k;
 }
+
+static inline kit kit_new(void) { return kit_with_rings_of(KIT_RING_BYTES); }
 
 static inline void kit_free(kit *k)
 {

@@ -17,12 +17,12 @@ static void expect_none(nd_ringset *set)
     ND_ASSERT(nd_ringset_next(set, &peer, &msg) == 0);
 }
 
-static void sizes(void)
+static void sizes(uint32_t ring_bytes)
 {
     static const uint32_t lens[] = {0,     1,      15,     16,      17,     65504,   65527,    65528,
                                     65529, 65536,  65537,  65544,   131064, 131065,  200000,   262144,
                                     0,     999999, 262145, 1 << 20, 1,      5000000, 17825792, KIT_MESSAGE_BYTES_MAX};
-    kit k = kit_new();
+    kit k = kit_with_rings_of(ring_bytes);
     nd_ringset *a = kit_open(&k, 1), *b = kit_open(&k, 2);
     for (size_t i = 0; i < sizeof lens / sizeof lens[0]; i++) {
         nd_ring_msg msg = {0};
@@ -348,7 +348,8 @@ static void arguments(void)
 
 int main(void)
 {
-    sizes();
+    sizes(KIT_RING_BYTES);
+    sizes(ND_RING_BYTES_MIN);
     order_through_overflow();
     overflow_is_bounded();
     bells();

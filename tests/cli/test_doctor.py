@@ -17,8 +17,8 @@ from nodedb_node.storage.sectors import SectorSizes
 
 MIB = 1 << 20
 TWO = CpuTopology((Cpu(0, (0, 0), 0), Cpu(1, (0, 1), 0)), 1, None)
-PINNED = PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
-LOOSE = PinningPlan(2, [[], [], []], [-1, -1, -1], False, [[], [], []])
+PINNED = PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]], [[], [0]])
+LOOSE = PinningPlan(2, [[], [], []], [-1, -1, -1], False, [[], [], []], [[], [], []])
 MOUNTS = """\
 22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/vda rw
 30 22 0:25 / /tmp rw - tmpfs tmpfs rw

@@ -57,7 +57,7 @@ def cores(found: PinningPlan) -> list[int | None]:
 def test_recorded_two_cores_leave_one_for_control() -> None:
     here = seen(recorded("vm-2cpu-cgroup1"))
     assert here.quota is None
-    assert plan_cpu_pinning(here, CpuSection()) == PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
+    assert plan_cpu_pinning(here, CpuSection()) == PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]], [[], [0]])
 
 
 def test_two_workers_on_two_cores_are_not_pinned() -> None:
@@ -68,9 +68,11 @@ def test_two_workers_on_two_cores_are_not_pinned() -> None:
 def test_recorded_two_threads_of_one_core_are_one_core() -> None:
     here = seen(recorded("vm-2cpu-one-core"))
     assert plan_cpu_pinning(here, CpuSection()) == PinningPlan(
-        1, [[], []], [-1, -1], False, [[], []], (), "no core is left for control"
+        1, [[], []], [-1, -1], False, [[], []], [[], []], (), "no core is left for control"
     )
-    assert plan_cpu_pinning(here, CpuSection(smt="all")) == PinningPlan(1, [[0], [1]], [-1, -1], True, [[], [0]])
+    assert plan_cpu_pinning(here, CpuSection(smt="all")) == PinningPlan(
+        1, [[0], [1]], [-1, -1], True, [[], [0]], [[], [0]]
+    )
 
 
 def test_siblings_carry_no_workers_unless_asked() -> None:
@@ -216,3 +218,21 @@ def test_spares_are_cores_of_no_worker_on_the_same_node() -> None:
     assert found.spares == [[], [0], [0], [0], [6, 7], [6, 7]]
     anywhere = plan_cpu_pinning(seen(composed(2, 4, 1)), CpuSection(workers=5, numa=False))
     assert anywhere.spares == [[]] + [[0, 6, 7]] * 5
+
+
+def test_all_threads_fill_distinct_cores_first() -> None:
+    assert cores(plan_cpu_pinning(seen(composed(1, 4, 2)), CpuSection(smt="all", workers=4))) == [0, 1, 2, 3, 4]
+
+
+def test_background_work_gets_the_threads_without_a_worker_if_they_are_enough() -> None:
+    found = plan_cpu_pinning(seen(composed(2, 2, 2)), CpuSection())
+    assert cores(found) == [0, 1, 2, 3] and found.background == [[], [0, 4, 5], [6, 7], [6, 7]]
+    assert plan_cpu_pinning(seen(composed(1, 4, 2)), CpuSection(reserved=[7])).background[1] == [0, 4, 5, 6]
+    assert plan_cpu_pinning(seen(composed(1, 4, 1)), CpuSection()).background[1] == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize(("mib", "workers"), [(200, 1), (1950, 4), (32_000, 15)])
+def test_little_memory_means_fewer_workers(mib: int, workers: int) -> None:
+    here = seen(composed(1, 16, 1) | {"/proc/meminfo": f"MemTotal: {mib << 10} kB\n"})
+    assert plan_cpu_pinning(here, CpuSection()).workers == workers
+    assert plan_cpu_pinning(here, CpuSection(workers=8)).workers == 8

@@ -3,6 +3,8 @@
 # Proves: M45
 
 import contextlib
+import os
+import signal
 import socket
 import sys
 from pathlib import Path
@@ -37,6 +39,21 @@ def test_clients_beyond_the_limit_are_refused_and_others_do_not_notice(tmp_path:
         assert refused >= 80 - 64 + 1
         first.sendall(b"PING\r\n")
         assert first.recv(100) == b"+PONG\r\n"
+
+
+def test_one_worker_may_have_all_connections_until_it_dies(tmp_path: Path) -> None:
+    with Node(tmp_path, {"clients.connections_max": 150}, workers=2).start() as one, contextlib.ExitStack() as held:
+
+        def is_admitted(worker: int) -> bool:
+            client = held.enter_context(socket.create_connection(("127.0.0.1", one.worker_ports[worker]), timeout=60))
+            with contextlib.suppress(OSError):
+                client.sendall(b"PING\r\n")
+                return client.recv(100) == b"+PONG\r\n"
+            return False
+
+        assert all(is_admitted(1) for _ in range(150)) and not is_admitted(0)
+        os.kill(one.pids()["worker-1"], signal.SIGKILL)
+        wait_for(lambda: is_admitted(0), "the dead worker's connections to be released")
 
 
 # Proves: P12

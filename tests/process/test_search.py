@@ -194,13 +194,13 @@ def status(node: Node) -> Any:
 
 
 def descriptors(pid: int) -> Iterator[str]:
-    """The sockets and files that the process has open, besides its standard streams."""
+    """The sockets and files that the process has open, besides its standard streams and the node's memory counters."""
     for path in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):
             if (
                 int(path.name) > 2
                 and (target := os.readlink(path)).startswith(("socket:", "/"))
-                and target != "/dev/null"
+                and not target.startswith(("/dev/null", "/memfd:ledger"))
             ):
                 yield target
 

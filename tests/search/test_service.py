@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import os
 import signal
 import socket
 import subprocess
@@ -14,6 +15,7 @@ import uvloop
 
 from nodedb_node.config import MIB, StoreSection
 from nodedb_node.host.budget import compute_worker_limits
+from nodedb_node.host.ledger import Ledger, create_ledger
 from nodedb_node.native.feed import CURRENT, UNUSABLE
 from workers.engines.search.service import INDEXES
 from workers.sidecar import health
@@ -72,9 +74,10 @@ def test_a_process_that_dies_leaves_no_exception_for_the_loop() -> None:
 
 
 def test_sidecars_borrow_from_the_rows_and_never_exceed_the_budget() -> None:
-    share = compute_worker_limits(256 * MIB, None, 1, StoreSection())._replace(spare=10 * MIB, sidecars=60 * MIB)
-    limits, reasons = list[int](), list[str]()
-    memory = SidecarMemory(share, limits.append)
+    share = compute_worker_limits(256 * MIB, None, 1, StoreSection())._replace(spare=5 * MIB, sidecars=30 * MIB)
+    ledger, reasons = Ledger(fd := create_ledger(2)), list[str]()
+    os.close(fd)
+    memory, other_worker = (SidecarMemory(share, ledger, worker) for worker in range(2))
     grow = "import sys; kept = []\nfor line in sys.stdin: kept.append(b'x' * (35 << 20)); print(flush=True)"
     with subprocess.Popen(
         [sys.executable, "-c", grow], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
@@ -84,13 +87,12 @@ def test_sidecars_borrow_from_the_rows_and_never_exceed_the_budget() -> None:
             assert not reasons
             child.stdin.write(b"\n")
             child.stdout.readline()
+            used = memory.enforce_budget()
             with pytest.raises(Refused, match="OOM the sql process needs"):
-                memory.data_allowance("sql", 30 * MIB)
-            memory.enforce_budget()
-            assert share.rows - 50 * MIB <= limits[-1] <= share.rows - 25 * MIB
+                other_worker.data_allowance("sql", 15 * MIB)
+            assert share.rows - 25 * MIB <= share.rows_limit([0, 0], 1, used) <= share.rows - 12 * MIB
         assert child.wait(30) == -signal.SIGKILL and reasons[0].startswith("OOM")
-    memory.enforce_budget()
-    assert limits[-1] == share.rows and memory.data_allowance("sql", 30 * MIB) == share.sidecar_data
+    assert memory.enforce_budget() == 0 and other_worker.data_allowance("sql", 15 * MIB) == 20 * MIB
 
 
 @pytest.mark.parametrize(("runs", "silent_s", "replaced_s"), [(False, 1, 10), (True, 5, 300)])

@@ -49,7 +49,7 @@ class Shards:
     def __init__(self, tables: list[Table], count: int, bytes_max: int = 1 << 30) -> None:
         self.now_ms = 1000
         self.tables = tables
-        self.shelves = [TableCache(bytes_max, bytes(16), lambda: self.now_ms) for _ in range(count)]
+        self.shelves = [TableCache(lambda _: bytes_max, bytes(16), lambda: self.now_ms) for _ in range(count)]
         self.homes = [LocalProcess((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
         self.stores: Sequence[Harness] = ()  # with time series: each has an equal run of the vShards
         self.serving = self.homes  # those that answer for vShards

@@ -29,6 +29,7 @@ def boot(pins: list[list[int]], spares: list[int] | None = None) -> BootParams:
         ports=NodePorts("127.0.0.1", 1, [2] * (len(pins) - 1), "127.0.0.1", 3),
         pins=pins,
         spares=[spares or [] for _ in pins],
+        background=[spares or [] for _ in pins],
         memory_nodes=[-1] * len(pins),
         shm_fd=-1,
         bell_fds=[],
@@ -42,7 +43,8 @@ def boot(pins: list[list[int]], spares: list[int] | None = None) -> BootParams:
     [
         ([[0], [1]], [0], 1, [0]),
         ([[0], [1]], [0], 0, [1]),  # stepped aside: its threads change with it
-        ([[0], [1], [2]], [0, 3], 1, [0, 2, 3]),
+        ([[0], [1], [2]], [0, 3], 1, [0, 3]),
+        ([[0], [1], [2]], [0, 1, 2], 1, [0, 2]),
         ([[], []], [], None, []),
         ([[1], [1]], [], 1, []),
         ([[], [1]], [], 1, []),
@@ -69,9 +71,9 @@ def test_a_thread_leaves_its_process_core_and_comes_back() -> None:
     thread.start()
     try:
         assert told.wait(WAIT_S) and thread.native_id is not None
-        child.CpuAffinity(boot([[other], [own]])).pin_background_thread(thread.native_id, own_core=False)
+        child.CpuAffinity(boot([[other], [own]], [other])).pin_background_thread(thread.native_id, own_core=False)
         assert os.sched_getaffinity(thread.native_id) == {other}
-        child.CpuAffinity(boot([[other], [own]])).pin_background_thread(thread.native_id, own_core=True)
+        child.CpuAffinity(boot([[other], [own]], [other])).pin_background_thread(thread.native_id, own_core=True)
         assert os.sched_getaffinity(thread.native_id) == {own, other}
         assert os.sched_getaffinity(0) == allowed
     finally:

@@ -67,7 +67,8 @@ class MachineInfo(NamedTuple):
 def sum_stats(figures: list[WorkerStats]) -> WorkerStats:
     """Sums several workers' statistics. The process and version fields come from the first."""
     first = figures[0]
-    return WorkerStats(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
+    total = WorkerStats(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
+    return total._replace(connections_max=first.connections_max)
 
 
 def human_size(size: int) -> str:

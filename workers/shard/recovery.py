@@ -129,6 +129,7 @@ def worker_memory_budget(boot: BootParams) -> WorkerMemoryBudget:
         boot.workers,
         boot.config.store,
         boot.config.index,
+        boot.config.ring,
     )
 
 

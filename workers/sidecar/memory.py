@@ -1,8 +1,9 @@
-"""Keeps all sidecar processes of one worker within the node's memory budget (nodedb_node/host/budget.py).
+"""Keeps the sidecar processes of all workers within the node's memory budget (nodedb_node/host/budget.py).
 
-Sidecars first use the memory that the budget leaves spare. As they grow beyond it, the worker's row cache shrinks by as
-much. A sidecar for which there is no room does not start, and if the sum still exceeds the budget, the largest one is
-killed before the kernel kills the node. Does I/O: it reads /proc and sends signals.
+Each worker measures its own sidecars, and reads the others' from the ledger. Sidecars first use the memory that the
+budget leaves spare. As they grow beyond it, the row caches shrink by as much. A sidecar for which there is no room does
+not start, and if the sum still exceeds the budget, the largest ones are killed before the kernel kills the node.
+Does I/O: it reads /proc and sends signals.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from nodedb_node import log
 from nodedb_node.config import MIB
 from nodedb_node.host.budget import WorkerMemoryBudget
+from nodedb_node.host.ledger import DATA, SIDECARS, Ledger
 from workers.sidecar.link import Refused
 
 DATA_BYTES_MIN = 4 * MIB  # a sidecar that could hold less is not worth starting
@@ -32,33 +34,32 @@ class TrackedProcess:
     statm: int  # an open /proc/PID/statm, which never refers to a later process with the same pid
     base_bytes: int
     on_kill: Callable[[str], None]
-    bytes: int = 0
 
 
 class SidecarMemory:
     """Measures and limits the memory of one worker's sidecars."""
 
-    def __init__(self, budget: WorkerMemoryBudget, limit_rows: Callable[[int], None]) -> None:
-        """limit_rows changes the size of the worker's row cache."""
-        self._budget, self._limit_rows = budget, limit_rows
+    def __init__(self, budget: WorkerMemoryBudget, ledger: Ledger, worker: int) -> None:
+        self.budget, self._ledger, self._worker = budget, ledger, worker
+        self._total = None if budget.sidecars is None else budget.sidecars * ledger.workers
         self._tenants = list[TrackedProcess]()
-        self._lent = 0
 
-    def data_allowance(self, kind: str, base_bytes: int) -> int:
-        """How many bytes of data a sidecar of this kind may hold next to the others. base_bytes is its size without
-        data. Raises Refused if there is no room for it."""
-        wanted, total = self._budget.sidecar_data, self._budget.sidecars
-        if total is None:
-            return wanted
+    def data_allowance(self, kind: str, base_bytes: int, processes: int = 0) -> int:
+        """How many bytes of data the node's sidecars of this kind may hold together, or each one if a setting names
+        that. base_bytes is the size of one without data, and `processes` their number, by default one per worker.
+        Raises Refused if there is no room for them."""
+        if self._total is None:
+            return self.budget.sidecar_data
         self._measure_usage()
-        left = total - sum(max(other.bytes, other.base_bytes) for other in self._tenants if other.kind != kind)
-        needed = base_bytes + int(min(wanted, DATA_BYTES_MIN) * OVERHEAD)
+        wanted, processes = self.budget.sidecar_data * self._ledger.workers, processes or self._ledger.workers
+        left = self._total - sum(sum(self._ledger[other]) for other in SIDECARS if other != kind)
+        needed = processes * base_bytes + int(min(wanted, processes * DATA_BYTES_MIN) * OVERHEAD)
         if left < needed:
             raise Refused(
-                f"OOM the {kind} process needs {needed >> 20} MiB for each worker, and the node's memory budget has "
+                f"OOM the {kind} process needs {needed >> 20} MiB for all workers, and the node's memory budget has "
                 f"{max(0, left) >> 20} MiB left: {ADVICE}"
             )
-        return min(wanted, int((left - base_bytes) / OVERHEAD))
+        return min(wanted, int((left - processes * base_bytes) / OVERHEAD))
 
     def add_sidecar(self, kind: str, pid: int, base_bytes: int, on_kill: Callable[[str], None]) -> None:
         """Counts a child process until it is reaped. on_kill receives an error for clients before it is killed."""
@@ -69,25 +70,31 @@ class SidecarMemory:
         except OSError as error:
             log.warning(f"the memory of the {kind} process cannot be measured", error=error)
 
-    def enforce_budget(self) -> None:
-        """Measures the sidecars and enforces the budget. The worker calls it on each tick."""
-        total = self._budget.sidecars
-        if total is None or not (self._tenants or self._lent):
-            return
+    def enforce_budget(self) -> int:
+        """Measures and limits this worker's sidecars on each tick. Returns the memory of all that the budget covers."""
+        if self._total is None:
+            return 0
         self._measure_usage()
-        used = sum(tenant.bytes for tenant in self._tenants)
-        lent = max(0, min(used, total) - self._budget.spare)
-        if lent != self._lent:
-            self._lent = lent
-            self._limit_rows(self._budget.rows - lent)
-        if used > total:
-            largest = max(self._tenants, key=lambda tenant: tenant.bytes)
-            largest.on_kill(f"OOM the {largest.kind} process exceeded the node's memory budget: ask for less, {ADVICE}")
-            log.error(f"the {largest.kind} process exceeds the memory budget", bytes=largest.bytes, budget=total)
-            os.kill(largest.pid, signal.SIGKILL)
+        used = sum(sum(self._ledger[kind]) for kind in SIDECARS)
+        if used > self._total:
+            self._kill_largest(used - self._total)
+        return used
+
+    def _kill_largest(self, excess: int) -> None:
+        """Kills this worker's among the node's largest sidecars that make up the excess. Each worker picks the same."""
+        sizes = [(size, worker, kind) for kind in SIDECARS for worker, size in enumerate(self._ledger[kind])]
+        for size, worker, kind in sorted(sizes, reverse=True):
+            for tenant in self._tenants:
+                if (worker, kind) == (self._worker, tenant.kind):
+                    tenant.on_kill(f"OOM the {kind} process exceeded the node's memory budget: ask for less, {ADVICE}")
+                    log.error(f"the {kind} process exceeds the memory budget", bytes=size, budget=self._total)
+                    os.kill(tenant.pid, signal.SIGKILL)
+            if (excess := excess - size) <= 0:
+                return
 
     def _measure_usage(self) -> None:
-        """Reads each sidecar's memory use. Only anonymous pages count, since the kernel can drop file-backed ones."""
+        """Publishes the sidecars' memory. Only anonymous pages count, since the kernel can drop file-backed ones."""
+        sizes = {tenant.kind: 0 for tenant in self._tenants}
         for tenant in [*self._tenants]:
             try:
                 _, resident, shared, *_ = map(int, os.pread(tenant.statm, 256, 0).split())
@@ -95,4 +102,8 @@ class SidecarMemory:
                 os.close(tenant.statm)
                 self._tenants.remove(tenant)
             else:
-                tenant.bytes = (resident - shared) * PAGE_BYTES
+                sizes[tenant.kind] += max(tenant.base_bytes, (resident - shared) * PAGE_BYTES)
+        for kind, size in sizes.items():
+            self._ledger[kind][self._worker] = size
+            if not size:
+                self._ledger[DATA[kind]][self._worker] = 0

@@ -13,7 +13,7 @@ import msgspec
 
 from nodedb_node.host.boot import BootParams
 from workers.sidecar.memory import SidecarMemory
-from workers.sidecar.wire import Begin
+from workers.sidecar.wire import Begin, DataPool
 
 
 class SpawnedProcess(NamedTuple):
@@ -52,18 +52,33 @@ def spawn(
     """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
     SidecarMemory.add_sidecar). It inherits `door` and the descriptor `shared`. Raises OSError."""
     boot, door_fd = parent.boot, door.fileno() if door else -1
-    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable_fds() if fd not in (door_fd, shared)]
+    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable_fds() if fd not in (door_fd, shared, boot.ledger_fd)]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
     disk = boot.worker_dir, boot.config.wal.floor_bytes
+    budget, pool = parent.sidecar_memory.budget, None
+    if budget.sidecars is not None:
+        pool = DataPool(boot.ledger_fd, kind, bytes_max, bytes_max // boot.workers)
+        bytes_max = min(bytes_max, budget.sidecar_data_max)
     begin = Begin(
-        f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd, *disk, boot.families, shared
+        f"{kind}-{boot.worker}",
+        *place,
+        deadline_ms,
+        *logs,
+        bytes_max,
+        cores,
+        door_fd,
+        *disk,
+        boot.families,
+        shared,
+        pool,
     )
     with own, other:
         other.set_inheritable(True)
+        os.set_inheritable(boot.ledger_fd, True)
         if door is not None:
             door.set_inheritable(True)
         if shared >= 0:

@@ -9,6 +9,15 @@ from msgspec import Struct
 HIDDEN = b"\0once\0\x40"  # The keys of the hidden database begin with this: csrc/base/database.h.
 
 
+class DataPool(Struct, frozen=True):
+    """The memory for data that the node's sidecars of one kind share (workers/sidecar/allowance.py)."""
+
+    ledger_fd: int
+    kind: str
+    total_bytes: int
+    share_bytes: int  # one worker's part of it
+
+
 class Begin(Struct, frozen=True):
     """The configuration that a sidecar process receives when it starts."""
 
@@ -25,6 +34,12 @@ class Begin(Struct, frozen=True):
     floor_bytes: int = 0  # free disk space below which the node refuses writes
     families: tuple[str, ...] = ()  # the node's table of key families
     shared: int = -1  # the descriptor of memory that the process shares with its worker
+    pool: DataPool | None = None  # None: `bytes_max` does not depend on other processes
+
+    @property
+    def share_bytes(self) -> int:
+        """The part of `bytes_max` that the process may use whatever the others hold."""
+        return min(self.bytes_max, self.pool.share_bytes) if self.pool else self.bytes_max
 
 
 class Share(Struct, frozen=True, array_like=True):

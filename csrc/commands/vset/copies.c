@@ -423,6 +423,8 @@ nd_vset_copies *nd_vset_copies_new(uint64_t bytes_max)
     return all;
 }
 
+void nd_vset_copies_set_limit(nd_vset_copies *all, uint64_t bytes_max) { all->bytes_max = bytes_max; }
+
 void nd_vset_copies_free(nd_vset_copies *all)
 {
     while (all->first)

@@ -10,6 +10,7 @@
 /* cffi:begin */
 typedef struct nd_vset_copies nd_vset_copies;
 nd_vset_copies *nd_vset_copies_new(uint64_t bytes_max);
+void nd_vset_copies_set_limit(nd_vset_copies *all, uint64_t bytes_max);
 void nd_vset_copies_free(nd_vset_copies *all);
 /* Processes whole messages (messages.h) from `at` on, up to the first query. Returns where the next one begins. */
 uint64_t nd_vset_copies_process_messages(nd_vset_copies *all, const uint8_t *p, uint64_t n, uint64_t at);

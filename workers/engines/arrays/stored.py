@@ -70,7 +70,8 @@ class StoredArray:
         if COPIES * self.coder.tile_bytes > room:
             needs = f"a tile of this array needs {COPIES * self.coder.tile_bytes >> 20} MiB"
             raise ArrayError(f"OOM {needs}, and the memory budget leaves the array process {room >> 20} MiB: {ADVICE}")
-        self.window = max(1, min(WINDOW_MAX, min(WINDOW_BYTES, room // AT_ONCE // COPIES) // self.coder.tile_bytes))
+        share = process.begin.share_bytes
+        self.window = max(1, min(WINDOW_MAX, min(WINDOW_BYTES, share // AT_ONCE // COPIES) // self.coder.tile_bytes))
 
     @classmethod
     async def open(

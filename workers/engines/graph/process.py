@@ -125,7 +125,7 @@ class Process:
                 return None
             case wire.Configure():
                 self._settings = request
-                self._caches = CacheManager(min(request.cache_bytes_max, self._begin.bytes_max), threading.Lock())
+                self._caches = CacheManager(min(request.cache_bytes_max, self._begin.share_bytes), threading.Lock())
                 return None
 
     async def _run_in_pool(self, pool: ThreadPoolExecutor, function: Callable[[], T]) -> T:

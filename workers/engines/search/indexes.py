@@ -110,7 +110,8 @@ class IndexManager:
     """The indexes of one process."""
 
     def __init__(self, bytes_max: int, now_ms: Callable[[], int]) -> None:
-        self._bytes_max, self._now_ms = bytes_max, now_ms
+        self.limit: Callable[[int], int] = lambda _: bytes_max  # is told the indexes' size, and returns their limit
+        self._now_ms = now_ms
         self._places = native.IndexSlots()
         self._held: dict[int, LoadedIndex] = {}  # by slot in the change feed
         self._by_number: dict[int, LoadedIndex] = {}
@@ -126,6 +127,7 @@ class IndexManager:
         for place in [place for place, held in self._held.items() if held.schema != wanted.get(place)]:
             self._places.put(place, None)
             del self._held[place]
+            self.limit(self._places.size())
         for place in wanted.keys() - self._held.keys():
             self._put(place, LoadedIndex(wanted[place]))
         self._fences = fences
@@ -185,7 +187,8 @@ class IndexManager:
 
     def _memory_limit(self) -> int:
         """Returns the memory available to the C indexes."""
-        return max(0, self._bytes_max - sum(places.memory_bytes for places in self._geofences.values()))
+        shapes = sum(places.memory_bytes for places in self._geofences.values())
+        return max(0, self.limit(self._places.size() + shapes) - shapes)
 
     def build_hnsw_graphs(self, until_ms: int) -> bool:
         """Inserts new vectors into the HNSW graphs until `until_ms`. Returns False if no work is left."""

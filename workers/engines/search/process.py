@@ -61,6 +61,7 @@ from workers.engines.search.wire import (
     ToIndex,
     ValidateShape,
 )
+from workers.sidecar.allowance import DataAllowance
 from workers.sidecar.hnsw_files import INDEXES, GraphFiles
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
@@ -84,6 +85,7 @@ class Process:
 
     def __init__(self, begin: Begin) -> None:
         self.indexes = IndexManager(begin.bytes_max, wall_ms)
+        self.indexes.limit = DataAllowance(begin).limit
         self.cursors = CursorRegistry(begin.node, begin.worker, secrets.randbits)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()

@@ -59,6 +59,7 @@ from workers.engines.sql.wire import (
     Visible,
 )
 from workers.sidecar import client
+from workers.sidecar.allowance import DataAllowance
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 
@@ -84,7 +85,7 @@ class Process:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
         self.connections = ConnectionPool(lambda: AsyncConnection.from_socket(client.connect(begin)))
-        self.shelf = TableCache(begin.bytes_max, os.urandom(16), wall_ms)
+        self.shelf = TableCache(DataAllowance(begin).limit, os.urandom(16), wall_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
         self.link = Link(

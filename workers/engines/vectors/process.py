@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from nodedb_node.native.vector_sets import VectorSetCopies
 from workers.engines.vectors.wire import ProcessMetrics
+from workers.sidecar.allowance import DataAllowance
 from workers.sidecar.hnsw_files import SETS, GraphFiles
 from workers.sidecar.link import Link, ProcessExited
 from workers.sidecar.wire import Begin
@@ -28,6 +29,7 @@ class Process:
 
     def __init__(self, begin: Begin) -> None:
         self.copies = VectorSetCopies(begin.bytes_max)
+        self._allowance = DataAllowance(begin)
         self.ended = asyncio.Event()
         self.link = Link(lambda _: None, self._queue_messages, self.ended.set)
         self._loop = asyncio.get_running_loop()
@@ -36,8 +38,14 @@ class Process:
         self._worked_s = 0.0  # the time spent on messages since the graphs were last built
         # Set when the copies change, and when the worker's metrics are stale.
         self._changed, self._outdated = asyncio.Event(), asyncio.Event()
-        self._files = GraphFiles(begin, SETS, lambda: max(0, begin.bytes_max - self.copies.size()), self._changed.set)
+        self._files = GraphFiles(begin, SETS, self._update_room, self._changed.set)
         self._version = 0  # the version of the copies that the graph files were last updated for
+
+    def _update_room(self) -> int:
+        """Gives the copies their present memory limit, and returns how much of it is left."""
+        size = self.copies.size()
+        self.copies.set_limit(limit := self._allowance.limit(size))
+        return max(0, limit - size)
 
     def _queue_messages(self, messages: bytes) -> None:
         self._waiting.append(messages)
@@ -46,6 +54,7 @@ class Process:
 
     def _process_messages(self) -> None:
         """Processes waiting messages for one time slice, and sends their answers."""
+        self._update_room()
         begun = now = time.monotonic()
         while self._waiting and now < begun + WORK_S:
             self._at = self.copies.apply_messages(self._waiting[0], self._at)
@@ -82,6 +91,7 @@ class Process:
         while await self._outdated.wait():
             await asyncio.sleep(FIGURES_S)
             self._outdated.clear()
+            self._update_room()
             if (figures := ProcessMetrics(self.copies.size(), self.copies.linked_members())) != told:
                 with suppress(ProcessExited):
                     await self.link.call(told := figures, None)

@@ -113,9 +113,9 @@ def _string_array(rows: int, valid: bytes, offsets: bytes, data: bytes) -> pa.Ar
 class TableCache:
     """The tables of one process."""
 
-    def __init__(self, bytes_max: int, secret: bytes, now_ms: Callable[[], int]) -> None:
-        """secret: 16 random bytes."""
-        self._bytes_max, self._secret, self._now_ms = bytes_max, secret, now_ms
+    def __init__(self, limit: Callable[[int], int], secret: bytes, now_ms: Callable[[], int]) -> None:
+        """limit: is told the size of the tables, and returns how large they may be. secret: 16 random bytes."""
+        self._limit, self._secret, self._now_ms = limit, secret, now_ms
         self._held = dict[int, CachedTable]()  # by position in the change feed
         self._by_number = dict[int, CachedTable]()
         self._waiting, self._waiting_bytes = list[bytes](), 0
@@ -133,6 +133,7 @@ class TableCache:
         self._by_number = {held.table.number: held for held in self._held.values()}
         for held in self._held.values():
             held.has_reason |= held.is_full and bool(gone)
+        self._limit(self._used_bytes())
 
     def buffer_changes(self, records: bytes) -> None:
         """Buffers changed rows until a query needs them or the buffer is full, since batches are cheaper."""
@@ -153,7 +154,7 @@ class TableCache:
         for place in places:
             if place in self._held:
                 self._held[place].apply_changes(place, records)
-        if self._used_bytes() > self._bytes_max:
+        if (used := self._used_bytes()) > self._limit(used):
             self._evict_to_fit()
 
     def _used_bytes(self) -> int:
@@ -163,7 +164,7 @@ class TableCache:
         """Compacts the tables, and evicts some until the rest fit: first those that are reloading, then the largest."""
         for held in self._held.values():
             held.columns.compact()
-        while self._used_bytes() > self._bytes_max * HEADROOM:
+        while (used := self._used_bytes()) > self._limit(used) * HEADROOM:
             holding = (held for held in self._held.values() if held.columns.bytes)
             max(holding, key=lambda held: (held.is_reloading, held.columns.bytes)).evict(self._now_ms())
 

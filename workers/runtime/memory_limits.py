@@ -1,0 +1,46 @@
+"""Moves a worker's limits for rows and client buffers with what the node's other processes use
+(nodedb_node/host/budget.py). Does I/O: timers of the event loop."""
+
+import asyncio
+from dataclasses import dataclass
+
+from nodedb_node.host.budget import WorkerMemoryBudget
+from nodedb_node.host.ledger import CLIENTS, ROWS, Ledger
+from nodedb_node.native.engine import Engine
+from nodedb_node.native.store import Store
+from workers.sidecar.memory import SidecarMemory
+
+EVICT_ROWS = 2_000  # per turn of the event loop
+PAUSE_S = 0.002  # after a step that found only dirty or recently used rows
+
+
+@dataclass(kw_only=True)
+class MemoryLimits:
+    budget: WorkerMemoryBudget
+    ledger: Ledger
+    worker: int
+    store: Store
+    engine: Engine
+    sidecars: SidecarMemory
+    loop: asyncio.AbstractEventLoop
+
+    def __post_init__(self) -> None:
+        self._rows_limit, self._evicting = self.budget.rows, False
+
+    def update(self) -> None:
+        """Publishes this worker's use of memory and sets its limits. The worker calls it on each tick."""
+        rows, clients, worker = self.ledger[ROWS], self.ledger[CLIENTS], self.worker
+        rows[worker], clients[worker] = self.store.cached_bytes(), self.engine.client_memory()
+        self.engine.limit_client_memory(self.budget.clients_limit(clients.tolist(), worker))
+        limit = self.budget.rows_limit(rows.tolist(), worker, self.sidecars.enforce_budget())
+        has_fallen, self._rows_limit = limit < self._rows_limit, limit
+        self.store.set_memory_limit(limit)
+        if has_fallen and not self._evicting:
+            self._evict()
+
+    def _evict(self) -> None:
+        """Gives back clean rows between turns, since another process is waiting for the memory."""
+        cached = self.store.cached_bytes()
+        self._evicting = cached > self._rows_limit and self.store.housekeep(EVICT_ROWS) > 0
+        if self._evicting:
+            self.loop.call_later(0 if self.store.cached_bytes() < cached else PAUSE_S, self._evict)
