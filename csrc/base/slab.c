@@ -148,12 +148,24 @@ static nd_chunk *chunk_acquire(nd_slab *s, unsigned class_no, size_t size)
     return c;
 }
 
+static nd_chunk **list_of(nd_slab *s, const nd_chunk *c) { return &s->room[c->draining ? 0 : c->class_no]; }
+
+static void link_to_available_chunks(nd_slab *s, nd_chunk *c)
+{
+    c->listed = 1;
+    c->prev = NULL;
+    c->next = *list_of(s, c);
+    if (c->next)
+        c->next->prev = c;
+    *list_of(s, c) = c;
+}
+
 static void unlink_from_available_chunks(nd_slab *s, nd_chunk *c)
 {
     if (c->prev)
         c->prev->next = c->next;
     else
-        s->room[c->class_no] = c->next;
+        *list_of(s, c) = c->next;
     if (c->next)
         c->next->prev = c->prev;
     c->next = c->prev = NULL;
@@ -278,14 +290,41 @@ void nd_slab_free(nd_slab *s, void *p, size_t bytes)
     POISON(p, c->size);
     c->live--;
     s->bytes_used -= c->size;
-    if (!c->listed) {
-        c->listed = 1;
-        c->prev = NULL;
-        c->next = s->room[c->class_no];
-        if (c->next)
-            c->next->prev = c;
-        s->room[c->class_no] = c;
-    }
+    if (!c->listed)
+        link_to_available_chunks(s, c);
     if (c->live == 0)
         chunk_release(s, c);
+}
+
+static void set_draining(nd_slab *s, nd_chunk *c, bool draining)
+{
+    unlink_from_available_chunks(s, c);
+    c->draining = draining;
+    link_to_available_chunks(s, c);
+}
+
+void nd_slab_begin_drain(nd_slab *s)
+{
+    for (unsigned class_no = 1; class_no < ND_SLAB_CLASSES; class_no++) {
+        if (class_no == SEGMENT_CLASS || !s->room[class_no]) /* segments cannot move */
+            continue;
+        const uint64_t per_chunk = CHUNK_BYTES / s->room[class_no]->size;
+        uint64_t holes = 0;
+        nd_chunk *last = NULL;
+        for (nd_chunk *c = s->room[class_no]; c; last = c, c = c->next)
+            holes += per_chunk - c->live;
+        /* From the end, because the newest objects, which may be unable to move yet, are at the front. */
+        for (nd_chunk *before; last && holes >= per_chunk; holes -= per_chunk, last = before) {
+            before = last->prev;
+            set_draining(s, last, true);
+        }
+    }
+}
+
+bool nd_slab_is_draining(const void *p, size_t bytes) { return bytes <= ND_SLAB_MEDIUM_MAX && chunk_of(p)->draining; }
+
+void nd_slab_end_drain(nd_slab *s)
+{
+    while (s->room[0])
+        set_draining(s, s->room[0], false);
 }

@@ -18,7 +18,7 @@
 #define ND_SLAB_MEDIUM_MAX 16384
 #define ND_SLAB_SEGMENT 2112 /* the one larger class: a table segment (memtable.h) */
 #define ND_SLAB_HUGE 65536
-#define ND_SLAB_CLASSES 126 /* 16, 32, … 1024, the segment, and those above; class 0 is unused */
+#define ND_SLAB_CLASSES 126 /* 16, 32, … 1024, the segment, and those above; class 0 has no objects */
 
 typedef struct nd_chunk {
     struct nd_chunk *next,
@@ -28,6 +28,7 @@ typedef struct nd_chunk {
     uint32_t size; /* size of its objects */
     uint32_t live;
     uint8_t class_no;
+    uint8_t draining; /* nothing is allocated from it; it is in the list of class 0 */
     uint8_t listed;   /* is in its class's list */
     uint8_t returned; /* empty and given back to the system */
 } __attribute__((aligned(ND_CACHE_LINE))) nd_chunk;
@@ -65,4 +66,10 @@ nd_large *nd_slab_next_huge_object(nd_slab *s);
 uint64_t nd_slab_capacity(const void *p, size_t bytes);
 /* Whether an object allocated with `bytes` can be freed with size `other`: both are in one class, or both are large. */
 bool nd_slab_same_class(size_t bytes, size_t other);
+
+/* Stops allocating from as many chunks as the others have room to replace. The caller moves the objects for which
+ * nd_slab_is_draining holds, and these chunks become empty. */
+void nd_slab_begin_drain(nd_slab *s);
+bool nd_slab_is_draining(const void *p, size_t bytes);
+void nd_slab_end_drain(nd_slab *s); /* the chunks that are not empty serve again */
 #endif

@@ -195,7 +195,7 @@ struct nd_engine {
         bool eased;         /* memory was freed since the waiting clients were last checked */
         uint64_t moved_us;  /* when a client last finished with a large buffer */
         const conn *exempt; /* it may exceed the budget, because waiting clients hold all of it */
-        nd_shm *node; /* has the other workers' numbers of connections; NULL = they do not count */
+        nd_shm *node;       /* has the other workers' numbers of connections; NULL = they do not count */
         uint32_t node_connections_max;
     } budget;
     admission admission;

@@ -272,6 +272,13 @@ class Store:
         """The memory that counts against the limit."""
         return int(lib.nd_store_cached_bytes(self.handle))
 
+    def fragmented_bytes(self) -> int:
+        return int(lib.nd_store_fragmented_bytes(self.handle))
+
+    def compact_step(self, rows: int) -> bool:
+        """Moves rows together to free the memory between them. Returns False once it has visited all."""
+        return bool(lib.nd_store_compact_step(self.handle, rows))
+
     def set_memory_limit(self, size: int) -> None:
         """Changes how many bytes of rows are kept in memory; housekeep evicts the rest."""
         lib.nd_store_set_memory_limit(self.handle, size)

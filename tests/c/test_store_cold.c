@@ -366,8 +366,31 @@ static void test_flushed_rows_give_their_space_back(void)
     scratch_remove(&dir);
 }
 
+static void test_compaction_frees_the_memory_of_evicted_rows(void)
+{
+    scratch dir = scratch_new();
+    nd_store_cfg cfg = cfg_of(&dir);
+    cfg.memory_bytes_max = 64 << 20;
+    nd_store *s = cold_store(&cfg, 600);
+    assert_rows(s, 0, ROWS);
+    nd_store_set_memory_limit(s, 4 << 20);
+    while (nd_store_cached_bytes(s) > 4 << 20)
+        nd_store_housekeep(s, 1000);
+    ND_ASSERT(nd_store_fragmented_bytes(s) > 6 << 20);
+    nd_store_set_memory_limit(s, cfg.memory_bytes_max);
+    const uint64_t evictions = s->evictions;
+    uint32_t end = ROWS;
+    for (; nd_store_compact_step(s, 100); end++)
+        put_rows(s, end, end + 1, 600);
+    ND_ASSERT(nd_store_fragmented_bytes(s) < 1 << 20 && s->evictions == evictions && !s->slab.room[0]);
+    assert_rows(s, 0, end);
+    nd_store_close(s);
+    scratch_remove(&dir);
+}
+
 int main(void)
 {
+    test_compaction_frees_the_memory_of_evicted_rows();
     test_expired_rows_are_named_once_a_second_until_they_are_deleted();
     test_a_damaged_index_is_found_and_rebuilt_across_restarts();
     test_the_index_is_built_after_an_older_version_had_the_store();

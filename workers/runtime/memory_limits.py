@@ -10,8 +10,10 @@ from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
 from workers.sidecar.memory import SidecarMemory
 
-EVICT_ROWS = 2_000  # per turn of the event loop
+STEP_ROWS = 2_000  # per turn of the event loop
 PAUSE_S = 0.002  # after a step that found only dirty or recently used rows
+FRAGMENTS_BYTES, FRAGMENTS_PART = 8 << 20, 16  # a partly filled chunk for each size, and a sixteenth of the rows
+COMPACT_AGAIN_S = 5.0  # after a pass that dirty rows have hindered
 
 
 @dataclass(kw_only=True)
@@ -25,22 +27,41 @@ class MemoryLimits:
     loop: asyncio.AbstractEventLoop
 
     def __post_init__(self) -> None:
-        self._rows_limit, self._evicting = self.budget.rows, False
+        self._rows_limit, self._compact_after_s = self.budget.rows, 0.0
+        self._evicting = self._compacting = False
 
     def update(self) -> None:
         """Publishes this worker's use of memory and sets its limits. The worker calls it on each tick."""
         rows, clients, worker = self.ledger[ROWS], self.ledger[CLIENTS], self.worker
-        rows[worker], clients[worker] = self.store.cached_bytes(), self.engine.client_memory()
+        rows[worker], clients[worker] = self._held_bytes(), self.engine.client_memory()
         self.engine.limit_client_memory(self.budget.clients_limit(clients.tolist(), worker))
         limit = self.budget.rows_limit(rows.tolist(), worker, self.sidecars.enforce_budget())
         has_fallen, self._rows_limit = limit < self._rows_limit, limit
         self.store.set_memory_limit(limit)
         if has_fallen and not self._evicting:
             self._evict()
+        is_due = not (self._evicting or self._compacting) and self.loop.time() > self._compact_after_s
+        if is_due and self._excess_fragments() and self._held_bytes() > limit:
+            self._compact()
+
+    def _held_bytes(self) -> int:
+        return self.store.cached_bytes() + self._excess_fragments()
+
+    def _excess_fragments(self) -> int:
+        """The unused memory between the rows, beyond what any allocator has."""
+        return max(0, self.store.fragmented_bytes() - FRAGMENTS_BYTES - self.store.cached_bytes() // FRAGMENTS_PART)
 
     def _evict(self) -> None:
         """Gives back clean rows between turns, since another process is waiting for the memory."""
         cached = self.store.cached_bytes()
-        self._evicting = cached > self._rows_limit and self.store.housekeep(EVICT_ROWS) > 0
+        worked = cached > self._rows_limit and self.store.housekeep(STEP_ROWS) > 0
+        self._evicting = worked and self.store.cached_bytes() > self._rows_limit
         if self._evicting:
             self.loop.call_later(0 if self.store.cached_bytes() < cached else PAUSE_S, self._evict)
+
+    def _compact(self) -> None:
+        self._compacting = self.store.compact_step(STEP_ROWS)
+        if self._compacting:
+            self.loop.call_soon(self._compact)
+        elif self._excess_fragments():
+            self._compact_after_s = self.loop.time() + COMPACT_AGAIN_S
