@@ -84,7 +84,7 @@ def redistribute(boot: BootParams) -> int:
         known, found = _recover_old_worker(source)
         splits |= source.bound_splits | known
         copies += found
-    best = best_copy_per_group(ranges(boot.groups, splits), copies)
+    best = best_copy_per_group(ranges(boot.groups, splits), copies, boot.repairs)
     new = msgspec.structs.replace(boot, workers=boot.to_workers, layout_dir=boot.to_layout_dir)
     if missing := new.bound_splits.keys() - splits.keys():
         raise StartError(ExitCode.TEMPORARY, f"the split that makes group {min(missing)} has not reached this node yet")
@@ -157,7 +157,7 @@ def _recover_old_worker(boot: BootParams) -> tuple[dict[int, int], list[GroupCop
                 engine.set_replay_limits(boot.places)
             old = open_log(boot, source, engine, now_us, None)
             halts = {int(group): why for group, why in old.halted.items()}
-            for halted, why in () if boot.survivors else halts.items():
+            for halted, why in () if boot.survivors or boot.repairs else halts.items():
                 line = f"group {halted} is halted: {why}; until then start with {boot.workers} workers, as before"
                 raise StartError(ExitCode.DATA, line)
             checkpoint_now(build_checkpointer(boot, source, old, engine), source)
@@ -169,10 +169,12 @@ def _recover_old_worker(boot: BootParams) -> tuple[dict[int, int], list[GroupCop
         ]
 
 
-def best_copy_per_group(groups: Mapping[Group, range], copies: Sequence[GroupCopy]) -> dict[Group, GroupCopy]:
+def best_copy_per_group(
+    groups: Mapping[Group, range], copies: Sequence[GroupCopy], accepts_loss: bool = False
+) -> dict[Group, GroupCopy]:
     """Chooses for each group the copy that would win an election, and so has every committed entry that any has. The
     first of equal ones wins. A copy from before a split stands for both halves. A halted one is passed over, and
-    StartError is raised if no other has any entry."""
+    StartError is raised if no other has any entry. With `accepts_loss`, a quarantined one is used then."""
 
     def rank(copy: GroupCopy) -> tuple[bool, int, int]:
         return not copy.halt and copy.header.applied_index > 0, copy.header.applied_term, copy.header.applied_index
@@ -180,7 +182,15 @@ def best_copy_per_group(groups: Mapping[Group, range], copies: Sequence[GroupCop
     best = {}
     for group, vshards in groups.items():
         copy = max((copy for copy in copies if vshards.start in copy.vshards), key=rank)
-        if copy.halt:
+        if copy.halt == wal_records.QUARANTINED:
+            line = (
+                f"the best copy of group {group}, in {copy.source.data_dir}, ends at entry {copy.header.applied_index}"
+            )
+            if not accepts_loss:
+                advice = "restore a backup, or accept that with nodedb-node recover --repair"
+                raise StartError(ExitCode.DATA, f"{line}, and may lack later writes: {advice}")
+            click.echo(f"may be wrong or outdated: {line}, and any later writes are lost")
+        elif copy.halt:
             line = f"the only copy of group {group}, in {copy.source.data_dir}, is halted: {copy.halt}"
             raise StartError(ExitCode.DATA, f"{line}; or recover without that directory")
         best[group] = copy._replace(vshards=vshards)

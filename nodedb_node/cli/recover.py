@@ -33,7 +33,9 @@ CONNECT_S = 2.0
 )
 @click.option("--yes", is_flag=True, help="Confirm that the other nodes are removed permanently.")
 @click.option("--force", is_flag=True, help="Go on although something answers at another node's address.")
-@click.option("--repair", is_flag=True, help="Give up and list the damaged rows that no other directory can replace.")
+@click.option(
+    "--repair", is_flag=True, help="Give up and list the damaged rows and logs that no other directory replaces."
+)
 def command(
     config_file: str | None, data_dir: str | None, also: tuple[str, ...], yes: bool, force: bool, repair: bool
 ) -> int:

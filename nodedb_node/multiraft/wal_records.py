@@ -32,6 +32,7 @@ from nodedb_node.raft.messages import (
 from nodedb_node.raft.messages import Record as RaftRecord
 
 KIND_TO_WAL = {NOOP: wal.NOOP, DATA: wal.DATA, CONFIG: wal.MEMBERS}
+QUARANTINED = "it may have lost what it acknowledged, and no other replica can refill it: restore it from a backup"
 KIND_OF_WAL = {kind: name for name, kind in KIND_TO_WAL.items()}
 
 
@@ -275,7 +276,7 @@ def sole_voter_halt_reason(group: int, log: WalIndex, stopped_at: int) -> str:
     if any(configurations.decode(row.data) is None for row in indexed.configs):
         return "its log holds a configuration that this version cannot read: start the version that wrote it"
     if indexed.quarantined:
-        return "it may have lost what it acknowledged, and no other replica can refill it: restore it from a backup"
+        return QUARANTINED
     return ""
 
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from nodedb_node.errors import StartError
+from nodedb_node.multiraft.wal_records import QUARANTINED
 from nodedb_node.native.store import GroupHeader
 from workers.redistribute import GroupCopy, best_copy_per_group
 
@@ -35,3 +36,12 @@ def test_a_halted_copy_is_passed_over_but_never_for_an_empty_one() -> None:
     assert chosen({0: rows}, halted, copy("b", rows, 3, 80)) == [("b", rows)]
     with pytest.raises(StartError, match="the only copy of group 0, in a, is halted: it is quarantined"):
         chosen({0: rows}, copy("b", rows, 0, 0), halted)
+
+
+def test_a_copy_that_lost_its_log_is_the_last_resort_of_a_repair(capsys) -> None:
+    rows = range(8)
+    copies = [copy("a", rows, 3, 80, QUARANTINED), copy("b", rows, 3, 90, QUARANTINED)]
+    with pytest.raises(StartError, match="recover --repair"):
+        best_copy_per_group({0: rows}, copies)
+    assert best_copy_per_group({0: rows}, copies, accepts_loss=True) == {0: copies[1]}
+    assert "in b, ends at entry 90" in capsys.readouterr().out
