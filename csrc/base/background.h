@@ -20,7 +20,7 @@ uint32_t nd_background_begin_turn(void);
 void nd_background_end_turn(uint32_t turn);
 /* cffi:end */
 
-#define ND_BACKGROUND_TURN_ROWS 64 /* each row may need a request of its own */
+#define ND_BACKGROUND_TURN_ROWS 256 /* a row may need a request of its own, but a commit needs a dozen anyway */
 
 /* One thread's series of turns. Zeros are the initial state. */
 typedef struct nd_background_job {

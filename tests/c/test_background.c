@@ -59,7 +59,7 @@ int main(void)
     for (int i = 0; i < 3; i++)
         pthread_join(threads[i], NULL);
     ND_ASSERT(settled_turn_us(4000, 5) > 15000 && settled_turn_us(4000, 5) < 25000); /* rows that share pages */
-    ND_ASSERT(settled_turn_us(4000, 333) < 60000);                                   /* a request for each row */
+    ND_ASSERT(settled_turn_us(4000, 333) < 200000);                                  /* a request for each row */
     ND_ASSERT(settled_turn_us(50000, 5) > 90000);                                    /* a costly sync */
 
     ND_ASSERT(nd_background_begin_turn() != 0); /* its holder dies */
