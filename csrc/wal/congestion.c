@@ -5,7 +5,8 @@
 #define EVIDENCE_NEEDED 8
 #define BATCHES 1024          /* between two measurements */
 #define USELESS_BATCH_COST 32 /* a batch that saved no time counts as this many */
-#define DECAY 65536           /* writes in a crowd, over which an estimate that was too high fades */
+#define RECENT_BATCHES 4
+#define DECAY 65536 /* writes in a crowd, over which an estimate that was too high fades */
 
 static void update_lone_time(nd_congestion *c, uint64_t us, uint32_t others)
 {
@@ -29,7 +30,9 @@ void nd_congestion_on_append(nd_congestion *c, uint64_t us, uint32_t others)
 void nd_congestion_on_batch(nd_congestion *c, uint64_t us, uint32_t others, uint32_t appends)
 {
     update_lone_time(c, us, others);
-    const bool useless = (appends == 1 && others == 0) || us < ND_CONGESTION_SLOW_US / 2;
+    const int32_t sharing = c->sharing;
+    c->sharing = appends > 1 ? RECENT_BATCHES : sharing - (sharing > 0);
+    const bool useless = (c->sharing == 0 && others == 0) || us < ND_CONGESTION_SLOW_US / 2;
     if (c->batches > 0)
         c->batches -= useless ? USELESS_BATCH_COST : 1;
 }

@@ -14,6 +14,7 @@ typedef struct nd_congestion {
     _Atomic uint64_t lone_ns; /* the time of a write that has the disk nearly to itself */
     _Atomic int32_t evidence; /* rises with appends that queued, and falls with the others */
     _Atomic int32_t batches;  /* the journal is used for this many more batches */
+    _Atomic int32_t sharing;  /* positive while one of the last few batches had several appends */
 } nd_congestion;
 
 /* Records a small append that a worker wrote itself. `others` writes were in flight when it began. */

@@ -24,7 +24,7 @@
 #define CHUNK_BYTES 262144
 #define CHUNKS_PER_WORKER 4
 #define WRITES_MAX 2      /* no batch begins while this many small writes are in flight */
-#define GATHER_SHARE 8    /* the workers of a finished batch get this share of a write's time to post again */
+#define GATHER_SHARE 8    /* appends come in bursts, so a leader waits for this share of a write's time */
 #define PATIENCE_WRITES 8 /* an append waits for the time of this many writes, and one more for each worker */
 #define PATIENCE_US_MIN 10000
 #define PATIENCE_US_MAX 2000000
@@ -59,7 +59,7 @@ typedef struct chunk {
 typedef struct shared {
     nd_congestion congestion;
     _Atomic uint64_t writing; /* the workers with a batch or a small append in flight */
-    _Atomic uint64_t due_us;  /* no batch begins before then */
+    _Atomic uint64_t due_us;  /* no batch begins before then while another write is in flight */
     _Atomic uint32_t leader;  /* worker + 1, or 0 */
     _Atomic uint32_t next_chunk;
     _Atomic uint32_t opened; /* how many workers have replayed what the node's last run left */
@@ -88,6 +88,7 @@ struct nd_journal {
     uint32_t appends;               /* in the batch */
     uint64_t taken[ND_WORKERS_MAX]; /* their tickets, or 0 */
     uint64_t deadline_us;           /* of the posted append; 0 = none waits */
+    uint64_t gathered_us;           /* when this leader has waited long enough for other appends; 0 = not begun */
     uint64_t timer_us;
     stopwatch own_watch, batch_watch;
 };
@@ -259,9 +260,6 @@ static void answer_batch(nd_journal *j, uint32_t state)
 static void finish_batch(nd_journal *j, int result)
 {
     shared *node = j->node;
-    const uint64_t due_us = nd_clock_us() + (j->appends > 1 ? lone_write_us(j) / GATHER_SHARE : 0);
-    if (due_us > node->due_us || !(node->writing & ~(1ull << j->cfg.worker)))
-        node->due_us = due_us;
     if (result < 0)
         node->error = result;
     j->in_flight = false;
@@ -276,7 +274,6 @@ static void start_batch(nd_journal *j, uint64_t now_us)
     replace(&node->leader, j->cfg.worker + 1, 0);
     const uint32_t bytes = collect_batch(j);
     if (!j->appends || node->error || !find_room(j, bytes)) {
-        node->due_us = now_us;
         answer_batch(j, DECLINED);
         return;
     }
@@ -334,7 +331,6 @@ static void give_up_waiting(nd_journal *j)
     if (!change_state(j->own, ticket, POSTED, DECLINED) && !change_state(j->own, ticket, TAKEN, DECLINED))
         return;
     j->node->writing = 0;
-    j->node->due_us = 0;
     j->node->leader = j->cfg.worker + 1; /* for those who posted later */
 }
 
@@ -348,6 +344,25 @@ static void wake_at(nd_journal *j, uint64_t at_us, uint64_t now_us)
     j->timer_us = at_us;
 }
 
+/* Starts the next batch if it is due. A worker that writes alone does not wait for others. */
+static void lead(nd_journal *j, uint64_t now_us)
+{
+    const shared *node = j->node;
+    const int writes = __builtin_popcountll(node->writing);
+    if (j->in_flight || writes >= WRITES_MAX)
+        return;
+    if (!j->gathered_us)
+        j->gathered_us = now_us + (node->congestion.sharing ? lone_write_us(j) / GATHER_SHARE : 0);
+    const uint64_t spaced_us = writes ? node->due_us : 0;
+    const uint64_t due_us = spaced_us > j->gathered_us ? spaced_us : j->gathered_us;
+    if (due_us > now_us) {
+        wake_at(j, due_us, now_us);
+        return;
+    }
+    j->gathered_us = 0;
+    start_batch(j, now_us);
+}
+
 void nd_journal_run(nd_journal *j)
 {
     shared *node = j->node;
@@ -359,13 +374,8 @@ void nd_journal_run(nd_journal *j)
         give_up_waiting(j);
     if (state_of(j->own) == POSTED)
         replace(&node->leader, 0, j->cfg.worker + 1);
-    if (node->leader == j->cfg.worker + 1 && !j->in_flight && __builtin_popcountll(node->writing) < WRITES_MAX) {
-        const uint64_t due_us = node->due_us;
-        if (due_us <= now_us)
-            start_batch(j, now_us);
-        else
-            wake_at(j, due_us, now_us);
-    }
+    if (node->leader == j->cfg.worker + 1)
+        lead(j, now_us);
     if (j->deadline_us && state_of(j->own) < DURABLE)
         wake_at(j, j->deadline_us, now_us);
 }

@@ -46,7 +46,7 @@ LOADS = (
     Load("SET, 1 client", _set, 1, 30),
     Load("SET, 50 clients", _set, 50, 100),
     Load("SET, 500 clients", _set, 500, 300),
-    Load("MULTI of 5, 50 clients", _multi, 50, 40),
+    Load("MULTI of 5, 50 clients", _multi, 50, 100),
 )
 
 
