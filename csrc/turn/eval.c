@@ -271,7 +271,8 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
     const bool keeps_order = queue && !e->cfg.strict_order && (c->scripts == queue || c->head == c->tail);
     const bool is_routed = elsewhere ? conn_forwards_commands(e, c) && nd_routing_table_lookup(e->page, vshard).here
                                      : single || call.keys_n;
-    c->uncharged += ADMISSION_SCRIPT_BYTES + (is_local ? 0 : call.script->text.len); /* the text travels with it */
+    /* The text travels with the call, but is not logged. */
+    c->uncharged += ADMISSION_SCRIPT_BYTES + (is_local ? 0 : call.script->text.len / 8);
     if (!keeps_order && is_routed && pipeline_should_queue(c) && pipeline_add_script(e, c, &call, vshard, distributed))
         return true;
     if (!keeps_order && !conn_is_idle_else_defer_command(c, argv, argc))
