@@ -9,14 +9,14 @@ import pytest
 
 from tests.process.cluster import three_nodes
 from tests.process.metrics import metric
-from tests.process.node import PATIENT, Node, wait_for
+from tests.process.node import Node, wait_for
 from tests.process.test_archive import verb
 from tests.process.test_cold_reads import restart_cold
 from tools.support.wire import Connection
 
 pytestmark = pytest.mark.process
 
-LOW = PATIENT | {"clients.stage_bytes": 1024, "clients.copy_bytes_max": 0}
+LOW = {"clients.stage_bytes": 1024, "clients.copy_bytes_max": 0}
 WORDS = [b"%0200d" % i for i in range(400)]
 LATER_MS = 4_000_000_000_000
 # How to fill a key of each type, and how to read it. None stands for the key.
@@ -45,9 +45,7 @@ TYPES = {
 def ports(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("large")
     if request.param == "cluster":
-        settings = {key.replace(".", "_").upper(): str(value) for key, value in LOW.items()}
-        with three_nodes(directory, **settings) as cluster:
-            wait_for(cluster.leaders_are_balanced, "leaders on all nodes", 120)
+        with three_nodes(directory, CLIENTS_STAGE_BYTES="1024", CLIENTS_COPY_BYTES_MAX="0") as cluster:
             yield itertools.cycle(cluster.port(number) for number in cluster.numbers)
         return
     with Node(directory, LOW, workers=request.param) as node:
