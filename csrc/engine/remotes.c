@@ -108,27 +108,29 @@ uint64_t remote_backlog(const nd_engine *e, const remote *r)
     return r->messages.b.len + query.written - query.acked;
 }
 
-static bool is_sending_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
+static bool is_moving_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
 {
-    return now->acked > before->acked && now->acked + LANE_BUSY_BYTES <= before->written;
-}
-
-static bool is_receiving_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
-{
-    return now->received > before->received && now->delivered < before->received;
+    const bool sends = now->acked > before->acked && now->acked + LANE_BUSY_BYTES <= before->written;
+    return sends || (now->received > before->received && now->delivered < before->received);
 }
 
 void remotes_observe_lanes(nd_engine *e)
 {
     for (remote *r = e->remotes; r < e->remotes + e->remotes_n; r++) {
         const nd_stream_bytes log = count_bytes(e, r, STREAM_LOG), query = count_bytes(e, r, STREAM_QUERY);
-        if (is_sending_slowly(&r->log, &log))
-            r->log_moved_ms = e->now_us / 1000;
-        if (is_sending_slowly(&r->query, &query) || is_receiving_slowly(&r->query, &query))
-            r->query_moved_ms = e->now_us / 1000;
+        if (is_moving_slowly(&r->log, &log) || is_moving_slowly(&r->query, &query)) /* either can delay the other */
+            r->moved_ms = e->now_us / 1000;
         r->log = log;
         r->query = query;
     }
+}
+
+uint64_t remotes_moved_ms(const nd_engine *e, uint32_t vshard, uint64_t at_least_ms)
+{
+    for (const remote *r = e->remotes; r < e->remotes + e->remotes_n; r++)
+        if (r->moved_ms > at_least_ms && remote_owns_vshard(r, vshard))
+            at_least_ms = r->moved_ms;
+    return at_least_ms;
 }
 
 void remotes_free(nd_engine *e)

@@ -57,7 +57,7 @@ struct remote { /* a member on another node */
     origin origin;              /* orders the member's commands like one client's: its reads wait for its writes */
     const nd_lane *lane;        /* or NULL */
     nd_stream_bytes log, query; /* the lane's streams at the last tick */
-    uint64_t log_moved_ms, query_moved_ms; /* when each last carried a part of something that takes several ticks */
+    uint64_t moved_ms; /* when the lane last carried a part of something that takes several ticks */
     uint32_t answered_id;                  /* the forwarded command that it answered last */
     uint64_t answered_ms;
 };
@@ -84,5 +84,7 @@ bool remote_has_outgoing_messages(const nd_engine *e);
 /* Returns the bytes of commands, replies and messages that have yet to reach the member, as far as they are known. */
 uint64_t remote_backlog(const nd_engine *e, const remote *r);
 void remotes_observe_lanes(nd_engine *e); /* call at each tick */
+/* Returns the latest moved_ms of the vShard's members. Its group's Raft messages may wait behind that traffic. */
+uint64_t remotes_moved_ms(const nd_engine *e, uint32_t vshard, uint64_t at_least_ms);
 void remotes_free(nd_engine *e);
 #endif

@@ -1,19 +1,12 @@
 /* batch_progress.c: reports the progress of the log to the commands in its batches (batch.h, clients/progress.h). */
 #include "clients/progress.h"
 #include "engine/remotes.h"
-#include "groups/apply.h"
 #include "groups/batch.h"
 #include "groups/txn_hooks.h"
 
 uint64_t batches_moved_ms(const nd_engine *e, const group *g)
 {
-    if (!g->flying)
-        return e->backlog.sealed_ms;
-    uint64_t moved_ms = g->moved_ms;
-    for (const remote *r = e->remotes; r < e->remotes + e->remotes_n; r++)
-        if (r->log_moved_ms > moved_ms && remote_owns_vshard(r, g->first) && holds_leader_lease(g))
-            moved_ms = r->log_moved_ms;
-    return moved_ms;
+    return g->flying ? remotes_moved_ms(e, g->first, g->moved_ms) : e->backlog.sealed_ms;
 }
 
 static void renew_batches(nd_engine *e, batch *b, uint64_t moved_ms)

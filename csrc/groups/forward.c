@@ -221,11 +221,14 @@ void forward_dispatch(nd_engine *e, group *g)
     remote *r = a->unsent ? next_hop(e, g) : NULL;
     if (!r || (a->sent && a->member != r->member))
         return;
+    const bool has_new_leader = g->leader && (a->term != g->term || a->leader != g->leader);
     a->term = g->term;
     a->leader = g->leader;
     a->member = r->member;
     for (forward_cmd *k = a->unsent, *next; k; k = next) {
         next = k->next;
+        if (has_new_leader)
+            progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
         if (!k->sent && split_outdates_command(g, k->row, &k->to))
             refuse_command_outdated_by_split(e, g, k);
         else if (!k->sent)
@@ -474,9 +477,11 @@ static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remot
 {
     if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
         const bool follows = (int32_t)(k->id - r->answered_id) > 0;
-        return follows && r->answered_ms > r->query_moved_ms ? r->answered_ms : r->query_moved_ms;
+        return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
     }
-    return g->leads && (g->open || g->sealed) ? batches_moved_ms(e, g) : g->away.moved_ms; /* see forward_dispatch */
+    if (g->leads && (g->open || g->sealed)) /* see forward_dispatch */
+        return batches_moved_ms(e, g);
+    return remotes_moved_ms(e, g->first, g->away.moved_ms);
 }
 
 static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
