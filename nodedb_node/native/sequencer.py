@@ -31,6 +31,10 @@ class SequencerEngine:
             return None
         return bytes(ffi.buffer(self._position)) if state > 0 else b""
 
+    def moved_ms(self) -> int:
+        """Returns when a transaction last made progress, on the engine's clock."""
+        return int(lib.nd_engine_transactions_moved_ms(self._engine.handle))
+
     def resume(self, token: int) -> bytes:
         """Ends a pause, and returns the position at its end."""
         state = lib.nd_engine_resume_transactions(self._engine.handle, token, self._position)

@@ -13,7 +13,7 @@ from nodedb_node.cli.ask import AdminClient
 from nodedb_node.errors import StartError
 from nodedb_node.routing.table import vshard_of_slot
 from nodedb_node.rpc.orders import SplitGroup, SplitStarted
-from tests.process.cluster import metric, three_nodes
+from tests.process.cluster import three_nodes
 from tests.process.node import retried, wait_for
 from tests.process.test_archive import restored, verb
 from tests.process.test_large_results import WORDS, alone, in_multi
@@ -74,7 +74,7 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
         def connect(node):
             return stack.enter_context(Connection(cluster.port(node), 120))
 
-        slow, neighbour = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1)
+        slow, neighbour, observer = connect(coordinator % 3 + 1), connect(coordinator % 3 + 1), connect(coordinator)
         retried(lambda: slow.call("SADD", "a", *(b"%0500d" % i for i in range(3000))))
         ok = retried(lambda: slow.call("SET", "{b}1", 1))
         waiting = {
@@ -85,11 +85,10 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
             ("EVAL", "return redis.call('scard', KEYS[1])", 1, "b"): 3000,
         }
         links = [(connect(node), command) for node in cluster.numbers for command in waiting]
-        delays.set(250)
+        delays.set(200)
         stack.callback(delays.set, 0)
         slow.send(("SUNIONSTORE", "b", "a"))
-        # Until its result is staged, the command may still give up its locks and start again.
-        wait_for(lambda: metric(cluster, coordinator, "transactions_staged_bytes_total"), "the first chunk", 120)
+        wait_for(lambda: b"page_requests:0" not in observer.call("INFO", "stats"), "the locks", 120)
         delays.set(510)
         for link, command in links:
             link.send(command)
@@ -100,6 +99,25 @@ def test_commands_that_wait_for_a_stored_result_outlast_their_deadline(cluster, 
         delays.set(0)
         assert slow.read() == 3000
         assert [link.read() for link, _ in links] == [waiting[command] for _, command in links]
+
+
+def test_a_planned_change_of_the_coordinator_fails_no_slow_transaction(cluster, delays):
+    successor, stop = leader_of(cluster, COORDINATORS_KEY) % 3 + 1, threading.Event()
+
+    def write(node):
+        with Connection(cluster.port(node), 120) as link:
+            while not stop.is_set():
+                assert link.call("MSET", "{a}1", node, "{b}1", node) == b"OK"
+
+    with ThreadPoolExecutor(3) as pool, ExitStack() as stack:
+        delays.set(400)
+        stack.callback(delays.set, 0)
+        stack.callback(stop.set)
+        writers = [pool.submit(write, node) for node in cluster.numbers]
+        cluster.node(1).verb("group", "transfer", "0", str(successor))
+        wait_for(lambda: leader_of(cluster, COORDINATORS_KEY) == successor, "the new coordinator", 120)
+    for writer in writers:
+        writer.result()
 
 
 @contextmanager

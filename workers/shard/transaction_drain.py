@@ -14,11 +14,12 @@ from nodedb_node.native.sequencer import SequencerEngine
 
 TOKEN = (1 << 64) - 1  # identifies this pause of the sequencer; SQL queries use lower tokens
 POLL_S = 0.002
+DEADLINES_MAX = 4  # the longest wait, even for transactions that make progress
 RESUME_S = 0.5  # a coordinator that steps down ends the pause sooner
 
 
 class TransactionDrain:
-    """Waits for running transactions, but only briefly, so that a dead participant cannot block a hand-over."""
+    """Waits for running transactions while they make progress, so that a dead participant cannot block a hand-over."""
 
     def __init__(
         self,
@@ -29,9 +30,11 @@ class TransactionDrain:
     ) -> None:
         """idle: runs a callback when no append is in flight; deadline_ms: the deadline of client commands."""
         self._sequencer, self._loop, self._idle = sequencer, loop, idle
-        self._pause_ms, self._patience_s = deadline_ms // 2, deadline_ms / 4000
+        self._pause_ms, self._patience_s = (DEADLINES_MAX + 1) * deadline_ms, deadline_ms / 2000
+        self._longest_s = DEADLINES_MAX * deadline_ms / 1000
         self._hand_over: Callable[[], object] | None = None
-        self._until = 0.0
+        self._until = self._latest = 0.0
+        self._moved_ms = 0
 
     def run_when_drained(self, hand_over: Callable[[], object]) -> None:
         """Calls `hand_over` once no transaction is running, replacing any callback that still waits. `hand_over`
@@ -39,9 +42,12 @@ class TransactionDrain:
         waits, self._hand_over = self._hand_over is not None, hand_over
         if not waits:
             self._until = self._loop.time() + self._patience_s
+            self._latest = self._loop.time() + self._longest_s
             self._poll_drained()
 
     def _poll_drained(self) -> None:
+        if (moved_ms := self._sequencer.moved_ms()) != self._moved_ms:
+            self._moved_ms, self._until = moved_ms, min(self._loop.time() + self._patience_s, self._latest)
         if self._sequencer.pause(TOKEN, self._pause_ms) is None and self._loop.time() < self._until:
             self._loop.call_later(POLL_S, self._poll_drained)
             return

@@ -24,6 +24,8 @@ static void update_moved_time(nd_engine *e, dist_txn *s)
         e->coordinator->queue.moved_ms = moved_ms;
 }
 
+uint64_t nd_engine_transactions_moved_ms(const nd_engine *e) { return e->coordinator->queue.moved_ms; }
+
 static bool is_participants_step(const nd_due_step *step)
 {
     return step->what == ND_DUE_LOCK || step->what == ND_DUE_SLICE;
