@@ -56,6 +56,7 @@ struct nd_sequencer {
     bool more;
     bool logs; /* a commit record was just submitted, so the next run adds pending deletions to its append */
     uint64_t arrivals;
+    uint64_t ran_ms; /* the time of the last run */
     uint64_t answer_ms; /* moving average of the time that participants take to answer */
     uint32_t pauses_n;
     paused pauses[ND_PAUSES_MAX]; /* oldest first */
@@ -390,6 +391,7 @@ bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
     run r = {.o = o, .now_ms = now_ms, .fn = fn, .ctx = ctx, .logs = o->logs};
     uint64_t busy[WORDS] = {0};
     o->more = o->logs = false;
+    o->ran_ms = now_ms;
     expire_pauses(o, now_ms);
     if (o->epoch == 0)
         return false;
@@ -470,6 +472,12 @@ void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t now_ms,
         return;
     t->until_ms = until_ms;
     t->since_ms = now_ms;
+}
+
+bool nd_sequencer_is_waiting(const nd_sequencer *o, uint32_t id)
+{
+    const txn *t = find_txn(o, id);
+    return t && t->stage == WAITS && t->again_ms <= o->ran_ms;
 }
 
 bool nd_sequencer_try_abort_txn(nd_sequencer *o, uint32_t id)

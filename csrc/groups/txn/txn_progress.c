@@ -2,6 +2,7 @@
 #include "groups/txn/txn_progress.h"
 
 #include "clients/progress.h"
+#include "engine/group.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 
@@ -90,7 +91,24 @@ static void renew_transaction(nd_engine *e, dist_txn *s, uint64_t moved_ms)
             txn_progress_renew(e, &m->to, &m->began_ms, moved_ms);
 }
 
-/* Renews the transactions under way, and adds the vShards of those that have stood still for a while to `stuck`. */
+/* Adds the vShards of the transaction if it has stood still for half the deadline, and those of a group that has left
+ * one of its lock requests unanswered for that long. */
+static void add_stuck_vshards(const nd_engine *e, const dist_txn *s, vshard_bits *stuck)
+{
+    const uint64_t now_ms = dist_txn_now(e), patience_ms = e->cfg.deadline_ms / 2;
+    const bool is_stuck = !s->answered && now_ms > s->began_ms + patience_ms && !nd_sequencer_is_waiting(e->coordinator->sequencer, s->id);
+    const group *silent = NULL;
+    for (const participant *p = s->parts; p < s->parts + s->n; p++) {
+        if (is_stuck)
+            bit_set(stuck->bits, p->vshard);
+        if (!p->asked_ms || now_ms <= p->asked_ms + patience_ms || silent == vshard_group(e, p->vshard))
+            continue;
+        silent = vshard_group(e, p->vshard);
+        for (uint32_t vshard = silent->first; vshard <= silent->last; vshard++)
+            bit_set(stuck->bits, vshard);
+    }
+}
+
 static void renew_running(nd_engine *e, vshard_bits *stuck)
 {
     const coordinator *all = e->coordinator;
@@ -99,12 +117,9 @@ static void renew_running(nd_engine *e, vshard_bits *stuck)
         if (!s || !dist_txn_is_sequenced(s))
             continue;
         update_moved_time(e, s);
-        if (s->answered)
-            continue;
-        renew_transaction(e, s, s->moved_ms);
-        const bool is_stuck = dist_txn_now(e) > s->began_ms + e->cfg.deadline_ms / 4;
-        for (uint32_t k = 0; is_stuck && s->tx.count && k < s->n; k++)
-            bit_set(stuck->bits, s->parts[k].vshard);
+        if (!s->answered)
+            renew_transaction(e, s, s->moved_ms);
+        add_stuck_vshards(e, s, stuck);
     }
 }
 
@@ -114,7 +129,7 @@ static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
     const coordinator *all = e->coordinator;
     for (uint32_t i = 0; i < all->cap; i++) {
         dist_txn *s = all->v[i];
-        bool moves = s && dist_txn_is_sequenced(s) && !s->answered && !s->tx.count;
+        bool moves = s && dist_txn_is_sequenced(s) && !s->answered && nd_sequencer_is_waiting(all->sequencer, s->id);
         for (uint32_t k = 0; moves && k < s->n; k++)
             moves = !bit_is_set(stuck->bits, s->parts[k].vshard);
         if (moves)
@@ -133,7 +148,7 @@ void txn_progress_report(nd_engine *e)
             if (k->row != e->lock_row || !deferred_is_past_deadline(e, k)) /* otherwise it was cancelled */
                 progress_renew(e, &k->to, &k->start_ms, v->moved_ms);
     }
-    vshard_bits stuck = e->coordinator->queue.troubled;
+    vshard_bits stuck = {0};
     renew_running(e, &stuck);
     renew_waiting(e, &stuck);
 }
