@@ -57,8 +57,8 @@ struct remote { /* a member on another node */
     origin origin;              /* orders the member's commands like one client's: its reads wait for its writes */
     const nd_lane *lane;        /* or NULL */
     nd_stream_bytes log, query; /* the lane's streams at the last tick */
-    uint64_t moved_ms; /* when the lane last carried a part of something that takes several ticks */
-    uint32_t answered_id;                  /* the forwarded command that it answered last */
+    uint64_t moved_ms;          /* when the lane last carried a part of something that takes several ticks */
+    uint32_t answered_id;       /* the forwarded command that it answered last */
     uint64_t answered_ms;
 };
 

@@ -56,7 +56,7 @@ struct nd_sequencer {
     bool more;
     bool logs; /* a commit record was just submitted, so the next run adds pending deletions to its append */
     uint64_t arrivals;
-    uint64_t ran_ms; /* the time of the last run */
+    uint64_t ran_ms;    /* the time of the last run */
     uint64_t answer_ms; /* moving average of the time that participants take to answer */
     uint32_t pauses_n;
     paused pauses[ND_PAUSES_MAX]; /* oldest first */

@@ -519,6 +519,7 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     const nd_cmdrow *slice = e->slice_row, *settled = e->coordinator->settled_row;
     if (nd_tx_cmp(&s->tx, &step->tx) != 0) { /* a new transaction number means a new attempt */
         ND_ASSERT(s->phase != PHASE_APPLYING);
+        s->failed_attempts += s->tx.count != 0;
         s->phase = PHASE_LOCKING;
         s->conflict = CONFLICT_NONE;
     }

@@ -73,6 +73,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     vshard_bits troubled; /* vShards that wait for a group that does not answer, as of the last tick */
     bool ticked;          /* a tick has yet to be handled */
     uint64_t moved_ms;    /* when any transaction last made progress */
+    vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
 } batch_queue;
 
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */

@@ -30,8 +30,8 @@ typedef struct participant { /* one vShard's share of a transaction */
     uint32_t changes;     /* this worker's count of the vShard's writes when the optimistic read began */
     int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
     uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
-    uint64_t heard_ms;    /* when it last granted a lock, applied a slice or sent a progress notice */
-    bool owes_reply;      /* it has not done what it was last asked, in this or an earlier attempt */
+    uint64_t heard_ms;    /* when it last granted or released a lock, applied a slice or sent a progress notice */
+    uint64_t owed_ms;     /* since when it has been silent about a request, or 0 */
     lock_keys keys;       /* the keys to lock, if the transaction locks by key */
     bytes counts;         /* in a batch: how many of `commands` each member has, as u32 values */
     uint64_t version;     /* version of the vShard's rows, to validate cached copies (scripts/key_cache.h) */
@@ -85,7 +85,8 @@ typedef struct dist_txn {
     bool by_key;
     uint16_t timekeeper; /* the vShard with the latest lock, or ND_VSHARD_NONE for any (lock_times.h) */
     uint16_t tries;
-    uint32_t n, cap, left; /* participants: count, capacity, and replies outstanding */
+    uint16_t failed_attempts; /* since it last held all its locks */
+    uint32_t n, cap, left;    /* participants: count, capacity, and replies outstanding */
     /* If the commands ran at the coordinator: how many of the writes sent to the participants are expected to reply
      * with an error. */
     uint32_t failing_writes;

@@ -6,6 +6,7 @@
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 
+#define FAILED_ATTEMPTS_MAX 4  /* from then on, releasing locks for another attempt is no progress */
 #define STEP_BYTES_PER_MS 2048 /* a request is not resent before it could have been written at this rate */
 
 /* The second byte of the reply to a query. The reply for any other transaction is "+" alone. */
@@ -17,7 +18,7 @@ static void update_moved_time(nd_engine *e, dist_txn *s)
 {
     uint64_t moved_ms = s->heard_ms;
     for (const participant *p = s->parts; p < s->parts + s->n; p++)
-        if (p->owes_reply && p->heard_ms < moved_ms)
+        if (p->owed_ms && p->heard_ms < moved_ms)
             moved_ms = p->heard_ms;
     if (moved_ms > s->moved_ms)
         s->moved_ms = moved_ms;
@@ -29,15 +30,17 @@ uint64_t nd_engine_transactions_moved_ms(const nd_engine *e) { return e->coordin
 
 static bool is_participants_step(const nd_due_step *step)
 {
-    return step->what == ND_DUE_LOCK || step->what == ND_DUE_SLICE;
+    return step->what == ND_DUE_LOCK || step->what == ND_DUE_SLICE || step->what == ND_DUE_FREE;
 }
 
 void txn_progress_begin_step(nd_engine *e, dist_txn *s, const nd_due_step *step)
 {
     if (step->what == ND_DUE_JUDGE || step->what == ND_DUE_RESULT || (step->what == ND_DUE_SLICE && step->part == 0))
         update_moved_time(e, s); /* a round has ended */
-    if (is_participants_step(step))
-        s->parts[step->part].owes_reply = true;
+    if (step->what == ND_DUE_JUDGE)
+        s->failed_attempts = 0;
+    if (is_participants_step(step) && !s->parts[step->part].owed_ms)
+        s->parts[step->part].owed_ms = dist_txn_now(e);
     size_t size = step->what == ND_DUE_SLICE ? s->parts[step->part].commands.len : 0;
     for (uint32_t i = 0; step->what == ND_DUE_COMMIT && i < s->n; i++)
         size += s->parts[i].commands.len;
@@ -48,10 +51,12 @@ void txn_progress_begin_step(nd_engine *e, dist_txn *s, const nd_due_step *step)
 void txn_progress_step_succeeded(const nd_engine *e, dist_txn *s, const nd_due_step *step)
 {
     s->heard_ms = dist_txn_now(e);
-    if (!is_participants_step(step))
+    const bool is_futile = s->failed_attempts >= FAILED_ATTEMPTS_MAX ||
+                           bit_is_set(e->coordinator->queue.stuck.bits, s->parts[step->part].vshard);
+    if (!is_participants_step(step) || (step->what == ND_DUE_FREE && is_futile && !s->answered))
         return;
     s->parts[step->part].heard_ms = s->heard_ms;
-    s->parts[step->part].owes_reply = false;
+    s->parts[step->part].owed_ms = 0;
 }
 
 void txn_progress_take_notice(nd_engine *e, dist_txn *s, const dest *to, uint8_t notice)
@@ -67,6 +72,7 @@ void txn_progress_take_notice(nd_engine *e, dist_txn *s, const dest *to, uint8_t
     s->heard_ms = dist_txn_now(e);
     if (what != ND_DUE_COMMIT && what != ND_DUE_SETTLE) {
         p->heard_ms = s->heard_ms;
+        p->owed_ms = p->owed_ms ? s->heard_ms : 0;
         p->asked_ms = p->asked_ms ? s->heard_ms : 0;
     }
     if (what != ASK_PAGES && call_attempt(to) == (s->tx.count & 0xFFFF))
@@ -92,16 +98,17 @@ static void renew_transaction(nd_engine *e, dist_txn *s, uint64_t moved_ms)
 }
 
 /* Adds the vShards of the transaction if it has stood still for half the deadline, and those of a group that has left
- * one of its lock requests unanswered for that long. */
+ * one of its requests unanswered for that long. */
 static void add_stuck_vshards(const nd_engine *e, const dist_txn *s, vshard_bits *stuck)
 {
     const uint64_t now_ms = dist_txn_now(e), patience_ms = e->cfg.deadline_ms / 2;
-    const bool is_stuck = !s->answered && now_ms > s->began_ms + patience_ms && !nd_sequencer_is_waiting(e->coordinator->sequencer, s->id);
+    const bool is_stuck = !s->answered && now_ms > s->began_ms + patience_ms &&
+                          !nd_sequencer_is_waiting(e->coordinator->sequencer, s->id);
     const group *silent = NULL;
     for (const participant *p = s->parts; p < s->parts + s->n; p++) {
         if (is_stuck)
             bit_set(stuck->bits, p->vshard);
-        if (!p->asked_ms || now_ms <= p->asked_ms + patience_ms || silent == vshard_group(e, p->vshard))
+        if (!p->owed_ms || now_ms <= p->owed_ms + patience_ms || silent == vshard_group(e, p->vshard))
             continue;
         silent = vshard_group(e, p->vshard);
         for (uint32_t vshard = silent->first; vshard <= silent->last; vshard++)
@@ -151,6 +158,7 @@ void txn_progress_report(nd_engine *e)
     vshard_bits stuck = {0};
     renew_running(e, &stuck);
     renew_waiting(e, &stuck);
+    e->coordinator->queue.stuck = stuck;
 }
 
 static uint8_t holder_state(const nd_engine *e, const nd_tx *tx)
