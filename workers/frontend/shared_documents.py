@@ -10,6 +10,7 @@ restarted may be behind, so handlers call `wait_until_loaded` first. It may also
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -79,6 +80,7 @@ class SharedDocument(Generic[T]):
         self._loaded = asyncio.Event()
         self._caught_up = False
         self._catching_up = asyncio.Lock()
+        self._failed_at = 0.0  # when a request to the leader last failed
 
     def document(self, applied: int = 0) -> tuple[int, bytes]:
         """Returns worker 0's (version, contents). The version is -1 until its replica has applied index `applied`."""
@@ -103,23 +105,31 @@ class SharedDocument(Generic[T]):
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._loaded.wait()
-                async with self._catching_up:
-                    while not self._caught_up and not await self._catch_up_with_leader():
-                        await asyncio.sleep(AGAIN_S)
-                    self._caught_up = True
         except TimeoutError:
             raise resp.ReplyError(BEHIND) from None
+        await self._catch_up(lambda: not self._caught_up)
 
     async def require_version(self, version: int) -> None:
         """Fetches the document if the local copy is older than `version`. Raises ReplyError."""
-        if self.holder.version >= version:
-            return
-        try:
-            async with asyncio.timeout(self._timeout_s), self._catching_up:
-                while self.holder.version < version and not await self._catch_up_with_leader():
-                    await asyncio.sleep(AGAIN_S)
-        except TimeoutError:
-            raise resp.ReplyError(BEHIND) from None
+        if self.holder.version < version:
+            await self._catch_up(lambda: self.holder.version < version)
+
+    async def _catch_up(self, is_behind: Callable[[], bool]) -> None:
+        """Asks the leader, unless an earlier caller's answer suffices. Raises ReplyError."""
+        until = time.monotonic() + self._timeout_s
+        async with self._catching_up:
+            if is_behind():
+                await self._ask_leader_until(until)
+                self._caught_up = self._loaded.is_set()
+
+    async def _ask_leader_until(self, until: float) -> None:
+        """Repeats failed requests until that time. A request under way has its own deadline, which progress extends."""
+        while self._failed_at < until:
+            if await self._catch_up_with_leader():
+                return
+            self._failed_at = time.monotonic()
+            await asyncio.sleep(AGAIN_S)
+        raise resp.ReplyError(BEHIND)
 
     async def refresh(self) -> None:
         """Waits for the initial load, and then applies the leader's version if the leader replies within REFRESH_S."""
@@ -131,12 +141,7 @@ class SharedDocument(Generic[T]):
     async def require_latest(self) -> None:
         """Brings the document up to the leader's version. Raises ReplyError if the leader does not reply in time."""
         await self.wait_until_loaded()
-        try:
-            async with asyncio.timeout(self._timeout_s):
-                while not await self._catch_up_with_leader():
-                    await asyncio.sleep(AGAIN_S)
-        except TimeoutError:
-            raise resp.ReplyError(BEHIND) from None
+        await self._ask_leader_until(time.monotonic() + self._timeout_s)
 
     @property
     def _timeout_s(self) -> float:
@@ -157,9 +162,10 @@ class SharedDocument(Generic[T]):
         if not indexes:
             return False
         try:
-            while (found := await self._read_from_worker_0(indexes[0]))[0] < 0:
-                await asyncio.sleep(AGAIN_S / 10)
-        except resp.ReplyError:  # worker 0 restarts
+            async with asyncio.timeout(self._timeout_s):
+                while (found := await self._read_from_worker_0(indexes[0]))[0] < 0:
+                    await asyncio.sleep(AGAIN_S / 10)
+        except (resp.ReplyError, TimeoutError):  # worker 0 restarts, or stays behind
             return False
         self.holder.adopt(*found)
         return True
