@@ -62,7 +62,7 @@ void admission_charge(nd_engine *e, conn *c)
 void admission_release(nd_engine *e, conn *c, slot *s)
 {
     admission *a = &e->admission;
-    if (s->state == SLOT_READY || !s->cost)
+    if ((s->state != SLOT_PENDING && s->state != SLOT_QUEUED) || !s->cost)
         return;
     a->bytes -= s->cost;
     c->admitted -= s->cost;
