@@ -425,7 +425,7 @@ def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:
     values = {"int": "1", "text": "é", "numeric(5,2)": "-1.5", "bool": "t", "float4": "0.1", "bytea": "\\x00"}
     values |= {"jsonb": '{"a": 1}', "char(3)": "a", "date": "infinity", "timestamptz": "2025-01-01 10:00:00.5+02"}
     values |= {"time": "9:30", "interval": "1 mon -2 days 3 s", "text[]": '{a,NULL,"b c"}', "int8[]": "{}"}
-    values |= {"uuid": "0" * 32, "uuid[]": "{" + "1" * 32 + "}"}
+    values |= {"inet": "2001:db8::1/64", "uuid": "0" * 32, "uuid[]": "{" + "1" * 32 + "}"}
 
     def exported(client: psycopg.Connection[Any]) -> list[bytes]:
         with client.cursor().copy("COPY (SELECT * FROM copied ORDER BY 1) TO STDOUT (FORMAT binary)") as copy:

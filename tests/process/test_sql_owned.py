@@ -612,6 +612,11 @@ def test_what_has_no_effect_gets_a_notice(client, keys):
         assert words in notices.pop() and not notices and words in keys.execute_command("SQL", text)
 
 
+def test_the_command_prints_the_elements_of_an_array(client, keys):
+    client.execute("CREATE TABLE t (d date[], n numeric(2, 1)[]); INSERT INTO t VALUES ('{2025-01-02}', '{1.5}')")
+    assert keys.execute_command("SQL", "SELECT * FROM t")[1] == ["['2025-01-02']", "['1.5']"]
+
+
 def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):
     warnings = []
     client.execute("CREATE TABLE t (n numeric DEFAULT 100.0 / 3)")

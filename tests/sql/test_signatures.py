@@ -49,6 +49,7 @@ SAMPLES = {  # by family: a type, an ordinary value, and others
     "timestamp": ("timestamp", "2024-01-31 10:20:30.25", "1969-12-31 23:59:59.5", "2000-03-26"),
     "timestamptz": ("timestamptz", "2024-03-30 23:20:30.25+00", "2024-04-02 00:00+02"),
     "interval": ("interval", "1 day", "14 months 3 hours", "-90 minutes"),
+    "inet": ("inet", "10.0.0.0/8", "10.1.2.3", "0.0.0.0/0", "2001:DB8:0::1/64", "::ffff:1.2.3.4"),
     "json": ("jsonb", *DOCUMENTS),
     "array": ("int[]", "{2,1,2}", "{}", "{NULL,1}"),
     "texts": ("text[]", "{a}", "{}", "{a,b,1}"),

@@ -16,6 +16,7 @@ CONSTANTS = (  # columns that keep their defaults: the name, the type, the given
     ("made", "timestamp(0)", "2025-01-01 10:00:00.7", "'2025-01-01 10:00:01'"),
     ("opens", "time", "9:30", "'09:30:00'"),
     ("wait", "interval", "90 min", "'01:30:00'"),
+    ("address", "inet", "2001:DB8:0::1", "'2001:db8::1'"),
     ("tags", "text[]", '{a,"b c"}', "['a', 'b c']"),
 )
 

@@ -11,6 +11,7 @@ CREATE INDEX ON people (id) WHERE random() > 0.5
 CREATE INDEX ON people USING other (id)
 SELECT indexdef FROM pg_indexes WHERE tablename = 'people' ORDER BY 1
 SELECT indkey, indnkeyatts, pg_get_expr(indexprs, indrelid), pg_get_expr(indpred, indrelid) FROM pg_index WHERE indrelid = 'people'::regclass ORDER BY indexrelid
+SELECT pg_get_indexdef(indexrelid, n + 1, true) FROM (SELECT indexrelid, generate_subscripts(indkey, 1) AS n FROM pg_index WHERE indrelid = 'people'::regclass) s ORDER BY indexrelid, n
 INSERT INTO people (email, deleted) VALUES ('a', NULL), ('a', '2025-01-01')
 SELECT id FROM people WHERE email = 'a' ORDER BY id
 BEGIN; DROP INDEX by_doc; ROLLBACK

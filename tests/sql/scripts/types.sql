@@ -11,10 +11,10 @@ INSERT INTO moments (e) VALUES ('1:70')
 INSERT INTO moments (e) VALUES ('9999999999 days')
 UPDATE moments SET f = '-1.005 s', c = c + interval '1 hour', e = e * 2 WHERE c > '9:00'
 SELECT id, a, c, d, e, f FROM moments ORDER BY e, id
-SELECT id FROM moments WHERE e = '1 day' ORDER BY id
+SELECT id FROM moments WHERE e = 'P1D' ORDER BY id
 SELECT id FROM moments WHERE e > interval '1 mon' AND d = '09:30' ORDER BY id
-SELECT min(c), max(e), count(DISTINCT e) FROM moments
-SELECT a + e, c::text FROM moments WHERE id IN (1, 4, 9) ORDER BY id
+SELECT min(c), max(e), count(DISTINCT e), sum(e), sum(f) FILTER (WHERE id = 1) FROM moments
+SELECT a + e, c::text, e::text FROM moments WHERE id IN (1, 4, 9) ORDER BY id
 SELECT a, c, d, e FROM moments WHERE id = 4
 CREATE INDEX ON moments (a)
 SELECT id FROM moments WHERE a = '2025-01-01 10:00:00.1236'
@@ -37,8 +37,8 @@ INSERT INTO lists (t) VALUES ('a')
 SELECT t, v, i, n, b, s, u, f, y FROM lists WHERE id = 1
 UPDATE lists SET t = array_append(t, 'z'), i = i || ARRAY[9] WHERE id < 3
 SELECT t, v, i, n, b, s, u, f, y FROM lists ORDER BY id
-SELECT id, t[1], 'x' = ANY(t), cardinality(t) FROM lists ORDER BY id
-SELECT id FROM lists WHERE t @> ARRAY['x'] OR i && ARRAY[2] ORDER BY id
+SELECT id, t[1], 'x' = ANY(t), array_length(t, 1), cardinality(t), t::text FROM lists ORDER BY id
+SELECT id FROM lists WHERE t @> '{x}' OR i && ARRAY[2] ORDER BY id
 SELECT id FROM lists WHERE i = '{3,9}'
 SELECT id FROM lists WHERE i = ARRAY[3, 9]
 SELECT id FROM lists WHERE t IS NULL
@@ -50,4 +50,23 @@ ALTER TABLE lists ALTER id TYPE int, ALTER w TYPE int
 SELECT i, n, b, w FROM lists ORDER BY id
 SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'lists'::regclass AND attnum > 0 ORDER BY attnum
 SELECT data_type, udt_name, character_maximum_length, column_default FROM information_schema.columns WHERE table_name = 'lists' ORDER BY ordinal_position
-DROP TABLE moments, spans, lists
+CREATE EXTENSION IF NOT EXISTS "uuid-ossp" WITH SCHEMA public
+CREATE TABLE hosts (id uuid PRIMARY KEY DEFAULT public.uuid_generate_v4(), a inet UNIQUE CHECK (a <> '0.0.0.0/32'), b inet DEFAULT '::1')
+INSERT INTO hosts (a) VALUES ('10.0.0.1/32'), ('9.0.0.1'), ('10.0.0.2/8'), ('2001:DB8:0::1'::inet), (NULL) RETURNING a, b
+INSERT INTO hosts (a) VALUES ('10.0.0.1')
+INSERT INTO hosts (a) VALUES ('0.0.0.0')
+INSERT INTO hosts (a) VALUES ('10.0.0.256')
+INSERT INTO hosts (a) VALUES ('10.0.0.1/33')
+SELECT a, a::text AS t, host(a), concat(a), a > '9.9.9.9', a <<= '10.0.0.0/8', to_json(a), coalesce(a, '0::2') FROM hosts ORDER BY a
+SELECT a FROM hosts WHERE a = '2001:DB8::0:1'
+SELECT a FROM hosts WHERE a IN ('10.0.0.1/32'::inet, '9.0.0.1') ORDER BY 1 DESC
+SELECT a FROM hosts WHERE a = ANY('{10.0.0.1/32}') OR a = ANY(ARRAY['9.0.0.1/32']::inet[]) ORDER BY 1
+SELECT DISTINCT b FROM hosts ORDER BY b
+SELECT a FROM hosts WHERE a = 'nowhere'
+UPDATE hosts SET b = a WHERE a < '10.0.0.0' AND masklen(a) = 32 RETURNING b
+SELECT data_type, column_default FROM information_schema.columns WHERE table_name = 'hosts' AND column_name = 'b'
+ALTER TABLE hosts ALTER b TYPE text
+SELECT b FROM hosts ORDER BY a
+ALTER TABLE hosts ALTER b DROP DEFAULT, ALTER b TYPE inet USING b::inet
+SELECT b FROM hosts ORDER BY a
+DROP TABLE moments, spans, lists, hosts

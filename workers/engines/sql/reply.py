@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import date, time
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import pyarrow as pa
 
@@ -32,20 +34,20 @@ def encode_value(found: Any, version: int) -> bytes:
     return resp.bulk((format(found, "f") if isinstance(found, Decimal) else str(found)).encode())
 
 
-def _with_interval_texts(found: Any) -> Any:
+def _with_text_leaves(found: Any) -> Any:
     if isinstance(found, pa.MonthDayNano):
         return interval_text(found)
+    if isinstance(found, Decimal | UUID | date | time):  # inside a list, Python would print their constructors
+        return format(found, "f") if isinstance(found, Decimal) else str(found)
     if isinstance(found, dict):
-        return {name: _with_interval_texts(one) for name, one in found.items()}
-    return type(found)(map(_with_interval_texts, found)) if isinstance(found, list | tuple) else found
+        return {name: _with_text_leaves(one) for name, one in found.items()}
+    return type(found)(map(_with_text_leaves, found)) if isinstance(found, list | tuple) else found
 
 
 def column_values(column: pa.ChunkedArray) -> list[Any]:
     """Converts a column to Python values, or to text if it has dates outside Python's range."""
-    if "interval" in str(column.type):
-        return [*map(_with_interval_texts, python_values(column))]
-    if pa.types.is_nested(column.type):
-        return python_values(column)
+    if "interval" in str(column.type) or pa.types.is_nested(column.type):
+        return [*map(_with_text_leaves, python_values(column))]
     try:
         return list(column.to_pylist())
     except (ValueError, OverflowError):

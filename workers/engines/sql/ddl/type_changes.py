@@ -37,7 +37,7 @@ def conversion_expression(old: Column, new: Column, change: ChangeType) -> str:
     if new.type in INTEGERS or (old.type != "VARCHAR" and new.type.startswith((*TIMES, "BOOLEAN", "DOUBLE"))):
         return f"CAST({name} AS {new.type})"
     # The assignment converts the text.
-    return f"CAST({name} AS text)" if old.type.startswith("DECIMAL") and not old.is_array else name
+    return f"CAST({name} AS text)" if old.type.startswith(("DECIMAL", "INET")) and not old.is_array else name
 
 
 def check_enum_labels(labels: tuple[str, ...]) -> None:

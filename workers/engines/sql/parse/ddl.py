@@ -37,7 +37,7 @@ TYPES = {  # duckdb's types, each with its accepted names
     "TIMESTAMP WITH TIME ZONE": ("timestamptz", "timestamp with time zone"),
     "DECIMAL": ("numeric", "decimal"),
 }
-UNSUPPORTED_TYPES = ("timetz", "inet", "cidr", "money", "xml", "bit", "varbit")
+UNSUPPORTED_TYPES = ("timetz", "cidr", "money", "xml", "bit", "varbit")
 TYPE_OF = {name: kind for kind, names in TYPES.items() for name in names}
 ENDINGS = {  # words that may follow the first one of a type
     "character": ("VARYING",),

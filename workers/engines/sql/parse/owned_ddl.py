@@ -16,7 +16,7 @@ from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import strip_quotes, tokens
 from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_volatile, referenced_columns
-from workers.engines.sql.schema.column_types import CHAR, JSON, JSONB, owned_column_type
+from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB, owned_column_type
 from workers.engines.sql.schema.table import (
     ALWAYS,
     BY_DEFAULT,
@@ -44,7 +44,7 @@ SERIALS |= {"bigserial": "bigint", "serial8": "bigint"}
 OPERATOR_CLASSES = ("text_pattern_ops", "varchar_pattern_ops", "bpchar_pattern_ops")
 INDEX_FIELDS = "idxname relation accessMethod indexParams options unique concurrent if_not_exists"
 INDEX_METHODS = ("btree", "hash", "gin", "gist", "spgist", "brin")
-NO_ELEMENTS = (CHAR, JSON, JSONB, "INET")  # an array of these would lose what distinguishes them from text
+NO_ELEMENTS = (CHAR, JSON, JSONB, INET)  # an array of these would lose what distinguishes them from text
 ALL_INTERVAL_FIELDS = 0x7FFF
 UUID_EXTENSIONS = {"uuid-ossp": "uuid_generate_v4", "pgcrypto": "gen_random_uuid"}
 NO_OWNERS = "OWNER TO has no effect: objects have no owner, and ACL SETUSER grants the rights"

@@ -194,6 +194,8 @@ def _rewrite_node(node: Tree, is_shown: bool) -> Tree | None:
             name = name_parts(parts)[-1]
             if name_parts(parts)[0] in SCHEMAS and not name.endswith("_escape"):  # LIKE and SIMILAR TO have such a call
                 del parts[:-1]
+            if name == "generate_subscripts" and any(one["sval"] in VECTORS for one in find_nodes(call, "String")):
+                return _call_node("subtract", dict(node), {"A_Const": {"ival": {"ival": 1}}})
             if name.startswith("to_") and name[3:] in NAME_OF and len(call.get("args", ())) == 1:
                 return _object_lookup_node(name[3:], call["args"][0], is_shown)
         case {"A_Expr": {"name": sign, "lexpr": text, "rexpr": {"FuncCall": {"funcname": parts, "args": pattern}}}}:

@@ -13,7 +13,7 @@ from typing import Any
 
 from workers.engines.sql.parse.syntax_tree import Node, fold_case
 from workers.engines.sql.plan.fixed_keys import KEYS_MAX, TableUse, equality_operands
-from workers.engines.sql.schema.column_types import CHAR
+from workers.engines.sql.schema.column_types import CHAR, INET
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, key_builder
 from workers.engines.sql.schema.table import INTEGERS, Column, Index, Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan, base_type_name, format_value, parser_for_column
@@ -62,9 +62,9 @@ def _exact_value(node: Node, column: Column) -> Any:
             if own == kind == "DECIMAL":
                 if len(sizes) == 2 and -value.as_tuple().exponent <= int(sizes[1]["literal"]["text"]):
                     return value
-            elif not sizes and (own == kind or {own, kind} <= {*INTEGERS}):
+            elif not sizes and (own == kind or {own, kind} <= {*INTEGERS} or (own, kind) == ("VARCHAR", INET)):
                 return value
-        case {"literal": {"kind": "STRING", "text": text}} if kind == CHAR:
+        case {"literal": {"kind": "STRING", "text": text}} if kind in (CHAR, INET):
             return text
         case {"literal": {"kind": form, "text": text}} if kind != "DOUBLE":
             if form in ("STRING", kind) or (form in ("INTEGER", "NUMERIC") and kind in (*INTEGERS, "DECIMAL")):

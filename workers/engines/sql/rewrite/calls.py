@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import walk_nodes
@@ -19,6 +20,7 @@ from workers.engines.sql.parse.syntax_tree import (
     function_call_node,
     integer_node,
     is_constant,
+    renamed_call,
     replace_node,
     string_constant_value,
     string_node,
@@ -30,7 +32,7 @@ from workers.engines.sql.rewrite.json_semantics import JsonBuilder, json_operati
 from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import is_enum
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Signature, families_of, resolve
-from workers.engines.sql.schema.column_types import CHAR
+from workers.engines.sql.schema.column_types import CHAR, INET
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 from workers.engines.sql.values.assignment import QUOTED_INTEGER
 from workers.engines.sql.values.parameters import is_array_literal
@@ -93,7 +95,10 @@ class CallRewriter:
                     message = f'unsupported date or time format: "{text[:64]}"'
                     raise SqlError("22007", message, "write 2026-03-01 22:00:00")
                 replace_node(node, string_node(SPACED_OFFSET.sub(r"\1\2", text)))
-            case "bool" | "uuid" | "jsonb":
+            case "interval":
+                with suppress(SqlError):  # duckdb has further units
+                    replace_node(node, text_operation_node(family, node))
+            case "bool" | "uuid" | "jsonb" | "inet":
                 replace_node(node, cast_to(text_operation_node(family, node), kind))
             case "bytea":
                 replace_node(node, function_call_node("from_hex", text_operation_node(family, node)) | {BOUND: kind})
@@ -136,6 +141,8 @@ class CallRewriter:
             sizes = DIGITS_MAX, exact.scale if exact else NUMERIC_SCALE
             sizes = decimal_size_of_text(value["literal"]["text"]) if "literal" in value else sizes
             element["children"] = [*map(integer_node, sizes)]
+        if name == "inet":
+            return self._cast_to_inet(value, INET + "[]" * (element is not target))
         if name in self._enums:
             node = cast_to(value, enum_type(self._enums[name]) + "[]" * (element is not target))
         if (kind := self._type_of(node)).startswith("DECIMAL") and own == UNKNOWN and element is target:
@@ -144,6 +151,13 @@ class CallRewriter:
         if name == "varchar" and element is target and target["children"]:
             return function_call_node("left", node, target["children"][0]) | {BOUND: kind}
         return node
+
+    def _cast_to_inet(self, value: Node, kind: str) -> Node:
+        """duckdb holds an address as its canonical text."""
+        value = cast_to(self._before_cast(value, kind), kind)
+        if kind == INET:
+            return cast_to(text_operation_node("inet", value), kind)
+        return expand("list_transform(x, lambda one: text_operation('inet', [one]))", [value]) | {BOUND: kind}
 
     def rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
         kinds, found = tuple(map(self._type_of, arguments)), None
@@ -161,6 +175,8 @@ class CallRewriter:
                 replace_node(one, text_operation_node(family, dict(one), *flags * (family == "regex")))
             elif family not in ("any", "same", "flags"):
                 replace_node(one, self._convert_argument(dict(one), family, known))
+        if "same" in families and INET in kinds:
+            raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
             return node | {BOUND: "VARCHAR" if (kind := self.unify(arguments)) == UNKNOWN else kind}
         return self._implement(signature, node, arguments)
@@ -170,6 +186,8 @@ class CallRewriter:
         if family in ("printed", "output"):
             if (family, kind) == ("output", "BOOLEAN"):
                 return expand("left(x::VARCHAR, 1)", [value]) | {BOUND: "VARCHAR"}
+            if (family, kind) == ("output", INET):
+                return cast_to(value, "VARCHAR")
             return value if kind in (UNKNOWN, "VARCHAR") else cast_to(self._before_cast(value, "VARCHAR"), "VARCHAR")
         wanted = beside if family in families_of(beside) and family != "text" else FAMILY_TYPES.get(family, "")
         if kind != UNKNOWN:
@@ -207,6 +225,9 @@ class CallRewriter:
         match rule:
             case "arithmetic" | "average" | "round":
                 return numeric_semantics.rewrite_call(node, name, arguments, kinds)
+            case "interval_sum":  # duckdb has no such aggregate
+                template = "list_reduce(nullif(list_filter(x, lambda a: a IS NOT NULL), []), lambda a, b: a + b)"
+                return fill_template(template, x=renamed_call(node, "list"))
             case "to_number":
                 return to_number_template(texts[1])
             case "percentile":  # duckdb would keep the precision of the values

@@ -14,8 +14,10 @@ import pyarrow as pa
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.syntax_tree import Node, cast_node, constant_text, function_call_node, string_node
 from workers.engines.sql.rewrite import json_values, wide_numerics
+from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
+from workers.engines.sql.schema.times import parse_interval
 from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
 from workers.engines.sql.values.types import type_named
@@ -35,6 +37,7 @@ CREATE MACRO time_with_precision(x, digits) AS
   x - to_microseconds(microsecond(x) % (10 ** greatest(6 - digits, 0))::BIGINT);
 CREATE MACRO round_time(x, digits) AS
   coalesce(time_with_precision(x + to_microseconds(500000 // (10 ** least(digits, 6))::BIGINT), digits), x);
+CREATE MACRO inet_network(x) AS text_operation('network', [x]);
 CREATE MACRO every(x) AS bool_and(x);
 CREATE MACRO date_bin(width, x, origin) AS time_bucket(to_seconds(epoch(width::INTERVAL)), x, origin);
 CREATE MACRO make_interval(years := 0, months := 0, weeks := 0, days := 0, hours := 0, mins := 0, secs := 0) AS
@@ -170,6 +173,10 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "array": lambda text: array_as_list(text) if is_array_literal(text) else text,
     "bool": lambda text: TRUTHS.get(text.strip().lower(), text.strip()),
     "bytea": lambda text: bytea_value(text).hex(),
+    "inet": lambda text: parse_address(text).text,
+    "inet key": lambda text: parse_address(text).sort_key,
+    "network": lambda text: parse_address(text).network,
+    "interval": lambda text: "{} months {} days {} microseconds".format(*parse_interval(text)),
     "jsonb": jsonb_text,
     "uuid": uuid_text,
     "regex": _translate_regex,

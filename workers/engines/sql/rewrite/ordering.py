@@ -1,6 +1,6 @@
-"""Makes enums and jsonb compare and sort as in PostgreSQL, for postgres_semantics.py. Pure.
+"""Makes enums, jsonb and inet compare and sort as in PostgreSQL, for postgres_semantics.py. Pure.
 
-duckdb holds both as text. So they are replaced by sort keys wherever their order matters.
+duckdb holds them as text. So they are replaced by sort keys wherever their order matters.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from workers.engines.sql.parse.syntax_tree import (
     subquery_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, Columns, cast_to
+from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node
 
 
@@ -24,10 +25,12 @@ def is_enum(kind: str) -> bool:
 
 
 def has_own_order(kind: str) -> bool:
-    return kind in ("JSON", "JSONB") or is_enum(kind)
+    return kind in ("JSON", "JSONB", "INET") or is_enum(kind)
 
 
 def sort_key(value: Node, kind: str) -> Node:
+    if kind == "INET":
+        return text_operation_node("inet key", value | {"alias": ""})
     return cast_to(value, kind) if is_enum(kind) else json_operation_node("sort key", value | {"alias": ""})
 
 

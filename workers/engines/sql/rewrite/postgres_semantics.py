@@ -276,7 +276,7 @@ class Rewriter:
         if len(found) > 1 and self._context.is_strict:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
-        needs_keys = has_own_order(kind) and not (is_enum(kind) and sign in EQUALITIES)
+        needs_keys = has_own_order(kind) and not ((is_enum(kind) or kind == "INET") and sign in EQUALITIES)
         for one in operands if needs_keys else ():
             replace_node(one, sort_key(one, kind))
         return needs_keys

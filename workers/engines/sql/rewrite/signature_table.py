@@ -29,6 +29,8 @@ SIGNATURES = r"""
 ::int ::float(int|numeric|float)
 ::numeric(float) = x::VARCHAR
 ::numeric ::float(text|int|numeric)
+::text(inet) text = CASE WHEN contains(x, '/') THEN x WHEN contains(x, ':') THEN x || '/128' ELSE x || '/32' END
+::inet(text) = @python inet
 ::bool(text) = @python bool
 ::uuid(text) = @python uuid
 ::bytea(text) = from_hex(text_operation('bytea', [x]))
@@ -157,6 +159,14 @@ to_char(timestamptz|timestamp|date, fields) text = CASE WHEN isfinite(x) THEN st
 to_char(float|interval, text) = @refused use round, printf or extract
 statement_timestamp clock_timestamp() timestamptz = now()
 
+host(inet) text = split_part(x, '/', 1)
+masklen(inet) int4 = length(inet_network(x)) - 2
+family(inet) int4 = 4 + 2 * contains(x, ':')::INTEGER
+<<=(inet, inet) bool = starts_with(inet_network(x), inet_network(y))
+>>=(inet, inet) bool = starts_with(inet_network(y), inet_network(x))
+<<(inet, inet) bool = starts_with(inet_network(x)[:-2], inet_network(y))
+>>(inet, inet) bool = starts_with(inet_network(y)[:-2], inet_network(x))
+
 [](array, int) = x[CASE WHEN y > 0 THEN y END]
 cardinality(array) int4 = @cardinality
 array_length(array, int) int4 = @array_length
@@ -199,6 +209,7 @@ count(any) int
 sum(int4) int = native
 sum(int) = native::DECIMAL(38, 0)
 sum(numeric|float)
+sum(interval) interval = @interval_sum
 avg(int|numeric) = @average
 avg stddev stddev_pop stddev_samp variance var_pop var_samp(float) float
 covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy(float, float) float

@@ -16,6 +16,7 @@ from workers.engines.sql.values.scalars import ZONED
 FAMILY_TYPES = {"int": "BIGINT", "int4": "INTEGER", "numeric": "DECIMAL", "float": "DOUBLE", "float4": "FLOAT"}
 FAMILY_TYPES |= {"text": "VARCHAR", "texts": "VARCHAR[]", "bool": "BOOLEAN", "bytea": "BLOB", "timestamptz": ZONED}
 FAMILY_TYPES |= {name: name.upper() for name in ("date", "time", "timestamp", "interval", "uuid", "json", "jsonb")}
+FAMILY_TYPES |= {"inet": "INET"}
 PATTERNS = ("regex", "similar", "replacement", "fields")  # texts that functions.py translates for duckdb
 # These take any type: as it is, as that of an array or of the other arguments, cast to text, or as a client gets it.
 GENERIC = {"any", "element", "same", "printed", "output"}

@@ -1,4 +1,4 @@
-"""The column types that only tables of SQL's own have: char(n), uuid, json, jsonb, bytea, time and interval. Pure.
+"""The column types that only tables of SQL's own have: char(n), uuid, json, jsonb, bytea, time, interval, inet. Pure.
 
 Invariant: a value is stored as PostgreSQL prints it, except that char(n) is stored without its padding. So equal values
 have equal texts, apart from json, intervals and numbers in jsonb.
@@ -14,12 +14,13 @@ from typing import Any, NoReturn
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema import times
+from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.table import Column
 
 CHAR, UUID, JSON, JSONB, BYTEA = "BPCHAR", "UUID", "JSON", "JSONB", "BLOB"  # duckdb's type names
-TIME_OF_DAY, INTERVAL = "TIME", "INTERVAL"
+TIME_OF_DAY, INTERVAL, INET = "TIME", "INTERVAL", "INET"
 OWNED_TYPES = {"char": CHAR, "character": CHAR, "bpchar": CHAR, "uuid": UUID, "json": JSON, "jsonb": JSONB}
-OWNED_TYPES |= {"bytea": BYTEA, "time": TIME_OF_DAY, "interval": INTERVAL}
+OWNED_TYPES |= {"bytea": BYTEA, "time": TIME_OF_DAY, "interval": INTERVAL, "inet": INET}
 CHARS_MAX = 10 << 20  # as in PostgreSQL
 EXPONENT_MAX = 1_000  # the largest exponent of a number in jsonb, which is stored with all its digits
 _UUID = re.compile(r"(?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4}")
@@ -46,6 +47,8 @@ def canonical_text(text: str, column: Column) -> str:
         return times.format_clock(times.parse_time(text, column.precision))
     if column.type == INTERVAL:
         return times.format_interval(times.parse_interval(text, column.precision))
+    if column.type == INET:
+        return parse_address(text).text
     if column.type == BYTEA:
         return "\\x" + bytea_value(text).hex()
     if column.type == JSONB:

@@ -247,7 +247,7 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
         time = "TIMESTAMP WITH TIME ZONE" if self.zoned else "TIMESTAMP"
         samples = [] if self.kind != SERIES else [(SAMPLE[0], time), (SAMPLE[1], "DOUBLE")]
         key = [(self.key_column, "VARCHAR")] if self.shows_key or not self.is_owned else []
-        return [*key, *samples, *((column.name, column.type) for column in self.columns)]
+        return [*key, *samples, *((one.name, "VARCHAR" if one.type == "INET" else one.type) for one in self.columns)]
 
     def may_contain_key(self, key: str) -> bool:
         """Whether the key can be that of a row."""

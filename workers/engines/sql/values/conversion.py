@@ -23,7 +23,7 @@ import pyarrow.compute as pc
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema import times
-from workers.engines.sql.schema.column_types import BYTEA, CHAR, INTERVAL, JSON, JSONB, TIME_OF_DAY, UUID
+from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL, JSON, JSONB, TIME_OF_DAY, UUID
 from workers.engines.sql.schema.table import UNITS, Table
 from workers.engines.sql.values.parameters import parse_array
 from workers.engines.sql.values.result_types import as_extension_type, field_metadata, is_extension_type
@@ -40,6 +40,7 @@ TYPES = {
     "TIMESTAMP": pa.timestamp("us"),
     "TIMESTAMP WITH TIME ZONE": pa.timestamp("us", "UTC"),
     CHAR: pa.string(),
+    INET: pa.string(),
     UUID: pa.uuid(),
     JSON: pa.json_(),
     JSONB: pa.json_(),

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.schema.addresses import decode_address, parse_address
 from workers.engines.sql.schema.column_types import bytea_value
 from workers.engines.sql.values import types
 
@@ -81,6 +82,7 @@ def _binary_decoder(oid: int) -> Callable[[bytes], str]:
     readers: dict[int, Callable[[bytes], str]] = {
         types.BOOL.oid: lambda data: "true" if data[0] else "false",
         types.BYTEA.oid: lambda data: "\\x" + data.hex(),
+        types.INET.oid: lambda data: decode_address(data).text,
         types.JSONB.oid: _decode_jsonb,
         types.UUID.oid: lambda data: str(uuid.UUID(bytes=data)),
         types.DATE.oid: lambda data: str(date(2000, 1, 1) + timedelta(days=struct.unpack(">i", data)[0])),
@@ -125,6 +127,8 @@ def _format_list(values: Sequence[str | bytes | None], oid: int) -> str:
     if oid in INTEGERS and not all(text is None or INTEGER.fullmatch(text) for text in texts):
         raise ValueError("an element is not an integer")  # duckdb would round it
     texts = [text and _escape_blob(text) for text in texts] if oid == types.BYTEA.oid else texts
+    if oid == types.INET.oid:  # duckdb compares them as text
+        texts = [None if text is None else parse_address(text).text for text in texts]
     quoted = ("NULL" if text is None else "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'" for text in texts)
     return f"[{', '.join(quoted)}]"
 

@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.engines.sql.schema.column_types import CHAR, JSON, JSONB
+from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB
 from workers.engines.sql.schema.table import PRIMARY, Column, Table
 
 DECLARED, LABELS, IN_PRIMARY_KEY = b"declared", b"labels", b"in primary key"  # in the metadata of a table's field
@@ -23,7 +23,9 @@ OF_DUCKDB = {"UUID": pa.uuid(), "UUID[]": UUIDS, "JSON": pa.json_()}
 
 def declared_type(column: Column) -> str:
     """Returns a column's type name if its Arrow type is ambiguous, and otherwise an empty string."""
-    return f"{CHAR}{column.chars_max}" if column.type == CHAR else column.type if column.type in (JSON, JSONB) else ""
+    if column.type == CHAR:
+        return f"{CHAR}{column.chars_max}"
+    return column.type if column.type in (JSON, JSONB, INET) else ""
 
 
 def field_metadata(table: Table) -> dict[str, dict[bytes, str]]:
@@ -57,7 +59,7 @@ def empty_table(schema: pa.Schema) -> pa.Table:
 
 
 def extension_type_name(kind: pa.DataType) -> str:
-    """Returns the declared type of a result column that is json, jsonb or char(n)."""
+    """Returns the declared type of a result column that is json, jsonb, inet or char(n)."""
     return str(kind.type_name) if isinstance(kind, pa.OpaqueType) else JSON if isinstance(kind, pa.JsonType) else ""
 
 

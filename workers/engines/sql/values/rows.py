@@ -16,7 +16,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.engines.sql.schema.column_types import CHAR, JSONB, jsonb_text
+from workers.engines.sql.schema.addresses import parse_address
+from workers.engines.sql.schema.column_types import CHAR, INET, JSONB, jsonb_text
 from workers.engines.sql.schema.times import Interval, format_interval
 from workers.engines.sql.values import few_rows, zones
 from workers.engines.sql.values.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
@@ -92,10 +93,12 @@ def encode_column(column: pa.Array, binary: bool) -> pa.Array:
 
 
 def _encode_extension(column: pa.Array, binary: bool) -> pa.Array:
-    """Encodes a column of uuid, json, jsonb or char(n)."""
+    """Encodes a column of uuid, json, jsonb, inet or char(n)."""
     name, values = extension_type_name(column.type), column.storage
     if name == JSONB:  # its binary form begins with a version
         return _encode_each_value(values, lambda text: b"\1" * binary + jsonb_text(text).encode())
+    if name == INET and binary:
+        return _encode_each_value(values, lambda text: parse_address(text).binary)
     if name.startswith(CHAR):
         values = pc.utf8_rpad(values, int(name.removeprefix(CHAR)))
     return values.cast(pa.binary()) if name or binary else _encode_each_value(column, lambda value: str(value).encode())

@@ -18,7 +18,7 @@ from workers.engines.sql.values import scalars
 from workers.engines.sql.values.scalars import BOOLEAN, TEXT, ZONED, UnsupportedByPlan
 
 # An owned table stores these types in PostgreSQL's text format.
-SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED, "TIME", "INTERVAL")
+SENT_AS_STORED = (*INTEGERS, UUID, JSON, JSONB, BYTEA, "DATE", "TIMESTAMP", ZONED, "TIME", "INTERVAL", "INET")
 
 
 class TextRows:

@@ -35,6 +35,7 @@ OID = Type(26, "oid", "oid", "UINTEGER", 4, "N", 1028)
 JSON = Type(114, "json", "json", "JSON", -1, "U", 199)
 FLOAT4 = Type(700, "float4", "real", "FLOAT", 4, "N", 1021)
 FLOAT8 = Type(701, "float8", "double precision", "DOUBLE", 8, "N", 1022)
+INET = Type(869, "inet", "inet", "INET", -1, "I", 1041)
 BPCHAR = Type(1042, "bpchar", "character", "VARCHAR", -1, "S", 1014)
 VARCHAR = Type(1043, "varchar", "character varying", "VARCHAR", -1, "S", 1015)
 DATE = Type(1082, "date", "date", "DATE", 4, "D", 1182)
@@ -48,7 +49,7 @@ JSONB = Type(3802, "jsonb", "jsonb", "JSONB", -1, "U", 3807)
 
 TYPES = (
     *(BOOL, BYTEA, NAME, INT8, INT2, INT4, TEXT, OID, JSON, FLOAT4, FLOAT8, BPCHAR, VARCHAR, DATE, TIME, TIMESTAMP),
-    *(TIMESTAMPTZ, INTERVAL, NUMERIC, UUID, JSONB),
+    *(TIMESTAMPTZ, INTERVAL, NUMERIC, UUID, JSONB, INET),
 )
 BY_OID = {type.oid: type for type in TYPES}
 BY_ARRAY = {type.array: type for type in TYPES}
@@ -94,7 +95,7 @@ def postgres_type_for_arrow(kind: pa.DataType) -> Type:
     if kind.id in _BY_ID:
         return _BY_ID[kind.id]
     if is_extension_type(kind):
-        return {"": UUID, "JSON": JSON, "JSONB": JSONB}.get(extension_type_name(kind), BPCHAR)
+        return {"": UUID, "JSON": JSON, "JSONB": JSONB, "INET": INET}.get(extension_type_name(kind), BPCHAR)
     if is_nested(kind):
         return JSON
     if is_list(kind):
@@ -115,7 +116,8 @@ def oid_for_arrow_type(kind: pa.DataType) -> int:
 
 def oid_of_field(field: pa.Field) -> int:
     """Returns the type id of a table's column."""
-    return JSONB.oid if declared_type_from_metadata(field) == "JSONB" else oid_for_arrow_type(field.type)
+    declared = {"JSONB": JSONB, "INET": INET}.get(declared_type_from_metadata(field))
+    return declared.oid if declared else oid_for_arrow_type(field.type)
 
 
 def duckdb_cast_type(oid: int) -> str:
