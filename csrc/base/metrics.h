@@ -54,6 +54,10 @@ typedef struct nd_index_row {
 /* What other workers need to know of one change feed (groups/engines/feed.h). */
 typedef struct nd_feed_row {
     uint64_t lagging; /* the set of indexes whose writers must slow down */
+    uint64_t changes; /* grows whenever the feed gets something to send */
+    uint64_t pid;     /* of the sidecar */
+    /* For a process that the workers share (workers/sidecar/sharing.py). */
+    uint64_t address, is_shared, confirmed, catalog;
 } nd_feed_row;
 
 /* The statistics of a graph whose home vShard this worker leads. */

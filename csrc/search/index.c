@@ -641,6 +641,14 @@ uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n)
     return bytes;
 }
 
+uint32_t nd_indexes_most_documents(nd_index *const *places, uint32_t n)
+{
+    uint32_t most = 0;
+    for (uint32_t i = 0; i < n; i++)
+        most = places[i] && places[i]->live_count > most ? places[i]->live_count : most;
+    return most;
+}
+
 /* Frees dead documents, then spare capacity and graphs, until the indexes fit. The lower bounds keep
  * an index at its limit from being rewritten for every record. */
 static void reclaim_memory(nd_index *const *places, uint32_t n, uint64_t bytes_max)

@@ -55,7 +55,8 @@ void nd_index_add_stop_word(nd_index *x, const uint8_t *word, uint32_t len);
  * it frees what they can spare; the caller must check whether that was enough. Returns 0 or -EBADMSG. */
 int nd_indexes_apply_records(nd_index *const *places, uint32_t n, const uint8_t *records, uint64_t len,
                              uint64_t bytes_max);
-uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n); /* returns the indexes' total memory */
+uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n);          /* returns the indexes' total memory */
+uint32_t nd_indexes_most_documents(nd_index *const *places, uint32_t n); /* returns the largest index's count */
 /* Makes an empty index stand for one that did not fit into memory. It only counts the records that it gets. */
 void nd_index_set_full(nd_index *x);
 /* Returns the number of the first term that was added since the last call. */

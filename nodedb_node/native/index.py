@@ -6,6 +6,7 @@ Invariant: a C index is freed exactly once, and no document is added while a que
 from __future__ import annotations
 
 import math
+import struct
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -20,6 +21,7 @@ TAG_MARK = 1  # csrc/search/index_impl.h: a tag's term begins with this and the 
 WINDOWS = 64  # windows of 4096 documents between deadline checks: a millisecond or two
 PLAIN = 16  # a query with more conditions than this checks its deadline more often
 EVERYWHERE = b"\xff" * 128  # a bitmap with all vShards set
+RECORD_HEAD, RECORD_ALL = struct.Struct("<IHH12x"), 0xFFFF  # csrc/search/record.h
 
 
 class FieldSpec(NamedTuple):
@@ -298,6 +300,13 @@ class IndexSlots:
     def size(self) -> int:
         """The memory of all indexes together."""
         return int(lib.nd_indexes_bytes(self._handles, PLACES))
+
+    def most_documents(self) -> int:
+        return int(lib.nd_indexes_most_documents(self._handles, PLACES))
+
+    def drop_vshards(self, vshards: Iterable[int]) -> None:
+        """Deletes the documents of these vShards from all indexes."""
+        self.take(b"".join(RECORD_HEAD.pack(RECORD_HEAD.size, RECORD_ALL, vshard) for vshard in vshards), self.size())
 
     def with_new_terms(self) -> list[int]:
         """The places of the indexes for which `take_new_terms` has something."""

@@ -160,7 +160,7 @@ def test_queries_wait_in_order_while_the_node_is_busy(node, tab):
 def test_the_page_shows_sidecars_and_events(node, tab):
     node.client().execute_command("FT.CREATE", "long_name" * 8, "PREFIX", 1, "user:", "SCHEMA", "name", "TEXT")
     tab.open(f"http://127.0.0.1:{node.http_port}/", width=375)
-    tab.wait("document.getElementById('processes').innerText.includes('index-1')")
+    tab.wait("document.getElementById('processes').innerText.includes('index-0')")
     tab.wait("document.getElementById('interval').innerText.length > 0")  # the node has taken its first sample
     os.kill(node.pids()["worker-1"], signal.SIGKILL)
     tab.wait("document.getElementById('events').innerText.includes('worker-1 was restarted')")

@@ -147,6 +147,25 @@ def test_an_index_survives_a_restart_and_the_death_of_its_process(tmp_path: Path
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 12
 
 
+def test_workers_share_one_process_until_an_index_is_large(tmp_path: Path) -> None:
+    with Node(tmp_path, {"clients.deadline_ms": 60_000}, workers=3) as node:
+        clients = [node.start().client(), *(node.client() for _ in range(5))]
+        index(clients[0], "idx", "a:")
+
+        def processes() -> int:
+            return sum(len(live.children(pid)) for pid in node.pids().values())
+
+        for turn, client in enumerate(clients * 2):
+            assert turn > 5 or processes() == 1
+            with clients[0].pipeline(transaction=False) as pipe:
+                for number in range(1000):
+                    pipe.hset(f"a:{turn}:{number}", "title", "walking")
+                pipe.execute()
+            assert [client.ft("idx").search("walks").total for _ in range(2)] == [1000 * (turn + 1)] * 2
+        assert processes() == 3
+        wait_for(lambda: [one["documents"] for one in status(node)["indexes"]] == [12_000], "each to be held once")
+
+
 def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
     """A package that its process needs is missing until it is installed. SQL's parser fails to load."""
     package = tmp_path / "packages/Stemmer.py"

@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
 def test_a_node_with_a_hung_index_process_answers_and_holds_back_restarts(tmp_path: Path) -> None:
+    # Proves: P16
     with three_nodes(tmp_path, CLIENTS_DEADLINE_MS="60000") as cluster:
         clients = [redis.Redis(port=cluster.port(node), protocol=2, socket_timeout=90) for node in cluster.numbers]
         clients[0].execute_command("FT.CREATE", "idx", "SCHEMA", "title", "TEXT")

@@ -58,6 +58,14 @@ def test_the_next_match_takes_the_place_of_one_that_has_ceased_to_match() -> Non
     assert client.ask("ft.search", NORTH, "SORTBY", "n", "LIMIT", "0", "1")[:2] == [2, b"2"]
 
 
+@pytest.mark.parametrize("query", ["north*", "@owner:{north*}"])
+def test_a_pattern_finds_a_document_whose_term_keeps_changing(query: str) -> None:
+    client, words = Client(SCHEMA), (f"north{n}" for n in range(100))
+    client.before_request = lambda: client.put("a", owner=(word := next(words)), text=word)
+    client.before_request()
+    assert client.keys(query) == ["a"]
+
+
 def test_a_write_outside_the_schema_indexes_nothing() -> None:
     client, sizes = Client(SCHEMA, processes=1), set()
     for views in range(50):

@@ -17,7 +17,8 @@ from nodedb_node.config import MIB, StoreSection
 from nodedb_node.host.budget import compute_worker_limits
 from nodedb_node.host.ledger import Ledger, create_ledger
 from nodedb_node.native.feed import CURRENT, UNUSABLE
-from workers.engines.search.service import INDEXES
+from workers.engines.search.schema import IndexCatalog, parse_alter, parse_create
+from workers.engines.search.service import INDEXES, SearchService
 from workers.sidecar import health
 from workers.sidecar.dependencies import SQL, missing_package_error
 from workers.sidecar.link import Link, ProcessExited, Refused
@@ -102,9 +103,21 @@ def test_a_hung_process_is_replaced_long_before_a_busy_one(
     monkeypatch.setattr(health, "read_activity", lambda pid: (7, runs))
     monkeypatch.setattr(health, "publish_sidecar_problems", Mock())
     sidecars, link = health.SidecarHealth(), Mock(heard=1, is_closed=False, is_awaited=True)
-    watchdog = sidecars.watch("index", 0, link)
+    watchdog = sidecars.watch("index", lambda: 0, link)
     for now_s in (n / 2 for n in range(2 * replaced_s + 1)):
         sidecars.tick(now_s, 4, None)
         assert (watchdog.is_silent, link.close.called) == (now_s >= silent_s, now_s == replaced_s)
     link.heard += 1
     assert not watchdog.is_silent
+
+
+def test_the_index_before_an_alteration_answers_what_names_no_added_field() -> None:
+    service = SearchService(MagicMock(boot=Mock(cluster=None, worker=0, workers=1)), Mock(), Mock())
+    service.sidecar = Mock()
+    service.adopt(catalog := IndexCatalog().with_index(parse_create(b"FT.CREATE i SCHEMA title TEXT".split()), 9))
+    for name in (b"tit", b"n"):
+        catalog = catalog.with_added_fields(catalog.indexes[0], parse_alter([b"SCHEMA", b"ADD", name, b"TEXT"]))
+        service.adopt(catalog)
+    assert [one.number for one in service.sidecar.set_declarations.call_args.args[0]] == [3, 1]
+    for words, numbers in {b"@title:x": [3, 1], b"@tit:x": [3], b"@title|n:x": [3], b"* SORTBY n": [3]}.items():
+        assert service.numbers_to_try(3, [b"ft.search", b"i", *words.split()]) == numbers

@@ -7,7 +7,6 @@ reads /proc.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from nodedb_node import log
@@ -68,9 +67,9 @@ class SidecarHealth:
         self._published: dict[str, str] | None = None
         self._check_at_s = 0.0
 
-    def watch(self, kind: str, pid: int, link: Link) -> Watchdog:
+    def watch(self, kind: str, pid: Callable[[], int], link: Link) -> Watchdog:
         """Watches a new process. If it hangs, its link is closed, upon which its owner must kill it."""
-        watchdog = self._watchdogs[kind] = Watchdog(link, partial(read_activity, pid))
+        watchdog = self._watchdogs[kind] = Watchdog(link, lambda: read_activity(pid()))
         return watchdog
 
     def report(self, kind: str, error: str) -> None:

@@ -83,6 +83,9 @@ class Link(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        if self.is_closed:
+            self._transport.abort()
+            return
         self._transport.set_write_buffer_limits(high=self._buffer_bytes)
 
     def pause_writing(self) -> None:
@@ -163,6 +166,12 @@ class Link(asyncio.Protocol):
         """Ends the stream at once; open calls fail with ProcessExited."""
         if self._transport is not None:
             self._transport.abort()
+        self.is_closed = True
+
+    def dismiss(self, why: str) -> None:
+        """Asks the other side to close the stream."""
+        self._send(END, 0, why.encode())
+        self.is_closed = True
 
     def fail_calls(self, why: str) -> None:
         """Makes the open calls fail with ProcessExited."""

@@ -33,6 +33,7 @@ from workers.sidecar.dependencies import load_failure_message
 from workers.sidecar.health import ENDED_AT_START, SidecarHealth, Watchdog
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
+from workers.sidecar.sharing import Sharing
 from workers.sidecar.spawn import spawn
 
 ROWS = 256  # rows sent per batch, which takes under a millisecond
@@ -110,10 +111,11 @@ class Sidecar(Generic[D]):
         program: SidecarSpec,
         answer: Callable[[bytes], Any],
         opened: Callable[[dict[int, D]], msgspec.Struct],
+        sharing: Sharing | None = None,
     ) -> None:
         """answer: handles the process's requests; opened: builds the message that maps feed places to declarations."""
         self._host, self._feed, self._program, self._answer = host, feed, program, answer
-        self._open = opened
+        self._open, self._sharing, self._is_guest = opened, sharing, False
         self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
         self._declared: dict[int, D] = {}  # the indexes or tables, by number
         self._acceptor: Acceptor | None = None
@@ -124,7 +126,7 @@ class Sidecar(Generic[D]):
         self._waiting: list[WaitingRequest] = []
         self._asked = False
         self._row = host.metrics.feeds[feed.number]
-        self._row.lagging = 0
+        self._row.lagging = self._row.pid = 0
         self._watchdog: Watchdog | None = None
         self._rebuilding = True  # since the worker or the process started, no scan is known to have ended
         self._failures = 0
@@ -177,6 +179,8 @@ class Sidecar(Generic[D]):
         self._publish_backlog()
         if self._link is None or not self._opened:
             return
+        if self._sharing is not None and self._host.store.damaged():  # queries must ask, and get the error
+            self._sharing.withdraw_confirmation()
         if self._is_stalled:
             self._fail_waiting_requests(self._silence_message)
             if self._program.only_reads:
@@ -222,6 +226,8 @@ class Sidecar(Generic[D]):
                 place = self._places[number] = next(free)
                 if not self._feed.open(place, one.feed()):
                     log.error("a field has an invalid path", name=one.name)
+        if self._sharing is not None:
+            self._sharing.set_catalog(hash(frozenset(self._declared)))
         if self._link is None and self.active:
             self._start()
         elif self._opened:
@@ -275,6 +281,34 @@ class Sidecar(Generic[D]):
     # ---- the process ----
 
     def _start(self) -> None:
+        if (sharing := self._sharing) is None:
+            self._start_process(self.shared)
+        elif stream := sharing.join():
+            link = Link(self._answer, lambda _: None, self._on_dismissal, self._program.buffer_bytes)
+            self._is_guest = True
+            self._attach(link, stream, sharing.host_pid)
+        else:
+            self._start_process(sharing.listener.fileno() if sharing.listener else -1)
+            sharing.close_listener()
+
+    def stop_sharing(self) -> None:
+        """Makes the next start that of a process of its own."""
+        if self._sharing is not None:
+            self._sharing.leave()
+        if self._is_guest:
+            self._is_guest = False
+            self.require_link().close()
+            self._detach()
+
+    def _on_dismissal(self) -> None:
+        """Starts this guest's own process: at once if the data has grown, and else only if the node keeps running."""
+        if self._is_guest:
+            has_grown = bool(self.require_link().why)
+            self.stop_sharing()
+            self._rebuilding |= not has_grown and self.active
+            self._host.loop.call_later(0 if has_grown else AGAIN_S, self._restart)
+
+    def _start_process(self, inherited: int) -> None:
         """Starts the process. If that fails, requests get the reason until a later attempt succeeds."""
         program = self._program
         link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, pid), program.buffer_bytes)
@@ -285,7 +319,7 @@ class Sidecar(Generic[D]):
                 self._acceptor = Acceptor(self._host.loop, self._host.engine, program.connects_as)
             door = self._acceptor.door if self._acceptor else None
             pid, stream = spawn(
-                self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, self.shared
+                self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, inherited
             )
         except Refused as error:
             self._schedule_restart("cannot start", str(error))
@@ -295,9 +329,20 @@ class Sidecar(Generic[D]):
             )
         else:
             self.starts += 1
-            self._link, link.drained = link, self.send_changes
-            self._watchdog = self._host.sidecar_health.watch(program.name, pid, link)
-            self.spawn(self._connect(link, stream))
+            self._row.pid = pid
+            self._attach(link, stream, lambda: pid)
+
+    def _attach(self, link: Link, stream: socket.socket, pid: Callable[[], int]) -> None:
+        self._link, link.drained = link, self.send_changes
+        self._watchdog = self._host.sidecar_health.watch(self._program.name, pid, link)
+        self.spawn(self._connect(link, stream))
+
+    def _detach(self) -> None:
+        """Forgets the link, and resets the feed for the next process."""
+        self._link, self._watchdog, self._opened = None, None, False
+        self._up.clear()
+        for number, place in self._places.items():
+            self._feed.open(place, self._declared[number].feed())
 
     async def _connect(self, link: Link, stream: socket.socket) -> None:
         await self._host.loop.create_unix_connection(lambda: link, sock=stream)
@@ -318,13 +363,12 @@ class Sidecar(Generic[D]):
 
     def _on_process_exit(self, link: Link, pid: int) -> None:
         """Reaps the process after its stream has closed, resets the feed, and schedules a restart."""
-        self._link, self._watchdog, self._opened, self._rebuilding = None, None, False, True
+        self._detach()
+        self.stop_sharing()
+        self._rebuilding = True
         self._failures += self.active or not link.heard
-        self._up.clear()
         os.kill(pid, 9)
         os.waitpid(pid, 0)
-        for number, place in self._places.items():
-            self._feed.open(place, self._declared[number].feed())
         keeps_crashing = not link.heard and self._failures > 1
         self._schedule_restart("has ended", link.why or ENDED_AT_START.format(kind=self._program.name) * keeps_crashing)
 
@@ -348,6 +392,8 @@ class Sidecar(Generic[D]):
     def _restart(self) -> None:
         if self._link is None and (self.active or self._asked):
             self._start()
+        elif self._link is None:  # nothing needs the process any longer
+            self._host.sidecar_health.report(self._program.name, "")
 
     async def ensure_started(self) -> Link:
         """Returns the link to the process, starting it even if nothing is declared. Raises Refused."""
@@ -418,6 +464,16 @@ class Sidecar(Generic[D]):
             raise Refused(MOVED)
         if self._is_stalled:
             raise Refused(self._silence_message)
+        if not self._opened or self.unsent_changes or self._feed.unscanned_vshards():
+            await self._wait_until_sent(places, vshards, patience)
+            if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait
+                raise Refused(MOVED)
+        for vshard in self._host.store.damaged():  # the feed leaves out what it cannot read
+            if int.from_bytes(vshards, "little") >> vshard & 1:
+                raise Refused(Kind.DAMAGED.value.format(vshard=vshard))
+        return self.require_link()
+
+    async def _wait_until_sent(self, places: list[int], vshards: bytes, patience: float) -> None:
         ready = self._host.loop.create_future()
         self._waiting.append(WaitingRequest({place: self._feed.noted(place) for place in places}, vshards, ready))
         self.send_changes()
@@ -429,12 +485,8 @@ class Sidecar(Generic[D]):
             raise Refused(self._timeout_message(places)) from None
         if ready.result():
             raise Refused(ready.result())
-        if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait
-            raise Refused(MOVED)
-        for vshard in self._host.store.damaged():  # the feed leaves out what it cannot read
-            if int.from_bytes(vshards, "little") >> vshard & 1:
-                raise Refused(Kind.DAMAGED.value.format(vshard=vshard))
-        return self.require_link()
+        if not all(self._feed.is_backfilled(place, vshards) for place in places):  # the process was just replaced
+            raise Refused(self._timeout_message(places))
 
     def require_link(self) -> Link:
         """Returns the link to the running process. Raises Refused if it is down."""

@@ -79,7 +79,7 @@ class OnDemandSidecar:
         pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, self._acceptor.door)
         self.starts += 1
         await host.loop.create_unix_connection(lambda: link, sock=stream)
-        host.sidecar_health.watch(self._kind, pid, link)
+        host.sidecar_health.watch(self._kind, lambda: pid, link)
         link.why = link.why or ENDED_AT_START.format(kind=self._kind)
         await link.call(self._greeting, None)
         link.why = ""

@@ -33,7 +33,7 @@ class Begin(Struct, frozen=True):
     directory: str = ""  # the worker's directory
     floor_bytes: int = 0  # free disk space below which the node refuses writes
     families: tuple[str, ...] = ()  # the node's table of key families
-    shared: int = -1  # the descriptor of memory that the process shares with its worker
+    shared: int = -1  # the descriptor of memory that it shares with its worker, or of the listener of sharing.py
     pool: DataPool | None = None  # None: `bytes_max` does not depend on other processes
 
     @property

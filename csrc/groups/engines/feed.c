@@ -171,6 +171,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
         free_declaration(d->indexes[place]);
         d->indexes_n--;
     }
+    e->m->feeds[of].changes++;
     d->indexes[place] = f;
     d->sees_graphs = of == ND_FEED_SEARCH;
     free(d->prefixes);
@@ -352,8 +353,10 @@ void feed_on_key_change(nd_engine *e, uint32_t vshard, const nd_arg *key)
         if (!d->indexes_n || is_ignored_key(d, key))
             continue;
         for (uint32_t i = longest_prefix(d, key); i != NO_PREFIX;
-             i = filter_graph_key_match(d, d->prefixes[i].parent, key))
+             i = filter_graph_key_match(d, d->prefixes[i].parent, key)) {
             queue_changed_key(d, d->indexes[d->prefixes[i].place], vshard, key);
+            e->m->feeds[d - e->feed].changes++;
+        }
     }
 }
 
@@ -386,8 +389,10 @@ static void rescan_vshard(feed *d, uint32_t vshard)
 
 void feed_on_vshard_change(nd_engine *e, uint32_t vshard)
 {
-    for (uint32_t i = 0; i < ND_FEEDS; i++)
+    for (uint32_t i = 0; i < ND_FEEDS; i++) {
         rescan_vshard(&e->feed[i], vshard);
+        e->m->feeds[i].changes++;
+    }
 }
 
 /* ---- reading rows ---- */

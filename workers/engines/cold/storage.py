@@ -45,7 +45,7 @@ class ObjectStoreClient:
             raise Refused(f"TRYAGAIN the storage process cannot start: {error.strerror}") from None
         link = Link(_ignore_message, _ignore_message, lambda: self._on_process_exit(pid))
         await self._host.loop.create_unix_connection(lambda: link, sock=stream)
-        self._host.sidecar_health.watch("storage", pid, link)
+        self._host.sidecar_health.watch("storage", lambda: pid, link)
         try:
             await link.call(Open(self._url), None)
         finally:

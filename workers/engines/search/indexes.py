@@ -44,6 +44,9 @@ if TYPE_CHECKING:
     from workers.engines.search.geofence import Geofences
 
 LATE = "DEADLINE the query took too long: narrow it, or raise its TIMEOUT"
+GROWING_MS = 60_000  # for so long after a new term, patterns also match the terms that appear during a query
+SHARED_DOCUMENTS_MAX = 10_000  # in one index; with more, a scan gains from several cores, and vectors get a graph
+SHARED_BYTES_MAX = 32 << 20  # of all indexes; the workers must rebuild them within the wait of a query
 RETRY_MS = 60_000  # an evicted index whose rows have changed is tried again after this, and then after twice as long
 
 
@@ -78,6 +81,7 @@ class LoadedIndex:
         self.is_built = False  # its first scan has ended
         self.eviction: Eviction | None = None
         self.retry_ms = RETRY_MS
+        self.grows_until_ms = 0
         self.needed_bytes = 0  # the most that it had when it was evicted
 
     @property
@@ -117,6 +121,7 @@ class IndexManager:
         self._by_number: dict[int, LoadedIndex] = {}
         self._geofences: dict[int, Geofences] = {}  # by slot in the change feed
         self._fences: Sequence[Fence] = ()
+        self._guests = dict[bytes, tuple[dict[int, LoadedIndex], native.IndexSlots]]()  # by their vShards
         self._evicted = list[LoadedIndex]()
         self._newest = dict[str, LoadedIndex]()  # by name; during FT.ALTER, the earlier index has the same
         self.on_replaced: Callable[[], None] = lambda: None  # called when indexes have been added, freed or dropped
@@ -129,9 +134,42 @@ class IndexManager:
             del self._held[place]
             self.limit(self._places.size())
         for place in wanted.keys() - self._held.keys():
-            self._put(place, LoadedIndex(wanted[place]))
+            self._put(place, self._find_or_create(wanted[place]))
         self._fences = fences
         self._update_lookups()
+
+    def _find_or_create(self, schema: Schema) -> LoadedIndex:
+        held = self.find(schema.number)
+        return held if held is not None and held.schema == schema else LoadedIndex(schema)
+
+    def open_for_guest(self, vshards: bytes, wanted: dict[int, Schema]) -> None:
+        """Like `open`, for another worker (guests.py). It has its own slots, and may know a newer or older catalog."""
+        indexes, slots = {place: self._find_or_create(schema) for place, schema in wanted.items()}, native.IndexSlots()
+        for place, held in indexes.items():
+            slots.put(place, held.index)
+        self._guests[vshards] = indexes, slots
+        self._update_lookups()
+
+    def apply_guest_changes(self, vshards: bytes, records: bytes) -> None:
+        indexes, slots = self._guests[vshards]
+        slots.take(records, self._memory_limit())
+        _take_new_terms(indexes, slots, self._now_ms())
+
+    def has_room_for_guests(self, more_bytes: int) -> bool:
+        """Whether the indexes are small enough for one process, and far from the memory limit even with more data."""
+        size, held = self._places.size() + more_bytes, self._places.most_documents()
+        return (
+            not self._evicted
+            and size < min(SHARED_BYTES_MAX, self._memory_limit() // 2)
+            and held < SHARED_DOCUMENTS_MAX
+        )
+
+    def drop_guests(self) -> None:
+        """Deletes the other workers' documents."""
+        bits = sum(int.from_bytes(vshards, "little") for vshards in self._guests)
+        self._guests.clear()
+        self._update_lookups()
+        self._places.drop_vshards(vshard for vshard in range(bits.bit_length()) if bits >> vshard & 1)
 
     def _put(self, place: int, held: LoadedIndex) -> None:
         self._held[place] = held
@@ -146,7 +184,8 @@ class IndexManager:
         for held in self._held.values():
             if not held.eviction:
                 held.set_fences(around.get(held.schema.name, []) if self._newest[held.schema.name] is held else [])
-        self._by_number = {held.schema.number: held for held in self._held.values()}
+        feeds = *(indexes for indexes, _ in self._guests.values()), self._held
+        self._by_number = {held.schema.number: held for indexes in feeds for held in indexes.values()}
         self._geofences = {place: held.places for place, held in self._held.items() if held.places is not None}
         self.graphed = any(field.uses_hnsw for held in self._held.values() for field in held.schema.fields)
         self.on_replaced()
@@ -161,8 +200,7 @@ class IndexManager:
         self._places.take(records, self._memory_limit())
         while self._places.size() > self._memory_limit() and len(self._evicted) < len(self._held):
             self._evict_one()
-        for place in self._places.with_new_terms():
-            self._held[place].stems.add_new_words(self._held[place].index)
+        _take_new_terms(self._held, self._places, self._now_ms())
         return crossings
 
     def _evict_one(self) -> None:
@@ -280,7 +318,7 @@ class IndexManager:
                 )
             case CountTerms(_, patterns):
                 terms = [self._term_frequencies(held, pattern, until_ms) for pattern in patterns]
-                return TermStats(int(stats.documents), int(stats.words), terms)
+                return TermStats(int(stats.documents), int(stats.words), terms, self._now_ms() < held.grows_until_ms)
             case FindHits():
                 return self._find_top_hits(held, question, until_ms)
             case ListMatches():
@@ -333,6 +371,12 @@ class IndexManager:
             beside = stored_field_value(index, document, question.beside) if question.beside >= 0 else None
             rows.append(Hit(index.key(document), score, order, beside, fingerprint))
         return TopHits(hits.total, rows)
+
+
+def _take_new_terms(indexes: dict[int, LoadedIndex], slots: native.IndexSlots, now_ms: int) -> None:
+    for place in slots.with_new_terms():
+        indexes[place].stems.add_new_words(indexes[place].index)
+        indexes[place].grows_until_ms = now_ms + GROWING_MS
 
 
 def stored_field_value(index: SearchIndex, document: int, field: int) -> Value:

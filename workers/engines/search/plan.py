@@ -44,7 +44,8 @@ def merge_term_stats(answers: Sequence[TermStats]) -> TermStats:
             for term, count in own.items():
                 all_[term] = all_.get(term, 0) + count
     chosen = [dict(sorted(found.items())) for found in terms]
-    return TermStats(sum(answer.documents for answer in answers), sum(answer.words for answer in answers), chosen)
+    may_grow = len(answers) > 1 and any(answer.may_grow for answer in answers)
+    return TermStats(sum(one.documents for one in answers), sum(one.words for one in answers), chosen, may_grow)
 
 
 @lru_cache(64)
@@ -80,11 +81,11 @@ class QueryPlan:
         self._infields = tuple(infields)
         self.patterns: list[Pattern] = list(dict.fromkeys(self._term_patterns(tree)))
         self._known: Mapping[Pattern, dict[bytes, int]] = {}
-        self._documents = 0
+        self._documents, self._may_grow = 0, False
 
     def conditions(self, known: TermStats) -> list[QueryCondition]:
         self._known = dict(zip(self.patterns, known.terms, strict=True))
-        self._documents = known.documents
+        self._documents, self._may_grow = known.documents, known.may_grow and not self._schema.legacy
         return self._compile_node(self._tree, 1.0)
 
     def _fold_word_case(self, word: str) -> bytes:
@@ -97,7 +98,7 @@ class QueryPlan:
         for child in node.children:
             yield from self._term_patterns(child)
         if node.op == "tag":
-            yield from (pattern for pattern in self._tag_patterns(node) if pattern.how >= 0)
+            yield from (pattern for pattern in self._tag_patterns(node) if pattern.how >= 0 and self._schema.legacy)
         elif node.op == "term" and (word := self._fold_word_case(node.words[0])) not in self._stopwords:
             with_stem = self._stem_pattern(node, word)
             if with_stem is not None:
@@ -212,17 +213,18 @@ class QueryPlan:
         terms = self._known.get(pattern, {})
         if len(terms) > self._expansions_max:
             return [self._unexpanded_condition(pattern, self._field_mask(node), weight if self._scored else 0.0)]
-        return _match_any([[self._word_condition(node, text, pattern, weight)] for text in terms])
+        newer = [[self._unexpanded_condition(pattern, self._field_mask(node), 0.0)]] if self._may_grow else []
+        return _match_any([[self._word_condition(node, text, pattern, weight)] for text in terms] + newer)
 
     def _compile_tag(self, pattern: Pattern) -> list[QueryCondition]:
         """Returns the conditions whose union matches the tag or tag pattern."""
         terms = [*self._known.get(pattern, {})] if pattern.how >= 0 else [pattern.text]
-        if len(terms) > self._expansions_max:
+        if len(terms) > self._expansions_max or (pattern.how >= 0 and not self._schema.legacy):
             return [self._unexpanded_condition(pattern, ALL_FIELDS, 0.0)]
         return [QueryCondition(lib.ND_NODE_TERM, text=term, fields=ALL_FIELDS) for term in terms]
 
     def _unexpanded_condition(self, pattern: Pattern, fields: int, weight: float) -> QueryCondition:
-        """The condition for a pattern with too many terms to list: each process expands it by itself."""
+        """The condition for a pattern whose terms are not listed: each process expands it by itself."""
         if self._schema.legacy:
             raise QueryError(Kind.NEWER.value)
         how, head = pattern.how, pattern.head

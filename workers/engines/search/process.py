@@ -28,6 +28,7 @@ from workers.engines.search.aggregation import Parser
 from workers.engines.search.cursors import CursorRegistry, Rows
 from workers.engines.search.evaluation import Check
 from workers.engines.search.explain import explain_query
+from workers.engines.search.guests import Guests
 from workers.engines.search.indexes import LATE, IndexManager, MatchedColumns
 from workers.engines.search.lexicon import Lexicon, Synonyms
 from workers.engines.search.page import Document, Page
@@ -39,11 +40,13 @@ from workers.engines.search.schema import Schema, SchemaError, to_bytes, to_str
 from workers.engines.search.scorers import scorer_supported_by_cluster
 from workers.engines.search.wire import (
     UNKNOWN,
+    UNSHARED,
     Aggregate,
     CompletePage,
     DocumentBatch,
     FetchDocuments,
     FindHits,
+    IndexStats,
     ListMatches,
     MatchList,
     OpenIndexes,
@@ -87,6 +90,7 @@ class Process:
         self.indexes = IndexManager(begin.bytes_max, wall_ms)
         self.indexes.limit = DataAllowance(begin).limit
         self.cursors = CursorRegistry(begin.node, begin.worker, secrets.randbits)
+        self.guests = Guests(self.indexes)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
         self.link = Link(self._handle_request, self._apply_changes, self.ended.set)
@@ -107,8 +111,10 @@ class Process:
 
     def _apply_changes(self, records: bytes) -> None:
         """Indexes changed rows, and reports their geofence crossings."""
+        self.guests.check_room(records)
         if crossings := self.indexes.apply_changes(records):
             self._tasks.start(self.link.call(PublishCrossings(crossings), None))
+        self.guests.check_room()
         self._request_index_rebuilds()
         self._takes += 1
         self._start_graph_building()
@@ -131,17 +137,20 @@ class Process:
             await asyncio.sleep(rest)
         self._tending = False
 
+    def _open_indexes(self, asked: OpenIndexes) -> None:
+        self.indexes.on_replaced = lambda: self._files.set_graphs(self.indexes.hnsw_fields())
+        self.indexes.open(asked.indexes, asked.fences)
+        self.lexicon = asked.lexicon
+        self._request_index_rebuilds()
+
     def _handle_request(self, body: bytes) -> Any:
         match decode(body, ToIndex):
             case RunCommand() as asked:
                 return self._run_command(asked)
             case CompletePage(asked, page):
                 return self._run_command(asked, page)
-            case OpenIndexes(indexes, fences, lexicon):
-                self.indexes.on_replaced = lambda: self._files.set_graphs(self.indexes.hnsw_fields())
-                self.indexes.open(indexes, fences)
-                self.lexicon = lexicon
-                return self._request_index_rebuilds()
+            case OpenIndexes() as opened:
+                return self._open_indexes(opened)
             case Rescan(number, done):
                 return self.indexes.track_rescan(number, done)
             case Poll(built):
@@ -271,6 +280,34 @@ class Process:
             return resp.error(str(error))
 
 
+class GuestSession(Process):
+    """The process as another worker sees it, while that shares it."""
+
+    def __init__(self, begin: Begin, host: Process) -> None:
+        super().__init__(begin)
+        self.indexes, self.guests, self._threads = host.indexes, host.guests, host._threads
+        self.cursors = host.cursors
+        self.link = Link(self._handle_request, self._apply_changes, self.guests.dismiss)
+        self._vshards = b""
+
+    def _apply_changes(self, records: bytes) -> None:
+        self.guests.check_room(records)
+        if self.guests.are_served:
+            self.indexes.apply_guest_changes(self._vshards, records)
+
+    def _open_indexes(self, asked: OpenIndexes) -> None:
+        self._vshards, self.lexicon = asked.vshards, asked.lexicon
+        self.indexes.open_for_guest(asked.vshards, asked.indexes)
+
+    def _handle_request(self, body: bytes) -> Any:
+        if not self.guests.are_served:
+            raise Refused(UNSHARED)
+        found = super()._handle_request(body)
+        if isinstance(found, IndexStats):  # the workers' figures are summed, and worker 0 reports these
+            return msgspec.structs.replace(found, bytes=0, refused=0, held=0, drawn=0)
+        return found
+
+
 def _packed_partial_result(
     schema: Schema, question: Aggregate, matches: MatchedColumns, check: Check
 ) -> PartialAggregate:
@@ -360,6 +397,8 @@ class DistributedQuery:
         return [msgspec.msgpack.decode(part, type=answer) for part in parts]
 
     def _query_local(self, question: Question) -> list[Any]:
+        if self._asked.is_shared and not self._process.guests.are_served:
+            raise Refused(UNSHARED)
         if not any(self._asked.vshards):
             return []
         return [self._process.indexes.answer(question, self.until_ms, self._asked.vshards)]
@@ -388,5 +427,7 @@ class DistributedQuery:
 async def serve(fd: int, begin: Begin) -> None:
     sys.setswitchinterval(SWITCH_S)
     process = Process(begin)
+    if begin.shared >= 0:
+        process.guests.listen(begin.shared, lambda: GuestSession(begin, process).link)
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
     await process.ended.wait()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import suppress
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import msgspec
 
@@ -19,13 +19,14 @@ from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import IndexRow, publish_index_metrics
 from nodedb_node.partition import VSHARDS
 from workers import resp
-from workers.engines.search.dispatch import QueryDispatcher, has_other_copies
+from workers.engines.search.dispatch import RETRIED, QueryDispatcher, has_other_copies, worker_shares
 from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
 from workers.engines.search.page import Page
 from workers.engines.search.schema import IndexCatalog, Schema, to_bytes
 from workers.engines.search.wire import (
     UNKNOWN,
+    UNSHARED,
     CompletePage,
     GetIndexProgress,
     GetIndexStats,
@@ -43,6 +44,7 @@ from workers.engines.search.wire import (
     RunCommand,
     RunQuery,
     Scatter,
+    SyncIndex,
     ToWorker,
 )
 from workers.sidecar import hnsw_files
@@ -51,6 +53,7 @@ from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker, Sidecar, SidecarSpec
 from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
 from workers.sidecar.router import ClusterClient
+from workers.sidecar.sharing import Sharing
 from workers.sidecar.wire import Share
 
 FENCE = "__fence__:"  # prefix of the channel on which a geofence's crossings are published
@@ -66,12 +69,22 @@ class SearchService:
     """One worker's search service, which passes queries to its index process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SEARCH
-    REQUESTS: ClassVar[tuple[type, ...]] = (QueryIndex, GetIndexProgress, ReadDocuments, ReadMatches, RunQuery)
+    REQUESTS: ClassVar[tuple[type, ...]] = (
+        QueryIndex,
+        GetIndexProgress,
+        ReadDocuments,
+        ReadMatches,
+        RunQuery,
+        SyncIndex,
+    )
 
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
-        self._feed, self._replicas = feed, peers.replicas
-        self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._on_process_request, self._build_open_index_request)
+        self._feed, self._replicas, self._require_loaded = feed, peers.replicas, peers.require_loaded
+        self._sharing = Sharing(host.boot, host.shm, feed)
+        self.sidecar = Sidecar[Schema](
+            host, feed, INDEXES, self._on_process_request, self._build_open_index_request, self._sharing
+        )
         self.schemas = IndexCatalog()
         self._documents, self._dispatcher = (
             DocumentReader(host, feed, peers, self.sidecar),
@@ -95,6 +108,9 @@ class SearchService:
                 self._earlier[index.number] = old
         self.schemas, self._by_number = schemas, {index.number: index for index in schemas.indexes}
         indexes = (*schemas.indexes, *self._earlier.values())
+        has_places = any(field.kind in ("GEO", "GEOSHAPE") for index in indexes for field in index.fields)
+        if has_places or self._legacy:  # a later change of process would lose the crossings of fences
+            self.sidecar.stop_sharing()
         self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in indexes)
         if not schemas.indexes:  # no index process will start, so delete the saved HNSW graphs here
             self.sidecar.spawn(hnsw_files.prune_graph_files(f"{self._host.boot.worker_dir}/{hnsw_files.INDEXES}"))
@@ -107,7 +123,8 @@ class SearchService:
             self.adopt(self.schemas)
 
     def _build_open_index_request(self, indexes: dict[int, Schema]) -> OpenIndexes:
-        return OpenIndexes(indexes, self.schemas.fences, self.schemas.lexicon)
+        own = worker_shares(self._host.boot)[self._host.boot.worker]
+        return OpenIndexes(indexes, self.schemas.fences, self.schemas.lexicon, own.vshards)
 
     # ---- requests ----
 
@@ -137,19 +154,38 @@ class SearchService:
         place, others, vshards = (boot.node_number, int(boot.worker)), list[Share](), bytes(VSHARDS // 8)
         for share in shares:
             if (share.node, share.worker) == place:
+                self._require_loaded(share)
                 vshards = share.vshards
             else:
                 others.append(share)
-        link = await self._catch_up(number, vshards, since_us)
+        joined = [share for share in others if share.node == place[0]] if self._sharing.includes_all_workers else []
+        if joined:
+            link = await self._catch_up_together(number, vshards, joined, since_us)
+            bits = sum(int.from_bytes(share.vshards) for share in joined) | int.from_bytes(vshards)
+            vshards, others = bits.to_bytes(len(vshards)), [share for share in others if share.node != place[0]]
+        else:
+            link = await self._catch_up(number, vshards, since_us)
         deadline_ms, usual_ms = boot.config.clients.deadline_ms, int(self.schemas.settings.get("TIMEOUT", 0))
         level = self.sidecar.cluster_apply_level
-        asked = RunCommand(number, argv, version, deadline_ms, level, usual_ms, vshards, others, not others, since_us)
+        asked = RunCommand(
+            number, argv, version, deadline_ms, level, usual_ms, vshards, others, not others, since_us, bool(joined)
+        )
         found: bytes | Page = await link.call(asked, REPLY)
         if isinstance(found, bytes):
             return found
         if await self._documents.fill_page(asked, found):
             return found.encode_reply(version)
         return bytes(await link.call(CompletePage(asked, found), bytes))
+
+    async def _catch_up_together(self, number: int, vshards: bytes, joined: list[Share], since_us: int) -> Link:
+        """Like `_catch_up`, also for these workers that share the process. In a cluster, each checks its replicas."""
+        is_alone = not self._host.boot.others
+        behind = [share for share in joined if not (is_alone and self._sharing.is_confirmed(share.worker))]
+        own = self._catch_up(number, vshards, since_us)
+        if not behind:
+            return await own
+        synced = (self._ask(share.worker, SyncIndex(number, share, since_us)) for share in behind)
+        return cast(Link, (await asyncio.gather(own, *synced))[0])
 
     async def _catch_up(self, number: int, vshards: bytes, since_us: int) -> Link:
         """Returns when the index process has been sent all acknowledged writes to these vShards. Raises Refused, and
@@ -188,12 +224,19 @@ class SearchService:
         asked = QueryIndex(question.index, msgspec.msgpack.encode(question), owner)
         return msgspec.msgpack.decode(await self._ask(owner.worker, asked), type=bytes)
 
-    async def answer(self, request: QueryIndex | GetIndexProgress | ReadDocuments | ReadMatches | RunQuery) -> Any:
+    async def answer(
+        self, request: QueryIndex | GetIndexProgress | ReadDocuments | ReadMatches | RunQuery | SyncIndex
+    ) -> Any:
         """The reply to another worker's request about this worker's share; raises Refused."""
         match request:
             case QueryIndex(index, question, share, since_us):
                 link = await self._catch_up(index, share.vshards, since_us)
                 return msgspec.Raw(bytes(await link.call(PeerQuery(question, share.vshards), msgspec.Raw)))
+            case SyncIndex(index, share, since_us):
+                await self._sharing.confirm(await self._catch_up(index, share.vshards, since_us))
+                if not self._sharing.includes_all_workers:
+                    raise Refused(UNSHARED)
+                return None
             case RunQuery():
                 return await self._dispatcher.answer(request)
             case GetIndexProgress(index, share):
@@ -237,9 +280,20 @@ class SearchService:
         return IndexRow(schema.name, state, figure.held, figure.refused, figure.bytes, found.left, found.parts)
 
     async def indexing_progress(self, number: int) -> list[Progress]:
-        """Returns the index's progress at every worker that leads vShards."""
-        asked = (self._ask(share.worker, GetIndexProgress(number, share)) for share in self._shares())
-        return [msgspec.msgpack.decode(answer, type=Progress) for answer in await asyncio.gather(*asked)]
+        """Returns the index's progress at every worker that leads vShards. It waits out temporary failures."""
+        until = self._host.loop.time() + self._host.boot.config.clients.deadline_ms * PATIENCE / 1000
+        while True:
+            try:
+                asked = (self._ask(share.worker, GetIndexProgress(number, share)) for share in self._shares())
+                return [decode(answer, Progress) for answer in await asyncio.gather(*asked)]
+            except resp.ReplyError as error:
+                if (
+                    not str(error).startswith(RETRIED)
+                    or number not in self._by_number
+                    or self._host.loop.time() > until
+                ):
+                    raise
+            await asyncio.sleep(MOVED_S)
 
     def _on_process_request(self, body: bytes) -> Any:
         asked = decode(body, ToWorker)

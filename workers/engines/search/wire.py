@@ -15,6 +15,7 @@ from workers.engines.search.schema import Fence, Schema
 from workers.sidecar.wire import Share
 
 UNKNOWN = "TRYAGAIN the index has just been created or dropped: try again in a moment"
+UNSHARED = "TRYAGAIN the index is being divided among the workers: try again in a moment"
 NOT_HELD = "ERR the index does not hold the values of a field"  # internal: retry by reading the documents
 
 # ---- from the worker ----
@@ -26,6 +27,7 @@ class OpenIndexes(Struct, frozen=True, tag="open"):
     indexes: dict[int, Schema]
     fences: list[Fence] = []
     lexicon: Lexicon = Lexicon()
+    vshards: bytes = b""  # all that the worker can have
 
 
 class RunCommand(Struct, frozen=True, tag="ask"):
@@ -41,6 +43,7 @@ class RunCommand(Struct, frozen=True, tag="ask"):
     others: list[Share]
     reads_documents: bool = False  # the worker completes a page itself
     since_us: int = 0  # the query's start, if it reads this node's replicas; 0 if it reads the leaders
+    is_shared: bool = False  # `vshards` includes those of the other workers that share the process
 
 
 class CompletePage(Struct, frozen=True, tag="complete"):
@@ -138,6 +141,14 @@ class QueryIndex(Struct, frozen=True, tag="search"):
     since_us: int = 0  # as in RunCommand; only within a node
 
 
+class SyncIndex(Struct, frozen=True, tag="syncindex"):
+    """Has a worker of this node bring the shared index process up to date with its share. Answer: null."""
+
+    index: int
+    share: Share
+    since_us: int  # as in RunCommand
+
+
 class RunQuery(Struct, frozen=True, tag="run"):
     """Has a worker of another node run a client's command, if it can without waiting for a build. Answer: the reply."""
 
@@ -192,6 +203,7 @@ class TermStats(Struct, frozen=True, array_like=True):
     documents: int = 0
     words: int = 0
     terms: list[dict[bytes, int]] = []
+    may_grow: bool = False  # the index has recently gained terms, and may gain more before the next round
 
     @property
     def average_length(self) -> float:
