@@ -44,14 +44,13 @@ class SidecarMemory:
         self._total = None if budget.sidecars is None else budget.sidecars * ledger.workers
         self._tenants = list[TrackedProcess]()
 
-    def data_allowance(self, kind: str, base_bytes: int, processes: int = 0) -> int:
+    def data_allowance(self, kind: str, base_bytes: int) -> int:
         """How many bytes of data the node's sidecars of this kind may hold together, or each one if a setting names
-        that. base_bytes is the size of one without data, and `processes` their number, by default one per worker.
-        Raises Refused if there is no room for them."""
+        that. base_bytes is the size of one without data. Raises Refused if there is no room for one per worker."""
         if self._total is None:
             return self.budget.sidecar_data
         self._measure_usage()
-        wanted, processes = self.budget.sidecar_data * self._ledger.workers, processes or self._ledger.workers
+        wanted, processes = self.budget.sidecar_data * self._ledger.workers, self._ledger.workers
         left = self._total - sum(sum(self._ledger[other]) for other in SIDECARS if other != kind)
         needed = processes * base_bytes + int(min(wanted, processes * DATA_BYTES_MIN) * OVERHEAD)
         if left < needed:
