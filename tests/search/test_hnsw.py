@@ -26,6 +26,7 @@ class Vectors:
         spec = FieldSpec(5, dimension=dimension, metric=metric, links=8, tries=40)
         self.index, self.places = SearchIndex([spec, FieldSpec(3)], []), IndexSlots()
         self.places.put(0, self.index)
+        self._padded = set[int]()
 
     def drawn(self) -> list[float]:
         """Like those of texts and pictures: in few of the directions that there are."""
@@ -36,6 +37,8 @@ class Vectors:
         key, body = b"%d" % number, b""
         if vector:
             raw, digits = struct.pack(f"{self.dimension}f", *vector), b"%d" % (number % 10 if group < 0 else group)
+            digits = b"0" * (number in self._padded) + digits  # the index skips a record that equals the last
+            self._padded ^= {number}
             body = struct.pack("<BBHI", 0, 1, 0, len(raw)) + raw
             body += struct.pack("<BBHI", 1, 1, 0, len(digits)) + digits
         head = struct.pack("<IHHqI", 20 + len(key) + len(body), 0, number % 1024, 0, len(key))
