@@ -67,7 +67,7 @@ static void emit_event(nd_engine *e, uint32_t class, const char *event, const nd
 static noted_key read_key_state(nd_engine *e, uint32_t vshard, const nd_arg *key, int64_t now_ms)
 {
     nd_row row;
-    int found = nd_store_get(e->store, vshard, key, INT64_MIN, false, &row);
+    int found = nd_store_get_header(e->store, vshard, key, INT64_MIN, false, &row);
     store_failed(e, found);
     if (found != 1)
         return (noted_key){.key = *key};

@@ -33,12 +33,12 @@ static void cmd_setbit(nd_cmd *c)
         nd_reply_error(c->reply, "ERR bit is not an integer or out of range");
         return;
     }
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     uint32_t at = (uint32_t)(offset >> 3), shift = 7 - (uint32_t)(offset & 7);
     uint32_t len_old = found == 1 ? row.len : 0;
-    uint8_t byte_old = at < len_old ? row.val[at] : 0;
+    uint8_t byte_old = at < len_old ? cmd_load_range(c, &row, at, at)[at] : 0;
     int64_t bit_old = byte_old >> shift & 1;
     if (at >= len_old || bit_old != on) {
         uint8_t *p = cmd_begin_value_edit(c, &c->argv[1], found, at, at + 1, at < len_old ? len_old : at + 1);
@@ -56,11 +56,12 @@ static void cmd_getbit(nd_cmd *c)
     nd_row row;
     if (!parse_bit_offset(c, &c->argv[2], 0, &offset))
         return;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     bool inside = found == 1 && offset >> 3 < row.len;
-    nd_reply_int(c->reply, inside ? row.val[offset >> 3] >> (7 - (offset & 7)) & 1 : 0);
+    nd_reply_int(c->reply,
+                 inside ? cmd_load_range(c, &row, offset >> 3, offset >> 3)[offset >> 3] >> (7 - (offset & 7)) & 1 : 0);
 }
 
 /* ---- ranges ---- */
@@ -127,7 +128,7 @@ static void cmd_bitcount(nd_cmd *c)
     nd_row row;
     int64_t start = 0, end = -1;
     bool bits = false;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 1) {
         if (found == 0)
             nd_reply_int(c->reply, 0);
@@ -145,8 +146,10 @@ static void cmd_bitcount(nd_cmd *c)
     clip_range(bits ? (int64_t)row.len * 8 : row.len, &start, &end);
     if (backwards || start > end)
         nd_reply_int(c->reply, 0);
+    else if (bits)
+        nd_reply_int(c->reply, count_bits(cmd_load_range(c, &row, start >> 3, end >> 3), start, end));
     else
-        nd_reply_int(c->reply, bits ? count_bits(row.val, start, end) : count_bits(row.val, start * 8, end * 8 + 7));
+        nd_reply_int(c->reply, count_bits(cmd_load_range(c, &row, start, end), start * 8, end * 8 + 7));
 }
 
 /* Parses BITPOS's start, end and unit for a value of len bytes. Returns false after replying with an error. */
@@ -183,7 +186,7 @@ static void cmd_bitpos(nd_cmd *c)
         nd_reply_error(c->reply, "ERR The bit argument must be 1 or 0.");
         return;
     }
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     if (found == 0) {
@@ -192,7 +195,7 @@ static void cmd_bitpos(nd_cmd *c)
     }
     if (!parse_bitpos_range(c, row.len, &start, &end))
         return;
-    int64_t at = start > end ? -1 : find_bit(row.val, start, end, (int)bit);
+    int64_t at = start > end ? -1 : find_bit(cmd_load_range(c, &row, start >> 3, end >> 3), start, end, (int)bit);
     /* Without an explicit end the value counts as followed by zeros. */
     if (at == -1 && bit == 0 && c->argc < 5 && start <= end)
         at = (int64_t)row.len * 8;
@@ -489,10 +492,12 @@ static bool apply_overflow_rule(const field_op *op, int64_t old, int64_t *result
 static bool run_field_op(nd_cmd *c, const field_op *op)
 {
     nd_row row;
-    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], false, &row);
     if (found < 0)
         return false;
-    uint64_t raw = field_load(found == 1 ? row.val : NULL, found == 1 ? row.len : 0, op->offset, op->bits);
+    uint32_t lo = (uint32_t)(op->offset >> 3), hi = (uint32_t)((op->offset + op->bits - 1) >> 3) + 1;
+    const uint8_t *value = found == 1 ? cmd_load_range(c, &row, lo, hi - 1) : NULL;
+    uint64_t raw = field_load(value, found == 1 ? row.len : 0, op->offset, op->bits);
     int64_t old = op->is_signed ? sign_extend(raw, op->bits) : (int64_t)raw, result;
     if (op->kind == FIELD_GET) {
         nd_reply_int(c->reply, old);
@@ -502,7 +507,6 @@ static bool run_field_op(nd_cmd *c, const field_op *op)
         nd_reply_nil(c->reply);
         return true;
     }
-    uint32_t lo = (uint32_t)(op->offset >> 3), hi = (uint32_t)((op->offset + op->bits - 1) >> 3) + 1;
     uint8_t *p = cmd_begin_value_edit(c, &c->argv[1], 1, lo, hi, row.len);
     if (p == NULL)
         return false;
@@ -516,7 +520,7 @@ static bool run_field_op(nd_cmd *c, const field_op *op)
 static bool grow_value(nd_cmd *c, int64_t bytes)
 {
     nd_row row;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return false;
     if (bytes > ND_VALUE_BYTES_MAX) {
@@ -548,7 +552,7 @@ static void bitfield_command(nd_cmd *c, bool read_only)
     if (more < 0)
         return;
     if (bytes_needed == 0) {
-        if (cmd_lookup_string(c, &c->argv[1], &row) < 0)
+        if (cmd_lookup_string_header(c, &c->argv[1], &row) < 0)
             return;
     } else if (read_only) {
         nd_reply_error(c->reply, "ERR BITFIELD_RO only supports the GET subcommand");

@@ -14,7 +14,7 @@ static void cmd_delete(nd_cmd *c)
     int64_t deleted = 0;
     for (uint32_t i = 1; i < c->argc; i++) {
         nd_row row;
-        int found = cmd_lookup_no_touch(c, &c->argv[i], &row);
+        int found = cmd_lookup_header(c, &c->argv[i], false, &row);
         if (found == 1 && cmd_is_series(row.type))
             series_index_remove(c, &c->argv[i]);
         if (found < 0 || (found == 1 && cmd_del(c, &c->argv[i]) < 0))
@@ -29,7 +29,7 @@ static void count_existing_keys(nd_cmd *c, bool touch)
     int64_t present = 0;
     for (uint32_t i = 1; i < c->argc; i++) {
         nd_row row;
-        int found = touch ? cmd_lookup(c, &c->argv[i], &row) : cmd_lookup_no_touch(c, &c->argv[i], &row);
+        int found = cmd_lookup_header(c, &c->argv[i], touch, &row);
         if (found < 0)
             return;
         present += found;
@@ -44,7 +44,7 @@ static void cmd_touch(nd_cmd *c) { count_existing_keys(c, true); }
 static void cmd_type(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], false, &row);
     if (found >= 0)
         nd_reply_simple(c->reply, found == 1 ? cmd_type_name(row.type) : "none");
 }
@@ -54,7 +54,7 @@ static void cmd_type(nd_cmd *c)
 static void reply_expiry(nd_cmd *c, bool seconds, bool absolute)
 {
     nd_row row;
-    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], false, &row);
     if (found < 0)
         return;
     int64_t ms = -2;
@@ -127,7 +127,7 @@ static void set_expiry(nd_cmd *c, cmd_unit unit, const char *name)
         nd_reply_errorf(c->reply, "ERR invalid expire time in '%s' command", name);
         return;
     }
-    int found = cmd_lookup(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], true, &row);
     if (found < 0)
         return;
     bool applies = found == 1 && expire_conditions_hold(conditions, row.expire_ms, then);
@@ -146,7 +146,7 @@ static void cmd_pexpireat(nd_cmd *c) { set_expiry(c, CMD_AT_MILLISECONDS, "pexpi
 static void cmd_persist(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_lookup(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], true, &row);
     if (found < 0)
         return;
     bool had = found == 1 && row.expire_ms != 0;
@@ -186,7 +186,7 @@ static int check_destination(nd_cmd *c, const nd_arg *key, bool replace)
     nd_row row;
     if (replace)
         return 1;
-    int found = cmd_lookup_no_touch(c, key, &row);
+    int found = cmd_lookup_header(c, key, false, &row);
     return found < 0 ? found : found == 0;
 }
 
@@ -324,7 +324,7 @@ static void cmd_move(nd_cmd *c)
 /* Looks up the key argv[2]. Returns less than 1 after replying nil, or if the store failed. */
 static int lookup_object(nd_cmd *c, nd_row *row)
 {
-    int found = cmd_lookup_no_touch(c, &c->argv[2], row);
+    int found = cmd_lookup_header(c, &c->argv[2], false, row);
     if (found == 0)
         nd_reply_nil(c->reply);
     return found;
@@ -365,7 +365,7 @@ static void cmd_object_encoding(nd_cmd *c)
         static const char *const names[][2] = {
             {"hashtable", "listpack"}, {"hashtable", "intset"}, {"skiplist", "listpack"}};
         name = names[row.type - ND_TYPE_HASH][has_compact_encoding(c, row.type)];
-    } else if (row.type == ND_TYPE_STRING && nd_parse_i64(row.val, row.len, &number)) {
+    } else if (row.type == ND_TYPE_STRING && row.val && nd_parse_i64(row.val, row.len, &number)) {
         name = "int";
     }
     nd_reply_bulk(c->reply, name, strlen(name));
@@ -393,7 +393,7 @@ static void cmd_memory_usage(nd_cmd *c)
             return;
         }
     }
-    int found = cmd_lookup_no_touch(c, &c->argv[2], &row);
+    int found = cmd_lookup_header(c, &c->argv[2], false, &row);
     if (found < 1) {
         if (found == 0)
             nd_reply_nil(c->reply);
@@ -424,7 +424,7 @@ static void cmd_object_refcount(nd_cmd *c)
     int64_t number;
     if (lookup_object(c, &row) < 1)
         return;
-    bool shared = row.type == ND_TYPE_STRING && nd_parse_i64(row.val, row.len, &number) && number >= 0 &&
+    bool shared = row.type == ND_TYPE_STRING && row.val && nd_parse_i64(row.val, row.len, &number) && number >= 0 &&
                   number < SHARED_INTEGERS;
     nd_reply_int(c->reply, shared ? INT32_MAX : 1);
 }

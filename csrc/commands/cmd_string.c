@@ -51,7 +51,7 @@ static void cmd_mget(nd_cmd *c)
 static void cmd_strlen(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found >= 0)
         nd_reply_int(c->reply, found == 1 ? row.len : 0);
 }
@@ -62,7 +62,7 @@ static void cmd_getrange(nd_cmd *c)
     nd_row row;
     if (!cmd_parse_int(c, &c->argv[2], &start) || !cmd_parse_int(c, &c->argv[3], &end))
         return;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     int64_t len = found == 1 ? row.len : 0;
@@ -75,7 +75,7 @@ static void cmd_getrange(nd_cmd *c)
     if (backwards || start > end)
         nd_reply_bulk(c->reply, "", 0);
     else
-        nd_reply_bulk(c->reply, row.val + start, (size_t)(end - start + 1));
+        nd_reply_bulk(c->reply, cmd_load_range(c, &row, start, end) + start, (size_t)(end - start + 1));
 }
 
 /* ---- setting ---- */
@@ -101,7 +101,7 @@ static __attribute__((noinline)) void set_with_options(nd_cmd *c)
     bool get = (opt.bits & OPT_GET) != 0;
     if ((opt.bits & (OPT_GET | OPT_NX | OPT_XX | OPT_KEEPTTL | OPT_IF)) != 0) {
         const bool reads = (opt.bits & (OPT_GET | OPT_IF)) != 0;
-        found = reads ? cmd_lookup_string(c, &c->argv[1], &row) : cmd_lookup_no_touch(c, &c->argv[1], &row);
+        found = reads ? cmd_lookup_string(c, &c->argv[1], &row) : cmd_lookup_header(c, &c->argv[1], false, &row);
         if (found < 0)
             return;
     }
@@ -134,7 +134,7 @@ static void cmd_set(nd_cmd *c)
 static void cmd_setnx(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
+    int found = cmd_lookup_header(c, &c->argv[1], false, &row);
     if (found == 0 && !store_value(c, 2, 0))
         return;
     if (found >= 0)
@@ -220,7 +220,7 @@ static void cmd_msetnx(nd_cmd *c)
     }
     for (uint32_t i = 1; i < c->argc; i += 2) {
         nd_row row;
-        int found = cmd_lookup_no_touch(c, &c->argv[i], &row);
+        int found = cmd_lookup_header(c, &c->argv[i], false, &row);
         if (found != 0) {
             if (found == 1)
                 nd_reply_int(c->reply, 0);
@@ -250,7 +250,7 @@ static void cmd_append(nd_cmd *c)
 {
     const nd_arg *more = &c->argv[2];
     nd_row row;
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     if (found == 0) {
@@ -276,7 +276,7 @@ static void cmd_setrange(nd_cmd *c)
         nd_reply_error(c->reply, "ERR offset is out of range");
         return;
     }
-    int found = cmd_lookup_string(c, &c->argv[1], &row);
+    int found = cmd_lookup_string_header(c, &c->argv[1], &row);
     if (found < 0)
         return;
     uint32_t len_old = found == 1 ? row.len : 0;

@@ -32,7 +32,9 @@ static void cmd_delex(nd_cmd *c)
 {
     nd_row row;
     string_parsed_options when = {0};
-    const int found = c->argc == 2 || c->argc == 4 ? cmd_lookup(c, &c->argv[1], &row) : -1;
+    const int found = c->argc == 2   ? cmd_lookup_header(c, &c->argv[1], true, &row)
+                      : c->argc == 4 ? cmd_lookup(c, &c->argv[1], &row)
+                                     : -1;
     if (c->argc != 2 && c->argc != 4) {
         cmd_wrong_arity(c, "delex");
     } else if (found == 1 && c->argc == 4 && row.type != ND_TYPE_STRING) {
@@ -63,7 +65,7 @@ static bool condition_holds_for_all_keys(nd_cmd *c, const string_parsed_options 
 {
     nd_row row;
     for (uint32_t i = 2; i < end && (o->bits & (OPT_NX | OPT_XX)) != 0 && !c->fatal; i += 2)
-        if (string_conditions_hold(c, o, cmd_lookup_no_touch(c, &c->argv[i], &row) == 1 ? &row : NULL) != 1)
+        if (string_conditions_hold(c, o, cmd_lookup_header(c, &c->argv[i], false, &row) == 1 ? &row : NULL) != 1)
             return false;
     return true;
 }
@@ -85,7 +87,7 @@ static void cmd_msetex(nd_cmd *c)
     for (uint32_t i = 2; i < end && holds && !c->fatal; i += 2) {
         nd_row row;
         int64_t until = expire_ms;
-        if ((opt.bits & OPT_KEEPTTL) != 0 && cmd_lookup_no_touch(c, &c->argv[i], &row) == 1)
+        if ((opt.bits & OPT_KEEPTTL) != 0 && cmd_lookup_header(c, &c->argv[i], false, &row) == 1)
             until = row.expire_ms;
         if (expire_ms && expire_ms <= c->now_ms)
             cmd_del(c, &c->argv[i]);

@@ -59,15 +59,38 @@ static inline int cmd_lookup_no_touch(nd_cmd *c, const nd_arg *key, nd_row *row)
     return cmd_count_hit_or_miss(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, false, row));
 }
 
-/* As cmd_lookup, but a row that is not a string is answered with WRONGTYPE and counts as a failure (< 0). */
-static inline int cmd_lookup_string(nd_cmd *c, const nd_arg *key, nd_row *row)
+/* Looks up a key's type, length and expiry time. The bytes of a string or document need cmd_load_range. */
+static inline int cmd_lookup_header(nd_cmd *c, const nd_arg *key, bool touch, nd_row *row)
 {
-    int found = cmd_lookup(c, key, row);
+    return cmd_count_hit_or_miss(c, nd_store_get_header(c->store, cmd_vshard(c, key), key, c->now_ms, touch, row));
+}
+
+/* Makes the bytes from `first` to `last` of argv[1] readable in row->val, and returns that. Call once after a lookup. */
+static inline const uint8_t *cmd_load_range(nd_cmd *c, nd_row *row, int64_t first, int64_t last)
+{
+    if (__builtin_expect(!row->val, 0))
+        nd_store_load_range(c->store, &c->argv[1], (uint32_t)first, (uint32_t)last + 1, row);
+    return row->val;
+}
+
+/* Passes on a lookup's result, but a row that is not a string is answered with WRONGTYPE and counts as a failure (< 0). */
+static inline int cmd_require_string(nd_cmd *c, int found, const nd_row *row)
+{
     if (found == 1 && __builtin_expect(row->type != ND_TYPE_STRING, 0)) {
         nd_reply_error(c->reply, ERR_WRONG_TYPE);
         return -1;
     }
     return found;
+}
+
+static inline int cmd_lookup_string(nd_cmd *c, const nd_arg *key, nd_row *row)
+{
+    return cmd_require_string(c, cmd_lookup(c, key, row), row);
+}
+
+static inline int cmd_lookup_string_header(nd_cmd *c, const nd_arg *key, nd_row *row)
+{
+    return cmd_require_string(c, cmd_lookup_header(c, key, true, row), row);
 }
 
 /* Stores a string value. Returns false on a fatal error. */

@@ -51,6 +51,13 @@ int nd_page_get(nd_store *s, uint32_t vshard, const nd_page_id *id, nd_row *out)
     return found;
 }
 
+int nd_page_find(nd_store *s, const nd_page_id *id, nd_row *out)
+{
+    uint8_t name[PAGE_NAME_BYTES];
+    const nd_arg key = encode_page_name(id, name);
+    return nd_store_find(s, ND_VSHARD_PRIVATE, ND_TYPE_PAGE, &key, &(nd_spot){0}, out);
+}
+
 int nd_page_load(nd_store *s, const nd_page_id *id, const nd_arg *bytes)
 {
     uint8_t name[PAGE_NAME_BYTES];
@@ -76,7 +83,7 @@ int nd_page_unload(nd_store *s, const nd_page_id *id)
 bool nd_coll_open_paged(nd_coll *h, nd_store *s, uint32_t vshard, const nd_arg *key, int *fatal)
 {
     nd_row row;
-    const int found = nd_store_get(s, vshard, key, INT64_MIN, false, &row);
+    const int found = nd_store_get_header(s, vshard, key, INT64_MIN, false, &row);
     if (found < 0 && !*fatal)
         *fatal = found;
     if (found != 1 || nd_store_locate_row(s, vshard, key, nd_key_table_hash(s, key)) != ND_ROW_PAGED)

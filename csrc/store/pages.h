@@ -28,6 +28,7 @@ int nd_page_call_hook(nd_store *s, uint32_t vshard, const nd_arg *name, int foun
 
 /* Looks up a page without calling the hook. Returns 1, 0 if it is absent, or -errno. */
 int nd_page_get(nd_store *s, uint32_t vshard, const nd_page_id *id, nd_row *out);
+int nd_page_find(nd_store *s, const nd_page_id *id, nd_row *out); /* in a private store, and with the hook */
 /* Stores a page in a private store. This does not count as a change, and nd_store_rollback does not undo it. */
 int nd_page_load(nd_store *s, const nd_page_id *id, const nd_arg *bytes);
 int nd_page_put(nd_store *s, const nd_page_id *id, const nd_arg *bytes); /* stores a page as an ordinary change */

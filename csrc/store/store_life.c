@@ -93,6 +93,7 @@ void nd_store_close(nd_store *s)
     nd_jobs_free(s);
     nd_filters_free(s);
     nd_undo_free(s);
+    free(s->sparse.p);
     for (uint32_t i = 0; i <= ND_VSHARDS; i++)
         free_vshard(&s->vs[i]);
     while (s->graves) {

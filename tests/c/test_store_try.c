@@ -31,6 +31,20 @@ static void change_collection(nd_store *s, const nd_arg *key, uint32_t k)
     }
 }
 
+/* Overwrites a range, which may lie beyond the end. Large strings are then saved only in part. */
+static void edit_string(nd_store *s, uint32_t vshard, const nd_arg *key)
+{
+    nd_row row = {0};
+    uint8_t *p;
+    ND_ASSERT(nd_store_get(s, vshard, key, INT64_MIN, false, &row) >= 0);
+    const uint32_t lo = (uint32_t)(rnd(&seed) % 60000), hi = lo + (uint32_t)(rnd(&seed) % 100);
+    const size_t saved = nd_store_undo_bytes(s);
+    ND_ASSERT(nd_store_edit_begin(s, vshard, key, ND_TYPE_STRING, lo, hi, hi > row.len ? hi : row.len, &p) == 0);
+    memset(p + lo, (int)lo, hi - lo);
+    nd_store_edit_end(s);
+    ND_ASSERT(row.len < 20000 || nd_store_undo_bytes(s) - saved < 200);
+}
+
 /* Keys below half are strings, the others hashes. */
 static void change(nd_store *s)
 {
@@ -49,19 +63,21 @@ static void change(nd_store *s)
     default:
         if (k >= KEYS / 2)
             change_collection(s, &key, k);
+        else if (rnd(&seed) % 3)
+            edit_string(s, vshard, &key);
         else
             ND_ASSERT(nd_store_put(s, vshard, &key, ND_TYPE_STRING, value, len, 0) >= 0);
     }
 }
 
 typedef struct seen {
-    uint64_t hashes, rows, orphans;
+    uint64_t hashes, rows, orphans, bytes;
 } seen;
 
 static seen look(nd_store *s)
 {
     return (seen){nd_store_hash(s, 0) + 3 * nd_store_hash(s, 1), nd_store_count(s, 0) << 32 | nd_store_count(s, 1),
-                  nd_store_orphans_next(s, 0)};
+                  nd_store_orphans_next(s, 0), nd_store_data_bytes(s)};
 }
 
 static bool is_same(seen a, seen b) { return memcmp(&a, &b, sizeof a) == 0; }
@@ -98,9 +114,10 @@ int main(void)
         }
     }
     checkpoint(s, 2, ROUNDS + 1);
-    const seen last = look(s);
+    seen last = look(s);
     nd_store_close(s);
     s = open_store(&cfg, 2);
+    last.bytes = nd_store_data_bytes(s); /* which is an estimate after a start */
     ND_ASSERT(is_same(look(s), last));
     ND_ASSERT(fatal == 0);
     nd_store_close(s);

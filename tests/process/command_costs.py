@@ -1,4 +1,4 @@
-"""Operands of every type, and a use of every command on collections or on several keys, for test_command_costs.py.
+"""Operands of every type, and a use of every command on keys, for test_command_costs.py.
 
 In a line, `@name` is a key, and `#7` is the seventh element. Operands in capitals have the size under test, those
 in lower case are always small, and other keys do not exist. A line may begin with marks:
@@ -50,6 +50,9 @@ OPERANDS: dict[str, Callable[[int], list[str]]] = {
     "vectors": lambda count: [f"VADD @ VALUES 2 1 {n} #{n} NOQUANT" for n in range(1, count + 1)],
     "words": lambda count: [f"FT.SUGADD @ #{n} {n}" for n in range(1, count + 1)],
     "text": lambda _: ["SET @ ohmytext"],
+    "string": lambda count: [f"SET @ {''.join(map(element, range(count)))}"],
+    "doc": lambda count: [f'JSON.SET @ $ {{"n":1,"b":true,"s":"x","a":[1,2],"t":"{"." * count * ELEMENT_BYTES}"}}'],
+    "number": lambda _: ["SET @ 5"],
     "other": lambda _: ["SET @ mynewtext"],
     "log": lambda _: ["PFADD @ a b c"],
     "json": lambda _: ["JSON.SET @ $ [1]"],
@@ -60,6 +63,24 @@ _LINES = f"""
 MGET @text @HASH @none; MSET @new 1 @HASH 2; MSETNX @new 1 @none 2; MSETNX @new 1 @HASH 2; LCS @text @other
 MSETEX 2 @new 1 @HASH 2; BITOP XOR @HASH @text @other; PFCOUNT @log @none; PFMERGE @new @log
 JSON.MGET @json @none $; JSON.MSET @json $ 1 @new $ 2
+
+SET @STRING x; SET @STRING x XX KEEPTTL; all SET @STRING x GET; SETNX @STRING x; SETEX @STRING 1000 x; all GET @STRING
+PSETEX @STRING 1000000 x; all GETSET @STRING x; all GETDEL @STRING; all GETEX @STRING EX 1000; APPEND @STRING #1
+STRLEN @STRING; GETRANGE @STRING 1000 3000; SUBSTR @STRING -300 -1; SETRANGE @STRING 1000 #1; SETRANGE @STRING 500000 x
+INCR @number; DECR @number; INCRBY @number 2; DECRBY @number 2; INCRBYFLOAT @number 0.5; INCREX @number; DELEX @STRING
+all DELIFEQ @STRING x; all DIGEST @STRING; all MGET @STRING @DOC; MSETNX @new 1 @STRING 2; MSETEX 2 @DOC 1 @STRING 2 XX
+SETBIT @STRING 9000 1; GETBIT @STRING 9002; BITCOUNT @STRING 900 1100; BITCOUNT @STRING 8000 9000 BIT
+all BITCOUNT @STRING; BITPOS @STRING 1 1024 1100; BITFIELD @STRING INCRBY u16 8185 7 GET u32 8180 SET i8 4000000 -1
+BITFIELD_RO @STRING GET u16 8185 GET u8 9000000; BITOP NOT @STRING @text; all BITOP OR @new @STRING @text; PFADD @log d
+DEL @STRING @DOC; EXISTS @STRING @DOC; TYPE @STRING; TYPE @DOC; TTL @STRING; EXPIRE @STRING 1000; PERSIST @DOC
+RENAME @text @STRING; all RENAME @STRING @new; all COPY @DOC @new; OBJECT ENCODING @STRING; LPUSH @STRING x
+
+all JSON.SET @DOC $.n 2; all JSON.GET @DOC $.a; all JSON.MERGE @DOC $.n 2; all JSON.DEL @DOC $.a; all JSON.TYPE @DOC
+all JSON.FORGET @DOC $.a; all JSON.NUMINCRBY @DOC $.n 2; all JSON.NUMMULTBY @DOC $.n 2; all JSON.STRAPPEND @DOC $.s "y"
+all JSON.STRLEN @DOC $.t; all JSON.ARRAPPEND @DOC $.a 3; all JSON.ARRINDEX @DOC $.a 2; all JSON.ARRINSERT @DOC $.a 0 3
+all JSON.ARRLEN @DOC $.a; all JSON.ARRPOP @DOC $.a; all JSON.ARRTRIM @DOC $.a 0 0; all JSON.OBJKEYS @DOC
+all JSON.OBJLEN @DOC; all JSON.TOGGLE @DOC $.b; all JSON.CLEAR @DOC $.a; all JSON.RESP @DOC $.a
+all JSON.DEBUG MEMORY @DOC
 
 DEL @HASH @LIST; UNLINK @SET @none; EXISTS @HASH @SET @none; TOUCH @HASH @SET; TYPE @ZSET; TTL @SET; PTTL @SET
 EXPIRE @SET 1000; PEXPIRE @SET 1000000; EXPIREAT @SET {LATER}; PEXPIREAT @SET 1; EXPIRETIME @SET; PEXPIRETIME @SET

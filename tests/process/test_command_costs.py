@@ -26,8 +26,8 @@ pytestmark = pytest.mark.process
 MANY = 2000
 OPERAND_BYTES = MANY * ELEMENT_BYTES
 PART_BYTES_MAX, WHOLE_BYTES_MAX = OPERAND_BYTES // 4, OPERAND_BYTES * 12
-FAMILIES_OF_ONE_ROW = {"string", "bitmap", "hyperloglog", "json"}
-MOVES_ITS_VALUE = {"rename", "renamenx", "dump"}  # although Redis states O(1)
+# These need all of a value, although Redis states O(1). So does every command on a JSON document.
+USES_WHOLE_VALUE = {"rename", "renamenx", "dump", "set", "get", "getset", "getdel", "getex", "delifeq", "digest"}
 APART = [b"a", b"b"]  # keys of the last and the first worker
 CONTENTS = {
     b"string": ["GET @"],
@@ -180,13 +180,12 @@ def takes_several_keys(row: CommandSpec) -> bool:
 
 def test_no_command_is_left_out() -> None:
     keyed = [row for row in table.ROWS if row.function and row.specs and not row.name.startswith("nd.")]
-    due = {row.name for row in keyed if takes_several_keys(row) or row.family not in FAMILIES_OF_ONE_ROW}
-    assert {row_of(case).name for case in cases()} == due
+    assert {row_of(case).name for case in cases()} == {row.name for row in keyed}
 
 
 def test_only_commands_of_linear_complexity_may_copy_a_whole_operand() -> None:
-    for name in {row_of(case).name for case in cases() if "all" in case.marks} - MOVES_ITS_VALUE:
-        assert "N" in re.sub(r"log\(?N", "", complexity(name)), name
+    for name in {row_of(case).name for case in cases() if "all" in case.marks} - USES_WHOLE_VALUE:
+        assert name.startswith("json.") or "N" in re.sub(r"log\(?N", "", complexity(name)), name
 
 
 Observations = dict[tuple[str, str, int], dict[str, object]]  # by the case's line, the way and the size
@@ -208,7 +207,8 @@ def test_every_command(tested: Tested, ours: Server, redis7: Server, witnessed: 
         itself = stack.enter_context(closing(Server(tested.port, "{witness}")))
         for case in cases():
             row = row_of(case)
-            witness = next((server for server in (redis7, redis8) if server.knows(row)), itself)
+            others = () if "DOC" in case.keys else (redis7, redis8)
+            witness = next((server for server in others if server.knows(row)), itself)
             for way in WAYS if takes_several_keys(row) else ["script"]:
                 expected = witnessed.get((case.line, way, size)) or witness.run(case, way, size)
                 if witness is not itself:
@@ -234,6 +234,8 @@ LOOPS = {
     "pops": "n = n + redis.call('zpopmin', 'ZSET')[2]",
     "moves": "n = n + #redis.call('rpoplpush', 'LIST', 'list')",
     "reads and removals": "n = n + redis.call('zrem', 'ZSET', redis.call('zrange', 'ZSET', 0, 0)[1])",
+    "bits": "n = n + redis.call('setbit', 'STRING', i * 3001, 1) + redis.call('getbit', 'STRING', n * 977)",
+    "appends": "n = redis.call('append', 'STRING', i) + redis.call('bitcount', 'STRING', -1500, -1) + n",
     "random members": "n = n + #redis.call('spop', 'SET')",
 }
 

@@ -170,12 +170,12 @@ static bool try_reply_outline(nd_cmd *c)
     if (c->argc < 4 || c->argv[3].len != sizeof bytes_max)
         return false;
     memcpy(&bytes_max, c->argv[3].ptr, sizeof bytes_max);
-    return reply_outline_if_large_collection(c, bytes_max);
+    return (c->argc > 4 && reply_outline_if_large_row(c, bytes_max)) || reply_outline_if_large_collection(c, bytes_max);
 }
 
-/* nd.copy key version [bytes_max]: replies with the expiry time, and then as DUMP does, or with an outline (outline.h) if
- * the key is a collection of more than bytes_max, a u32. The version is for groups/txn/locks.c; "w" in its place means
- * that the copy may be written back. */
+/* nd.copy key version [bytes_max [sparse]]: replies with the expiry time, and then as DUMP does, or with an outline
+ * (outline.h) if the key is a collection of more than bytes_max, a u32. With a fifth argument, so does a string or document.
+ * The version is for groups/txn/locks.c; "w" in its place means that the copy may be written back. */
 static void cmd_nd_copy(nd_cmd *c)
 {
     if (begin_copy_reply(c) && c->argv[2].len == 1)
@@ -184,7 +184,7 @@ static void cmd_nd_copy(nd_cmd *c)
         dump_key(c, true);
 }
 
-/* nd.borrow key version [bytes_max]: as nd.copy, but the dump of a series has its rules. Only a private store restores such a dump. */
+/* nd.borrow key version …: as nd.copy, but the dump of a series has its rules. Only a private store restores such a dump. */
 static void cmd_nd_borrow(nd_cmd *c)
 {
     series s;
@@ -439,7 +439,7 @@ static void cmd_restore(nd_cmd *c)
     restored_value r = {0};
     nd_reply_init(&r.bytes);
     options o = parse_options(c);
-    int there = cmd_stopped(c) ? 0 : cmd_lookup_no_touch(c, &c->argv[1], &row);
+    int there = cmd_stopped(c) ? 0 : cmd_lookup_header(c, &c->argv[1], false, &row);
     if (there == 1 && !o.replace)
         cmd_error(c, "BUSYKEY Target key name already exists.");
     int64_t ttl = cmd_arg_int(c, 2);

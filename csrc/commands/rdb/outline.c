@@ -2,10 +2,11 @@
 #include "commands/rdb/outline.h"
 
 #include "commands/cmd_util.h"
-#include "store/pages.h"
+#include "store/sparse.h"
 
 #define END_LEAVES 2 /* so that a pop that empties or merges a leaf finds the next */
 #define SENT_MAX 32
+#define WHOLE_BYTES 32 /* a string that may be an integer is always sent whole, for OBJECT ENCODING */
 
 void page_record_add(nd_reply *to, uint64_t page, const nd_row *row)
 {
@@ -57,6 +58,17 @@ static int add_page_to_reply(void *ctx, const nd_page_id *id, const nd_row *row)
     s->sent[s->n++] = id->page;
     s->room -= row->len;
     return 1;
+}
+
+bool reply_outline_if_large_row(nd_cmd *c, uint32_t bytes_max)
+{
+    nd_row row;
+    if (cmd_lookup_no_touch(c, &c->argv[1], &row) != 1 || !nd_sparse_supports_type(row.type) || row.len <= bytes_max ||
+        row.len <= WHOLE_BYTES)
+        return false;
+    nd_reply_raw(c->reply, (const uint8_t[3]){OUTLINE_MARK, row.type, 0}, 3);
+    nd_reply_raw(c->reply, &(uint64_t){row.len}, 8);
+    return true;
 }
 
 bool reply_outline_if_large_collection(nd_cmd *c, uint32_t bytes_max)

@@ -143,6 +143,8 @@ void key_cache_end_script_run(nd_engine *e, key_cache *cs, bool keep_changes)
         rc = nd_store_rollback(cs->workspace.store, 0);
     for (uint32_t i = 0; keep_changes && i < cs->keys->n; i++) { /* RENAME may have replaced a complete copy */
         key_copy *c = &cs->v[cs->keys->v[i]];
+        if (c->partial && c->partial->sparse && c->partial->holder == cs->workspace.partials.holder)
+            c->version = c->loaded_version; /* the copy is complete if it was read whole or overwritten */
         if (c->version && key_holds_partial_copy(&cs->workspace.partials, &c->name))
             c->version = 0;
     }
@@ -279,6 +281,7 @@ const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint6
         partial_copy_delete(&cs->workspace.partials, c->partial);
     const char *problem = workspace_load_fetched_value(e, &cs->workspace, &key, answer, error);
     c->partial = key.partial;
+    c->loaded_version = version;
     c->version = problem || key.partial ? 0 : version;
     return problem;
 }

@@ -7,7 +7,7 @@
  *
  * A copy outlives its script. Each vShard has a version that counts the writes which copies do not reflect
  * (txn/locks.h). A copy with the current version is still valid, and its value is not sent again. This does not
- * hold for the partial copy of a large collection (txn/partial.h), which each transaction loads anew.
+ * hold for the partial copy of a large value (txn/partial.h), which each transaction loads anew.
  *
  * If a script touches a key that is not locked or has no copy, the key is recorded and the script continues with
  * what the cache has. That run only serves to discover the keys that the script needs.
@@ -20,11 +20,12 @@
 typedef struct key_copy {
     nd_arg name; /* the key's name, allocated and freed by the cache */
     uint16_t vshard;
-    bool logs_value;  /* log the key's final value instead of the commands that changed it */
-    uint32_t run;     /* number of the last script run (key_cache.runs) that needed this key */
-    uint64_t version; /* the vShard's version when the copy was valid; 0 if there is no complete copy */
-    partial *partial; /* the partial copy that was loaded under this name, or NULL */
-    uint32_t script;  /* the value of key_cache.scripts when `logs_value` was set */
+    bool logs_value;         /* log the key's final value instead of the commands that changed it */
+    uint32_t run;            /* number of the last script run (key_cache.runs) that needed this key */
+    uint64_t version;        /* the vShard's version when the copy was valid; 0 if there is no complete copy */
+    uint64_t loaded_version; /* the vShard's version when the copy, complete or partial, was loaded */
+    partial *partial;        /* the partial copy that was loaded under this name, or NULL */
+    uint32_t script;         /* the value of key_cache.scripts when `logs_value` was set */
 } key_copy;
 
 typedef struct key_cache {

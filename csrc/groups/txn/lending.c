@@ -6,7 +6,7 @@
 #include "engine/store_failure.h"
 #include "groups/apply.h"
 #include "groups/txn/locks.h"
-#include "store/pages.h"
+#include "store/sparse.h"
 
 #define REPLY_BYTES (2u << 20)   /* pages beyond this reply size are left out, and requested again */
 #define LIKELY_BYTES (32u << 10) /* bytes of pages that a predicted call may read per argument */
@@ -123,16 +123,31 @@ static void collect_pages_used_by_calls(nd_engine *e, const nd_coll *h, int64_t 
     nd_reply_free(&unused);
 }
 
+bool lending_open_value(lent_value *v, nd_store *s, uint32_t vshard, const nd_arg *key)
+{
+    v->failure = 0;
+    return nd_store_get(s, vshard, key, INT64_MIN, false, &v->row) == 1 &&
+           (nd_sparse_supports_type(v->row.type) || nd_coll_open_paged(&v->h, s, vshard, key, &v->failure));
+}
+
+bool lending_read_page(const lent_value *v, uint64_t number, nd_row *page)
+{
+    if (nd_sparse_supports_type(v->row.type))
+        return nd_sparse_page_of(&v->row, number, page);
+    const nd_page_id id = {v->h.pages.stamp, v->h.pages.number, number};
+    return nd_page_get(v->h.store, v->h.vshard, &id, page) == 1;
+}
+
 /* Appends the records of the pages. Returns false if one cannot be read. */
-static bool append_page_records(const nd_coll *h, const bytes *numbers, nd_reply *reply)
+static bool append_page_records(const lent_value *v, const bytes *numbers, nd_reply *reply)
 {
     for (size_t at = 0; at < numbers->len; at += 8) {
-        const nd_page_id id = {h->pages.stamp, h->pages.number, get64(numbers->p + at)};
+        const uint64_t page = get64(numbers->p + at);
         const bool fits = reply->len < REPLY_BYTES;
         nd_row row;
-        if (fits && nd_page_get(h->store, h->vshard, &id, &row) != 1)
+        if (fits && !lending_read_page(v, page, &row))
             return false;
-        page_record_add(reply, id.page, fits ? &row : NULL);
+        page_record_add(reply, page, fits ? &row : NULL);
     }
     return true;
 }
@@ -161,21 +176,21 @@ void lending_serve_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, co
         deliver_error(e, to, halted ? halted : e->texts[ND_TEXT_TRYAGAIN]);
         return;
     }
-    nd_coll h;
-    int failure = 0;
-    if (!nd_coll_open_paged(&h, e->store, vshard, &key, &failure)) {
+    lent_value value;
+    if (!lending_open_value(&value, e->store, vshard, &key)) {
         refuse_as_damaged(e, vshard, to);
         return;
     }
     bytes numbers = {0};
     bytes_add(&numbers, argv[4].ptr, argv[4].len);
-    collect_pages_used_by_calls(e, &h, head.now_ms, argv[1].ptr + sizeof head, &calls, &numbers);
+    if (!nd_sparse_supports_type(value.row.type))
+        collect_pages_used_by_calls(e, &value.h, head.now_ms, argv[1].ptr + sizeof head, &calls, &numbers);
     page_numbers_sort(&numbers);
     const uint8_t status = LOCK_HELD;
     e->reply.len = 0;
     nd_reply_raw(&e->reply, &status, 1);
     nd_reply_raw(&e->reply, &head.ticket, sizeof head.ticket);
-    if (append_page_records(&h, &numbers, &e->reply))
+    if (append_page_records(&value, &numbers, &e->reply))
         deliver_reply(e, to, e->reply.buf, e->reply.len);
     else
         refuse_as_damaged(e, vshard, to);

@@ -1,4 +1,4 @@
-/* lending.h: the owner's side of partial copies (partial.h). It sends pages of a locked collection, and logs nothing.
+/* lending.h: the owner's side of partial copies (partial.h). It sends pages of a locked value, and logs nothing.
  *
  * The request is `nd.pages head key calls numbers`:
  *
@@ -14,6 +14,7 @@
 #define ND_GROUPS_TXN_LENDING_H
 #include "groups/txn/txn.h"
 #include "sequencer/sequencer.h"
+#include "store/coll.h"
 
 #define PAGES_ARGS 5
 #define PAGES_CALL_BYTES 9
@@ -33,6 +34,15 @@ enum call_kind {
     CALL_LIKELY    /* the script may make this call, so it gets a few pages for each argument */
 };
 
+typedef struct lent_value { /* a real value whose pages are being read */
+    nd_row row;
+    nd_coll h; /* unused for a string or document */
+    int failure;
+} lent_value;
+
+/* These return false if the key has no pages or not that one, or if it cannot be read. */
+bool lending_open_value(lent_value *v, nd_store *s, uint32_t vshard, const nd_arg *key);
+bool lending_read_page(const lent_value *v, uint64_t number, nd_row *page);
 /* Sorts an array of u64 page numbers, and removes duplicates. */
 void page_numbers_sort(bytes *numbers);
 /* Whether the command can be among the calls for this key. */

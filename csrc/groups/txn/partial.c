@@ -6,7 +6,7 @@
 #include "engine/entry.h"
 #include "groups/txn/coordinator.h"
 #include "store/fetch.h"
-#include "store/pages.h"
+#include "store/sparse.h"
 
 #define CALLS_BYTES_MAX (8u << 20) /* most bytes of commands in a request to the key's owner */
 #define REQUEST_BYTES (8 * 4096)   /* most bytes of page numbers in a request */
@@ -82,6 +82,13 @@ partial *partial_copy_from_outline(partials *ps, const nd_arg *key, uint32_t vsh
                    .torn_run = UINT64_MAX};
     ps->v[p->slot] = p;
     const nd_page_id origin = page_id(p, 0);
+    p->sparse = nd_sparse_supports_type(row.type);
+    if (p->sparse) {
+        const nd_row header = {.len = (uint32_t)p->estimate, .type = row.type, .expire_ms = expire_ms};
+        p->next = nd_sparse_page_count(header.len);
+        record_store_error(ps, nd_sparse_put(ps->store, key, &header, &origin));
+        return p;
+    }
     nd_coll h;
     record_store_error(ps, nd_coll_import_root_row(ps->store, key, &row, &origin));
     p->next = open_partial_collection(ps, key, &h) ? h.next : 0;
@@ -123,7 +130,10 @@ void partials_free(partials *ps)
 bool key_holds_partial_copy(partials *ps, const nd_arg *key)
 {
     nd_coll h;
-    return ps->n && open_partial_collection(ps, key, &h) && h.pages.stamp >= ND_PARTIAL_STAMP;
+    nd_row row;
+    if (!ps->n || nd_store_get_header(ps->store, ND_VSHARD_PRIVATE, key, INT64_MIN, false, &row) != 1)
+        return false;
+    return !row.val || (open_partial_collection(ps, key, &h) && h.pages.stamp >= ND_PARTIAL_STAMP);
 }
 
 /* ---- running commands ---- */
@@ -149,13 +159,10 @@ static bool is_locked_by_run(const partials *ps, const partial *p) { return ps->
 /* Copies a page from this worker's store. Returns false if it is damaged, or the run may copy no more bytes. */
 static bool copy_local_page(partials *ps, partial *p, const nd_page_id *wanted)
 {
-    nd_coll h;
+    lent_value value;
     nd_row row;
-    int failure = 0;
-    if (ps->allowance < 0 || !nd_coll_open_paged(&h, ps->real, p->vshard, &p->key, &failure))
-        return false;
-    const nd_page_id id = {h.pages.stamp, h.pages.number, wanted->page};
-    if (nd_page_get(ps->real, p->vshard, &id, &row) != 1)
+    if (ps->allowance < 0 || !lending_open_value(&value, ps->real, p->vshard, &p->key) ||
+        !lending_read_page(&value, wanted->page, &row))
         return false;
     const nd_arg content = {row.val, row.len};
     if (wanted->stamp == p->stamp)
@@ -190,8 +197,10 @@ static int on_page_lookup(void *ctx, const nd_page_id *id, const nd_row *row)
         }
         if (ps->real && copy_local_page(ps, p, id))
             return ND_PAGE_LOADED;
-        if (is_locked_by_run(ps, p) && (!ps->run_is_void || p->misses < UNCERTAIN_MISSES_MAX))
+        if (is_locked_by_run(ps, p) && (!ps->run_is_void || p->sparse || p->misses < UNCERTAIN_MISSES_MAX))
             bytes_add(&p->wanted, &id->page, 8);
+        if (p->sparse && p->wanted.len > 2 * 8 * p->next) /* a loop may ask for the same pages again and again */
+            page_numbers_sort(&p->wanted);
     }
     p->misses++;
     ps->command_missed = true;
@@ -233,9 +242,9 @@ bool partials_end_command(partials *ps, const command *c, uint64_t seed, bool ch
     while (ps->used.n) {
         partial *p = ps->v[ps->used.v[--ps->used.n]];
         p->uses += is_locked_by_run(ps, p) && !ps->missed;
-        if (is_locked_by_run(ps, p) && (changed || p->misses))
+        if (is_locked_by_run(ps, p) && !p->sparse && (changed || p->misses))
             record_call(ps, p, c, seed);
-        if (ps->command_missed && (c->row->flags & ND_CMD_WRITE))
+        if (ps->command_missed && !p->sparse && (c->row->flags & ND_CMD_WRITE))
             p->torn_run = ps->run;
         p->used = false;
         p->misses = 0;
@@ -256,10 +265,24 @@ static int request_page_if_absent(void *ctx, const nd_page_id *id, const nd_row 
     return row != NULL;
 }
 
+static void want_page_if_absent(partials *ps, partial *p, uint64_t page)
+{
+    const nd_page_id id = page_id(p, page);
+    nd_row row;
+    if (nd_page_get(ps->store, ND_VSHARD_PRIVATE, &id, &row) != 1)
+        bytes_add(&p->wanted, &page, 8);
+}
+
 /* Adds the absent pages that present branches name to the wanted ones: all of them, or those at the ends. */
 static void plan_prefetch(partials *ps, partial *p)
 {
     nd_coll h;
+    if (p->sparse) {
+        for (uint64_t page = 0; p->fetch_max && page < p->next; page++)
+            want_page_if_absent(ps, p, page);
+        page_numbers_sort(&p->wanted);
+        return;
+    }
     if (!open_partial_collection(ps, &p->key, &h))
         return;
     nd_store_set_page_hook(ps->store, request_page_if_absent, p);

@@ -1,4 +1,4 @@
-/* partial.h: partial copies of large collections in a scratch store (workspace.h).
+/* partial.h: partial copies of large values in a scratch store (workspace.h).
  *
  * A partial copy begins as an outline (commands/rdb/outline.h): the key's row and a few pages of its trees. Any command
  * runs on it unchanged until it looks up a page that is absent, which is a miss. If the real rows are on this worker
@@ -13,15 +13,20 @@
  *     such as a pop, is tried ahead.
  *   - Once the repetitions have cost about as much as copying the whole collection would, all of it is fetched.
  *
+ * A large string or JSON document is divided into pages by position (store/sparse.h), and needs no calls to find them.
+ *
  * A partial copy is valid only under the lock with which it came. Afterwards it only serves to predict keys.
  */
 #ifndef ND_GROUPS_TXN_PARTIAL_H
 #define ND_GROUPS_TXN_PARTIAL_H
 #include "groups/txn/lending.h"
 
+#define LEVEL_SPARSE_COPIES 11 /* from this apply level on, strings and documents are copied in part too */
+
 typedef struct partial {
     nd_arg key; /* the name under which the copy was loaded; not owned */
     uint16_t vshard;
+    bool sparse;       /* it is a string or document */
     uint32_t slot;     /* its index in partials.v */
     uint64_t stamp;    /* names its pages in the scratch store, together with `slot` */
     uint64_t holder;   /* the value of partials.holder when it was loaded */

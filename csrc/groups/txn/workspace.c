@@ -184,6 +184,9 @@ bool workspace_run_recorded(nd_engine *e, workspace *w, const command *c, nd_rep
     const bool changed = writes && nd_store_take_modified_flag(w->store);
     if (!partials_end_command(&w->partials, c, when.seed, changed))
         return changed;
+    /* A command on a range has finished on zeros. On an empty key, it would create a string as long as its offset. */
+    if (!e->fatal && nd_cmdrow_has_one_key(c->row) && w != &e->coordinator->workspace)
+        return false;
     e->fatal = e->fatal == ND_STORE_DEFERRED ? 0 : e->fatal;
     reply->len = begun;
     reply_after_missing_page(e, w, c, reply);
@@ -201,9 +204,11 @@ bool workspace_run(nd_engine *e, workspace *w, const nd_cmdrow *row, const nd_ar
 void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *row, const nd_arg *key,
                                           const nd_arg *version, bytes *reads)
 {
-    const nd_arg argv[4] = {
-        command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}};
-    log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, workspace_copies_pages(e) ? 4 : 3);
+    const nd_arg argv[5] = {
+        command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}, string_arg("")};
+    /* A command on several keys uses all of a string that it only reads. */
+    const bool sparse = e->level >= LEVEL_SPARSE_COPIES && version->len;
+    log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, !workspace_copies_pages(e) ? 3 : sparse ? 5 : 4);
 }
 
 void workspace_request_value(const nd_engine *e, const borrowed_key *key, bytes *reads)

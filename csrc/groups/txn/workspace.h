@@ -71,7 +71,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
 const char *workspace_load_fetched_value(nd_engine *e, workspace *w, borrowed_key *key, const nd_arg *reply,
                                          char error[WORKSPACE_ERROR_BYTES]);
 /* Runs a command on the values loaded into the workspace. Returns true if it changed any value. After a miss
- * (w->partials.command_missed), it returns false, and the reply is that for empty keys. */
+ * (w->partials.command_missed), it returns false, and the reply is made up. */
 bool workspace_run(nd_engine *e, workspace *w, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                    nd_reply *reply);
 /* Like workspace_run, for a command whose keys will be written back. Appends its keyspace events to `events`, as
