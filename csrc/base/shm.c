@@ -23,7 +23,8 @@ typedef struct nd_shm_header {
     uint32_t ring_bytes;
     uint32_t metrics_bytes; /* distance from one process's metrics to the next */
     uint64_t bytes;
-    uint8_t pad[96];
+    uint64_t script_time_us;
+    uint8_t pad[88];
     uint64_t table_version; /* on its own cache line: read once per turn by everyone */
     uint8_t pad_table[120];
 } nd_shm_header;
@@ -154,6 +155,8 @@ nd_metrics *nd_shm_metrics(nd_shm *shm, uint32_t process)
     ND_ASSERT(process < shm->processes);
     return (nd_metrics *)(shm->base + metrics_offset(shm->processes) + process * metrics_stride());
 }
+
+uint64_t *nd_shm_script_time(nd_shm *shm) { return &shm->header->script_time_us; }
 
 nd_proc_mem *nd_shm_process_entry(nd_shm *shm, uint32_t process)
 {

@@ -26,6 +26,13 @@ def test_time_rises_from_script_to_script(node: Node, keys: tuple[str, ...], in_
     assert times == sorted(set(times))
 
 
+def test_time_rises_from_worker_to_worker(node: Node) -> None:
+    script = "local time = redis.call('time') return time[1] * 1000000 + time[2]"
+    with node.client() as client:
+        times = [client.eval(script, len(keys), *keys) for keys in ["a", "b", "b", "a", "ab"] * 100]
+    assert times == sorted(set(times))
+
+
 def test_keys_that_are_read_on_copies_count_as_used(node: Node) -> None:
     flags, groups = [f"flag:{n}" for n in range(40)], [f"group:{n}" for n in range(40)]
     with node.client() as client, client.pipeline(transaction=False) as pipe:

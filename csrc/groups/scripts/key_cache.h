@@ -42,7 +42,7 @@ typedef struct key_cache {
     uint32_t calls_after_miss; /* commands run since the scripts first used an uncached key; 0 if they have not */
     uint32_t failing_effects;  /* logged writes that changed a value but replied with an error, as replay will too */
     uint32_t scripts, evals;   /* how many scripts or transactions, and how many runs of the interpreter, have begun */
-    uint64_t time_us;          /* TIME gives this plus `evals`; 0 until a script needs it */
+    uint64_t time_us;          /* TIME of the first of the `evals`, each 1 µs apart; 0 until one needs it */
 } key_cache;
 
 /* Whether commands on cached values may use keys that they do not name, as SORT patterns and time series compaction

@@ -15,6 +15,7 @@
 #include "clients/owned_keys.h"
 #include "clients/progress.h"
 #include "groups/apply.h"
+#include "groups/evict.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/wait.h"
@@ -231,14 +232,17 @@ int64_t speculate_now_ms(const nd_engine *e)
     return t->read_only_probe ? (int64_t)(e->stamp >> 16) : entry_time_next(e, t->now.stamp);
 }
 
-/* Returns a new script's TIME, which is later than the previous script's unless the clock was set back. The clock only
- * supplies the microseconds within the script's millisecond, and so orders scripts of different workers. */
-static uint64_t next_time_us(const nd_engine *e)
+/* Returns a new script's TIME, which is later than that of every earlier script on this node, unless the clock was set
+ * back. The clock only supplies the microseconds within the script's millisecond. */
+static uint64_t next_time_us(const nd_engine *e, uint64_t *latest)
 {
-    const uint64_t last = e->script->speculation.time_us, first = (uint64_t)speculate_now_ms(e) * 1000;
-    const uint64_t clock = nd_clock_ns(CLOCK_REALTIME) / 1000;
-    const uint64_t us = clock < first ? first : clock < first + 999 ? clock : first + 999;
-    return us <= last && last - us < SET_BACK_US ? last + 1 : us;
+    const uint64_t first = (uint64_t)speculate_now_ms(e) * 1000, clock = nd_clock_ns(CLOCK_REALTIME) / 1000;
+    const uint64_t own = clock < first ? first : clock < first + 999 ? clock : first + 999;
+    uint64_t last = __atomic_load_n(latest, __ATOMIC_RELAXED), us;
+    do
+        us = own <= last && last < (clock > own ? clock : own) + SET_BACK_US ? last + 1 : own;
+    while (!__atomic_compare_exchange_n(latest, &last, us, true, __ATOMIC_RELAXED, __ATOMIC_RELAXED));
+    return us;
 }
 
 /* Returns the running script's TIME. A distributed script gets the same in each run, so that it needs the same pages. */
@@ -246,13 +250,18 @@ static uint64_t script_time_us(nd_engine *e)
 {
     speculation *t = &e->script->speculation;
     key_cache *cs = t->key_cache;
-    if (cs && !cs->time_us)
-        cs->time_us = next_time_us(e) - cs->evals;
-    if (!cs && !t->has_time)
-        t->time_us = next_time_us(e);
-    t->has_time = true;
-    const uint64_t us = cs ? cs->time_us + cs->evals : t->time_us;
-    t->time_us = us > t->time_us ? us : t->time_us;
+    uint64_t *latest = e->evictor->shm ? nd_shm_script_time(e->evictor->shm) : &t->time_us;
+    if (!cs) {
+        t->time_us = t->has_time ? t->time_us : next_time_us(e, latest);
+        t->has_time = true;
+        return t->time_us;
+    }
+    if (!cs->time_us)
+        cs->time_us = next_time_us(e, latest);
+    const uint64_t us = cs->time_us + cs->evals - 1;
+    uint64_t last = __atomic_load_n(latest, __ATOMIC_RELAXED);
+    while (last < us && !__atomic_compare_exchange_n(latest, &last, us, true, __ATOMIC_RELAXED, __ATOMIC_RELAXED))
+        continue;
     return us;
 }
 
