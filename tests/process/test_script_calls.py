@@ -33,6 +33,24 @@ def test_time_rises_from_worker_to_worker(node: Node) -> None:
     assert times == sorted(set(times))
 
 
+def test_scan_honours_count_and_a_later_script_continues_it(node: Node) -> None:
+    script = """local cursor, pages = ARGV[1], {}
+        repeat
+            local page = redis.call('scan', cursor, 'match', 'page:*', 'count', 40)
+            cursor = tonumber(page[1])
+            pages[#pages + 1] = redis.call('unlink', unpack(page[2]))
+        until cursor == 0 or #pages == 2
+        return {cursor, pages}"""
+    with node.client() as client:
+        client.mset({f"page:{n}": "text" for n in range(210)})
+        cursor, sizes = client.eval(script, 0, 0)
+        while cursor:
+            cursor, more = client.eval(script, 0, cursor)
+            sizes += more
+        assert sizes == [40, 40, 40, 40, 40, 10]
+        assert client.keys("page:*") == []
+
+
 def test_keys_that_are_read_on_copies_count_as_used(node: Node) -> None:
     flags, groups = [f"flag:{n}" for n in range(40)], [f"group:{n}" for n in range(40)]
     with node.client() as client, client.pipeline(transaction=False) as pipe:

@@ -13,7 +13,8 @@
 #include "groups/txn/txn.h"
 
 #define LISTS_MAX 64 /* most prefetched KEYS, SCAN and DBSIZE results per script call */
-#define LISTS_BYTES_MAX (16u << 20)
+#define OFFSET_BITS 24
+#define LISTS_BYTES_MAX (1u << OFFSET_BITS)
 
 static const char TOO_MANY[] = "-ERR these keys exceed what a script can receive: ask for fewer\r\n";
 /* The internal error by which a script asks for the result of a KEYS, SCAN or DBSIZE; never sent to a client. The
@@ -73,11 +74,15 @@ static bool find_key_listing(const nd_arg *lists, const bytes *request, nd_arg *
 
 /* ---- a script's KEYS, SCAN and DBSIZE commands ---- */
 
-/* Parses the options of SCAN, and extracts MATCH and TYPE. Returns NULL, or the error for invalid options. */
-static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg *pattern, nd_arg *type)
+typedef struct scan_range {
+    uint64_t cursor;
+    int64_t count;
+} scan_range;
+
+/* Parses the options of SCAN. Returns NULL, or the error for invalid options. */
+static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg *pattern, nd_arg *type, int64_t *count)
 {
     for (uint32_t i = 2; i < argc; i += 2) {
-        int64_t count = 1;
         if (i + 1 == argc)
             return "ERR syntax error";
         if (cmd_is_word(&argv[i], "match"))
@@ -86,9 +91,9 @@ static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg 
             *type = argv[i + 1];
         else if (!cmd_is_word(&argv[i], "count"))
             return "ERR syntax error";
-        else if (!nd_parse_i64(argv[i + 1].ptr, argv[i + 1].len, &count))
+        else if (!nd_parse_i64(argv[i + 1].ptr, argv[i + 1].len, count))
             return "ERR value is not an integer or out of range";
-        if (count < 1)
+        if (*count < 1)
             return "ERR syntax error";
     }
     return NULL;
@@ -96,11 +101,10 @@ static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg 
 
 /* Encodes the request that prefetches the result of this KEYS, SCAN or DBSIZE. Returns NULL, or the command's error. */
 static const char *encode_list_request(speculation *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                       bytes *request)
+                                       bytes *request, scan_range *range)
 {
     const nd_arg all = {(const uint8_t *)"*", 1};
     nd_arg pattern = argc > 1 ? argv[1] : all, type = {0};
-    uint64_t cursor;
     bytes_add(request, &t->db, 1);
     if (row->name[0] == 'r') { /* RANDOMKEY: a serial number makes each request distinct */
         t->randomkey_calls++;
@@ -113,10 +117,10 @@ static const char *encode_list_request(speculation *t, const nd_cmdrow *row, con
         return NULL;
     }
     if (row->name[0] == 's') {
-        if (!nd_parse_u64(argv[1].ptr, argv[1].len, &cursor))
+        if (!nd_parse_u64(argv[1].ptr, argv[1].len, &range->cursor))
             return "ERR invalid cursor";
         pattern = all;
-        const char *problem = parse_scan_options(argv, argc, &pattern, &type);
+        const char *problem = parse_scan_options(argv, argc, &pattern, &type, &range->count);
         if (problem)
             return problem;
     }
@@ -129,10 +133,78 @@ static const char *encode_list_request(speculation *t, const nd_cmdrow *row, con
     return NULL;
 }
 
-/* Whether the command is a SCAN with a nonzero cursor. In a script it finds nothing, as cursor 0 returns all keys. */
-static bool is_scan_continuation(const nd_cmdrow *row, const nd_arg *cursor)
+typedef struct scan_order { /* the keys of one list, sorted by hash */
+    struct scan_order *next;
+    const uint8_t *list;
+    size_t n;
+    uint64_t
+        keys[]; /* the hash, which a Lua number holds exactly, and then OFFSET_BITS for the key's offset in the list */
+} scan_order;
+
+/* Decodes the bulk string at offset *at of a list, and advances *at. Returns false at the end. */
+static bool next_listed_key(const nd_arg *list, size_t *at, nd_arg *key)
 {
-    return row->name[0] == 's' && !(cursor->len == 1 && cursor->ptr[0] == '0');
+    const uint8_t *end = *at < list->len ? memchr(list->ptr + *at, '\r', list->len - *at) : NULL;
+    uint64_t len;
+    if (!end || list->ptr[*at] != '$' ||
+        !nd_parse_u64(list->ptr + *at + 1, (uint32_t)(end - list->ptr - *at - 1), &len))
+        return false;
+    *key = (nd_arg){end + 2, (uint32_t)len};
+    *at = (size_t)(end - list->ptr) + key->len + 4;
+    return *at <= list->len;
+}
+
+static int compare_u64(const void *a, const void *b) { return (get64(a) > get64(b)) - (get64(a) < get64(b)); }
+
+static const scan_order *scan_order_of(speculation *t, const nd_arg *list)
+{
+    for (const scan_order *known = t->scans; known; known = known->next)
+        if (known->list == list->ptr)
+            return known;
+    const uint8_t *first = memchr(list->ptr, '$', list->len);
+    bytes all = {0};
+    nd_arg key;
+    bytes_add(&all, &(scan_order){.next = t->scans, .list = list->ptr}, sizeof(scan_order));
+    for (size_t at = first ? (size_t)(first - list->ptr) : list->len, end = at; next_listed_key(list, &end, &key);
+         at = end)
+        bytes_add(&all, &(uint64_t){nd_rowhash_key(key.ptr, key.len) << OFFSET_BITS | at}, 8);
+    t->scans = (scan_order *)all.p;
+    t->scans->n = (all.len - sizeof(scan_order)) / 8;
+    qsort(t->scans->keys, t->scans->n, 8, compare_u64);
+    return t->scans;
+}
+
+void keyspace_end_script(speculation *t)
+{
+    for (scan_order *next; t->scans; t->scans = next) {
+        next = t->scans->next;
+        free(t->scans);
+    }
+}
+
+static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *range, nd_reply *reply)
+{
+    const scan_order *o = scan_order_of(&e->script->speculation, list);
+    size_t first = 0, end = o->n;
+    while (first < end) {
+        const size_t middle = (first + end) / 2;
+        if (o->keys[middle] >> OFFSET_BITS < range->cursor)
+            first = middle + 1;
+        else
+            end = middle;
+    }
+    end = e->level >= LEVEL_SCRIPT_CURSORS && (size_t)range->count < o->n - first ? first + (size_t)range->count : o->n;
+    while (end < o->n && o->keys[end] >> OFFSET_BITS == o->keys[end - 1] >> OFFSET_BITS)
+        end++;
+    char cursor[ND_I64_CHARS];
+    nd_reply_array(reply, 2);
+    nd_reply_bulk(reply, cursor, nd_print_i64(cursor, end < o->n ? (int64_t)(o->keys[end] >> OFFSET_BITS) : 0));
+    nd_reply_array(reply, end - first);
+    for (size_t i = first; i < end; i++) {
+        nd_arg key = {list->ptr, 0};
+        next_listed_key(list, &(size_t){o->keys[i] % LISTS_BYTES_MAX}, &key);
+        nd_reply_bulk(reply, key.ptr, key.len);
+    }
 }
 
 /* Rolls the script back, so that the client's worker can run the KEYS or DBSIZE request and restart the script. */
@@ -156,16 +228,15 @@ nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const
     nd_called done = ND_CALL_DONE;
     nd_arg list = {(const uint8_t *)"*0\r\n", 4};
     bytes request = {0};
-    const char *problem = encode_list_request(t, row, argv, argc, &request);
+    scan_range range = {.count = 10};
+    const char *problem = encode_list_request(t, row, argv, argc, &request, &range);
     if (problem) {
         nd_reply_error(reply, problem);
-    } else if (is_scan_continuation(row, &argv[argc > 1]) || find_key_listing(&t->call->lists, &request, &list)) {
-        if (row->name[0] == 's' && list.ptr[0] != '-') {
-            nd_reply_array(reply, 2);
-            nd_reply_bulk(reply, "0", 1);
-        }
-        if (list.ptr[0] == '_' ||
-            (list.ptr[0] == '$' && list.ptr[1] == '-')) /* encode nil in the script's RESP version */
+    } else if (find_key_listing(&t->call->lists, &request, &list)) {
+        if (row->name[0] == 's' && list.ptr[0] != '-')
+            reply_to_scan(e, &list, &range, reply);
+        else if (list.ptr[0] == '_' ||
+                 (list.ptr[0] == '$' && list.ptr[1] == '-')) /* encode nil in the script's RESP version */
             nd_reply_nil(reply);
         else
             nd_reply_raw(reply, list.ptr, list.len);

@@ -3,8 +3,9 @@
  * A script runs in one worker within one event-loop iteration, so it cannot wait for others. The key lists are
  * therefore fetched in advance. A dry run on an empty scratch store (key_cache.h) reveals which lists the script needs;
  * Python builds each as it does for KEYS, and the script receives them with its arguments. So the lists date from just
- * before the script, and the script must call these commands by name. SCAN returns all keys at once. Each
- * call of RANDOMKEY has a list of its own, with one key.
+ * before the script, and the script must call these commands by name. Each call of RANDOMKEY has a list of its
+ * own, with one key. SCAN goes through its list in the order of a fixed hash, and its cursor is the next hash, so a later
+ * script can continue from it although keys have come and gone.
  *
  * Many scripts mention KEYS in a branch that they seldom take. So a script that is its connection's only outstanding
  * command first runs "unlisted": without a dry run or lists. If it reaches such a command it is undone, and the
@@ -25,6 +26,7 @@ void nd_engine_answer_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen
 
 /* Cluster feature level from which a script can be rolled back and restarted to prefetch a KEYS or SCAN result. */
 #define LEVEL_UNLISTED_SCRIPTS 9
+#define LEVEL_SCRIPT_CURSORS 11 /* below this apply level, SCAN returns all keys at once */
 
 /* Whether the script mentions KEYS, SCAN or DBSIZE, and can be restarted if such a result was not prefetched. */
 bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script_call *call);
@@ -39,4 +41,5 @@ void keyspace_free(conn *c);
 /* Answers a script's KEYS, SCAN or DBSIZE from the prefetched results. Used by multikey.c. */
 nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                        nd_reply *reply, char error[ND_CALL_ERROR_BYTES]);
+void keyspace_end_script(speculation *t); /* frees what its calls of SCAN have kept */
 #endif

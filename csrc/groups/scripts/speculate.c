@@ -17,6 +17,7 @@
 #include "groups/apply.h"
 #include "groups/evict.h"
 #include "groups/scripts/key_cache.h"
+#include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/wait.h"
 #include "groups/txn/locks.h"
@@ -610,6 +611,7 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
         t->key_cache->evals++;
     const uint64_t busy_ns = e->busy_ns, began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
+    keyspace_end_script(t);
     e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
     if (monitor_is_active(e))
         monitor_end_script(e, t->end == SPECULATE_RAN && !t->wanted_list &&

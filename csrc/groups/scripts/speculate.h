@@ -81,6 +81,7 @@ typedef struct speculation { /* state of the script that this worker is running 
     struct key_cache *key_cache; /* cached values that the script runs on (key_cache.h); NULL for the real rows */
     bytes missing;               /* a key that the script needs and another worker owns */
     bytes *wanted_list;          /* in a dry run, receives the KEYS, SCAN or DBSIZE request to prefetch */
+    struct scan_order *scans;    /* the lists that the running script has scanned (keyspace.c) */
     bool read_only_probe;        /* this is a read-only trial run, so the store refuses writes */
     char abort_error[512];       /* the error that aborted the script, whose writes are discarded; or "" */
     bool failed;                 /* the script exceeded a limit, so its writes are discarded */
