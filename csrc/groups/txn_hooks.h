@@ -99,7 +99,8 @@ enum {
     ASK_PAGES,
     ASK_CLOSED,
     ASK_TRANSFER,
-    ASK_BATCH
+    ASK_BATCH,
+    ASK_RECONNAISSANCE
 };
 
 /* Whether the request is a step of a transaction that is under way. Such a step frees the write backlog, so it never

@@ -92,4 +92,7 @@ void nd_script_unref(nd_script *s);
 
 /* Runs the script, and appends its reply or error to `out`. */
 nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply *out);
+/* Calls `wait`, during which other interpreters may run, as on another stack (base/fiber.h). That time does not count
+ * towards the limit of the script whose redis.call is under way, if there is one. */
+void nd_vm_suspend(nd_vm *vm, void (*wait)(void *ctx), void *ctx);
 #endif

@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <setjmp.h>
 #include <signal.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -100,6 +101,32 @@ static void make_timer(void)
     ND_ASSERT(sigaction(SIGNAL, &act, NULL) == 0 && timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &timer) == 0);
     timer_of = self;
     armed = 0;
+}
+
+void nd_vm_suspend(nd_vm *vm, void (*wait)(void *ctx), void *ctx)
+{
+    const sig_atomic_t before = place;
+    const uint32_t used = seen == number ? ticks + 1 : 0;
+    sigjmp_buf own_way_out;
+    memcpy(own_way_out, way_out, sizeof way_out);
+    place = VM_IDLE;
+    number++;
+    const locale_t locale = uselocale(LC_GLOBAL_LOCALE);
+    wait(ctx);
+    uselocale(locale);
+    vm_now = vm;
+    if (before == VM_IDLE)
+        return;
+    memcpy(way_out, own_way_out, sizeof way_out);
+    ticks_max = vm->cpu_ms / TICK_MS;
+    number++;
+    place = before;
+    seen = used ? number : seen;
+    ticks = used ? used - 1 : 0;
+    tick_waits = ticks > ticks_max;
+    call_ticks = 0;
+    if (!armed)
+        arm_timer();
 }
 
 bool vm_run_with_cpu_limit(nd_vm *vm, void (*f)(nd_vm *vm))

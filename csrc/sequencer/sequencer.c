@@ -289,7 +289,9 @@ static bool attempt_timed_out(const run *r, txn *t)
 
 static void request_locks(const run *r, txn *t)
 {
-    if (send_to_participants(r, t, ND_DUE_LOCK))
+    const bool holds_all = send_to_participants(r, t, ND_DUE_LOCK);
+    t->since_ms = holds_all ? r->now_ms : t->since_ms; /* further locks get a timeout of their own */
+    if (holds_all)
         emit_step(r, t, ND_DUE_JUDGE, 0);
     else if (t->stage == LOCKS && r->now_ms >= t->until_ms)
         refuse_txn(r, t);
@@ -451,6 +453,7 @@ void nd_sequencer_request_more_locks(nd_sequencer *o, uint32_t id, const uint16_
     }
     if (n)
         add_participants(t, vshards, n);
+    t->restarts = true; /* a vShard refuses the lock if a later transaction has had it meanwhile */
     if (behind)
         enter_stage(o, t, FREES);
     o->more = true;

@@ -95,7 +95,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "watched-keys-not-judged": Mutation(
         "watched keys may change before all is locked",
         SPECS,
-        ((CONDITIONS, "changed |= (int64_t)get64(p->results.p + p->at) <= j->now_ms;", ""),),
+        ((CONDITIONS, "changed |= (int64_t)get64(p->results.p + p->at) <= now_ms;", ""),),
     ),
     "seen-once": Mutation(
         "keys of several groups are read one after the other, and nobody looks whether they have changed meanwhile",
@@ -169,8 +169,8 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         "a script adds a key to a lock that writes to this key have passed",
         NEIGHBOURS,
         (
-            (SCRIPTS, "#define DRY_RUNS 64", "#define DRY_RUNS 0"),
-            (SCRIPTS, "j->used_unknown_keys |= uses_unknown_keys && !cs->dry_run;", ""),
+            (SCRIPTS, "    if (more)\n", "    if (more && false)\n"),
+            (SCRIPTS, "j->used_unknown_keys |= unpredicted;", ""),
             (SCRIPTS, "s->by_key = may_lock_by_key(e, s->batch);", "s->by_key = true;"),
         ),
     ),

@@ -3,6 +3,7 @@
 #include "groups/scripts/distributed.h"
 
 #include "base/clock.h"
+#include "base/num.h"
 #include "base/slot.h"
 #include "channels/notify.h"
 #include "channels/pubsub.h"
@@ -12,39 +13,26 @@
 #include "groups/apply.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/large_results.h"
+#include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 
-/* After a script has used an undeclared key, this many of its calls get a dry run to predict their keys. */
-#define DRY_RUNS 64
-/* CPU time limit for the scripts that run in one transaction. The remaining scripts go into the next. */
-#define RUN_NS 10000000u
+#define HISTORY_CALLS 64 /* for so many calls, a script is expected to repeat what script_history records */
+#define LOCK_ALL_ROUND 4 /* after so many runs that lack keys, a batch locks all vShards */
+#define KEY_ROUNDS_MAX 64
+#define OLD_KEY_ROUNDS_MAX 1024 /* below LEVEL_RECONNAISSANCE, where a round may find only one key */
+#define MANY_KEYS 1024          /* a void run that finds so many keys is faster than reading them one by one */
+#define FIRST_MISSES_MAX 8 /* after so many runs that each reach another large value, a reconnaissance finds the rest */
 #define SHARED_ROUNDS_MAX \
     16 /* after so many runs with misses, the scripts before the next miss commit without the rest */
 #define UNCERTAIN_ROUNDS_MAX 8 /* runs that fetch pages although a key is missing, in order to find more keys at once */
 #define PROGRESS_BYTES 65536   /* a reply with this many bytes of pages restarts the deadline */
-#define FETCHED_BYTES_MAX (1ull << 30)
 
 static const char READS_TOO_MUCH[] =
     "ERR this reads more than 1 GiB of keys in several vShards: give them a common {tag}";
-
-struct distributed_batch {
-    txn_batch *batch;        /* the batch whose members are the scripts */
-    list keys;               /* the keys that the scripts need, as indexes into the key cache */
-    uint32_t keys_requested; /* how many of `keys` have been added to the lock requests */
-    bool used_unknown_keys;  /* under the locks, a job has used keys that were not known before */
-    bytes effects;
-    list large;   /* those of `keys` whose values must be staged */
-    bool staging; /* the values in `large` are being staged, and the commit waits only for them */
-    /* A run that is repeated after a miss (txn/partial.h) gets the same times and random numbers: */
-    uint64_t seed, time_us;
-    int64_t now_ms;
-    uint64_t fetching; /* the count of the transaction number under which pages are being fetched, or 0 */
-    uint32_t rounds, uncertain_rounds; /* counts of runs that lacked pages, and of those that also lacked a key */
-    const batch_member *missed;        /* the first script of the latest run that had a miss */
-    const batch_member *end;           /* this script and the later ones are left to the next batch */
-};
+static const char KEYS_KEEP_CHANGING[] = "ERR the script uses other keys in each run on the same data, and was rolled "
+                                         "back: declare them, or give them a common {tag}";
 
 /* ---- queued scripts (jobs) ---- */
 
@@ -67,6 +55,18 @@ static void for_each_job_key(nd_engine *e, const batch_member *job, void (*fn)(v
 static void add_key_vshard_to_set(void *bits, const nd_arg *key) { bit_set(bits, nd_vshard_of_key(key)); }
 static void add_required_key(void *key_cache, const nd_arg *key) { key_cache_require_key(key_cache, key); }
 
+/* Returns the history of the job's first script, or NULL. Scripts whose hashes collide share one. */
+static script_history *find_history(nd_engine *e, const batch_member *job)
+{
+    const nd_script *script = job->call ? job->call->script : NULL;
+    const char *error;
+    command c;
+    for (size_t at = 0; !script && next_command(e, &job->ask, &at, &c);)
+        if (is_script(&c) && !(c.argv[1].ptr[5] & CALL_UNKNOWN) && script_vm(e))
+            script = nd_vm_compile(script_vm(e), &c.argv[3], &error);
+    return script ? &e->coordinator->histories[get16(script->sha) % SCRIPT_HISTORIES] : NULL;
+}
+
 static void enqueue_job(nd_engine *e, batch_member *job)
 {
     job->is_script = true;
@@ -75,13 +75,19 @@ static void enqueue_job(nd_engine *e, batch_member *job)
         job->renewed_ms = dist_txn_now(e);
     }
     for_each_job_key(e, job, add_key_vshard_to_set, job->vshards.bits);
+    for (size_t at = 0; at < job->ask.watches.len;) {
+        uint32_t vshard;
+        next_watch(&job->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        bit_set(job->vshards.bits, vshard);
+    }
+    job->history = find_history(e, job);
     txn_batches_add(e, job);
 }
 
 void distributed_submit_transaction(nd_engine *e, const txn_request *ask, const dest *to)
 {
     batch_member *job = batch_member_new(e, ask, NULL, to);
-    job->alone = ask->watches.len != 0;
+    job->alone = ask->watches.len && e->level < LEVEL_BATCHES;
     enqueue_job(e, job);
 }
 
@@ -122,14 +128,6 @@ static void request_more_keys(nd_engine *e, dist_txn *s)
     }
 }
 
-/* Returns the counter of how many more calls of this script get a dry run to predict their keys. Scripts whose hashes
- * collide share a counter. */
-static uint8_t *dry_runs_left(nd_engine *e, const batch_member *job)
-{
-    const uint8_t *sha = job->call->script->sha;
-    return &e->coordinator->guesses[(sha[0] | sha[1] << 8) % HABITS];
-}
-
 static void run_jobs(nd_engine *e, distributed_batch *j);
 
 /* Predicts the keys that the scripts need by running them on the cached copies, before anything is locked. */
@@ -140,9 +138,13 @@ static void predict_keys(nd_engine *e, distributed_batch *j)
     key_cache_begin_script_run(e, cs, &j->keys, 0, (int64_t)(e->stamp >> 16));
     for (const batch_member *job = j->batch->first; job; job = job->next) {
         for_each_job_key(e, job, add_required_key, cs);
-        more |= job->call ? *dry_runs_left(e, job) != 0 : transaction_may_use_unnamed_keys(e, &job->ask);
-        if (job->call && *dry_runs_left(e, job))
-            --*dry_runs_left(e, job);
+        more |= job->call ? job->found.p || job->history->undeclared : transaction_may_use_unnamed_keys(e, &job->ask);
+    }
+    for (const batch_member *job = j->batch->first; job; job = job->next) {
+        if (job->history) {
+            job->history->undeclared -= job->history->undeclared > 0;
+            job->history->unpredicted -= job->history->unpredicted > 0;
+        }
     }
     if (more)
         run_jobs(e, j);
@@ -156,17 +158,17 @@ static bool use_only_named_keys(nd_engine *e, const txn_request *commands)
     for (size_t at = 0; next_command(e, commands, &at, &c);) {
         const bool runs_on_rows =
             nd_cmdrow_has_keys(c.row) && !(c.row->flags & ND_CMD_INTERNAL) && !needs_workspace(&c);
-        if (is_script(&c) || c.row->flags & ND_CMD_PATTERNS || (runs_on_rows && !touches_only_named_keys(c.row)))
+        if (c.row->flags & ND_CMD_PATTERNS || (runs_on_rows && !touches_only_named_keys(c.row)))
             return false;
     }
     return true;
 }
 
-/* Whether all jobs are expected to use only the keys that are known before they run. */
+/* Whether all jobs are expected to use only the keys that they declare, or that a dry run finds. */
 static bool may_lock_by_key(nd_engine *e, const txn_batch *b)
 {
     for (const batch_member *job = b->first; job; job = job->next)
-        if (job->call ? job->found.p || *dry_runs_left(e, job) : !use_only_named_keys(e, &job->ask))
+        if ((job->history && job->history->unpredicted) || !use_only_named_keys(e, &job->ask))
             return false;
     return e->level >= LEVEL_BATCHES;
 }
@@ -180,14 +182,18 @@ void distributed_begin_script_batch(nd_engine *e, dist_txn *s)
     s->scripts->batch = s->batch;
     s->by_key = may_lock_by_key(e, s->batch);
     s->scripts->seed = random_seed_for_read(e);
-    for (const batch_member *job = s->batch->first; job; job = job->next) {
+    for (batch_member *job = s->batch->first; job; job = job->next) {
         command c;
+        job->watch_failed = job->deferred = false;
         for (size_t at = 0; next_command(e, &job->ask, &at, &c);)
             s->needs_space |= !is_script(&c) && (c.row->flags & ND_CMD_DENYOOM);
     }
     predict_keys(e, s->scripts);
+    s->by_key &= !s->scripts->used_unknown_keys;
     request_more_keys(e, s);
-    participants_add_watches(s, participant_index_table(e, s), &s->batch->first->ask);
+    uint16_t *places = participant_index_table(e, s);
+    for (const batch_member *job = s->batch->first; job; job = job->next)
+        participants_add_watches(s, places, &job->ask);
     if (s->n == 0) /* no script names a key */
         participant_new(s, ND_COORDINATOR_VSHARD);
 }
@@ -215,6 +221,7 @@ void distributed_free(nd_engine *e, distributed_batch *j)
 {
     if (!j)
         return;
+    reconnaissance_free(j->reconnaissance);
     free(j->keys.v);
     free(j->large.v);
     free(j->effects.p);
@@ -236,6 +243,19 @@ static void rebuild_participant_reads(nd_engine *e, const distributed_batch *j, 
     }
 }
 
+/* Chooses the batch's times anew if it has taken locks since, so that they follow all that it reads. */
+static void choose_times(const nd_engine *e, const dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    if (j->timed_count == s->tx.count && j->timed_locks == s->n)
+        return;
+    const int64_t locked_ms = participants_latest_lock_time(s);
+    j->now_ms = locked_ms > read_ms(e) ? locked_ms : read_ms(e);
+    j->time_us = 0;
+    j->timed_count = s->tx.count;
+    j->timed_locks = s->n;
+}
+
 /* Refreshes the cached values from the participants' replies to the lock requests. Marks a participant as `awaited` if
  * its reply predates the request for some keys, and so lacks them. Returns NULL, or the error that prevents loading a
  * value. */
@@ -245,15 +265,16 @@ static const char *load_lock_replies(nd_engine *e, dist_txn *s)
     key_cache *cs = &e->coordinator->key_cache;
     const uint16_t *places = participant_index_table(e, s);
     const char *error = NULL;
-    j->now_ms = (int64_t)(e->stamp >> 16);
-    j->time_us = 0;
+    choose_times(e, s);
+    workspace_open(e, &cs->workspace, j->now_ms < read_ms(e) ? j->now_ms : read_ms(e));
     j->uncertain_rounds = 0;
     for (uint32_t i = 0; i < s->n; i++) {
         participant *p = &s->parts[i];
         p->at = 0;
         p->awaited = false;
-        j->now_ms = p->now_ms > j->now_ms ? p->now_ms : j->now_ms;
     }
+    for (batch_member *job = s->batch->first; job && s->batch->checks_each_watch; job = job->next)
+        job->watch_failed = batch_member_watch_failed(e, s, job, j->now_ms);
     for (uint32_t i = 0; i < j->keys_requested && !error; i++) {
         key_copy *c = &cs->v[j->keys.v[i]];
         participant *p = &s->parts[places[c->vshard] - 1u];
@@ -269,21 +290,49 @@ static const char *load_lock_replies(nd_engine *e, dist_txn *s)
     return error;
 }
 
+void distributed_begin_job(const distributed_batch *j, const batch_member *job, key_cache *cs)
+{
+    cs->workspace.seed = nd_mix64(j->seed + cs->scripts);
+    cs->vshards = job->vshards;
+    cs->operations_max = job->operations_max;
+}
+
+void distributed_record_job(batch_member *job, const key_cache *cs)
+{
+    job->vshards = cs->vshards;
+    job->operations_max = cs->operations_max;
+}
+
+/* Whether the job's watched keys let it run. If one has changed, sets its reply. */
+static bool passes_watches(const key_cache *cs, batch_member *job)
+{
+    job->deferred = !job->watch_failed && !cs->dry_run && batch_member_watches_any(job, &cs->written);
+    if (job->watch_failed) {
+        const char *nil = job->to.resp == 2 ? "*-1\r\n" : "_\r\n";
+        job->reply.len = 0;
+        bytes_add(&job->reply, nil, strlen(nil));
+    }
+    return !job->watch_failed && !job->deferred;
+}
+
 static void run_job(nd_engine *e, distributed_batch *j, batch_member *job)
 {
     const speculation *t = &e->script->speculation;
     key_cache *cs = &e->coordinator->key_cache;
     const size_t before = nd_store_savepoint(cs->workspace.store);
     const uint32_t known = j->keys.n, failing = cs->failing_effects;
-    cs->workspace.seed = nd_mix64(j->seed + cs->scripts);
+    distributed_begin_job(j, job, cs);
     const bool ran = speculate_on_key_cache(e, job->call, &job->ask, cs, &job->to);
+    distributed_record_job(job, cs);
     if (!j->missed && cs->workspace.partials.missed)
         j->missed = job;
-    const bool uses_unknown_keys =
-        j->keys.n > known || (ran && !use_only_named_keys(e, &(txn_request){.commands = bytes_view(&t->effects)}));
-    j->used_unknown_keys |= uses_unknown_keys && !cs->dry_run;
-    if (job->call && uses_unknown_keys)
-        *dry_runs_left(e, job) = DRY_RUNS;
+    const bool unpredicted = (j->keys.n > known && !cs->dry_run) ||
+                             (ran && !use_only_named_keys(e, &(txn_request){.commands = bytes_view(&t->effects)}));
+    j->used_unknown_keys |= unpredicted;
+    if (job->history && j->keys.n > known)
+        job->history->undeclared = HISTORY_CALLS;
+    if (job->history && unpredicted)
+        job->history->unpredicted = HISTORY_CALLS;
     job->reply.len = 0;
     bytes_add(&job->reply, t->answer.buf, t->answer.len);
     if (ran) {
@@ -303,8 +352,8 @@ static void run_jobs(nd_engine *e, distributed_batch *j)
     e->script->speculation.called.n = 0;
     for (batch_member *job = j->batch->first; job && !e->fatal && !j->batch->left; job = job->next)
         if (job != j->batch->first && (job == j->end || nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS))
-            j->batch->left = job;
-        else
+            j->end = j->batch->left = job; /* a later run that went further would lack keys */
+        else if (passes_watches(&e->coordinator->key_cache, job))
             run_job(e, j, job);
 }
 
@@ -318,6 +367,13 @@ static void distribute_effects(nd_engine *e, dist_txn *s, const uint16_t *places
             log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
 }
 
+void distributed_encode_time(const nd_engine *e, const distributed_batch *j, uint16_t vshard, bytes *commands)
+{
+    char text[ND_I64_CHARS];
+    const nd_arg argv[2] = {command_name_arg(e->time_row), {(const uint8_t *)text, nd_print_i64(text, j->now_ms)}};
+    log_encode(commands, e->time_row->id, vshard, argv, 2);
+}
+
 /* Appends the scripts' writes, in order, to the commands of their participants, and adds the commit record's size to
  * *size. Returns NULL, or the error that prevents logging the writes. */
 static const char *build_participant_writes(nd_engine *e, dist_txn *s, size_t *size)
@@ -326,12 +382,9 @@ static const char *build_participant_writes(nd_engine *e, dist_txn *s, size_t *s
     distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
     const uint16_t *places = participant_index_table(e, s);
-    char text[24];
-    const int n = snprintf(text, sizeof text, "%lld", (long long)cs->workspace.now_ms);
-    const nd_arg now[2] = {command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
     for (uint32_t i = 0; i < s->n; i++) {
         s->parts[i].commands.len = 0;
-        log_encode(&s->parts[i].commands, e->time_row->id, s->parts[i].vshard, now, 2);
+        distributed_encode_time(e, j, s->parts[i].vshard, &s->parts[i].commands);
     }
     const size_t empty = s->parts[0].commands.len;
     distribute_effects(e, s, places, false);
@@ -360,11 +413,26 @@ static const char *build_participant_writes(nd_engine *e, dist_txn *s, size_t *s
     return *size > TXN_BYTES_MAX ? DIST_TXN_TOO_LARGE : NULL;
 }
 
+/* Adds all vShards, and has all values sent again. A reconnaissance then has the same copies as the run after it. */
+static void add_all_vshards(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    uint16_t *places = participant_index_table(e, s);
+    for (uint32_t vshard = 0; vshard < ND_VSHARDS; vshard++) {
+        participant_of(s, places, vshard)->reads.len = 0;
+        bit_set(j->batch->uses.vshards.bits, vshard);
+    }
+    while (j->keys_requested)
+        e->coordinator->key_cache.v[j->keys.v[--j->keys_requested]].version = 0;
+}
+
 static void request_more_locks(nd_engine *e, dist_txn *s)
 {
     uint16_t vshards[ND_VSHARDS], again[ND_VSHARDS];
     uint32_t again_n = 0;
     const uint32_t had = s->n;
+    if (s->scripts->key_rounds >= LOCK_ALL_ROUND && had < ND_VSHARDS && e->level >= LEVEL_RECONNAISSANCE)
+        add_all_vshards(e, s);
     request_more_keys(e, s);
     for (uint32_t i = 0; i < had; i++)
         if (s->parts[i].awaited)
@@ -460,12 +528,13 @@ static bool plan_page_fetch(nd_engine *e, dist_txn *s)
     distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
     partials *copies = &cs->workspace.partials;
-    bool wanted = false;
+    bool wanted = false, first_miss = false;
     if (!copies->missed || (!copies->miss_is_certain && j->uncertain_rounds++ >= UNCERTAIN_ROUNDS_MAX))
         return false;
     for (uint32_t i = 0; i < j->keys_requested; i++) {
         partial *copy = cs->v[j->keys.v[i]].partial;
         if (copy && copy->wanted.len) {
+            first_miss |= copy->wasted == 0;
             partial_plan_fetch(copies, copy);
             wanted = true;
         }
@@ -477,8 +546,45 @@ static bool plan_page_fetch(nd_engine *e, dist_txn *s)
     j->keys.n = j->keys_requested; /* the names of new keys may come from made-up replies */
     j->used_unknown_keys = false;
     j->fetching = s->tx.count;
+    if (first_miss && ++j->first_misses % FIRST_MISSES_MAX == 0)
+        j->reconnaissance = reconnaissance_new(e, s);
     e->coordinator->due = true;
     return true;
+}
+
+/* ---- finding undeclared keys ---- */
+
+/* Takes the next of the steps in distributed.h, after a run that lacked keys. */
+static void find_more_keys(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    const uint32_t found = j->keys.n - j->keys_requested;
+    const bool is_upgraded = e->level >= LEVEL_RECONNAISSANCE;
+    if (++j->key_rounds > (is_upgraded ? KEY_ROUNDS_MAX : OLD_KEY_ROUNDS_MAX)) {
+        fail_batch(e, s, is_upgraded ? KEYS_KEEP_CHANGING : e->texts[ND_TEXT_NEWER]);
+        return;
+    }
+    if (j->key_rounds > 1 && found < MANY_KEYS)
+        j->reconnaissance = reconnaissance_new(e, s);
+    if (j->reconnaissance)
+        e->coordinator->due = true;
+    else
+        request_more_locks(e, s);
+}
+
+static void continue_reconnaissance(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    if (!reconnaissance_advance(j->reconnaissance))
+        return;
+    reconnaissance_free(j->reconnaissance);
+    j->reconnaissance = NULL;
+    e->coordinator->due = true;
+    if (j->fetching && j->keys.n == j->keys_requested)
+        return;
+    j->fetching = 0;
+    j->used_unknown_keys = true;
+    request_more_locks(e, s);
 }
 
 /* ---- deciding a batch ---- */
@@ -532,7 +638,7 @@ static void run_under_locks(nd_engine *e, dist_txn *s)
     if (is_void) {
         s->error[0] = 0;
         if (!plan_page_fetch(e, s))
-            request_more_locks(e, s);
+            find_more_keys(e, s);
     } else if (error) {
         fail_batch(e, s, error);
     } else {
@@ -545,6 +651,10 @@ static void run_under_locks(nd_engine *e, dist_txn *s)
 
 void distributed_run_script_batch(nd_engine *e, dist_txn *s)
 {
+    if (s->scripts->reconnaissance) {
+        continue_reconnaissance(e, s);
+        return;
+    }
     if (s->scripts->staging) {
         apply_staging_step(e, s, large_results_finish_staging(e, s));
         return;

@@ -19,7 +19,9 @@
 
 #define BYTES_MAX (64u << 20)
 #define COPIES_MAX (1u << 17)
-#define CALLS_AFTER_MISS_MAX 16384 /* commands that a script may still run after using a key that is not cached */
+/* After using a key that is not cached, scripts may run so many more commands, and further ones for each known key. */
+#define CALLS_AFTER_MISS 16384
+#define CALLS_PER_KNOWN_KEY 16
 #define FREED_PAGES 1024
 
 /* ---- lookup by key name ---- */
@@ -99,6 +101,8 @@ void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_
     cs->keys = keys;
     cs->dry_run = holder == 0;
     cs->time_us = 0;
+    cs->written = (write_set){0};
+    cs->calls_after_miss_max = CALLS_AFTER_MISS + CALLS_PER_KNOWN_KEY * keys->n;
     cs->calls_after_miss = cs->failing_effects = cs->scripts = cs->evals = 0;
     for (uint32_t i = 0; i < keys->n; i++) {
         key_copy *c = &cs->v[keys->v[i]];
@@ -110,10 +114,11 @@ void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_
     (void)nd_store_savepoint(cs->workspace.store);
 }
 
-static key_copy *add_key_to_current_run(key_cache *cs, const nd_arg *name)
+key_copy *key_cache_require_key(key_cache *cs, const nd_arg *name)
 {
     key_copy *c = find_or_add_key(cs, name);
     const bool fresh = c->run != cs->runs;
+    bit_set(cs->vshards.bits, c->vshard);
     if (fresh) {
         c->run = cs->runs;
         c->logs_value = false;
@@ -123,8 +128,6 @@ static key_copy *add_key_to_current_run(key_cache *cs, const nd_arg *name)
     cs->workspace.partials.run_is_void |= cs->calls_after_miss != 0;
     return c;
 }
-
-void key_cache_require_key(key_cache *cs, const nd_arg *name) { add_key_to_current_run(cs, name); }
 
 void key_cache_undo_script(nd_engine *e, key_cache *cs, size_t mark)
 {
@@ -251,11 +254,20 @@ nd_called key_cache_run_redis_call(nd_engine *e, key_cache *cs, const nd_cmdrow 
     borrowed_keys *keys = &cs->command_keys;
     keys->n = 0;
     borrowed_add_command_keys(e, keys, row, argv, argc);
-    for (uint32_t i = 0; i < keys->n; i++)
-        add_key_to_current_run(cs, &keys->v[i].name);
-    if (cs->calls_after_miss && cs->calls_after_miss++ > CALLS_AFTER_MISS_MAX)
+    for (const borrowed_key *key = keys->v; keys->n && key < keys->v + keys->n; key++) {
+        key_cache_require_key(cs, &key->name);
+        if (!key->written)
+            continue;
+        if (touches_only_named_keys(row))
+            write_set_add_key(&cs->written, key->vshard, &key->name);
+        else
+            write_set_add(&cs->written, row, key->vshard, argv, argc);
+    }
+    if (cs->calls_after_miss && cs->calls_after_miss++ > cs->calls_after_miss_max)
         return ND_CALL_ENDS;
+    const uint64_t seed = cs->workspace.seed;
     dispatch_keyed_command(e, cs, keys, row, argv, argc, reply);
+    cs->workspace.seed = nd_mix64(seed + 1) + 1; /* the same in every run, however many steps the command took */
     cs->calls_after_miss += !cs->calls_after_miss && cs->workspace.partials.missed;
     return ND_CALL_DONE;
 }
@@ -275,7 +287,7 @@ const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint6
     borrowed_key key = {.name = c->name, .vshard = c->vshard};
     if (c->partial && c->partial->holder == holder)
         return NULL;
-    workspace_open(e, &cs->workspace, (int64_t)(e->stamp >> 16));
+    cs->workspace.seed = nd_store_scan_cursor_tag(e->store); /* all copies of a set get the same, secret order */
     cs->workspace.partials.holder = holder;
     if (c->partial)
         partial_copy_delete(&cs->workspace.partials, c->partial);

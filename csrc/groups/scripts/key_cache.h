@@ -43,6 +43,11 @@ typedef struct key_cache {
     uint32_t failing_effects;  /* logged writes that changed a value but replied with an error, as replay will too */
     uint32_t scripts, evals;   /* how many scripts or transactions, and how many runs of the interpreter, have begun */
     uint64_t time_us;          /* TIME of the first of the `evals`, each 1 µs apart; 0 until one needs it */
+    uint32_t calls_after_miss_max; /* ends a loop on made-up replies */
+    write_set written;             /* the keys that the scripts so far may have written */
+    vshard_bits vshards;           /* the vShards that the running script has used */
+    uint32_t operations_max; /* a merged pipeline goes no further than in its earlier runs, whose keys are known */
+    struct reconnaissance *reconnaissance; /* the run that owns this cache (reconnaissance.h), or NULL */
 } key_cache;
 
 /* Whether commands on cached values may use keys that they do not name, as SORT patterns and time series compaction
@@ -57,12 +62,12 @@ bool key_cache_is_large(const key_cache *cs);
 void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_t holder, int64_t now_ms);
 /* Undoes the latest script. `mark` is the scratch store's savepoint from before it. */
 void key_cache_undo_script(nd_engine *e, key_cache *cs, size_t mark);
-void key_cache_require_key(key_cache *cs, const nd_arg *name);
+key_copy *key_cache_require_key(key_cache *cs, const nd_arg *name); /* the result is valid until the next call */
 void key_cache_end_script_run(nd_engine *e, key_cache *cs,
                               bool keep_changes); /* undoes the scripts' changes unless `keep_changes` */
 
 /* key_cache_encode_fetch appends the read that fetches the key from its vShard, encoded as in a log entry.
- * key_cache_load_reply loads the reply into the cache, and returns NULL or an error. */
+ * key_cache_load_reply loads the reply into the cache, whose workspace must be open, and returns NULL or an error. */
 void key_cache_encode_fetch(const nd_engine *e, const key_copy *c, bytes *reads);
 const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint64_t holder, uint64_t version,
                                  const nd_arg *answer, char error[WORKSPACE_ERROR_BYTES]);

@@ -19,6 +19,7 @@
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"
+#include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/wait.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
@@ -390,6 +391,16 @@ bool speculate_splits_by_key(const nd_cmdrow *row, uint32_t argc, bool several)
     return several || (argc > 2 && (strcmp(row->name, "del") == 0 || strcmp(row->name, "unlink") == 0));
 }
 
+static bool is_reconnaissance(const speculation *t) { return t->key_cache && t->key_cache->reconnaissance; }
+
+static nd_called run_on_key_cache(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                  nd_reply *reply)
+{
+    key_cache *cs = e->script->speculation.key_cache;
+    return cs->reconnaissance ? reconnaissance_run_call(cs->reconnaissance, row, argv, argc, reply)
+                              : key_cache_run_redis_call(e, cs, row, argv, argc, reply);
+}
+
 static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                    nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
@@ -411,7 +422,7 @@ static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_
     }
     t->has_written |= (row->flags & ND_CMD_WRITE) != 0;
     if (t->key_cache)
-        return key_cache_run_redis_call(e, t->key_cache, row, argv, argc, reply);
+        return run_on_key_cache(e, row, argv, argc, reply);
     nd_called may = check_key_access(e, row, argv, argc, &vshard, &several, error);
     if (may != ND_CALL_DONE)
         return may;
@@ -452,7 +463,7 @@ static nd_called dispatch_call(nd_engine *e, const nd_arg *argv, uint32_t argc, 
     reply->refused = wrong && wrong == e->texts[ND_TEXT_NEWER];
     if (wrong)
         return refuse_call(error, wrong);
-    if (monitor_is_active(e))
+    if (!is_reconnaissance(t) && monitor_is_active(e))
         monitor_record_script_call(e, t->db, argv, argc);
     list_push(&t->called, row->id);
     nd_called done = ND_CALL_DONE;
@@ -515,16 +526,21 @@ void script_init(nd_engine *e)
     nd_reply_init(&e->script->speculation.answer);
 }
 
+void script_state_free(script_state *s)
+{
+    free(s->speculation.missing.p);
+    nd_vm_free(s->vm);
+    nd_functions_free(s->functions);
+    nd_reply_free(&s->speculation.answer);
+    free(s->speculation.effects.p);
+    free(s->speculation.called.v);
+    free(s->argv);
+}
+
 void script_free(nd_engine *e)
 {
     nd_long_work_clear_hook(e);
-    free(e->script->speculation.missing.p);
-    nd_vm_free(e->script->vm);
-    nd_functions_free(e->script->functions);
-    nd_reply_free(&e->script->speculation.answer);
-    free(e->script->speculation.effects.p);
-    free(e->script->speculation.called.v);
-    free(e->script->argv);
+    script_state_free(e->script);
 }
 
 nd_vm *script_vm(nd_engine *e)
@@ -543,6 +559,14 @@ static uint8_t *last_run_read_only_flag(nd_engine *e, const nd_script *s)
     return &e->script->speculation
                 .read_only_hints[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.read_only_hints];
 }
+
+static uint8_t *last_run_apart_flag(nd_engine *e, const nd_script *s)
+{
+    speculation *t = &e->script->speculation;
+    return &t->apart_hints[get16(s->sha) % sizeof t->apart_hints];
+}
+
+bool speculate_was_distributed(nd_engine *e, const script_call *call) { return *last_run_apart_flag(e, call->script); }
 
 /* Whether the leader lease has expired on a group that the script read, other than the group whose commit the script
  * awaits (t->depends_on). The script takes effect only at that commit, and by then a new leader may have changed the
@@ -607,13 +631,14 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
     t->db = c->db;
     t->has_time = false;
     t->randomkey_calls = 0;
+    t->suspended_ns = 0;
     if (t->key_cache)
         t->key_cache->evals++;
     const uint64_t busy_ns = e->busy_ns, began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
     keyspace_end_script(t);
-    e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
-    if (monitor_is_active(e))
+    e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns - t->suspended_ns;
+    if (!is_reconnaissance(t) && monitor_is_active(e))
         monitor_end_script(e, t->end == SPECULATE_RAN && !t->wanted_list &&
                                   !(t->key_cache && (t->key_cache->calls_after_miss || t->key_cache->dry_run)));
     return ran;
@@ -719,7 +744,7 @@ static nd_called run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd
     nd_reply_init(&own);
     own.resp = t->answer.resp;
     if (t->key_cache)
-        may = key_cache_run_redis_call(e, t->key_cache, row, argv, argc, &own);
+        may = run_on_key_cache(e, row, argv, argc, &own);
     else
         multikey_run_across_vshards(e, row, argv, argc, &own);
     if (t->abort_error[0] || t->end != SPECULATE_RAN)
@@ -785,7 +810,7 @@ static void run_all_queued(nd_engine *e, const txn_request *ask)
 {
     speculation *t = &e->script->speculation;
     const uint64_t busy_ns = e->busy_ns;
-    uint32_t operations = 0;
+    uint32_t operations = 0, *operations_max = t->key_cache ? &t->key_cache->operations_max : &(uint32_t){0};
     command c;
     bool fails_alone = t->key_cache != NULL;
     for (size_t at = 0; fails_alone && next_command(e, ask, &at, &c);)
@@ -795,8 +820,11 @@ static void run_all_queued(nd_engine *e, const txn_request *ask)
         nd_reply_array(&t->answer, ask->n);
     for (size_t at = 0; next_command(e, ask, &at, &c);) {
         if (is_pipeline_separator(&c)) {
-            if (operations && (e->busy_ns - busy_ns > MERGED_NS || t->answer.len + t->effects.len > MERGED_BYTES))
+            if (operations && (operations == *operations_max || e->busy_ns - busy_ns > MERGED_NS ||
+                               t->answer.len + t->effects.len > MERGED_BYTES)) {
+                *operations_max = operations;
                 break;
+            }
             operations++;
             t->has_written = false;
         }
@@ -878,6 +906,8 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn
         undo_run(e, mark);
         abort_run_for_missing_key(t, &(nd_arg){(const uint8_t *)"", 0}, SPECULATE_APART);
     }
+    if ((t->end == SPECULATE_RAN || t->end == SPECULATE_APART) && txn->call)
+        *last_run_apart_flag(e, txn->call->script) = t->end == SPECULATE_APART;
     if (t->end == SPECULATE_RAN && txn->call)
         *last_run_read_only_flag(e, txn->call->script) = t->n == 0;
     if (t->end == SPECULATE_RAN && !t->abort_error[0])

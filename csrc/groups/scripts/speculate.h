@@ -110,8 +110,10 @@ typedef struct speculation { /* state of the script that this worker is running 
     uint32_t randomkey_calls;                                  /* how often the running script has called RANDOMKEY */
     list called;           /* the ids of the commands that scripts have called, until speculate_update_commandstats */
     uint64_t slow_turn_us; /* e->now_us when a run was last abandoned for its large values */
+    uint64_t suspended_ns; /* how long the running script has waited for reads (reconnaissance.h) */
     nd_reply answer;
     uint8_t read_only_hints[4096]; /* by script hash: whether the script's last run changed nothing */
+    uint8_t apart_hints[4096];     /* by script hash: whether its last run ended with SPECULATE_APART */
 } speculation;
 
 typedef struct script_state { /* a worker's Lua interpreter and script state */
@@ -131,6 +133,7 @@ typedef struct script_state { /* a worker's Lua interpreter and script state */
 
 void script_init(nd_engine *e);
 void script_free(nd_engine *e);
+void script_state_free(script_state *s);
 nd_vm *script_vm(nd_engine *e); /* returns NULL if there is no memory for an interpreter */
 
 /* Returns a deep copy of the call, to be freed with call_free. */
@@ -155,6 +158,8 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const str
  * error. */
 bool speculate_on_key_cache(nd_engine *e, const script_call *call, const struct txn_request *ask,
                             struct key_cache *key_cache, const dest *to);
+/* Whether the script last needed the coordinator, so that it would probably wait for a lock here in vain. */
+bool speculate_was_distributed(nd_engine *e, const script_call *call);
 /* Adds the commands in speculation.called to INFO commandstats. Call only for runs that are not repeated. */
 void speculate_update_commandstats(nd_engine *e);
 /* Records a null reply and no writes instead of running a transaction whose watched key has changed. */

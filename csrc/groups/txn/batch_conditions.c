@@ -60,21 +60,38 @@ void txn_batch_request_conditions(nd_engine *e, dist_txn *s)
 
 /* ---- watched keys ---- */
 
-/* Consumes the member's entries in the lock replies: for each watched key, the time until which it is unchanged. */
-static enum verdict check_watches(nd_engine *e, dist_txn *s, const judgement *j, batch_member *m)
+/* A lock reply has, for each watched key, the time until which it is unchanged. */
+bool batch_member_watch_failed(const nd_engine *e, dist_txn *s, const batch_member *m, int64_t now_ms)
 {
-    bool changed = false, overtaken = false;
+    bool changed = false;
     for (size_t at = 0; at < m->ask.watches.len;) {
         uint64_t mark;
         uint32_t vshard;
         int existed;
-        const nd_arg key = next_watch(&m->ask, &at, &mark, &vshard, &existed);
+        next_watch(&m->ask, &at, &mark, &vshard, &existed);
         participant *p = &s->parts[e->coordinator->place[vshard] - 1u];
         ND_ASSERT(p->results.len - p->at >= 8);
-        changed |= (int64_t)get64(p->results.p + p->at) <= j->now_ms;
+        changed |= (int64_t)get64(p->results.p + p->at) <= now_ms;
         p->at += 8;
-        overtaken |= write_set_has(&j->by_all, vshard, &key);
     }
+    return changed;
+}
+
+bool batch_member_watches_any(const batch_member *m, const write_set *written)
+{
+    for (size_t at = 0; at < m->ask.watches.len;) {
+        uint32_t vshard;
+        const nd_arg key = next_watch(&m->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        if (write_set_has(written, vshard, &key))
+            return true;
+    }
+    return false;
+}
+
+static enum verdict check_watches(nd_engine *e, dist_txn *s, const judgement *j, const batch_member *m)
+{
+    const bool changed = batch_member_watch_failed(e, s, m, j->now_ms),
+               overtaken = batch_member_watches_any(m, &j->by_all);
     if (!changed)
         return overtaken ? DEFERRED : COMMITS;
     nd_reply_nil_array(&e->reply);

@@ -175,13 +175,14 @@ static batch_member *batch_member_from_commands(nd_engine *e, const txn_request 
 static void conflict_set_add(batch_uses *u, const batch_member *m)
 {
     vshards_join(&u->vshards, &m->vshards);
+    u->finds_keys |= m->finds_keys;
     if (m->pipeline)
         key_filter_add(&u->pipelines, (uint32_t)m->pipeline);
 }
 
 static bool conflicts_with(const batch_uses *u, const batch_member *m)
 {
-    return vshards_intersect(&u->vshards, &m->vshards) ||
+    return vshards_intersect(&u->vshards, &m->vshards) || (u->finds_keys && m->finds_keys) ||
            (m->pipeline && key_filter_has(&u->pipelines, (uint32_t)m->pipeline));
 }
 
@@ -306,6 +307,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
     batch_member **end = &b->first;
     size_t total = 0;
     for (batch_member **link = &q->first, *m; (m = *link);) {
+        m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
         if (waits_for_slow_work(e, &slow, m)) {
             q->last = m;
             link = &m->next;
@@ -384,6 +386,7 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
                    .src = SRC_LOCAL,
                    .resp = first->to.resp};
     b->troubled = needs_unresponsive_group(e, first);
+    b->checks_each_watch = e->level >= LEVEL_BATCHES;
     b->started_ms = dist_txn_now(e);
     s->began_ms = first->began_ms;
     for (const batch_member *m = first; m; m = m->next) {
@@ -511,11 +514,19 @@ static void requeue_uncommitted_members(nd_engine *e, batch_member *first)
 /* Takes the scripts that did not run out of the batch, and queues them again. */
 static void requeue_unrun_scripts(nd_engine *e, txn_batch *b)
 {
-    batch_member **link = &b->first;
-    while (*link != b->left)
-        link = &(*link)->next;
+    batch_member *unrun = NULL, **end = &unrun, **link = &b->first;
+    for (batch_member *m; (m = *link) != b->left;) {
+        if (m->deferred) {
+            *link = m->next;
+            *end = m;
+            end = &m->next;
+        } else {
+            link = &m->next;
+        }
+    }
     *link = NULL;
-    requeue_at_front(e, detach_list(&b->left));
+    *end = detach_list(&b->left);
+    requeue_at_front(e, unrun);
 }
 
 void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
@@ -602,6 +613,7 @@ static void dissolve_batch_if_partly_blocked(nd_engine *e, dist_txn *s)
     if (b->troubled || !some)
         return;
     b->troubled = all;
+    b->uses.finds_keys = false;
     b->dissolved = !all;
     if (b->dissolved && nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id))
         dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]);
@@ -631,6 +643,7 @@ static void conflict_set_merge(batch_uses *to, const batch_uses *from)
 {
     vshards_join(&to->vshards, &from->vshards);
     key_filter_join(&to->pipelines, &from->pipelines);
+    to->finds_keys |= from->finds_keys;
 }
 
 void txn_batches_start(nd_engine *e)

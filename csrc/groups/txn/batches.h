@@ -11,7 +11,8 @@
  * commit record is logged while the locks are being taken.
  *
  * Scripts wait in the same queue, but form batches of their own, because they run at the coordinator
- * (scripts/distributed.h). A script never overtakes one that shares a vShard or its connection.
+ * (scripts/distributed.h). A script never overtakes one that shares a vShard or its connection. Scripts with
+ * undeclared keys may share any vShard, so they all count as conflicting, and form common batches.
  *
  * A member's failure is its own:
  * - If a lock is refused, as by a full disk, the members start again, each in a batch of its own.
@@ -46,9 +47,14 @@ typedef struct batch_member { /* a client's transaction or script */
     member_share *shares; /* one for each of `vshards`; a move has its source first */
     uint32_t n_shares;
     element_move move;
-    bool is_script;              /* it is `call`, or a transaction that runs like a script; it has no shares */
-    struct script_call *call;    /* NULL if the member is the transaction in `ask` */
-    bytes found;                 /* an undeclared key that the script is known to need */
+    bool is_script;           /* it is `call`, or a transaction that runs like a script; it has no shares */
+    struct script_call *call; /* NULL if the member is the transaction in `ask` */
+    bytes found;              /* an undeclared key that the script is known to need */
+    script_history *history;  /* of its first script, or NULL */
+    bool finds_keys;          /* it is batched with all other scripts that use undeclared keys */
+    bool watch_failed;        /* the locks of its batch of scripts have found a watched key changed */
+    bool deferred; /* it is left to the next batch, because an earlier script may write a key that it watches */
+    uint32_t operations_max;     /* where a run of this merged pipeline has stopped, or 0 */
     uint64_t pipeline;           /* a hash of the connection, if the order of its scripts must be kept; else 0 */
     size_t held_bytes;           /* the member's part of e->gathered_bytes */
     bytes reply;                 /* the reply to a move or script, or to a member that its batch has rejected */
@@ -58,6 +64,7 @@ typedef struct batch_member { /* a client's transaction or script */
 typedef struct batch_uses { /* what makes a later member wait for some earlier ones */
     vshard_bits vshards;
     key_filter pipelines;
+    bool finds_keys;
 } batch_uses;
 
 typedef struct txn_batch {
@@ -68,6 +75,7 @@ typedef struct txn_batch {
     uint64_t started_ms;
     uint64_t slow_until_ms; /* until then it counts as slow, but making progress (txn_batch_renew_deadline) */
     bool judged;            /* some member watches keys, moves an element or is a script */
+    bool checks_each_watch; /* its lock requests have TERMS_EACH_WATCH */
     bool dissolved;         /* the batch was aborted, though no member is at fault */
     bool troubled;          /* all its members wait for a group that does not answer, so dissolving it would not help */
 } txn_batch;
@@ -96,6 +104,11 @@ void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once);
 bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s);
 void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s); /* ends a batch when this worker stops coordinating */
 void txn_batch_free(nd_engine *e, txn_batch *b);
+
+/* Consumes the member's entries in the lock replies, and returns whether a key that it watches has changed by now_ms.
+ * Call for each member in order, after participant_index_table. */
+bool batch_member_watch_failed(const nd_engine *e, dist_txn *s, const batch_member *m, int64_t now_ms);
+bool batch_member_watches_any(const batch_member *m, const write_set *written);
 
 /* ---- between batches.c and batch_conditions.c ---- */
 

@@ -8,6 +8,7 @@
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/scripts/distributed.h"
+#include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/lock_times.h"
@@ -26,7 +27,7 @@
 static void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 {
     const nd_cmdrow *row = e->locks->optimistic_read_row;
-    uint8_t how[9] = {what == ASK_CHECK};
+    uint8_t how[HOW_BYTES] = {what == ASK_CHECK ? HOW_CHECKS : 0};
     const uint32_t id = s->id, n = s->n;
     if (what == ASK_OPTIMISTIC_READ) {
         s->timed = !e->shared_n;
@@ -497,8 +498,8 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg 
     const uint32_t n = lock_times_list_retained(e, p->vshard, unfinished);
     if (!s->by_key)
         lock_keys_add_all(&p->keys, true);
-    const uint8_t flags = dist_txn_batches_commands(s) ? TERMS_EACH_WATCH : 0;
-    const uint32_t len = s->by_key || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
+    const uint8_t flags = s->batch && s->batch->checks_each_watch ? TERMS_EACH_WATCH : 0;
+    const uint32_t len = s->by_key || flags || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';
     p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
     const nd_arg argv[5] = {command_name_arg(e->lock_row),
@@ -672,6 +673,10 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
         on_new_epoch_reply(e, number, p, n);
     if (what == ASK_CLOSED) {
         follower_read_on_reply(e, to, p, n);
+        return;
+    }
+    if (what == ASK_RECONNAISSANCE) {
+        reconnaissance_on_reply(s && s->scripts ? s->scripts->reconnaissance : NULL, to, p, n);
         return;
     }
     if (what == ASK_BATCH) {

@@ -64,7 +64,13 @@ void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clie
 #define QUIET_EXPIRY_MS 100       /* largest spread of read times at which validation may be skipped */
 #define LOCK_REPLY_BYTES 17       /* header size of the reply to a lock request; the read results follow */
 
-#define HABITS 1024
+#define SCRIPT_HISTORIES 1024
+
+/* For how many more calls a script is expected to behave as it recently did (scripts/distributed.c). */
+typedef struct script_history {
+    uint8_t undeclared;  /* it used a key that it had not declared */
+    uint8_t unpredicted; /* it used a key that the dry run had not found */
+} script_history;
 
 struct dist_txn;
 
@@ -89,10 +95,9 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     /* Sends a command to another worker of this node (peer.c). */
     void (*forward)(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                     uint32_t argc, const dest *to);
-    /* By script hash: how many more calls get a dry run to predict undeclared keys (scripts/distributed.c). */
-    uint8_t guesses[HABITS];
-    key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
-    workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
+    script_history histories[SCRIPT_HISTORIES]; /* by script hash */
+    key_cache key_cache;                        /* cached copies of keys' values, on which distributed scripts run */
+    workspace workspace;                        /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */

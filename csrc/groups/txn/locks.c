@@ -29,7 +29,6 @@
 #include "groups/txn/coordinator.h"
 #include "groups/txn/txn_progress.h"
 
-#define HOW_BYTES 9
 /* Flag in the index of a command that is nested in a distributed transaction's apply request (nd.slice). It keeps the
  * index distinct from those of the log entry's top-level commands. */
 #define INNER 0x80000000u
@@ -575,7 +574,7 @@ static uint32_t key_change_count(nd_engine *e, uint32_t vshard, const nd_arg *re
 }
 
 /* Serves an optimistic read: `nd.glance how reads`. The coordinator sends it twice to verify that nothing changed in
- * between, unless no vShard was written since the read began. `how` is a u8 (1 to omit the results) and a u64 random
+ * between, unless no vShard was written since the read began. `how` is a u8 of HOW_* flags and a u64 random
  * seed. On a single node, the seed is the monotonic time at which the read began. */
 static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
@@ -588,11 +587,11 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     }
     /* Copy the arguments, because `argv` may be e->argv, which is reused below. */
     const nd_arg asked[3] = {argv[0], argv[1], argv[2]}, reads = argv[2];
-    if (at != ND_VSHARD_NONE && !reads_bypass_lock(e, vshard, &reads)) {
+    if (at != ND_VSHARD_NONE && !(asked[1].ptr[0] & HOW_PASSES_LOCKS) && !reads_bypass_lock(e, vshard, &reads)) {
         locks_enqueue(e, at, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
-    const bool checks = asked[1].ptr[0];
+    const bool checks = asked[1].ptr[0] & HOW_CHECKS;
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(asked[1].ptr + 1)};
     nd_reply *r = &e->reply;
     r->len = 0;

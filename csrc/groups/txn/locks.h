@@ -25,6 +25,10 @@
 #define LEVEL_BATCHES 10
 #define KEY_COUNTERS (1u << 18)
 
+#define HOW_BYTES 9        /* size of an optimistic read's first argument, which begins with these flags */
+#define HOW_CHECKS 1       /* omit the results */
+#define HOW_PASSES_LOCKS 2 /* the results only serve as a prediction (scripts/reconnaissance.h) */
+
 struct deferred_cmd;
 
 /* The status byte of a reply to a lock request (nd.claim) or to a request to apply and unlock (nd.slice). The values

@@ -273,6 +273,14 @@ static void want_page_if_absent(partials *ps, partial *p, uint64_t page)
         bytes_add(&p->wanted, &page, 8);
 }
 
+void partial_want_pages_of(partials *ps, partial *p, const partial *other)
+{
+    for (size_t at = 0; at < other->stored.len; at += 8)
+        if (get64(other->stored.p + at) < p->next)
+            want_page_if_absent(ps, p, get64(other->stored.p + at));
+    page_numbers_sort(&p->wanted);
+}
+
 /* Adds the absent pages that present branches name to the wanted ones: all of them, or those at the ends. */
 static void plan_prefetch(partials *ps, partial *p)
 {

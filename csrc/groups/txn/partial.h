@@ -84,6 +84,8 @@ bool partials_end_command(partials *ps, const command *c, uint64_t seed, bool ch
 
 /* Decides what to fetch with the wanted pages. Call after a void run is undone. */
 void partial_plan_fetch(partials *ps, partial *p);
+/* Adds the pages that another copy of the same value has fetched to the wanted ones. */
+void partial_want_pages_of(partials *ps, partial *p, const partial *other);
 /* Builds the next request for a copy that has wanted pages. The arguments point into the copy and `buffer`. */
 void partial_build_page_request(partials *ps, partial *p, pages_head head, bytes *buffer, nd_arg argv[PAGES_ARGS]);
 /* Stores the pages of a reply. Ignores a reply that is no longer awaited. */

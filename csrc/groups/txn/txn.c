@@ -403,7 +403,7 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
         return true;
     }
     if (how == SPECULATE_LOCKED) {
-        const bool waits_again = t->waits.n < LOCK_WAITS_MAX;
+        const bool waits_again = t->waits.n < LOCK_WAITS_MAX && !(t->call && speculate_was_distributed(e, t->call));
         reroute_pipelined_scripts(e, before, t, waits_again ? e->script->speculation.vshard : ND_VSHARD_NONE, NULL);
         return true;
     }
