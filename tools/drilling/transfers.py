@@ -40,6 +40,16 @@ local left = redis.call('get', KEYS[1]) - ARGV[1]
 redis.call('set', KEYS[1], left)
 return {left, redis.call('incrby', KEYS[2], ARGV[1])}
 """
+# Passes an amount along accounts, each of which is chosen by the balance of the one before.
+PASS_ON = """
+local from, amount = KEYS[1], ARGV[1]
+for hop = 1, 5 do
+    local left = redis.call('get', from) - amount
+    redis.call('set', from, left)
+    from = ARGV[2 + (left + hop) % (#ARGV - 1)]
+    redis.call('set', from, redis.call('get', from) + amount)
+end
+"""
 SUM = "local out = {} for i, key in ipairs(KEYS) do out[i] = redis.call('get', key) end return out"
 
 Words = tuple[bytes | str | int, ...]
@@ -193,7 +203,7 @@ class Transfers(ClientThreads):
         rng = programs.rng
         source, target = rng.sample(self.accounts, 2)
         amount = rng.randint(1, 99)
-        way = rng.choice((self._transfer_by_exec, self._transfer_by_watch, self._transfer_by_script))
+        way = rng.choice((self._transfer_by_exec, self._transfer_by_watch, self._transfer_by_script, self._pass_on))
         reply = way(link, source, target, amount)
         if isinstance(reply, ErrorReply) and reply.kind not in REFUSED | {"UNKNOWN"}:
             self.strange.append(f"{way.__name__[1:]}: {reply}")
@@ -212,6 +222,12 @@ class Transfers(ClientThreads):
 
     def _transfer_by_script(self, link: Connection, source: str, target: str, amount: int) -> Reply:
         return link.call("EVAL", MOVE, 2, source, target, amount)
+
+    def _pass_on(self, link: Connection, source: str, target: str, amount: int) -> Reply:
+        """Runs a script whose keys depend on balances that other clients change, half of the time under WATCH."""
+        call = ("EVAL", PASS_ON, 1, source, amount, *self.accounts)
+        reply = link.pipeline([call] if amount % 2 else [("WATCH", target), ("MULTI",), call, ("EXEC",)])[-1]
+        return reply[0] if isinstance(reply, list) else reply
 
     def _read_all_accounts(self, link: Connection, rng: random.Random) -> None:
         ways: list[list[Words]] = [

@@ -24,6 +24,13 @@ while at <= #ARGV do
     at = at + words + 1
 end
 """
+# These read keys that are named after the replies, or after the time. The node finds the first kind by further runs,
+# and the second only when it has locked all vShards.
+FOLLOWS_REPLIES = b"""for _, one in ipairs(replies) do
+    redis.call('exists', redis.sha1hex(type(one) == 'table' and #one or tostring(one)))
+end
+"""
+FOLLOWS_TIME = b"redis.call('exists', 'time:' .. redis.call('time')[2])\n"
 LIBRARY = b"#!lua name=torture\nredis.register_function('run', function(KEYS, ARGV)\n%sreturn replies end)" % RUN
 FAILURES = (b"error('on purpose')", b"return redis.error_reply('on purpose')", b"redis.call('on purpose')")
 FAILED = (b"on purpose", b"Unknown Redis command")
@@ -111,7 +118,8 @@ def _build_script_call(way: Way, commands: list[Command], salt: int) -> Command:
     # The node tries a script as a read if its last run changed nothing, so readers and writers mostly have their own.
     reads = all(map(is_read_only_command, commands)) != (salt % 7 == 0)
     endings = {Way.FAILING_SCRIPT: FAILURES[salt % len(FAILURES)], Way.UNDONE_SCRIPT: EXCEEDS}
-    text = RUN + endings.get(way, b"return replies") + (b" -- reads" if reads else b"")
+    follows = FOLLOWS_TIME if salt % 41 == 40 else FOLLOWS_REPLIES if salt % 5 == 4 else b""
+    text = RUN + follows + endings.get(way, b"return replies") + (b" -- reads" if reads else b"")
     call = (b"FCALL", b"run") if way is Way.FUNCTION else (b"EVAL_RO" if way is Way.READ_SCRIPT else b"EVAL", text)
     return (*call, b"%d" % len(declared), *declared, *arguments)
 
