@@ -169,7 +169,7 @@ class ClientsSection(Struct, frozen=True):
         Meta(ge=0, le=1 << 20),
         describe_setting(
             "bytes",
-            "A script or command whose keys span vShards copies a collection whole up to this size, and otherwise "
+            "A script or command whose keys span vShards copies a value whole up to this size, and otherwise "
             "only the pages that it uses.",
         ),
     ] = 16_384
