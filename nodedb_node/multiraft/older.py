@@ -68,7 +68,7 @@ class DiskEntryReader:
         """Takes back the entries that the engine has just left unapplied, because the store is full."""
         for group, first, last in self._machine.take_postponed() if self._machine is not None else ():
             self._multi.postponed(GroupId(group), first)
-            self._wait_at(group, first, self._left.get(group, (0, last))[1])
+            self._wait_at(group, first, max(last, self._left.get(group, (0, 0))[1]))
 
     def _wait_at(self, group: int, first: LogIndex, last: LogIndex) -> None:
         self._left[group] = first, last

@@ -72,8 +72,16 @@ def test_a_full_majority_slows_the_writers(three: Shards) -> None:
 def test_a_snapshot_replaces_the_postponed_entries(three: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "MEMBERS_BYTES_MAX", 0)
     stop_checkpoints(three[3])
+    three.add_voters(1, 2, 3)
+    other = next(key for key in (b"k%d" % i for i in range(200)) if key not in KEYS)
+    three.replies(three[1], [three[1].ask(b"set", other, bytes(2 * MIB))])  # keeps the store full after the snapshot
+    three.until(three[3].engine.is_store_full, "a full store")
     three.replies(three[1], write(three, 24))
     three[1].checkpointer.requested = True
     three.until(lambda: three[3].engine.applied(0) == three[1].engine.applied(0), "a snapshot")
-    three.replies(three[1], write(three, 3))
+    for _ in range(50):  # the group becomes steady, so that its next entry takes the fast path
+        three.step()
+    three.replies(three[1], write(three, 1))
+    for _ in range(10):
+        three.step()
     catch_up(three, three[3])
