@@ -47,7 +47,8 @@
 #include "store/expiry.h"
 
 #define POOL_MAX 64
-#define LEVEL_NUMBERED 3 /* first apply level (log format version) with multiple databases (SELECT) */
+#define PROPOSED_BYTES_MAX 33554432 /* with one more append, this stays below what Raft accepts uncommitted */
+#define LEVEL_NUMBERED 3            /* first apply level (log format version) with multiple databases (SELECT) */
 
 /* ---- batches ---- */
 
@@ -476,6 +477,15 @@ void batches_resubmit(nd_engine *e, batch *b)
 /* Whether the group's log ends with a split entry that is not yet applied. No entry may be appended until it is. */
 static bool awaits_split(const group *g) { return g->splitting && g->flying && g->flying_last->splits; }
 
+/* Whether the group has proposed so much that further batches must wait. All nodes together may admit more. */
+static bool awaits_commits(const nd_engine *e, const group *g)
+{
+    size_t size = 0;
+    for (const batch *b = g->flying; b && e->gathered_bytes > PROPOSED_BYTES_MAX; b = b->next)
+        size += b->entry.len;
+    return size > PROPOSED_BYTES_MAX;
+}
+
 /* ---- seal, propose ---- */
 
 static void finalize_log_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
@@ -544,7 +554,7 @@ int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t
     for (uint32_t i = 0; i < e->open_groups.n; i++) {
         uint32_t number = e->open_groups.v[i];
         group *g = &e->groups[number];
-        if (__builtin_expect(txns_block_group(e, number) || awaits_split(g), 0)) {
+        if (__builtin_expect(txns_block_group(e, number) || awaits_split(g) || awaits_commits(e, g), 0)) {
             e->open_groups.v[kept++] = number;
             continue;
         }

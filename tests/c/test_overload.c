@@ -95,6 +95,26 @@ static void writes_outlast_their_deadline_in_a_log_that_moves(uint32_t owner, ui
     end_all(ws, cs, N);
 }
 
+static void batches_wait_before_raft_would_refuse_them(void)
+{
+    enum { N = 40 };
+    worker ws[WORKERS];
+    uint32_t group, proposed = 0;
+    gather_bytes_max = 64 << 20;
+    start_stopped(ws);
+    gather_bytes_max = 32 << 20;
+    client c = connect_to(&ws[0]);
+    for (int i = 0; i < N; i++)
+        say(&c, "set", keys[0][0], value, sizeof value);
+    send_all(ws, &c);
+    while (propose(&ws[0], &group))
+        proposed++;
+    ND_ASSERT(proposed == (32 << 20) / sizeof value + 1);
+    finish_slowly(ws);
+    expect_only(ws, &c, "+OK\r\n", N);
+    end_all(ws, &c, 1);
+}
+
 /* They wait for the coordinator, for locks and for both logs, and a read waits for their locks. */
 static void transactions_outlast_their_deadline_on_slow_disks(void)
 {
@@ -251,6 +271,7 @@ int main(void)
     }
     transactions_outlast_their_deadline_on_slow_disks();
     progress_elsewhere_does_not_hide_a_hung_disk();
+    batches_wait_before_raft_would_refuse_them();
     connections_share_a_short_queue();
     the_limit_follows_the_rate();
     unadmitted_writes_learn_of_a_hung_disk();
