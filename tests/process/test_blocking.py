@@ -68,19 +68,19 @@ def test_the_elements_of_one_push_are_dealt_in_order_of_arrival(node: Node, key:
 def test_empty_queues_cost_no_log_append(node: Node) -> None:
     queues = [b"tasks:%d" % i for i in range(20)]
     with RawConnection(node.port) as pusher, wait_in_line(node, b"BRPOP", *queues, b"0") as one:
-        before = node.metric("wal_appends_total")
+        before = node.metric("wal_sync_seconds_count")
         pusher.run(b"LPUSH", queues[-1], b"job")
         assert one.next() == popped(queues[-1], b"job")
-    assert node.metric("wal_appends_total") - before < 8
+    assert node.metric("wal_sync_seconds_count") - before < 8
 
 
 def test_a_new_consumer_of_many_streams_is_created_in_few_log_appends(node: Node) -> None:
     streams = [b"tenant:%d" % i for i in range(50)]
     with RawConnection(node.port) as one:
         one.pipeline([(b"XGROUP", b"CREATE", stream, b"all", b"0", b"MKSTREAM") for stream in streams])
-        before = node.metric("wal_appends_total")
+        before = node.metric("wal_sync_seconds_count")
         assert one.run(b"XREADGROUP", b"GROUP", b"all", b"me", b"STREAMS", *streams, *[b">"] * 50) == b"*-1\r\n"
-        assert node.metric("wal_appends_total") - before < 12
+        assert node.metric("wal_sync_seconds_count") - before < 12
         assert all(one.run(b"XINFO", b"CONSUMERS", stream, b"all").startswith(b"*1") for stream in streams)
         one.run(b"DEL", *streams)
 

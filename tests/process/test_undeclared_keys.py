@@ -36,7 +36,7 @@ def client(node: Node) -> Iterator[redis.Redis]:
 
 
 def appends(node: Node) -> float:
-    return node.metric("wal_appends_total")
+    return node.metric("wal_sync_seconds_count")
 
 
 @pytest.mark.parametrize("id_bytes", [12, 150], ids=["whole copies", "partial copies"])
