@@ -258,7 +258,7 @@ def test_a_client_that_dies_at_any_step_leaves_no_partial_version_and_no_garbage
 
 @pytest.mark.parametrize("tiles", [1, 120])
 def test_a_write_whose_replies_are_lost_is_applied_once(store, monkeypatch, tiles):
-    array, call, seen = counters(store, tiles), client.Connection.call, set()
+    array, call, seen = counters(store, tiles), client._call_once, set()
     before = store.snapshot().version
 
     async def lossy(connection, *words):
@@ -268,7 +268,7 @@ def test_a_write_whose_replies_are_lost_is_applied_once(store, monkeypatch, tile
             raise ArrayError("UNKNOWN the worker died")
         return reply
 
-    monkeypatch.setattr(client.Connection, "call", lossy)
+    monkeypatch.setattr(client, "_call_once", lossy)
     array[:] = 5
     assert store.snapshot().version == before + 1 and (array[:] == 5).all()
 
