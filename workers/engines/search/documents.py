@@ -41,12 +41,12 @@ class DocumentReader:
         assert page.unread is not None
         wanted = FetchDocuments(asked.index, page.keys, page.fingerprints, [page.unread.names], asked.since_us)
         documents, size = dict[int, Any](), 0
-        for places, batch in await self.fetch(wanted):
+        for places, batch in await self.fetch(wanted, whole=False):
             size += len(batch.contents[0])
             if batch.changed or size > FILLED_BYTES_MAX:
                 return False
             documents.update(zip(places, decode(batch.contents[0], DOCUMENTS), strict=True))
-        if str in map(type, documents.values()):
+        if len(documents) < len(page.rows) or str in map(type, documents.values()):
             return False
         page.add_documents([documents[at] for at in range(len(documents))])
         return True
@@ -60,8 +60,9 @@ class DocumentReader:
         changed = self._feed.changed_records(place, keys, wanted.fingerprints[: batch.count])
         return DocumentBatch(batch.count, batch.contents, changed)
 
-    async def fetch(self, wanted: FetchDocuments) -> Batches:
-        """Reads documents from their leaders, or with `since_us` from this node's replicas."""
+    async def fetch(self, wanted: FetchDocuments, whole: bool = True) -> Batches:
+        """Reads documents from their leaders, or with `since_us` from this node's replicas. Without `whole`, it
+        leaves out what does not fit into a worker's first reply."""
         if (batch := self.read_local(wanted)).count == len(wanted.keys):
             return [([*range(batch.count)], batch)]
         boot, routes, places = self._host.boot, self._host.page.routes(), dict[tuple[int, int], list[int]]()
@@ -73,11 +74,11 @@ class DocumentReader:
                 )
             else:
                 places.setdefault((route.node, route.worker), []).append(at)
-        told = [self._fetch_from(Share(*place, b""), wanted, found) for place, found in places.items()]
+        told = [self._fetch_from(Share(*place, b""), wanted, found, whole) for place, found in places.items()]
         rest = await asyncio.gather(*told) if len(told) > 1 else [await told[0]]
         return [([*range(batch.count)], batch), *(part for parts in rest for part in parts)]
 
-    async def _fetch_from(self, share: Share, wanted: FetchDocuments, places: list[int]) -> Batches:
+    async def _fetch_from(self, share: Share, wanted: FetchDocuments, places: list[int], whole: bool) -> Batches:
         parts = []
         while places:
             fingerprints = [wanted.fingerprints[at] for at in places if wanted.fingerprints]
@@ -93,7 +94,7 @@ class DocumentReader:
             if not batch.count:
                 raise Refused(MOVED)
             parts.append((places[: batch.count], batch))
-            places = places[batch.count :]
+            places = places[batch.count :] if whole else []
         return parts
 
 
