@@ -16,7 +16,6 @@ from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.engines.sql.session.session import ListedTable
 from workers.engines.sql.session.state import StatementResult
 from workers.engines.sql.wire import Dialect
 
@@ -81,7 +80,7 @@ class Session:
 
     async def tables(self, _=None):
         names = [name for (name,) in self.db.execute("SELECT table_name FROM duckdb_tables()").fetchall()]
-        return [ListedTable(name, [], self.db.table(name).limit(0).to_arrow_table().schema) for name in names]
+        return {name: self.db.table(name).limit(0).to_arrow_table().schema for name in names}
 
 
 def database():

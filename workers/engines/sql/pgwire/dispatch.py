@@ -94,7 +94,8 @@ class Dispatcher:
         """The types that the parameters should have."""
         if (advisory := AdvisoryQuery(text)).calls:
             text = advisory.with_typed_keys()
-        tables = await self._tables(identifiers_in_text(text)) or await self._tables(None)  # it may be a new one
+        # Only the list of all tables is sure to have one that another node has just created.
+        tables = await self.session.tables(identifiers_in_text(text)) or await self.session.tables()
         return await asyncio.to_thread(infer_types, text, count, tables)
 
     def cancel(self) -> None:
@@ -109,14 +110,12 @@ class Dispatcher:
             self.session.cancel()
             asyncio.get_running_loop().call_later(AGAIN_S, self._cancel, number)
 
-    async def _tables(self, names: frozenset[str] | None) -> dict[str, pa.Schema]:
-        return {table.name: table.schema for table in await self.session.tables(names)}
-
     async def _classify_query(self, text: str) -> tuple[Statement | None, dict[str, pa.Schema]]:
         """Returns a catalog query and the visible tables. The query is None if the statement is not for the catalog."""
         if not may_query_catalog(text):
             return None, {}
-        tables = await self._tables(None if needs_definitions(parse(text)) else frozenset())  # it checks the user too
+        # Even an empty list checks the right to use SQL.
+        tables = await self.session.tables(None if needs_definitions(parse(text)) else frozenset())
         return as_catalog_query(text, tables), tables
 
     async def _query_catalog(

@@ -313,11 +313,8 @@ class Compiler:
         if all(one.kind in INTEGERS for one in typed):
             typed = [one for one in typed if not one.is_literal] or typed
         kind = max((one.kind for one in typed), key=_width)
-        return (
-            kind,
-            self.compile_conversion(left, kind, right.column),
-            self.compile_conversion(right, kind, left.column),
-        )
+        convert = self.compile_conversion
+        return kind, convert(left, kind, right.column), convert(right, kind, left.column)
 
     def _compile_comparison(self, sign: str, left: TypedExpression, right: Tree) -> Compute:
         kind, first, second = self.convert_to_common_type(left, self.compile(right))

@@ -33,11 +33,8 @@ class CommittedReader(CachingRowReader):
         self._is_checked = False  # the last read has also checked all marks
 
     async def _read(self, keys: list[str], commands: list[Command], near: str = "") -> list[Any]:
-        fences = (
-            [fence_key_in_same_vshard(self._table, keys[0]).encode()]
-            if self._table.is_owned and not is_row_key(keys[0])
-            else []
-        )
+        reads_entries = self._table.is_owned and not is_row_key(keys[0])
+        fences = [fence_key_in_same_vshard(self._table, keys[0]).encode()] if reads_entries else []
         names = [*fences, *map(str.encode, keys)] if self._needs_marks else fences
         self._is_checked = 0 < len(names) <= FEW_ROWS and not fences
         if self._is_checked:

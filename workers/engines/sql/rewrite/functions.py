@@ -74,13 +74,8 @@ NUMBER_FORMAT = re.compile(r"(?:FM)?S?([09,G]*)(?:[.D]([09]*))?", re.IGNORECASE)
 
 REGEX_PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*\]?|.", re.DOTALL)
 # The classes of RE2 have only ASCII.
-CLASSES = {
-    r"\w": r"\pL\p{Nd}_",
-    "[:alpha:]": r"\pL",
-    "[:alnum:]": r"\pL\p{Nd}",
-    "[:upper:]": r"\p{Lu}",
-    "[:lower:]": r"\p{Ll}",
-}
+CLASSES = {r"\w": r"\pL\p{Nd}_", "[:alpha:]": r"\pL", "[:alnum:]": r"\pL\p{Nd}"}
+CLASSES |= {"[:upper:]": r"\p{Lu}", "[:lower:]": r"\p{Ll}"}
 NOT_WORD = r"[^\pL\p{Nd}_]"
 REGEX_ESCAPES = {r"\w": r"[\pL\p{Nd}_]", r"\W": NOT_WORD, r"\Z": r"\z"}
 WILDCARDS = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$"}

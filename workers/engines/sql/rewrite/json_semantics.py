@@ -35,14 +35,8 @@ SETS = {  # functions that return rows: the name, operation and type of each col
 }
 FLOAT = "CASE WHEN isfinite(x) THEN float8_text(x::VARCHAR::DOUBLE) ELSE to_json(float8_text(x))::VARCHAR END"
 TIME = r"to_json(regexp_replace(regexp_replace(x::VARCHAR, ' ', 'T'), '[+-]\d\d$', '\0:00'))"
-AS_JSON = {
-    "DECIMAL": "x",
-    "DOUBLE": FLOAT,
-    "FLOAT": FLOAT,
-    "TIMESTAMP": TIME,
-    "BLOB": r"to_json('\x' || lower(hex(x)))",
-}
-AS_JSON = {PLAIN_NUMERIC: "rtrim(rtrim(x::VARCHAR, '0'), '.')", "INTERVAL": "to_json(interval_text(x))"} | AS_JSON
+AS_JSON = {PLAIN_NUMERIC: "rtrim(rtrim(x::VARCHAR, '0'), '.')", "DECIMAL": "x", "DOUBLE": FLOAT, "FLOAT": FLOAT}
+AS_JSON |= {"TIMESTAMP": TIME, "INTERVAL": "to_json(interval_text(x))", "BLOB": r"to_json('\x' || lower(hex(x)))"}
 KEY = "CASE WHEN x IS NULL THEN error('SQLSTATE 22004: a key cannot be null') ELSE to_json(x::VARCHAR)::VARCHAR END"
 
 

@@ -198,11 +198,7 @@ class Query:
         schemas |= {name: rows.schema for name, rows in self.local.items()}
         schemas |= {TARGET: arrow_schema_for_table(self.target.with_key_column)} if self.target else {}
         for name, view, table in self._views_with_tables():
-            schemas[name] = (
-                arrow_schema_for_table(table).append(pa.field(name, pa.string()))
-                if view.shows_key
-                else arrow_schema_for_table(table)
-            )
+            schemas[name] = pa.schema([*schemas[table.name], *[pa.field(name, pa.string())] * view.shows_key])
         with self._open_duckdb_cursor() as cursor:
             context = QueryContext(schemas, enum_labels_by_name(self._visible.tables), self.now, self.is_strict)
             return prepare_query(cursor, self._text, self._parameters, self._dialect, context)
@@ -219,11 +215,7 @@ class Query:
             if table.is_owned:
                 reads.append(TableRead(table, None, index_keys_for_query(table, own)))
             else:
-                reads.append(
-                    TableRead(
-                        table, self.keys[table.number] if table.number in self.keys else keys_fixed_by_conditions(own)
-                    )
-                )
+                reads.append(TableRead(table, self.keys.get(table.number, keys_fixed_by_conditions(own))))
         return reads
 
     def _to_client_error(self, error: Exception) -> SqlError:
@@ -308,12 +300,8 @@ class Query:
             if wanted is not None:
                 cursor.register(f"{name} keys", pa.table({table.key_column: pa.array(wanted, pa.string())}))
                 source += f' SEMI JOIN "{name} keys" USING ({key})'
-            shown = ", ".join(
-                [
-                    *(quote_identifier(one) for one, _ in table.column_names_and_types),
-                    *[f'{key} AS "{name}"'] * shows_key,
-                ]
-            )
+            shown = ", ".join(quote_identifier(one) for one, _ in table.column_names_and_types)
+            shown += f', {key} AS "{name}"' * shows_key
             cursor.register(name, cursor.sql(f"SELECT {shown} FROM {source}"))
 
     # ---- split ----

@@ -177,11 +177,8 @@ class Definitions:
 
     async def commit(self) -> None:
         """Commits the deferred writes together with the changes of definitions. Raises SqlError."""
-        transaction, log, lost = (
-            self._state.transaction,
-            self._state.block.log,
-            self._state.transaction.late_rollback_error(),
-        )
+        transaction, log = self._state.transaction, self._state.block.log
+        lost = transaction.late_rollback_error()
         self._state.locks.begin_statement(0)
         try:
             if log.block:

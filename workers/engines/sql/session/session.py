@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -48,15 +48,6 @@ MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the l
 MISSING |= {"VIEW": "use WITH in the query", "SCHEMA": "all tables are in the schema public"}
 MISSING |= {"DATABASE": "all names lead to the same tables", "EXTENSION": "gen_random_uuid() needs none"}
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class ListedTable:
-    """A table, as this user may see it."""
-
-    name: str
-    columns: list[tuple[str, str]]  # name and duckdb's type, the key first
-    schema: pa.Schema
 
 
 class Session(SessionState):
@@ -160,18 +151,14 @@ class Session(SessionState):
             with suppress(Refused):
                 await self.node.note_denial(Denied(self.user, client, error.denied))
 
-    async def tables(self, names: frozenset[str] | None = None) -> list[ListedTable]:
+    async def tables(self, names: frozenset[str] | None = None) -> dict[str, pa.Schema]:
         """Returns the tables that the user may read."""
         self.locks.begin_statement(self.timeout_ms)
         visible = await self._definitions.retry_after_concurrent_ddl(partial(self.visible_tables, names))
-        return [
-            ListedTable(
-                one.name,
-                one.column_names_and_types,
-                arrow_schema_for_table(one).with_metadata({DEFINITION: msgpack.encode(one)}),
-            )
-            for one in sorted(visible.tables, key=lambda table: table.name)
-        ]
+        tables = sorted(visible.tables, key=lambda table: table.name)
+        return {
+            one.name: arrow_schema_for_table(one).with_metadata({DEFINITION: msgpack.encode(one)}) for one in tables
+        }
 
     async def _run_show_statement(self, statement: postgres.Statement) -> pa.Table:
         name = statement.fields["name"]
