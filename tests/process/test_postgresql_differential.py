@@ -314,6 +314,7 @@ def test_concurrent_transactions_end_the_same(servers: list[str], level: str) ->
         'SELECT n / 2, n::int, 1::bigint, a.*, abs(n), p AS "price(eur)", coalesce(n, 0), sum(n) OVER () FROM a',
         "SELECT now(), current_timestamp, now()::date",
         "SELECT * FROM (SELECT avg(p), sum(n) FROM a) AS part",
+        "SELECT *, s ~ 'a' FROM (SELECT f::text, upper(s), s FROM a) AS part",
         "WITH part AS (SELECT avg(n) FROM a) SELECT avg FROM part",
     ],
 )

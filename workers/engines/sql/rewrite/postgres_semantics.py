@@ -58,17 +58,13 @@ from workers.engines.sql.values.types import type_named
 
 # The types of the time functions that are constant within a transaction.
 CLOCKS = dict.fromkeys(("now", "current_timestamp", "get_current_timestamp", "transaction_timestamp"), ZONED)
-CLOCKS |= {
-    "localtimestamp": "TIMESTAMP",
-    "current_localtimestamp": "TIMESTAMP",
-    "current_date": "DATE",
-    "today": "DATE",
-}
+CLOCKS |= dict.fromkeys(("localtimestamp", "current_localtimestamp"), "TIMESTAMP")
+CLOCKS |= dict.fromkeys(("current_date", "today"), "DATE")
 CLOCK_CASTS = CLOCKS | {"localtime": "TIMESTAMP::TIME", "current_time": "TIMETZ"}
 CLOCK_KEYWORDS = ("current_timestamp", "current_date", "current_time", "localtimestamp", "localtime")
 EQUALITIES = {f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN", "DISTINCT_FROM", "NOT_DISTINCT_FROM")}
 CATEGORIES = {"int": "number", "numeric": "number", "float": "number", "text": "text", "bool": "boolean"}
-FUNCTION_NAMES = {"count_star": "count", "list_value": "array", "similar_to": "?column?"}
+FUNCTION_NAMES = {"count_star": "count", "list_value": "array"}
 CONDITIONS = ("where_clause", "having", "condition", "filter", "filter_expr", "when_expr")  # fields of nodes
 CHECKED_CONDITION = f"CASE WHEN typeof(x) = 'BOOLEAN' THEN CAST(x AS BOOLEAN) ELSE error('{NOT_BOOLEAN}') END"
 
@@ -90,8 +86,10 @@ class Rewriter:
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of, self.calls = self._binder.type_of, CallRewriter(self._binder, context.enums)
         self._now, self.reads_clock = string_node((context.now or datetime.now(UTC)).isoformat()), False
+        self._root: Node | None = None
 
     def bind_query(self, query: Node, scope: Scope) -> Columns:
+        self._root = self._root or query
         for cte in query["cte_map"]["map"]:
             scope = scope.with_cte(
                 cte["key"], self.bind_query(cte["value"]["query_node"], scope), cte["value"]["aliases"]
@@ -118,13 +116,14 @@ class Rewriter:
             )
         table_functions.resolve_aliases(query)
         relations, items = self._bind_source(query["from_table"], scope), query["select_list"]
-        names = [(one["alias"] or _default_column_name(one), (one["class"], one.get("function_name"))) for one in items]
-        counts = Counter(name for name, _ in names)
+        names = [one["alias"] or _default_column_name(one) for one in items]
+        forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
         table_functions.expand_series(items)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
-        for item, (name, form) in zip(items, names, strict=True):  # a column keeps the name of what the client wrote
-            is_renamed = form != (item["class"], item.get("function_name")) and name != "?column?"
-            if is_renamed and not item["alias"] and counts[name] == 1:
+        for item, name, form in zip(items, names, forms, strict=True):  # a column keeps the name that the client gave
+            is_inner = query is not self._root  # the outermost query could not be split if it had two equal aliases
+            is_renamed = form != (item["class"], item.get("function_name")) or (is_inner and form[0] == "CAST")
+            if is_renamed and name != "?column?" and (is_inner or counts[name] == 1):
                 item["alias"] = name
         return self._binder.selected_columns(items, relations)
 
@@ -327,7 +326,7 @@ def _default_column_name(node: Node) -> str:
         case "COLUMN_REF":
             name = str(node["column_names"][-1])
             return name.lower() if name.lower() in CLOCKS else name
-        case "FUNCTION" | "WINDOW" if not node.get("is_operator"):
+        case "FUNCTION" | "WINDOW" if not node.get("is_operator") and node.get(WRITTEN) in (None, "extract"):
             name = node.get(WRITTEN) or node["function_name"].lower()
             return str(FUNCTION_NAMES.get(name, name))
         case "CAST":

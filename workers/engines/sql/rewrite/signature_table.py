@@ -145,7 +145,8 @@ extract date_part(text, timestamptz|timestamp|date|time|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
 date_trunc(text, timestamptz, text) timestamptz = @date_trunc
-date_bin(interval, timestamp, timestamp)
+date_bin(interval, timestamp, timestamp) timestamp
+date_bin(interval, timestamptz, timestamptz) = timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z)))
 timezone(text, timestamptz|timestamp)
 isfinite(date|timestamp|timestamptz) bool
 make_date(int4, int4, int4) date = make_date(at_least(x, 1), y, z)
