@@ -146,7 +146,7 @@ def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> 
         (parse("select $1", oids=(23,)) + bind(b"xy", binary=1), "22P03"),
         (message(b"P", b"no end"), "08P01"),
         (message(b"F"), "08P01"),
-        (parse("x" * 1_100_000), "54000"),
+        (parse("x" * (18 << 20)), "54000"),
         (message(b"P", b"\0\xff\0\0\0"), "22021"),
     ],
 )

@@ -18,6 +18,7 @@ TOKENS_MAX = 1 << 20  # a tree takes a hundred bytes and more for each
 # A token with the spaces before it. Where the scanner might see it end elsewhere, nothing matches.
 PLAIN_TOKEN = re.compile(
     rb"""\s*+(?:[eE]'(?>(?:[^'\\]+|\\.|'')*)'(?!\s*+['-])|'[^']*+'|"[^"]*+"|--[^\r\n]*+|(?>/\*.*?(?=/\*|\*/))\*/|"""
+    rb"(?>(\$(?!\d)[\w\x80-\xff]*+\$).*?\1)|"
     rb"""\$?\d++|(?![eE]')[\w\x80-\xff][\w$\x80-\xff]*+|(?!/\*)[^\w'"$])""",
     re.DOTALL,
 )

@@ -42,7 +42,7 @@ LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!
 # Times that duckdb misreads: the year is not first, or they have AM or PM.
 MISREAD = re.compile(r"^\s*\d\d?[-/ ]\d\d?[-/ ]\d|\d ?[AP]M\b", re.IGNORECASE)
 SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
-MISREAD_KEY = re.compile(r"|\*|/.*|\$[^.\[].*", re.DOTALL)  # duckdb takes '' and '$ref' for paths
+MISREAD_KEY = re.compile(r"|\*|\$[^.\[].*", re.DOTALL)  # duckdb takes '' and '$ref' for paths
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
 FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
 JSONB_MEMBER = """CASE WHEN left(native, 1) IN ('{', '[')
