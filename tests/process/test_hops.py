@@ -1,6 +1,7 @@
 """What a command costs the workers: system calls, and waking others."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -8,32 +9,44 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.node import wait_for
+from tests.process.node import Node, wait_for
 from tests.process.scene import key_of_worker, new_node, shared_connection
+from tools.support.wire import Connection
 
-COMMANDS = 500
+
+def trace_system_calls(node: Node, link: Connection, times: int, *command: str | bytes) -> str:
+    """Returns a line for each system call of the workers' loop threads while the command is repeated."""
+    pids, trace = [node.pids()[f"worker-{worker}"] for worker in range(node.workers)], node.directory / "trace"
+
+    def is_traced() -> bool:
+        return all("TracerPid:\t0" not in Path(f"/proc/{pid}/status").read_text() for pid in pids)
+
+    if not shutil.which("strace"):
+        pytest.skip("needs strace")
+    with subprocess.Popen(["strace", "-qo", trace, *(f"-p{pid}" for pid in pids)]) as strace:
+        wait_for(lambda: is_traced() or strace.poll() is not None, "strace to attach")
+        if strace.returncode:
+            pytest.skip("strace may not attach")
+        try:
+            for _ in range(times):
+                link.call(*command)
+        finally:
+            strace.send_signal(signal.SIGINT)
+    return "\n".join(line for line in trace.read_text().splitlines() if "resumed>" not in line)
 
 
-@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
 def test_a_get_takes_three_system_calls_and_a_hop_four_more(tmp_path: Path) -> None:
     with new_node(tmp_path, 2).start() as node, shared_connection(node, 0, 90) as link:
-        pids = [node.pids()[f"worker-{worker}"] for worker in range(2)]
-
-        def is_traced() -> bool:
-            return all("TracerPid:\t0" not in Path(f"/proc/{pid}/status").read_text() for pid in pids)
-
         for worker, most in ((0, 3), (1, 7)):
-            key, trace = key_of_worker(node, worker), tmp_path / "trace"
-            with subprocess.Popen(["strace", "-qo", trace, *(f"-p{pid}" for pid in pids)]) as strace:
-                wait_for(lambda: is_traced() or strace.poll() is not None, "strace to attach")
-                if strace.returncode:
-                    pytest.skip("strace may not attach")
-                for _ in range(COMMANDS):
-                    link.call("GET", key)
-                strace.send_signal(signal.SIGINT)
-            calls = "\n".join(line for line in trace.read_text().splitlines() if "resumed>" not in line)
+            calls = trace_system_calls(node, link, 500, "GET", key_of_worker(node, worker))
             counts = sorted(between.count("\n") for between in calls.split('"$-1')[1:-1])
             assert 3 <= counts[len(counts) // 4] <= most, calls[-2000:]  # periodic work adds to some
+
+
+def test_a_worker_does_not_sleep_while_python_has_callbacks(tmp_path: Path) -> None:
+    with new_node(tmp_path, 1).start() as node, Connection(node.port, 90) as link:
+        commands = re.findall(r'DBSIZE.*?":0', trace_system_calls(node, link, 30, "DBSIZE"), re.DOTALL)
+        assert set(re.findall(r"epoll_p?wait\(.*\], \d+, (-?\d+)", "".join(commands))) == {"0"}
 
 
 def test_info_is_exact_without_asking_the_other_workers(tmp_path: Path) -> None:
