@@ -165,7 +165,7 @@ def test_a_log_that_goes_on_while_it_is_copied_has_no_gap(tmp_path, monkeypatch)
         (tmp_path / f"wal-{number:016d}").touch()
     written = [2, 0]
 
-    def read(name, number, moment_ms):
+    def read(name, number, moment_ms, _journaled: object):
         found = written[number - 1]
         written[:] = [4, 1]
         return memoryview(bytes(4)), found, 0  # nothing follows
