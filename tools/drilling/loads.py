@@ -76,6 +76,7 @@ WORKS = {
             ("SQL", "CREATE TABLE events (id bigserial PRIMARY KEY, name text)"),
             ("SQL", "SELECT count(*) FROM events"),
         ],
+        warm_up_s=0.5,
     ),
 }
 

@@ -42,7 +42,7 @@ SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_M
 NODE_MIB, WORKER_MIB = 128, 512
 FEW_REQUESTS = volume.CLOUD._replace(requests_per_s=300)
 LINK_MBIT = 100  # shared by all lanes
-PEAK_S, SAMPLE_S, PATIENCE_S = 1.0, 0.2, 120.0
+PEAK_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 3.0, 120.0
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 
 
@@ -63,17 +63,14 @@ class LimitedCluster(LocalCluster):
         return max(sum(replica.term for replica in self.document(node).replicas) for node in self.numbers)
 
     def wait_until_idle(self) -> None:
-        """Waits until the nodes have finished the commands of closed connections."""
-
-        def applied() -> list[int]:
-            return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
-
-        def is_idle() -> bool:
-            before = applied()
+        """Gives the nodes up to IDLE_S to finish the commands of closed connections."""
+        until_s, before = time.monotonic() + IDLE_S, None
+        while time.monotonic() < until_s:
+            applied = [replica.applied for node in self.numbers for replica in self.document(node).replicas]
+            if applied == before:
+                return
+            before = applied
             time.sleep(SAMPLE_S)
-            return applied() == before
-
-        wait_for(is_idle, "the end of the abandoned work", PATIENCE_S)
 
     def set_up(self, commands: Sequence[Command]) -> None:
         """Runs the commands. One that times out, as it may while a sidecar starts, is repeated."""
@@ -250,6 +247,7 @@ def main() -> int:
     if why := volume.unavailable():
         parser.error(why)
     isolate_network()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes and volumes are removed
     directory, failed = Path(tempfile.mkdtemp(prefix="overload-")), 0
     print(f"{'setup':13}{'work':11}{'scarce':14}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6} {'MiB':>5}")
     for setup in options.setup or SETUPS:
