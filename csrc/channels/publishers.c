@@ -9,12 +9,20 @@
 #define BACKLOG_BYTES_MAX 1048576
 #define HELD_AS_PUBLISHER (ND_WORKERS_MAX + 1) /* a value of conn.held */
 
+/* The ring's overflow queue counts too: other clients' commands and replies wait behind the messages in it. */
+static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
+{
+    if (!e->rings || worker == e->cfg.self)
+        return 0;
+    return e->pubsub->peers[worker].messages.len + nd_ringset_queued_bytes(e->rings, worker + 1);
+}
+
 static uint64_t largest_backlog(const nd_engine *e)
 {
     uint64_t largest = 0;
     for (uint32_t i = 0; i < e->cfg.workers + e->remotes_n; i++) {
         const uint64_t n =
-            i < e->cfg.workers ? e->pubsub->peers[i].messages.len : remote_backlog(e, &e->remotes[i - e->cfg.workers]);
+            i < e->cfg.workers ? worker_backlog(e, i) : remote_backlog(e, &e->remotes[i - e->cfg.workers]);
         largest = n > largest ? n : largest;
     }
     return largest;

@@ -233,6 +233,7 @@ static void a_publisher_waits_for_another_worker(void)
         turn_if_called(&ws[0], 0);
         ND_ASSERT(replies(&cs[0]) < N);
     }
+    ND_ASSERT(nd_ringset_queued_bytes(ws[0].rings, 2) < 3 * sizeof value); /* replies would wait behind these */
     while (cs[1].in_len < N * (strlen(head) + sizeof value + 2))
         if (!client_io(&cs[1]) && !turn_if_called(&ws[1], 0) && !turn_if_called(&ws[0], 0) && !client_io(&cs[0]))
             ND_ASSERT(somebody_is_called(ws, cs, 2));

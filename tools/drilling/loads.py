@@ -22,7 +22,7 @@ from tools.support.wire import encode
 Command = tuple[bytes | str | int, ...]
 
 OVERLOAD = 10
-CONNECTIONS = 8
+CONNECTIONS, CONSUMERS = 8, 4
 PEAK_BATCHES = 8  # unanswered on each connection while the peak is measured; enough to saturate a node
 LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
@@ -151,10 +151,12 @@ class Load:
         """Returns coroutines that run until they are cancelled."""
         if self._commands[0][0] == "AUTH":
             return [self._log_in() for _ in range(LOGIN_CLIENTS * (OVERLOAD if self._peak else 1))]
-        consumers = [self._consume() for _ in range(CONNECTIONS // 2 if self._work.consumer else 0)]
+        consumers = [self._consume() for _ in range(CONSUMERS if self._work.consumer else 0)]
         return consumers + [self._produce() for _ in range(CONNECTIONS)]
 
     async def _produce(self) -> None:
+        while "SUBSCRIBE" in self._work.consumer and len(self._unread) < CONSUMERS:
+            await asyncio.sleep(LIGHT_PAUSE_S)
         async with connect(next(self._ports), self.tally) as link, asyncio.TaskGroup() as tasks:
             if self._peak:
                 tasks.create_task(self._offer(link))
@@ -188,8 +190,9 @@ class Load:
             while True:
                 await link.call(self._work.consumer)
                 while self._work.consumer[0] == "SUBSCRIBE":
+                    self._unread.setdefault(link, 0)
                     size = len(await link.receive())
-                    self._unread[link] = self._unread.get(link, 0) - size
+                    self._unread[link] -= size
 
     async def _log_in(self) -> None:
         while True:
