@@ -51,6 +51,17 @@ def test_scan_honours_count_and_a_later_script_continues_it(node: Node) -> None:
         assert client.keys("page:*") == []
 
 
+def test_a_scan_with_one_script_for_each_page_takes_few_scripts(node: Node) -> None:
+    keys, pages, cursor = [b"paged:%d" % n for n in range(1600)], [], None
+    with node.client() as client:
+        client.mset(dict.fromkeys(keys, 1))
+        while cursor != b"0":
+            cursor, page = client.eval("return redis.call('scan', ARGV[1], 'match', 'paged:*')", 0, cursor or 0)
+            pages.append(page)
+        client.delete(*keys)
+    assert len(pages) < 20 and sorted(key for page in pages for key in page) == sorted(keys)
+
+
 def test_keys_that_are_read_on_copies_count_as_used(node: Node) -> None:
     flags, groups = [f"flag:{n}" for n in range(40)], [f"group:{n}" for n in range(40)]
     with node.client() as client, client.pipeline(transaction=False) as pipe:

@@ -13,6 +13,10 @@
 #include "groups/txn/txn.h"
 
 #define LISTS_MAX 64 /* most prefetched KEYS, SCAN and DBSIZE results per script call */
+/* Each script lists all keys anew. So one that resumes another's SCAN gets at least this fraction of them, up to a number
+ * that Lua's unpack takes with ease. */
+#define RESUMED_DIVISOR 16
+#define RESUMED_KEYS_MAX 2000
 #define OFFSET_BITS 24
 #define LISTS_BYTES_MAX (1u << OFFSET_BITS)
 
@@ -184,7 +188,10 @@ void keyspace_end_script(speculation *t)
 
 static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *range, nd_reply *reply)
 {
+    const bool resumes = range->cursor && !e->script->speculation.scans;
     const scan_order *o = scan_order_of(&e->script->speculation, list);
+    const size_t least = o->n / RESUMED_DIVISOR < RESUMED_KEYS_MAX ? o->n / RESUMED_DIVISOR : RESUMED_KEYS_MAX;
+    const size_t count = resumes && (size_t)range->count < least ? least : (size_t)range->count;
     size_t first = 0, end = o->n;
     while (first < end) {
         const size_t middle = (first + end) / 2;
@@ -193,7 +200,7 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
         else
             end = middle;
     }
-    end = e->level >= LEVEL_SCRIPT_CURSORS && (size_t)range->count < o->n - first ? first + (size_t)range->count : o->n;
+    end = e->level >= LEVEL_SCRIPT_CURSORS && count < o->n - first ? first + count : o->n;
     while (end < o->n && o->keys[end] >> OFFSET_BITS == o->keys[end - 1] >> OFFSET_BITS)
         end++;
     char cursor[ND_I64_CHARS];
