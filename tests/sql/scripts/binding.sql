@@ -13,4 +13,5 @@ SELECT a.id, l.x::text FROM notes a JOIN notes b USING (id), LATERAL (SELECT b.f
 SELECT ARRAY[n] @> '{7}', ARRAY[hex] && '{6162}', ARRAY[n] || '{1}', '7' = ANY(ARRAY[n]), ARRAY[]::int[] FROM notes ORDER BY id
 SELECT extract(day FROM made) * interval '1 hour', made + extract(dow FROM made)::int, '2024-01-01 10:00:00.56'::timestamptz(1) FROM notes ORDER BY id
 SELECT regr_slope(f, id), var_samp(f), corr(f, 1), string_agg(hex, ',' ORDER BY id) FROM notes WHERE id > 0
+SELECT code = ANY('{"a  "}'), array_to_string(ARRAY[n > 0], ','), array_to_string((SELECT array_agg(f ORDER BY f) FROM notes), ',') FROM notes ORDER BY id
 DROP TABLE notes

@@ -189,6 +189,9 @@ class CallRewriter:
             if (family, kind) == ("output", INET):
                 return cast_to(value, "VARCHAR")
             return value if kind in (UNKNOWN, "VARCHAR") else cast_to(self._before_cast(value, "VARCHAR"), "VARCHAR")
+        if family == "texts" and kind not in (UNKNOWN, "VARCHAR[]"):
+            text = self._convert_argument(column_ref_node("element") | {BOUND: kind.rpartition("[")[0]}, "output", "")
+            return fill_template("list_transform(x, lambda element: y)", x=value, y=text) | {BOUND: "VARCHAR[]"}
         wanted = beside if family in families_of(beside) and family != "text" else FAMILY_TYPES.get(family, "")
         if kind != UNKNOWN:
             is_exact = family == "element" or family in families_of(kind)
@@ -260,8 +263,7 @@ class CallRewriter:
             case "array_text" | "cardinality" if kinds[0].endswith("][]"):
                 raise SqlError("0A000", f"{name} of an array of arrays is not supported")
             case "array_text":
-                text = self._convert_argument(column_ref_node("element") | {BOUND: kinds[0][:-2]}, "output", "")
-                return fill_template("texts_text(list_transform(x, lambda element: y))", x=arguments[0], y=text)
+                return function_call_node("texts_text", self._convert_argument(arguments[0], "texts", ""))
             case "cardinality":
                 return "len(x)"
             case "array_length" if not kinds[0].endswith("][]"):

@@ -53,6 +53,7 @@ from workers.engines.sql.rewrite.numeric_semantics import recursive_type, wide_c
 from workers.engines.sql.rewrite.ordering import has_own_order, is_enum, rewrite_sort_keys, sort_key
 from workers.engines.sql.rewrite.row_values import expand_row_comparison
 from workers.engines.sql.rewrite.signatures import families_of
+from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
 
@@ -291,7 +292,8 @@ class Rewriter:
                 array, "VARCHAR[]" if (kind := self._type_of(value)) in ("", UNKNOWN) else f"{kind}[]"
             )
             kind = "" if (kind := self._type_of(array)) == UNKNOWN else kind
-            replace_node(array, expand("coalesce(x, [NULL])", [array]) | {BOUND: kind})
+            elements = "list_transform(x, lambda one: rtrim(one, ' '))" if kind.startswith(CHAR) else "x"
+            replace_node(array, expand(f"coalesce({elements}, [NULL])", [array]) | {BOUND: kind})
         if len(columns := self.bind_query(query, scope)) == 1:
             other = column_ref_node("compared") | {BOUND: columns[0][1]}
             if self._compare(node["comparison_type"], [value, other]):

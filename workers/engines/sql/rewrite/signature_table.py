@@ -175,8 +175,8 @@ array_position(array, element) int4
 array_position(array, element, int) int4 = CASE WHEN z IS NULL THEN error('SQLSTATE 22004: the position is null')
     ELSE list_position(x[greatest(z, 1):], y) + greatest(z, 1) - 1 END
 array_remove(array, element)
-array_to_string(array, text) text = CASE WHEN x IS NOT NULL AND y IS NOT NULL THEN coalesce(native, '') END
-array_to_string(array, text, text) text = CASE WHEN y IS NOT NULL
+array_to_string(texts, text) text = CASE WHEN x IS NOT NULL AND y IS NOT NULL THEN coalesce(native, '') END
+array_to_string(texts, text, text) text = CASE WHEN y IS NOT NULL
     THEN array_to_string(list_transform(x, lambda one: coalesce(one::VARCHAR, z)), y) END
 &&(array, array) bool
 @>(array, array) bool = CASE WHEN x IS NOT NULL THEN native AND list_count(y) = len(y) END
@@ -208,6 +208,7 @@ json_object(texts) = @refused use json_build_object
 
 count(any) int
 sum(int4) int = native
+sum(float4) float4 = native
 sum(int) = native::DECIMAL(38, 0)
 sum(numeric|float)
 sum(interval) interval = @interval_sum
