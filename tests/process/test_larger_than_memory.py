@@ -42,8 +42,19 @@ def test_more_than_fits_in_memory_is_served_whole(tmp_path: Path) -> None:
 
 # Proves: S22b
 def test_writes_wait_for_a_checkpoint_that_is_slower_than_they_are(tmp_path: Path) -> None:
-    """160 MB are sent, 16 may be changed, the disk takes half a MB a second: reads go on, memory keeps its bound."""
-    slow = {**SETTINGS, "store.txn_rows_max": 100, "store.pause_us": 200_000, "clients.deadline_ms": 1000}
+    """24 MB are sent, 16 may be changed, and the disk takes a MB a second."""
+    with Node(tmp_path, {**SETTINGS, "store.txn_rows_max": 100, "store.pause_us": 100_000}) as one:
+        pipe = one.start().client(retry=None, socket_timeout=120).pipeline(transaction=False)
+        for number in range(24_000):
+            pipe.set(f"key:{number}", value(number))
+        assert all(pipe.execute())
+        assert total(values(one), "nodedb_store_dirty_rows") < 22_000
+
+
+# Proves: S22b
+def test_writes_are_refused_while_a_checkpoint_stalls(tmp_path: Path) -> None:
+    """160 MB are sent, and the checkpoint pauses for longer than the deadline: reads go on, memory keeps its bound."""
+    slow = {**SETTINGS, "store.txn_rows_max": 100, "store.pause_us": 1_000_000, "clients.deadline_ms": 400}
     with Node(tmp_path, slow) as one:
         client = one.start().client(retry=None)
         retried(lambda: client.set("old", 1))
