@@ -39,6 +39,7 @@ class RefillMonitor:
         self._led_s = time.monotonic()  # when no group was last known to lack a leader
 
     async def run(self, guard: QuorumGuard) -> None:
+        await asyncio.to_thread(set_aside.finish_deletion, self._data_dir)
         while True:
             try:
                 await self._check(guard)

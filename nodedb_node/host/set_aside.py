@@ -57,6 +57,11 @@ def delete(entry: Entry) -> None:
     shutil.rmtree(trash)
 
 
+def finish_deletion(data_dir: str) -> None:
+    """Deletes what is left of an entry if the process ended during `delete`."""
+    shutil.rmtree(Path(data_dir, DIRECTORY, TRASH), ignore_errors=True)
+
+
 def keep_forever(data_dir: str) -> None:
     """Exempts the entries from deletion, because the node goes on without having been refilled."""
     if list_entries(data_dir):

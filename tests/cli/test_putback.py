@@ -1,13 +1,15 @@
 """Files that a node sets aside: when they go, and how they come back."""
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
 
 from nodedb_node.cli.putback import command
-from nodedb_node.control.refill import groups_at_risk
+from nodedb_node.control.refill import RefillMonitor, groups_at_risk
 from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import open_data_dir, reason_not_to_rejoin
 from nodedb_node.multiraft.start import open_log
@@ -44,6 +46,15 @@ def test_the_earliest_files_come_back_and_none_is_lost(tmp_path: Path, has_voted
     set_aside.keep_forever(data_dir)
     assert not set_aside.list_entries(data_dir)
     assert {path.read_text() for path in tmp_path.rglob("rows")} == {"first", "second", "third"}
+
+
+def test_a_start_finishes_an_interrupted_deletion(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in (set_aside.TRASH, "1.catalog"):
+        (tmp_path / set_aside.DIRECTORY / name / "rows").mkdir(parents=True)
+    monkeypatch.setattr(asyncio, "sleep", AsyncMock(side_effect=InterruptedError))  # ends the loop after one check
+    with pytest.raises(InterruptedError):
+        asyncio.run(RefillMonitor(str(tmp_path), lambda: None, lambda: False).run(None))
+    assert [path.name for path in (tmp_path / set_aside.DIRECTORY).iterdir()] == ["1.catalog"]
 
 
 def test_a_group_is_at_risk_until_it_has_a_spare_voter_and_no_node_is_damaged() -> None:
