@@ -96,8 +96,8 @@ def _is_pivot_header(head: list[list[str]], body: list[list[str]], follows_title
         return has_groups and are_names and all(levels)
     if any(last[start:]) or looks_like_data(last) or not all(levels):
         return False
-    if levels:
-        return has_groups or are_names
+    if levels:  # in a single column, a word or a year above a missing value is ordinary data
+        return has_groups or (are_names and (len(top) > 1 or not head[0][0]))
     return (follows_title or "" in head[0][1:start]) and all(any(row[start:]) for row in body)
 
 

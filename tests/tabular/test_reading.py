@@ -538,6 +538,15 @@ def test_the_header_rows_of_a_pivot_table_are_no_data(read, pivot, names, as_wor
     assert (",".join(found.columns), len(found.rows), [*found.bad]) == (names, len(table), [2, 3])
 
 
-@pytest.mark.parametrize("text", [",a,b\nx,1,2\ny,,\nz,3,4", "a,b\nx,\ny,1\nz,2", "a,born\nx,1990\ny,\nz,1985"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        ",a,b\nx,1,2\ny,,\nz,3,4",
+        "a,b\nx,\ny,1\nz,2",
+        "a,born\nx,1990\ny,\nz,1985",
+        "a,price\nx,1999\ny,\nz,5",
+        "a,size\nx,XL\ny,\nz,42",
+    ],
+)
 def test_rows_with_missing_values_are_no_header(read, text):
     assert len(read(text, key=None).rows) == 3
