@@ -22,8 +22,8 @@ static void update_moved_time(nd_engine *e, dist_txn *s)
             moved_ms = p->heard_ms;
     if (moved_ms > s->moved_ms)
         s->moved_ms = moved_ms;
-    if (moved_ms > e->coordinator->queue.moved_ms)
-        e->coordinator->queue.moved_ms = moved_ms;
+    if (s->heard_ms > e->coordinator->queue.moved_ms) /* `stuck` excepts those that need a silent group */
+        e->coordinator->queue.moved_ms = s->heard_ms;
 }
 
 uint64_t nd_engine_transactions_moved_ms(const nd_engine *e) { return e->coordinator->queue.moved_ms; }
@@ -33,8 +33,12 @@ static bool is_participants_step(const nd_due_step *step)
     return step->what == ND_DUE_LOCK || step->what == ND_DUE_SLICE || step->what == ND_DUE_FREE;
 }
 
+static void renew_if_queue_moved(nd_engine *e, dist_txn *s, const vshard_bits *stuck);
+
 void txn_progress_begin_step(nd_engine *e, dist_txn *s, const nd_due_step *step)
 {
+    if (step->what == ND_DUE_LOCK && !s->answered && !s->heard_ms && !s->parts[0].owed_ms) /* it leaves the queue */
+        renew_if_queue_moved(e, s, &e->coordinator->queue.stuck);
     if (step->what == ND_DUE_JUDGE || step->what == ND_DUE_RESULT || (step->what == ND_DUE_SLICE && step->part == 0))
         update_moved_time(e, s); /* a round has ended */
     if (step->what == ND_DUE_JUDGE)
@@ -130,17 +134,22 @@ static void renew_running(nd_engine *e, vshard_bits *stuck)
     }
 }
 
+static void renew_if_queue_moved(nd_engine *e, dist_txn *s, const vshard_bits *stuck)
+{
+    for (uint32_t k = 0; k < s->n; k++)
+        if (bit_is_set(stuck->bits, s->parts[k].vshard))
+            return;
+    renew_transaction(e, s, e->coordinator->queue.moved_ms);
+}
+
 /* Renews the transactions that wait for earlier ones, in the sequencer or for a batch. */
 static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
 {
     const coordinator *all = e->coordinator;
     for (uint32_t i = 0; i < all->cap; i++) {
         dist_txn *s = all->v[i];
-        bool moves = s && dist_txn_is_sequenced(s) && !s->answered && nd_sequencer_is_waiting(all->sequencer, s->id);
-        for (uint32_t k = 0; moves && k < s->n; k++)
-            moves = !bit_is_set(stuck->bits, s->parts[k].vshard);
-        if (moves)
-            renew_transaction(e, s, all->queue.moved_ms);
+        if (s && dist_txn_is_sequenced(s) && !s->answered && nd_sequencer_is_waiting(all->sequencer, s->id))
+            renew_if_queue_moved(e, s, stuck);
     }
     for (batch_member *m = all->queue.first; m; m = m->next)
         if (!vshards_intersect(stuck, &m->vshards))
