@@ -870,6 +870,7 @@ void coordinator_advance(nd_engine *e)
     }
     if (all->queue.first || nd_sequencer_txn_count(all->sequencer) || commit_records_remain(e))
         start_coordinating(e);
+    txn_progress_catch_up(e);
     for (uint32_t i = 0; i < ROUNDS_MAX && !e->fatal; i++) {
         txn_batches_start(e);
         all->due = false;

@@ -80,6 +80,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     bool ticked;          /* a tick has yet to be handled */
     uint64_t moved_ms;    /* when any transaction last made progress */
     vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
+    uint64_t renewed_ms;  /* when the deadlines were last renewed */
 } batch_queue;
 
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */

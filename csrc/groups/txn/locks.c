@@ -81,6 +81,7 @@ static void set_lock_state(nd_engine *e, uint32_t vshard, int state)
     vshard_lock *v = &e->locks->v[vshard];
     bool before = is_locked_or_has_waiters(v);
     v->state = state;
+    v->changed_us = e->now_us;
     v->slow &= state == STATE_LOCKED;
     e->locked_n += (uint32_t)is_locked_or_has_waiters(v) - before;
     if (state == STATE_UNLOCKED && v->first)

@@ -60,6 +60,7 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
     key_filter clients;                /* hashes of the clients that have a command in the queue */
     bool slow;                         /* `tx` is making progress with large values (txn_progress.h) */
     uint64_t moved_ms;                 /* when the lock was last released, or its holder known to make progress */
+    uint64_t changed_us;               /* when `state` was last set */
 } vshard_lock;
 
 #define LOCKS_ALONE UINT64_MAX

@@ -2,10 +2,11 @@
 #include "groups/txn/txn_progress.h"
 
 #include "clients/progress.h"
-#include "engine/group.h"
+#include "groups/batch.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 
+#define LATE_TICK_MS 200
 #define FAILED_ATTEMPTS_MAX 4  /* from then on, releasing locks for another attempt is no progress */
 #define STEP_BYTES_PER_MS 2048 /* a request is not resent before it could have been written at this rate */
 
@@ -14,12 +15,29 @@ enum { HOLDER_IS_SLOW = 's', HOLDER_MOVES = 'm' };
 
 /* ---- at the coordinator ---- */
 
+/* Returns when the transaction last heard from any of its participants in the group. */
+static uint64_t group_heard_ms(const nd_engine *e, const dist_txn *s, uint32_t number)
+{
+    uint64_t heard_ms = 0;
+    for (const participant *p = s->parts; p < s->parts + s->n; p++)
+        if (p->heard_ms > heard_ms && group_number_of_vshard(e, p->vshard) == number)
+            heard_ms = p->heard_ms;
+    return heard_ms;
+}
+
 static void update_moved_time(nd_engine *e, dist_txn *s)
 {
     uint64_t moved_ms = s->heard_ms;
-    for (const participant *p = s->parts; p < s->parts + s->n; p++)
-        if (p->owed_ms && p->heard_ms < moved_ms)
-            moved_ms = p->heard_ms;
+    group_set checked = {0};
+    for (const participant *p = s->parts; p < s->parts + s->n; p++) {
+        const uint32_t number = group_number_of_vshard(e, p->vshard);
+        if (!p->owed_ms || group_set_contains(&checked, number))
+            continue;
+        group_set_add(&checked, number);
+        /* Each attempt brings new answers, which must not hide for ever a lock that never comes. */
+        const uint64_t heard_ms = s->failed_attempts < FAILED_ATTEMPTS_MAX ? group_heard_ms(e, s, number) : p->heard_ms;
+        moved_ms = heard_ms < moved_ms ? heard_ms : moved_ms;
+    }
     if (moved_ms > s->moved_ms)
         s->moved_ms = moved_ms;
     if (s->heard_ms > e->coordinator->queue.moved_ms) /* `stuck` excepts those that need a silent group */
@@ -156,18 +174,50 @@ static void renew_waiting(nd_engine *e, const vshard_bits *stuck)
             txn_progress_renew(e, &m->to, &m->began_ms, all->queue.moved_ms);
 }
 
+static void renew_transactions(nd_engine *e)
+{
+    vshard_bits stuck = {0};
+    renew_running(e, &stuck);
+    renew_waiting(e, &stuck);
+    e->coordinator->queue.stuck = stuck;
+    e->coordinator->queue.renewed_ms = dist_txn_now(e);
+}
+
+void txn_progress_catch_up(nd_engine *e)
+{
+    if (dist_txn_now(e) >= e->coordinator->queue.renewed_ms + LATE_TICK_MS)
+        renew_transactions(e);
+}
+
+/* Whether the list has a batch that was opened by that time. */
+static bool has_batch_from(const batch *b, uint64_t time_us)
+{
+    while (b && b->opened_us > time_us)
+        b = b->next;
+    return b != NULL;
+}
+
+/* While the entry that takes or releases the lock is on its way through the log, the lock's queue moves with the log. */
+static uint64_t lock_moved_ms(const nd_engine *e, uint32_t vshard)
+{
+    const vshard_lock *v = &e->locks->v[vshard];
+    const group *g = vshard_group(e, vshard);
+    const bool is_logging = v->state != STATE_LOCKED &&
+                            (has_batch_from(g->flying, v->changed_us) || has_batch_from(g->sealed, v->changed_us) ||
+                             has_batch_from(g->open, v->changed_us));
+    const uint64_t log_ms = is_logging ? batches_moved_ms(e, g) : 0;
+    return log_ms > v->moved_ms ? log_ms : v->moved_ms;
+}
+
 void txn_progress_report(nd_engine *e)
 {
     for (uint32_t vshard = e->vshard_first; vshard <= e->vshard_last && e->locked_n; vshard++) {
         const vshard_lock *v = &e->locks->v[vshard];
         for (deferred_cmd *k = v->first; k; k = k->next)
             if (k->row != e->lock_row || !deferred_is_past_deadline(e, k)) /* otherwise it was cancelled */
-                progress_renew(e, &k->to, &k->start_ms, v->moved_ms);
+                progress_renew(e, &k->to, &k->start_ms, lock_moved_ms(e, vshard));
     }
-    vshard_bits stuck = {0};
-    renew_running(e, &stuck);
-    renew_waiting(e, &stuck);
-    e->coordinator->queue.stuck = stuck;
+    renew_transactions(e);
 }
 
 static uint8_t holder_state(const nd_engine *e, const nd_tx *tx)

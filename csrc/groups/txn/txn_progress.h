@@ -1,6 +1,6 @@
 /* txn_progress.h: the progress of distributed transactions, and of the commands that wait for them (clients/progress.h).
  *
- * A transaction moves when a request is answered or gets a notice, unless another participant is silent. The queue at
+ * A transaction moves when a request is answered or gets a notice, unless one of its groups is silent. The queue at
  * the coordinator moves when any transaction does, except for the members behind one that is stuck.
  *
  * A participant queries the coordinator about each lock that stays open (nd.fate). The reply says whether the holder
@@ -19,7 +19,8 @@ void txn_progress_step_succeeded(const nd_engine *e, dist_txn *s, const nd_due_s
 void txn_progress_take_notice(nd_engine *e, dist_txn *s, const dest *to, uint8_t notice);
 /* As progress_renew. Returns true if the deadline has restarted. */
 bool txn_progress_renew(nd_engine *e, const dest *to, uint64_t *began_ms, uint64_t moved_ms);
-void txn_progress_report(nd_engine *e); /* call at each tick */
+void txn_progress_report(nd_engine *e);   /* call at each tick */
+void txn_progress_catch_up(nd_engine *e); /* call before deadlines are checked, in case the tick is late */
 
 /* At the coordinator: replies to the query about the transaction with this encoded number. */
 void txn_progress_answer_query(nd_engine *e, const nd_arg *number, const dest *to);
