@@ -1,7 +1,8 @@
 /* admission.c: see admission.h. */
 #include "clients/admission.h"
 
-#define QUEUE_MS 30      /* the time that admitted work should spend in queues */
+#define QUEUE_MS 30 /* the time that admitted work should spend in queues */
+#define LATE_TICK_US 300000
 #define SMALL_BYTES 4096 /* a connection without work in flight never waits with a command up to this size */
 
 static bool fits_share(const admission *a, const conn *c, size_t cost)
@@ -22,10 +23,10 @@ static void enqueue(nd_engine *e, conn *c)
         c->ticket = ++a->tickets;
     c->has_turn = false;
     list_push(&a->waiting, c->idx);
-    uint32_t *at = &a->waiting.v[a->waiting.n - 1];
-    for (; at > a->waiting.v && e->conns[at[-1]] && e->conns[at[-1]]->ticket > c->ticket; at--)
-        *at = at[-1];
-    *at = c->idx;
+    uint32_t *queue = a->waiting.v, at = a->waiting.n - 1;
+    for (; at > 0 && e->conns[queue[at - 1]] && e->conns[queue[at - 1]]->ticket > c->ticket; at--)
+        queue[at] = queue[at - 1];
+    queue[at] = c->idx;
 }
 
 bool admission_request(nd_engine *e, conn *c, size_t size)
@@ -110,7 +111,12 @@ void admission_resume_waiting(nd_engine *e)
     a->eased = false;
 }
 
-void admission_lift_limit(nd_engine *e) { e->admission.lifted_until_us = e->now_us + e->cfg.deadline_ms * 1000ull; }
+void admission_lift_limit(nd_engine *e)
+{
+    /* A worker whose own ticks are late lacks CPU time, and more work would make that worse. */
+    if (e->now_us < e->admission.tick_us + LATE_TICK_US)
+        e->admission.lifted_until_us = e->now_us + e->cfg.deadline_ms * 1000ull;
+}
 
 void admission_update_limit(nd_engine *e)
 {
