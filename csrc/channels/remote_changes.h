@@ -12,7 +12,6 @@
 #include "engine/remotes.h"
 
 /* cffi:begin */
-#define ND_LEVEL_REMOTE_TRACKING 9
 /* Whether any worker of this node has tracking clients. */
 int nd_engine_has_trackers(const nd_engine *e);
 /* Renews the subscriptions; call every tick while the node has tracking clients. `replicated` lists the groups whose

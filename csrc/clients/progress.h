@@ -10,7 +10,6 @@
 #define ND_PROGRESS_H
 #include "clients/conn.h"
 
-#define LEVEL_PROGRESS 10 /* the apply level from which other nodes understand notices */
 /* Long enough for any single computation. The sender ends it with PROGRESS_MADE if the command stops progressing. */
 #define PROGRESS_GRACE_MS 300000
 

@@ -7,6 +7,7 @@
  */
 #ifndef ND_CMD_H
 #define ND_CMD_H
+#include "base/levels.h"
 #include "base/nd.h"
 #include "commands/reply.h"
 #include "store/store.h"
@@ -44,15 +45,6 @@
 /* The highest apply level that this version knows. An entry's header has the highest level of its commands. The level
  * rises with each change that older versions would misread: see nodedb_node/membership/levels.py. */
 #define ND_APPLY_LEVEL 11
-/* From this level on, writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so
- * every entry of a cluster at this level has at least this level. */
-#define ND_LEVEL_LONG_OFFSETS 8
-/* From this level on, the label index also lists series without labels (series/index.h). */
-#define ND_LEVEL_UNLABELLED 8
-/* From this level on, ONCE keeps both shapes of a reply whose shape depends on the protocol. */
-#define ND_LEVEL_KEPT_SHAPES 8
-/* From this level on, FLUSHDB leaves the replies that ONCE keeps, which may belong to any database. */
-#define ND_LEVEL_FLUSHDB_KEEPS_REPLIES 8
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 

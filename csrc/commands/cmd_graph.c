@@ -13,7 +13,6 @@
 #define ANCHOR_BYTES_MIN 3 /* the store reads this many bytes to see whether a row owns pages */
 #define UID_AT 3           /* behind the MessagePack headers of the array and of the uid */
 #define NAME_BYTES_MAX 1024
-#define LEVEL_RENAME 9 /* older versions would sweep a renamed graph */
 
 /* As cmd_lookup, but a row of another type is answered with WRONGTYPE and counts as a failure (< 0). */
 static int lookup_graph_key(nd_cmd *c, nd_row *row)
@@ -59,7 +58,7 @@ static void cmd_nd_graph_set(nd_cmd *c)
 
 bool graph_may_rename(nd_cmd *c, const nd_row *anchor, const nd_arg *to, uint8_t uid[GRAPH_UID_BYTES])
 {
-    if (c->level < LEVEL_RENAME || nd_db_of_key(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
+    if (c->level < ND_LEVEL_GRAPH_RENAME || nd_db_of_key(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
         nd_reply_non_redis_error(c->reply, ERR_GRAPH_STAYS);
         return false;
     }

@@ -6,7 +6,6 @@
 #define ND_CMD_STAGING_H
 #include "commands/cmd.h"
 
-#define STAGING_LEVEL 10
 #define STAGING_CHUNK_BYTES (1u << 20) /* a list of pages is at most this long, unless it has only one page */
 #define STAGING_LASTS_MS 20000         /* a staging row expires this long after its last chunk */
 #define STAGING_DONE 's'               /* the first byte of a reply that is not an error */

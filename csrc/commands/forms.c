@@ -9,8 +9,6 @@
 #include "commands/rdb/vset.h"
 #include "commands/stream/stream.h"
 
-#define LEVEL_OF_CONDITIONS 7 /* also the level of the other options of Redis 8.0 to 8.4 */
-
 static bool is_one_of(const nd_arg *arg, const char *const *words)
 {
     while (*words && !cmd_is_word(arg, *words))
@@ -22,7 +20,7 @@ static uint8_t min_apply_level_for_options(const nd_arg *argv, uint32_t argc, ui
 {
     for (uint32_t i = first; i < argc; i++)
         if (is_one_of(&argv[i], words))
-            return LEVEL_OF_CONDITIONS;
+            return ND_LEVEL_REDIS_8_OPTIONS;
     return 0;
 }
 
@@ -35,16 +33,16 @@ static uint8_t min_apply_level_for_restore_payload(const nd_arg *argv, uint32_t 
     if (of_version)
         return of_version;
     if (argv[3].ptr[0] == RDB_MODULE && rdb_is_bloom(argv[3].ptr + 1, argv[3].len - 1))
-        return BLOOM_LEVEL;
+        return ND_LEVEL_BLOOM;
     const bool vectors = argv[3].ptr[0] == RDB_MODULE && rdb_is_vset(argv[3].ptr + 1, argv[3].len - 1);
-    return vectors ? VSET_LEVEL : nd_rdb_required_apply_level(argv[3].ptr[0]);
+    return vectors ? ND_LEVEL_VECTOR_SETS : nd_rdb_required_apply_level(argv[3].ptr[0]);
 }
 
 static uint8_t min_apply_level_for_set_options(const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 3; i < argc; i++)
         if (argv[i].len >= 4 && (argv[i].ptr[0] | 32) == 'i' && (argv[i].ptr[1] | 32) == 'f')
-            return LEVEL_OF_CONDITIONS;
+            return ND_LEVEL_REDIS_8_OPTIONS;
     return 0;
 }
 
@@ -52,14 +50,14 @@ static uint8_t min_apply_level_for_bitop_operator(const nd_arg *argv, uint32_t a
 {
     static const char *const words[] = {"diff", "diff1", "andor", "one", NULL};
     (void)argc;
-    return is_one_of(&argv[1], words) ? LEVEL_OF_CONDITIONS : 0;
+    return is_one_of(&argv[1], words) ? ND_LEVEL_REDIS_8_OPTIONS : 0;
 }
 
 static uint8_t min_apply_level_for_zstore_options(const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 4; i + 1 < argc; i++)
         if (cmd_is_word(&argv[i], "aggregate") && cmd_is_word(&argv[i + 1], "count"))
-            return LEVEL_OF_CONDITIONS;
+            return ND_LEVEL_REDIS_8_OPTIONS;
     return 0;
 }
 
@@ -68,7 +66,7 @@ static uint8_t min_apply_level_for_zrank_options(const nd_arg *argv, uint32_t ar
 {
     (void)argv;
     (void)argc;
-    return LEVEL_OF_CONDITIONS;
+    return ND_LEVEL_REDIS_8_OPTIONS;
 }
 
 static const char *const of_groups[] = {"keepref", "delref", "acked", NULL};
@@ -87,7 +85,7 @@ static uint8_t min_apply_level_for_xadd_options(const nd_arg *argv, uint32_t arg
         else if (cmd_is_word(&argv[i], "limit"))
             i++;
         else if (is_one_of(&argv[i], of_groups))
-            return LEVEL_OF_CONDITIONS;
+            return ND_LEVEL_REDIS_8_OPTIONS;
         else if (!cmd_is_word(&argv[i], "nomkstream"))
             break;
     }
@@ -99,7 +97,7 @@ static uint8_t min_apply_level_for_xreadgroup_options(const nd_arg *argv, uint32
 {
     for (uint32_t i = 1; i < argc && !cmd_is_word(&argv[i], "streams"); i += cmd_is_word(&argv[i], "group") ? 3 : 1)
         if (cmd_is_word(&argv[i], "claim"))
-            return STREAM_LEVEL_OF_CLAIMS;
+            return ND_LEVEL_STREAM_CLAIMS;
     return 0;
 }
 

@@ -48,7 +48,6 @@
 
 #define POOL_MAX 64
 #define PROPOSED_BYTES_MAX 33554432 /* with one more append, this stays below what Raft accepts uncommitted */
-#define LEVEL_NUMBERED 3            /* first apply level (log format version) with multiple databases (SELECT) */
 
 /* ---- batches ---- */
 
@@ -178,8 +177,8 @@ static void raise_apply_level(const nd_engine *e, batch *b, const nd_cmdrow *row
     uint8_t level = wanted > row->level ? wanted : row->level;
     if (row == e->slice_row)
         level = slice_apply_level(e, &argv[2], level);
-    if (inner && level < LEVEL_NUMBERED && __builtin_expect(has_database_prefix(inner, argv + at, argc - at), 0))
-        level = LEVEL_NUMBERED;
+    if (inner && level < ND_LEVEL_DATABASES && __builtin_expect(has_database_prefix(inner, argv + at, argc - at), 0))
+        level = ND_LEVEL_DATABASES;
     b->level = level > b->level ? level : b->level;
 }
 

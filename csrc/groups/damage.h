@@ -20,7 +20,6 @@
 #include "engine/group.h"
 
 /* cffi:begin */
-#define ND_LEVEL_REPAIRS 8
 /* Fills `groups` with the groups halted by a damaged key, at most ND_GROUPS_MAX, and returns their number. */
 uint32_t nd_engine_damaged_groups(nd_engine *e, uint32_t *groups);
 /* cffi:end */

@@ -28,7 +28,6 @@
  * already queued in it. */
 #define WHOLE_BYTES_MAX (ND_ENTRY_BYTES_MAX - REPLY_PREFIX)
 #define PART_BYTES 1048576 /* size of each part of a reply that is too large for one message */
-#define LEVEL_OF_PARTS 7   /* first apply level (log format version) that allows multi-part replies */
 #define ASK_OTHERS_MS 250  /* after this long without a known leader, commands are relayed through other members */
 
 enum outcome {
@@ -56,7 +55,7 @@ static void queue_reply(nd_engine *e, const dest *to, uint32_t outcome, const ui
     remote *r = &e->remotes[to->src & ~SRC_REMOTE];
     if (!r->up || r->origin.gen != to->gen)
         return; /* the connection broke, so the sender has already failed or retried the command */
-    for (; n > WHOLE_BYTES_MAX && e->level >= LEVEL_OF_PARTS; p += PART_BYTES, n -= PART_BYTES)
+    for (; n > WHOLE_BYTES_MAX && e->level >= ND_LEVEL_REPLY_PARTS; p += PART_BYTES, n -= PART_BYTES)
         put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
     if (n > WHOLE_BYTES_MAX)
         put_reply(r, to, outcome, (const uint8_t *)too_large, sizeof too_large - 1);
@@ -518,7 +517,7 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
 
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
-    if (e->level >= LEVEL_PROGRESS || !is_progress_notice(p, n))
+    if (e->level >= ND_LEVEL_PROGRESS || !is_progress_notice(p, n))
         queue_reply(e, to, ANSWERED, p, n);
 }
 

@@ -583,7 +583,8 @@ bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
 static bool submit_command_as_txn(nd_engine *e, conn *c, const command *cmd, const txn_request *request,
                                   const place *where)
 {
-    const bool is_near = !where->spans_workers && e->level >= LEVEL_NEAR_MOVES && is_cross_vshard_list_or_set_move(cmd);
+    const bool is_near =
+        !where->spans_workers && e->level >= ND_LEVEL_NEAR_MOVES && is_cross_vshard_list_or_set_move(cmd);
     const bool needs_locks = where->needs_locks && !is_near;
     if (pipeline_should_queue(c) && pipeline_add_transaction(e, c, request, where->vshard, needs_locks))
         return true;

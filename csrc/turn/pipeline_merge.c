@@ -15,7 +15,6 @@
 #include "engine/group.h"
 #include "turn/pipeline_impl.h"
 
-#define LEVEL_MERGED_SCRIPTS 10 /* from this level on, a run can stop between two operations */
 #define OPERATIONS_MAX 2048
 #define DISTRIBUTED_ROUNDS 3 /* most rounds that a distributed transaction takes */
 #define LOCAL_ROUNDS 8       /* a local transaction that saves so many rounds is not extended to a distributed one */
@@ -38,7 +37,7 @@ static bool may_combine(const nd_engine *e, uint32_t traits)
 {
     if ((traits & TRAIT_ALONE) || ((traits & TRAIT_DISTRIBUTED) && !distributed_txns_enabled(e)))
         return false;
-    return !(traits & TRAIT_SCRIPTS) || (!(traits & TRAIT_NO_SCRIPTS) && e->level >= LEVEL_MERGED_SCRIPTS);
+    return !(traits & TRAIT_SCRIPTS) || (!(traits & TRAIT_NO_SCRIPTS) && e->level >= ND_LEVEL_MERGED_SCRIPTS);
 }
 
 /* Whether the operation, run by itself, waits for a log or for another node. */

@@ -16,55 +16,90 @@ from nodedb_node._native import lib
 OWN: int = lib.ND_APPLY_LEVEL
 UNTOLD = 3  # assumed for versions that report no level
 
-# The level that each feature needs. Commands state theirs in their rows (workers/commands).
-NAMED_LEADERS = 4
+# The level that each feature needs, in rising order. Commands state theirs in their rows (workers/commands).
+# `python -m tools.docs` copies those that C uses, as ND_LEVEL_…, to csrc/base/levels.h.
+
+DATABASES = 3  # databases 1 to 15: csrc/groups/batch.c
+
+NAMED_LEADERS = 4  # leaders that the operator chooses
 BUNDLES = 4  # bundled Raft messages: nodedb_node/multiraft/bundle.py
+
 BALANCED = 5  # even numbers of replicas and leaders per node: membership/hashed.py
+
 SPREAD = 6  # distributed transactions: csrc/groups/txn/coordinator.h
+TIMED = 6  # entries that carry an explicit time for expiry: csrc/groups/entry_time.h
+
 COLD = 7  # time series samples in object storage: csrc/commands/series/cold.h
 SCORERS = 7  # search scorers (workers/engines/search/scorers.py), and Chinese text
+GATHERING = 7  # nodes that follow every group for a while: placement.py
+REDIS_8_OPTIONS = 7  # the options of Redis 8.0 to 8.4: csrc/commands/forms.c
+VECTOR_SETS = 7  # vector sets: csrc/commands/rdb/vset.h
+REPLY_PARTS = 7  # replies between nodes in several parts: csrc/groups/forward.c
+
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
-SEARCH_COLUMNS = 10  # index processes that run the first steps of FT.AGGREGATE: workers/engines/search/aggregate.py
-SEARCH_RECHECK = 11  # hits that are compared with their documents: workers/engines/search/recheck.py
-SEARCH_REPLICAS = 11  # searches that any node's replicas answer: workers/engines/search/dispatch.py
 VECTOR_TYPES = 8  # vector fields of BFLOAT16, INT8 and UINT8: workers/engines/search/schema.py
 SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time: csrc/commands/series/cmd_series_find.c
-GATHERING = 7  # nodes that follow every group for a while: placement.py
-REPAIRS: int = lib.ND_LEVEL_REPAIRS  # repairs of damaged keys: csrc/groups/damage.h
-ADJACENT_PAGES = 9  # stores that keep a collection's pages together: csrc/store/page_order.h
-PURGES = 9  # deletion of malformed keys: csrc/commands/cmd_check.c
-REMOTE_TRACKING: int = lib.ND_LEVEL_REMOTE_TRACKING  # leaders that send changed keys: csrc/channels/remote_changes.h
-NEAR_MOVES = 9  # LMOVE and its kin within one group, without locks: csrc/groups/txn/element_move.h
-UNLISTED_SCRIPTS = 9  # scripts that mention KEYS and run without a dry run: csrc/groups/scripts/keyspace.h
+REPAIRS = 8  # repairs of damaged keys: csrc/groups/damage.h
 PLACES = 8  # the list of members says where each group is, and groups split: placement/table.py
 SWIM = 8  # nodes that detect failures by datagrams, and ask for reports only when they need them: control/liveness.py
 SQL_COLUMNS = 8  # columns with a unit, or with capitals in an unquoted name: engines/sql/schema/table.py
 ARRAYS = 8  # array processes that reduce tiles for those of other nodes: workers/engines/arrays/aggregate.py
 SQL_PAUSES = 8  # sequencers that pause for the snapshot of a query: workers/engines/sql/run/isolation.py
-SQL_PREFIX_MARKS = (
-    9  # workers that watch a prefix, for the scans of isolated transactions: workers/engines/sql/txn/marks.py
-)
+MIRRORS = 8  # the archive and mirrors: nodedb_node/mirror/
+MANY_NODES = 8  # more than 16 nodes, most of them without a replica of vShard 0: workers/shard/document_copies.py
+# writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so every
+# entry of a cluster at this level has at least this level
+LONG_OFFSETS = 8
+UNLABELLED = 8  # the label index also lists series without labels (series/index.h)
+KEPT_SHAPES = 8  # ONCE keeps both shapes of a reply whose shape depends on the protocol
+FLUSHDB_KEEPS_REPLIES = 8  # FLUSHDB leaves the replies that ONCE keeps, which may belong to any database
+# a group's counter follows a trim, XGROUP SETID takes "-" and "+", and a trim with ACKED removes whole runs of
+# entries, which leaves other pages than removing them one by one: csrc/commands/stream/stream.h
+STREAM_TRIMS = 8
+WHOLE_BUCKETS = 8  # series that keep whole buckets for their rules: csrc/commands/series/series.h
+UNOWNED_IN_DUMPS = 8  # RESTORE of streams whose pending entries have no owner: csrc/commands/rdb/stream_store.c
+
+ADJACENT_PAGES = 9  # stores that keep a collection's pages together: csrc/store/page_order.h
+PURGES = 9  # deletion of malformed keys: csrc/commands/cmd_check.c
+REMOTE_TRACKING = 9  # leaders that send changed keys: csrc/channels/remote_changes.h
+NEAR_MOVES = 9  # LMOVE and its kin within one group, without locks: csrc/groups/txn/element_move.h
+UNLISTED_SCRIPTS = 9  # scripts that mention KEYS and run without a dry run: csrc/groups/scripts/keyspace.h
+# workers that watch a prefix, for the scans of isolated transactions: workers/engines/sql/txn/marks.py
+SQL_PREFIX_MARKS = 9
 SQL_CHECKED_TEXT = 9  # columns of the types varchar(n) and json, whose values are checked: engines/sql/schema/table.py
 SQL_OWNED_TABLES = 9  # tables with constraints and indexes, whose keys only SQL writes: engines/sql/schema/table.py
+GRAPH_UNDO = 9  # writes that are taken back in spite of maxmemory: workers/engines/graph/storage/commits.py
+# ordered indexes, and type maps of long lists of edges: workers/engines/graph/storage/trees.py, lists.py
+GRAPH_ORDER = 9
+GRAPH_DATES = 9  # dates, times and durations as properties: workers/engines/graph/temporal.py
+GRAPH_PROFILE = 9  # graph processes that take GRAPH.PROFILE from other nodes: workers/engines/graph/service.py
+GRAPH_RENAME = 9  # renaming of graphs, which GRAPH.COPY also uses: csrc/commands/cmd_graph.h
+
+SEARCH_COLUMNS = 10  # index processes that run the first steps of FT.AGGREGATE: workers/engines/search/aggregate.py
 SQL_DEFINITIONS = 10  # sequences, enums, comments and the actions of foreign keys: workers/engines/sql/schema/table.py
-SQL_FURTHER_TYPES = 11  # arrays, time, interval, inet, timestamp(n), recorded indexes: engines/sql/schema/table.py
 SQL_LOCKS = 10  # the lock table, and definitions that a rollback undoes: workers/engines/sql/locks/, ddl/block.py
 CHECKSUMS = 10  # checksums of the rows in a store's file: csrc/store/damage.h
-JOURNAL = 11  # appends that are durable only in the node's journal: nodedb_node/storage/journal.py
 SNAPSHOT_CHECKSUMS = 10  # snapshots whose digest covers their chunks' checksums: multiraft/snapshot/spools.py
 CLUSTER_EPOCH = 10  # lanes that refuse nodes from before a recovery: nodedb_node/rpc/hello.py
 ONE_MASTER = 10  # clusters founded at this level name one master to Sentinel clients: workers/sentinel/discovery.py
 HEALING = 10  # leaders that replace damaged replicas: nodedb_node/multiraft/damaged.py
-MIRRORS = 8  # the archive and mirrors: nodedb_node/mirror/
-MANY_NODES = 8  # more than 16 nodes, most of them without a replica of vShard 0: workers/shard/document_copies.py
-GRAPH_UNDO = 9  # writes that are taken back in spite of maxmemory: workers/engines/graph/storage/commits.py
-GRAPH_ORDER = (
-    9  # ordered indexes, and type maps of long lists of edges: workers/engines/graph/storage/trees.py, lists.py
-)
-GRAPH_DATES = 9  # dates, times and durations as properties: workers/engines/graph/temporal.py
-GRAPH_PROFILE = 9  # graph processes that take GRAPH.PROFILE from other nodes: workers/engines/graph/service.py
-GRAPH_RENAME = 9  # renaming of graphs, which GRAPH.COPY also uses: csrc/commands/cmd_graph.h
-TIMED = 6  # entries that carry an explicit time for expiry: csrc/groups/entry_time.h
+PROGRESS = 10  # notices of progress between nodes: csrc/clients/progress.h
+BLOOM = 10  # Bloom filters: csrc/commands/bloom/bloom.h
+STAGING = 10  # large results that are staged in pieces: csrc/commands/cmd_staging.h
+# consumers are created and marked as seen by attempts that get nothing, and have an active time; delivery counts have
+# 63 bits; ENTRIESREAD is limited; and pending entries may have no owner: csrc/commands/stream/stream.h
+STREAM_CLAIMS = 10
+BATCHES = 10  # transactions commit in batches (batches.h), which have one time and lock by key: csrc/groups/txn/locks.h
+MERGED_SCRIPTS = 10  # a run can stop between two operations: csrc/turn/pipeline_merge.c
+
+SEARCH_RECHECK = 11  # hits that are compared with their documents: workers/engines/search/recheck.py
+SEARCH_REPLICAS = 11  # searches that any node's replicas answer: workers/engines/search/dispatch.py
+SQL_FURTHER_TYPES = 11  # arrays, time, interval, inet, timestamp(n), recorded indexes: engines/sql/schema/table.py
+JOURNAL = 11  # appends that are durable only in the node's journal: nodedb_node/storage/journal.py
+RDB_15 = 11  # RESTORE of format 15, and refusals that name the type: csrc/commands/rdb/cmd_dump.c
+SCRIPT_CURSORS = 11  # SCAN in distributed scripts, a page at a time: csrc/groups/scripts/keyspace.h
+RECONNAISSANCE = 11  # scripts that find their keys by reads: csrc/groups/scripts/reconnaissance.h
+SPARSE_COPIES = 11  # strings and documents are copied in part too: csrc/groups/txn/partial.h
 
 
 def format_nodes(numbers: Sequence[int]) -> str:

@@ -69,7 +69,7 @@ static void hot_transactions_share_rounds(uint32_t level)
     for (uint32_t i = 0; i < CLIENTS; i++)
         SEND(&cs[i], "multi\nincr %s\nincr {%s}%u\nexec\n", near, far, i);
     const uint32_t rounds = rounds_to_finish(ws);
-    ND_ASSERT(level >= LEVEL_BATCHES ? rounds == 3 : rounds > CLIENTS);
+    ND_ASSERT(level >= ND_LEVEL_BATCHES ? rounds == 3 : rounds > CLIENTS);
     for (uint32_t i = 0; i < CLIENTS; i++) {
         sprintf(reply, QUEUED_2 "*2\r\n:%u\r\n:1\r\n", i + 1);
         expect(ws, &cs[i], reply);
@@ -349,8 +349,8 @@ int main(void)
 {
     choose_keys();
     near = keys[0][1], near2 = keys[0][2], far = keys[1][1], far2 = keys[1][2];
-    hot_transactions_share_rounds(LEVEL_BATCHES);
-    hot_transactions_share_rounds(LEVEL_BATCHES - 1);
+    hot_transactions_share_rounds(ND_LEVEL_BATCHES);
+    hot_transactions_share_rounds(ND_LEVEL_BATCHES - 1);
     unrelated_transactions_wait_briefly_to_share_a_batch();
     each_member_has_its_own_watches();
     moves_take_one_element_each();

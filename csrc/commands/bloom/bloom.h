@@ -14,7 +14,6 @@
 #include "commands/bloom/sizing.h"
 #include "commands/typed.h"
 
-#define BLOOM_LEVEL 10 /* the lowest apply level (cmd.h) with Bloom filters */
 #define BLOOM_LAYERS_MAX 1024
 #define BLOOM_EXPANSION_MAX 32768
 #define BLOOM_ERROR_MIN 1e-15

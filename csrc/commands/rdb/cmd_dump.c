@@ -13,7 +13,6 @@
 #include "commands/zset.h"
 #include "json/json.h"
 
-#define LEVEL_OF_NAMED_TYPES 11
 #define FOOTER_BYTES 10 /* u16 version, u64 checksum of all before it */
 
 /* ---- DUMP ---- */
@@ -363,7 +362,7 @@ static void read_value(nd_cmd *c, restored_value *r)
         return;
     }
     /* Older versions reply "Bad data format", and ONCE stores replies. */
-    const char *unsupported = c->level >= LEVEL_OF_NAMED_TYPES ? nd_rdb_unsupported_type_name(dump->ptr[0]) : NULL;
+    const char *unsupported = c->level >= ND_LEVEL_RDB_15 ? nd_rdb_unsupported_type_name(dump->ptr[0]) : NULL;
     if (unsupported && version > ND_RDB_VERSION) {
         char text[96];
         snprintf(text, sizeof text, "ERR the payload is %s, which the node cannot read", unsupported);
@@ -379,7 +378,8 @@ static void read_value(nd_cmd *c, restored_value *r)
     } else if (dump->ptr[0] == RDB_MODULE && rdb_is_vset(dump->ptr + 1, (uint64_t)size)) {
         r->type = ND_TYPE_VECTORS;
         taken = rdb_vset_measure(dump->ptr + 1, (uint64_t)size);
-    } else if (dump->ptr[0] == RDB_MODULE && rdb_is_bloom(dump->ptr + 1, (uint64_t)size) && c->level >= BLOOM_LEVEL) {
+    } else if (dump->ptr[0] == RDB_MODULE && rdb_is_bloom(dump->ptr + 1, (uint64_t)size) &&
+               c->level >= ND_LEVEL_BLOOM) {
         r->type = ND_TYPE_BLOOM;
         taken = rdb_bloom_measure(dump->ptr + 1, (uint64_t)size);
     } else if (r->type == ND_TYPE_STREAM)

@@ -39,7 +39,8 @@ int64_t rdb_stream_measure(const nd_cmd *c, uint32_t type, const uint8_t *p, uin
                                         skip_group, detect_unowned_entries, skip_pending};
     const int64_t taken = rdb_stream_read(type, p, n, &visitor);
     *large = m.size > BYTES_MAX;
-    return m.unowned && type == RDB_STREAM_5 && c->level != 0 && c->level < 8 ? -EBADMSG : taken;
+    return m.unowned && type == RDB_STREAM_5 && c->level != 0 && c->level < ND_LEVEL_UNOWNED_IN_DUMPS ? -EBADMSG
+                                                                                                      : taken;
 }
 
 typedef struct restored_stream { /* the stream being restored */
@@ -76,7 +77,7 @@ static void restore_consumer(void *ctx, const nd_arg *name, const consumer_state
 {
     restored_stream *m = ctx;
     const nd_arg empty = {(const uint8_t *)"", 0};
-    if (m->level < STREAM_LEVEL_OF_CLAIMS)
+    if (m->level < ND_LEVEL_STREAM_CLAIMS)
         m->consumer = consumer_put(&m->s, m->group.number, name ? name : &empty, who->seen_ms, who->seen_ms);
     else
         m->consumer = name ? consumer_put(&m->s, m->group.number, name, who->seen_ms, who->active_ms) : *who;

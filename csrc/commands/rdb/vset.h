@@ -4,8 +4,6 @@
 #include "commands/rdb/rdb.h"
 #include "commands/typed.h"
 
-#define VSET_LEVEL 7 /* the lowest apply level (cmd.h) with vector sets */
-
 /* Writes the vector set. Stops early beyond bytes_max. */
 void rdb_vset_write(nd_reply *to, nd_coll *h, uint64_t bytes_max);
 bool rdb_is_vset(const uint8_t *p, uint64_t n);

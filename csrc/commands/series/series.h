@@ -93,7 +93,10 @@ sample series_last_sample(series *s);
 int64_t series_retention_start(const series *s, sample last);
 /* From apply level 8 on, a series with rules keeps every bucket whole that reaches into its retention. Clients do not see the older
  * samples of such a bucket, but the rule counts them. ON_DUPLICATE also overrides IGNORE from that level on. */
-static inline bool series_uses_legacy_semantics(const nd_cmd *c) { return c->level != 0 && c->level < 8; }
+static inline bool series_uses_legacy_semantics(const nd_cmd *c)
+{
+    return c->level != 0 && c->level < ND_LEVEL_WHOLE_BUCKETS;
+}
 /* Adds a sample, resolving a duplicate by the policy. Returns false if that refuses it. `last` is series_last_sample(s). */
 bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy);
 /* Adds a block of samples that are later than all others. */

@@ -90,7 +90,7 @@ static uint64_t trim_acked(const nd_cmd *c, stream *s, const trim *t, const stre
     uint64_t gone = 0;
     const uint64_t n = stream_refs_find_acked(s, refs, looks, most, &runs);
     for (uint64_t i = 0; i < n; gone += runs[i++].n) {
-        const uint64_t step = c->level >= STREAM_LEVEL_OF_REDIS_8 ? runs[i].n : 1;
+        const uint64_t step = c->level >= ND_LEVEL_STREAM_TRIMS ? runs[i].n : 1;
         for (uint64_t done = 0; done < runs[i].n; done += step)
             cmd_remove_range(&s->h, first + runs[i].from - gone, step);
     }

@@ -213,7 +213,7 @@ consumer_state consumer_touch(const nd_cmd *c, stream *s, uint32_t group, const 
     consumer_state who = {.active_ms = CONSUMER_NEVER_ACTIVE};
     consumer_find(s, group, name, &who);
     who.seen_ms = c->now_ms;
-    if (active || c->level < STREAM_LEVEL_OF_CLAIMS)
+    if (active || c->level < ND_LEVEL_STREAM_CLAIMS)
         who.active_ms = c->now_ms;
     consumer_store(s, group, name, &who);
     return who;
@@ -222,7 +222,7 @@ consumer_state consumer_touch(const nd_cmd *c, stream *s, uint32_t group, const 
 void consumer_record_empty_poll(const nd_cmd *c, stream *s, uint32_t group, const nd_arg *name)
 {
     consumer_state who;
-    if (c->level < STREAM_LEVEL_OF_CLAIMS)
+    if (c->level < ND_LEVEL_STREAM_CLAIMS)
         return;
     if (!consumer_find(s, group, name, &who) || who.seen_ms <= c->now_ms - POLL_NOTED_MS)
         consumer_touch(c, s, group, name, false);

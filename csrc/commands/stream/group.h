@@ -33,7 +33,7 @@ typedef struct __attribute__((packed)) pending_state {
 /* Returns the highest delivery count that a write of this apply level stores. */
 static inline uint64_t pending_delivery_count_max(uint32_t level)
 {
-    return level < STREAM_LEVEL_OF_CLAIMS ? UINT32_MAX : INT64_MAX;
+    return level < ND_LEVEL_STREAM_CLAIMS ? UINT32_MAX : INT64_MAX;
 }
 
 /* Returns the delivery time that clients see. */

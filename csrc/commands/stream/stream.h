@@ -34,12 +34,6 @@ enum {
 
 #define STREAM_KEY_BYTES 32 /* longest key of an element without a name */
 #define STREAM_SHAPES_MAX 480
-/* From this apply level on, a group's counter follows a trim, XGROUP SETID takes "-" and "+", and a trim with ACKED removes whole
- * runs of entries, which leaves other pages than removing them one by one. */
-#define STREAM_LEVEL_OF_REDIS_8 8
-/* From this apply level on, consumers are created and marked as seen by attempts that get nothing, and have an active time;
- * delivery counts have 63 bits; ENTRIESREAD is limited; and pending entries may have no owner. */
-#define STREAM_LEVEL_OF_CLAIMS 10
 #define ERR_STREAM_ID "ERR Invalid stream ID specified as stream command argument"
 
 typedef struct stream_id {

@@ -200,7 +200,7 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
         else
             end = middle;
     }
-    end = e->level >= LEVEL_SCRIPT_CURSORS && count < o->n - first ? first + count : o->n;
+    end = e->level >= ND_LEVEL_SCRIPT_CURSORS && count < o->n - first ? first + count : o->n;
     while (end < o->n && o->keys[end] >> OFFSET_BITS == o->keys[end - 1] >> OFFSET_BITS)
         end++;
     char cursor[ND_I64_CHARS];
@@ -293,7 +293,7 @@ bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script
 {
     const bool is_alone = c->head == c->tail && !c->piped && !c->quiet && !c->tracker;
     return needs_key_listings(e, call) && is_alone && !c->lists_final && has_room_for_key_listing(c) &&
-           !monitor_is_active(e) && e->level >= LEVEL_UNLISTED_SCRIPTS;
+           !monitor_is_active(e) && e->level >= ND_LEVEL_UNLISTED_SCRIPTS;
 }
 
 bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n)

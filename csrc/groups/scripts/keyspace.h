@@ -24,10 +24,6 @@ const uint8_t *nd_engine_pending_keyspace_request(nd_engine *e, uint32_t conn, u
 void nd_engine_answer_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *reply, uint64_t n);
 /* cffi:end */
 
-/* Cluster feature level from which a script can be rolled back and restarted to prefetch a KEYS or SCAN result. */
-#define LEVEL_UNLISTED_SCRIPTS 9
-#define LEVEL_SCRIPT_CURSORS 11 /* below this apply level, SCAN returns all keys at once */
-
 /* Whether the script mentions KEYS, SCAN or DBSIZE, and can be restarted if such a result was not prefetched. */
 bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script_call *call);
 /* Returns true if the reply says that the script was rolled back because a KEYS, SCAN or DBSIZE result was not

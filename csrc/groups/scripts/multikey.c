@@ -229,7 +229,7 @@ static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *a
     nd_reply_init(&values);
     values.resp = 2;
     workspace *w = workspace_acquire(e, speculate_now_ms(e));
-    const bool stages = e->level >= STAGING_LEVEL;
+    const bool stages = e->level >= ND_LEVEL_STAGING;
     w->partials.allowance = stages ? (int64_t)e->coordinator->stage_bytes * LOCAL_FACTOR : INT64_MAX;
     const char *problem = load_keys(e, w, &keys, &values, error);
     const bool changed = !problem && !e->fatal && workspace_run_recorded(e, w, &c, reply, rewritten ? NULL : &events);

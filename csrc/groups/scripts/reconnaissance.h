@@ -12,8 +12,6 @@
 #define ND_GROUPS_SCRIPTS_RECONNAISSANCE_H
 #include "groups/scripts/distributed.h"
 
-#define LEVEL_RECONNAISSANCE 11
-
 typedef struct reconnaissance reconnaissance;
 
 /* Prepares the run for a batch that holds its locks. Returns NULL below the apply level, or for lack of memory. */

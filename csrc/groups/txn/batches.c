@@ -199,7 +199,7 @@ void txn_batches_add(nd_engine *e, batch_member *m)
 
 bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
-    if (e->level < LEVEL_BATCHES || !can_be_batched(e, ask))
+    if (e->level < ND_LEVEL_BATCHES || !can_be_batched(e, ask))
         return false;
     batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
     if (m->n_shares == 0) {
@@ -386,7 +386,7 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
                    .src = SRC_LOCAL,
                    .resp = first->to.resp};
     b->troubled = needs_unresponsive_group(e, first);
-    b->checks_each_watch = e->level >= LEVEL_BATCHES;
+    b->checks_each_watch = e->level >= ND_LEVEL_BATCHES;
     b->started_ms = dist_txn_now(e);
     s->began_ms = first->began_ms;
     for (const batch_member *m = first; m; m = m->next) {

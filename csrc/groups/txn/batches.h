@@ -81,7 +81,7 @@ typedef struct txn_batch {
 } txn_batch;
 
 /* Queues a transaction at the coordinator. Returns false if it cannot be in a batch: it has no key, needs several
- * vShards at once, or has commands of backups or mirrors, or the cluster's level is below LEVEL_BATCHES. */
+ * vShards at once, or has commands of backups or mirrors, or the cluster's level is below ND_LEVEL_BATCHES. */
 bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms);
 /* Creates a member with copies of `ask` and of `call`, which may be NULL. Set its vShards before queueing it. */
 batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const struct script_call *call, const dest *to);

@@ -66,7 +66,7 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
         const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
-        if (s->tries == TRIES && e->level >= LEVEL_BATCHES)
+        if (s->tries == TRIES && e->level >= ND_LEVEL_BATCHES)
             head[4] |= READ_FAILED;
         s->left = 1;
         participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);

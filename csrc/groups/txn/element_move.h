@@ -9,8 +9,6 @@
 #define ND_GROUPS_TXN_ELEMENT_MOVE_H
 #include "groups/txn/txn.h"
 
-#define LEVEL_NEAR_MOVES 9 /* cluster feature level from which LMOVE etc. between vShards can run without locks */
-
 typedef struct element_move { /* a parsed move or rule command; the nd_args point into its arguments */
     nd_arg from, to, member;
     bool of_list, from_left, to_left;

@@ -21,8 +21,6 @@
 #include "groups/txn/key_sets.h"
 #include "groups/txn_hooks.h"
 
-/* From this apply level on, transactions commit in batches (batches.h), which have one time and lock by key. */
-#define LEVEL_BATCHES 10
 #define KEY_COUNTERS (1u << 18)
 
 #define HOW_BYTES 9        /* size of an optimistic read's first argument, which begins with these flags */

@@ -21,8 +21,6 @@
 #define ND_GROUPS_TXN_PARTIAL_H
 #include "groups/txn/lending.h"
 
-#define LEVEL_SPARSE_COPIES 11 /* from this apply level on, strings and documents are copied in part too */
-
 typedef struct partial {
     nd_arg key; /* the name under which the copy was loaded; not owned */
     uint16_t vshard;

@@ -207,7 +207,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
     const nd_arg argv[5] = {
         command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}, string_arg("")};
     /* A command on several keys uses all of a string that it only reads. */
-    const bool sparse = e->level >= LEVEL_SPARSE_COPIES && version->len;
+    const bool sparse = e->level >= ND_LEVEL_SPARSE_COPIES && version->len;
     log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, !workspace_copies_pages(e) ? 3 : sparse ? 5 : 4);
 }
 

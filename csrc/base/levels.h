@@ -1,0 +1,31 @@
+/* levels.h: the apply levels that C uses.
+ * `python -m tools.docs` generates it from nodedb_node/membership/levels.py. */
+#ifndef ND_LEVELS_H
+#define ND_LEVELS_H
+#define ND_LEVEL_DATABASES 3
+#define ND_LEVEL_REDIS_8_OPTIONS 7
+#define ND_LEVEL_VECTOR_SETS 7
+#define ND_LEVEL_REPLY_PARTS 7
+#define ND_LEVEL_REPAIRS 8
+#define ND_LEVEL_LONG_OFFSETS 8
+#define ND_LEVEL_UNLABELLED 8
+#define ND_LEVEL_KEPT_SHAPES 8
+#define ND_LEVEL_FLUSHDB_KEEPS_REPLIES 8
+#define ND_LEVEL_STREAM_TRIMS 8
+#define ND_LEVEL_WHOLE_BUCKETS 8
+#define ND_LEVEL_UNOWNED_IN_DUMPS 8
+#define ND_LEVEL_REMOTE_TRACKING 9
+#define ND_LEVEL_NEAR_MOVES 9
+#define ND_LEVEL_UNLISTED_SCRIPTS 9
+#define ND_LEVEL_GRAPH_RENAME 9
+#define ND_LEVEL_PROGRESS 10
+#define ND_LEVEL_BLOOM 10
+#define ND_LEVEL_STAGING 10
+#define ND_LEVEL_STREAM_CLAIMS 10
+#define ND_LEVEL_BATCHES 10
+#define ND_LEVEL_MERGED_SCRIPTS 10
+#define ND_LEVEL_RDB_15 11
+#define ND_LEVEL_SCRIPT_CURSORS 11
+#define ND_LEVEL_RECONNAISSANCE 11
+#define ND_LEVEL_SPARSE_COPIES 11
+#endif
