@@ -107,7 +107,7 @@ void nd_vm_suspend(nd_vm *vm, void (*wait)(void *ctx), void *ctx)
 {
     const sig_atomic_t before = place;
     const uint32_t used = seen == number ? ticks + 1 : 0;
-    sigjmp_buf own_way_out;
+    uint8_t own_way_out[sizeof way_out];
     memcpy(own_way_out, way_out, sizeof way_out);
     place = VM_IDLE;
     number++;

@@ -67,7 +67,8 @@ bool reply_outline_if_large_row(nd_cmd *c, uint32_t bytes_max)
         row.len <= WHOLE_BYTES)
         return false;
     nd_reply_raw(c->reply, (const uint8_t[3]){OUTLINE_MARK, row.type, 0}, 3);
-    nd_reply_raw(c->reply, &(uint64_t){row.len}, 8);
+    const uint64_t len = row.len;
+    nd_reply_raw(c->reply, &len, 8);
     return true;
 }
 

@@ -77,7 +77,9 @@ static void enqueue_job(nd_engine *e, batch_member *job)
     for_each_job_key(e, job, add_key_vshard_to_set, job->vshards.bits);
     for (size_t at = 0; at < job->ask.watches.len;) {
         uint32_t vshard;
-        next_watch(&job->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        uint64_t mark;
+        int existed;
+        next_watch(&job->ask, &at, &mark, &vshard, &existed);
         bit_set(job->vshards.bits, vshard);
     }
     job->history = find_history(e, job);

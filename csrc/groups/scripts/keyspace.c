@@ -170,8 +170,10 @@ static const scan_order *scan_order_of(speculation *t, const nd_arg *list)
     nd_arg key;
     bytes_add(&all, &(scan_order){.next = t->scans, .list = list->ptr}, sizeof(scan_order));
     for (size_t at = first ? (size_t)(first - list->ptr) : list->len, end = at; next_listed_key(list, &end, &key);
-         at = end)
-        bytes_add(&all, &(uint64_t){nd_rowhash_key(key.ptr, key.len) << OFFSET_BITS | at}, 8);
+         at = end) {
+        const uint64_t place = nd_rowhash_key(key.ptr, key.len) << OFFSET_BITS | at;
+        bytes_add(&all, &place, 8);
+    }
     t->scans = (scan_order *)all.p;
     t->scans->n = (all.len - sizeof(scan_order)) / 8;
     qsort(t->scans->keys, t->scans->n, 8, compare_u64);
@@ -209,7 +211,8 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
     nd_reply_array(reply, end - first);
     for (size_t i = first; i < end; i++) {
         nd_arg key = {list->ptr, 0};
-        next_listed_key(list, &(size_t){o->keys[i] % LISTS_BYTES_MAX}, &key);
+        size_t key_at = o->keys[i] % LISTS_BYTES_MAX;
+        next_listed_key(list, &key_at, &key);
         nd_reply_bulk(reply, key.ptr, key.len);
     }
 }

@@ -81,7 +81,9 @@ bool batch_member_watches_any(const batch_member *m, const write_set *written)
 {
     for (size_t at = 0; at < m->ask.watches.len;) {
         uint32_t vshard;
-        const nd_arg key = next_watch(&m->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        uint64_t mark;
+        int existed;
+        const nd_arg key = next_watch(&m->ask, &at, &mark, &vshard, &existed);
         if (write_set_has(written, vshard, &key))
             return true;
     }
