@@ -90,7 +90,7 @@ class SearchClients(ClientThreads):
                 self.strange.append(f"{command} returns {answer}")
 
     def _watch_availability(self, port: int, probe: Sequence[str]) -> None:
-        excused_at = time.monotonic()
+        down_since = None  # counts from a read of keys, since they may have been away while the first query waited
         while not self._stopping.wait(PROBE_S):
             try:
                 with Connection(port, REPLY_S_MAX) as link:
@@ -100,8 +100,10 @@ class SearchClients(ClientThreads):
             except OSError:
                 is_down = False
             if not (is_down and self._has_warm_copy()):
-                excused_at = time.monotonic()
-            elif time.monotonic() > excused_at + DOWN_S_MAX:
+                down_since = None
+            elif down_since is None:
+                down_since = time.monotonic()
+            elif time.monotonic() > down_since + DOWN_S_MAX:
                 self.strange.append(
                     f"{probe[0]} fails at port {port} for {DOWN_S_MAX} s, while keys are read: {answer!r}"
                 )
