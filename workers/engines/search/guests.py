@@ -23,7 +23,9 @@ GROWTH = 4  # an estimate of the memory that a byte of records takes in an index
 class Guests:
     """The streams of the other workers."""
 
-    def __init__(self, indexes: IndexManager) -> None:
+    def __init__(self, indexes: IndexManager, on_end: Callable[[], None]) -> None:
+        """on_end: called when the guests' documents have been dropped."""
+        self._on_end = on_end
         self._indexes, self._links, self._tasks = indexes, list[Link](), Tasks()
         self._listener: socket.socket | None = None
 
@@ -57,3 +59,4 @@ class Guests:
         while self._links:
             self._links.pop().dismiss(why)
         self._indexes.drop_guests()
+        self._on_end()

@@ -90,7 +90,7 @@ class Process:
         self.indexes = IndexManager(begin.bytes_max, wall_ms)
         self.indexes.limit = DataAllowance(begin).limit
         self.cursors = CursorRegistry(begin.node, begin.worker, secrets.randbits)
-        self.guests = Guests(self.indexes)
+        self.guests = Guests(self.indexes, self._start_graph_building)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
         self.link = Link(self._handle_request, self._apply_changes, self.ended.set)
@@ -120,7 +120,8 @@ class Process:
         self._start_graph_building()
 
     def _start_graph_building(self) -> None:
-        if self.indexes.graphed and not self._tending:
+        """Guests' vectors get no nodes, which would stay in the graphs after the guests have left."""
+        if self.indexes.graphed and not self._tending and not self.guests.are_served:
             self._tending = True
             self._tasks.start(self._build_hnsw_graphs())
 
@@ -294,6 +295,7 @@ class GuestSession(Process):
         self.guests.check_room(records)
         if self.guests.are_served:
             self.indexes.apply_guest_changes(self._vshards, records)
+            self.guests.check_room()
 
     def _open_indexes(self, asked: OpenIndexes) -> None:
         self._vshards, self.lexicon = asked.vshards, asked.lexicon

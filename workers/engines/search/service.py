@@ -85,6 +85,9 @@ class SearchService:
         self.sidecar = Sidecar[Schema](
             host, feed, INDEXES, self._on_process_request, self._build_open_index_request, self._sharing
         )
+        self._graph_directory = f"{host.boot.worker_dir}/{hnsw_files.INDEXES}"
+        if hnsw_files.list_files(self._graph_directory):  # dropping the guests' documents could drop a loaded graph
+            self.sidecar.stop_sharing()
         self.schemas = IndexCatalog()
         self._documents, self._dispatcher = (
             DocumentReader(host, feed, peers, self.sidecar),
@@ -113,7 +116,7 @@ class SearchService:
             self.sidecar.stop_sharing()
         self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in indexes)
         if not schemas.indexes:  # no index process will start, so delete the saved HNSW graphs here
-            self.sidecar.spawn(hnsw_files.prune_graph_files(f"{self._host.boot.worker_dir}/{hnsw_files.INDEXES}"))
+            self.sidecar.spawn(hnsw_files.prune_graph_files(self._graph_directory))
 
     def _rebuild_on_level_change(self) -> None:
         """Rebuilds the indexes when the cluster's apply level changes the tokenizer, which must agree on all nodes."""
