@@ -201,7 +201,8 @@ bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64
     if (i == ND_PAUSES_MAX)
         return false;
     if (i == o->pauses_n)
-        o->pauses[o->pauses_n++] = (paused){token, until_ms, o->arrivals};
+        o->pauses[o->pauses_n++] = (paused){.token = token, .arrival = o->arrivals};
+    o->pauses[i].until_ms = until_ms;
     for (const txn *t = o->first; t; t = t->next) {
         const bool held_back = t->stage == WAITS && t->arrival >= o->pauses[i].arrival;
         if (!held_back && t->stage != SETTLES && t->stage != ENDS)

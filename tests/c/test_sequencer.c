@@ -281,11 +281,16 @@ static void test_pauses(void)
     ND_ASSERT(w.results == 1 && nd_sequencer_pause(w.o, 7, ND_AGAIN_MS, 1000) && nd_sequencer_attempt_count(w.o) == 1);
 
     /* A later pause waits for the transaction that the first one held back. */
-    ND_ASSERT(!nd_sequencer_pause(w.o, 8, 600, 2000));
+    ND_ASSERT(!nd_sequencer_pause(w.o, 8, 600, 1000));
     nd_sequencer_add(w.o, 3, (uint16_t[]){4, 5}, 2, 9000, true);
     nd_sequencer_resume(w.o, 7);
     run_until_idle(&w, 600);
-    ND_ASSERT(w.results == 2 && nd_sequencer_pause(w.o, 8, 600, 2000));
+    ND_ASSERT(w.results == 2 && nd_sequencer_pause(w.o, 8, 600, 1000));
+
+    /* Each call renews it. */
+    ND_ASSERT(nd_sequencer_pause(w.o, 8, 900, 2000));
+    run_until_idle(&w, 1500);
+    ND_ASSERT(w.results == 2);
 
     /* Nobody ends it: it expires, and the count tells. */
     run_until_idle(&w, 2000);

@@ -6,6 +6,7 @@ from unittest.mock import MagicMock, Mock
 import msgspec
 import pytest
 
+from workers.engines.sql.run import isolation
 from workers.engines.sql.run.isolation import handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import AskTables
@@ -23,6 +24,9 @@ class Sequencer:
         self.paused.add(token)
         return self.before.pop(0) if len(self.before) > 1 else self.before[0]
 
+    def moved_ms(self):
+        return -len(self.before)
+
     def resume(self, token):
         self.paused.discard(token)
         return self.after
@@ -31,7 +35,7 @@ class Sequencer:
 def snapshot_at(sequencer, fails=False, deadline_ms=4000):
     async def ask(worker, request):
         assert request.share == SHARES[1]
-        return msgspec.msgpack.encode(await handle_sequencer_pause(sequencer, request))
+        return msgspec.msgpack.encode(await handle_sequencer_pause(sequencer, request, deadline_ms))
 
     async def snapshot():
         assert sequencer.paused
@@ -45,6 +49,19 @@ def snapshot_at(sequencer, fails=False, deadline_ms=4000):
 def test_the_snapshot_waits_for_transactions_under_way() -> None:
     sequencer = Sequencer([None, None, b"1"], b"1")
     assert snapshot_at(sequencer) == "rows" and not sequencer.paused
+
+
+def test_the_pause_outlasts_its_duration_while_transactions_move(monkeypatch) -> None:
+    clock = Mock(now_s=0.0)
+
+    async def sleep(seconds):
+        clock.now_s += 0.4
+
+    clock.time = lambda: clock.now_s
+    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock, sleep=sleep))
+    assert snapshot_at(Sequencer([None] * 8 + [b"1"], b"1")) == "rows"
+    with pytest.raises(ReplyError, match="TRYAGAIN"):  # past the query's deadline
+        snapshot_at(Sequencer([None] * 12 + [b"1"], b"1"))
 
 
 @pytest.mark.parametrize(

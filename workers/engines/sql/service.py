@@ -182,7 +182,7 @@ class SqlService:
         if isinstance(request, CallLockTable):
             return await self._locks.handle_request(request.call)
         if isinstance(request, PauseTransactions):
-            return await handle_sequencer_pause(self.sequencer, request)
+            return await handle_sequencer_pause(self.sequencer, request, self._host.boot.config.clients.deadline_ms)
         if isinstance(request, EndSqlClients):
             with suppress(Refused):  # without a process there are no connections
                 return await self.sidecar.require_link().call(request.wanted, int)

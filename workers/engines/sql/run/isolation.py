@@ -23,7 +23,7 @@ from workers.resp import ReplyError
 from workers.sidecar.link import Refused
 from workers.sidecar.wire import Share
 
-PAUSE_MS_MAX = 1_000  # a pause is also limited to a quarter of the deadline
+PAUSE_MS_MAX = 1_000  # without progress, and then for the snapshots; also at most a quarter of the deadline
 POLL_S = 0.001
 BUSY = "TRYAGAIN distributed transactions did not pause for the query's snapshot: try again in a moment"
 T = TypeVar("T")
@@ -33,6 +33,7 @@ class Sequencer(Protocol):
     """Pauses distributed transactions; implemented in nodedb_node/native/sequencer.py."""
 
     def pause(self, token: int, duration_ms: int) -> bytes | None: ...
+    def moved_ms(self) -> int: ...
     def resume(self, token: int) -> bytes: ...
 
 
@@ -64,15 +65,21 @@ async def run_between_transactions(
     return found
 
 
-async def handle_sequencer_pause(sequencer: Sequencer, request: PauseTransactions) -> bytes:
-    """Pauses or resumes the sequencer. Returns its position, or empty bytes on failure."""
+async def handle_sequencer_pause(sequencer: Sequencer, request: PauseTransactions, deadline_ms: int) -> bytes:
+    """Pauses or resumes the sequencer. Returns its position, or empty bytes on failure.
+
+    A pause waits for earlier transactions while they make progress, until the query's deadline has surely passed.
+    """
     if not request.duration_ms:
         return sequencer.resume(request.token)
-    loop = asyncio.get_running_loop()
-    ends = loop.time() + request.duration_ms / 1000
-    while (left_ms := int((ends - loop.time()) * 1000)) > 0:
-        if (position := sequencer.pause(request.token, left_ms)) is not None:
+    now = asyncio.get_running_loop().time
+    began_s = moved_s = now()
+    moved_ms = sequencer.moved_ms()
+    while now() < min(moved_s + request.duration_ms / 1000, began_s + deadline_ms / 1000):
+        if (position := sequencer.pause(request.token, request.duration_ms)) is not None:
             return position
+        if sequencer.moved_ms() != moved_ms:
+            moved_ms, moved_s = sequencer.moved_ms(), now()
         await asyncio.sleep(POLL_S)
     sequencer.resume(request.token)
     return b""
