@@ -16,10 +16,9 @@ from typing import BinaryIO, Protocol
 from nodedb_node.backup.members import CONTENTS, HEAD, BackupDamaged, decode_manifest, reject_escaping_path
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import make_dirs, sync_dir
+from nodedb_node.native import background
 
 Member = tuple[str, bytes]
-PIECE_BYTES = 1 << 20
-"""Files are synced in pieces of this size, so that a node's log on the same disk never waits long."""
 
 
 class BackupDestination(Protocol):
@@ -126,8 +125,9 @@ def write_and_sync_file(path: str, data: bytes | memoryview, flags: int = os.O_T
     try:
         view = memoryview(data)
         while view:
-            view = view[os.write(fd, view[:PIECE_BYTES]) :]
-            os.fdatasync(fd)
+            view = view[os.write(fd, view[: background.TURN_BYTES]) :]
+            with background.turn():  # a node's log on the same disk must not wait long
+                os.fdatasync(fd)
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
     finally:
         os.close(fd)

@@ -19,6 +19,7 @@ import msgspec
 
 from nodedb_node.multiraft.snapshot.messages import DIGEST_BYTES, Manifest
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
+from nodedb_node.multiraft.snapshot.write_back import PacedWriteBack
 from nodedb_node.native import kernels
 from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary, write_group_header
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
@@ -74,6 +75,7 @@ class OutgoingSnapshotFile:
         # because log replay skips the entries that a vShard has already applied.
         header = store.group(group)
         fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        self._write_back = PacedWriteBack(fd)
         try:
             digest, size_bytes = _Digest(), 0
             for chunk in _split_into_chunks(_encode_snapshot(store, group, vshards, header, magic), chunk_bytes):
@@ -82,8 +84,10 @@ class OutgoingSnapshotFile:
                     _pwrite_all(fd, chunk, size_bytes)
                     digest.add_chunk(chunk, _checksum(chunk))
                     size_bytes += len(chunk)
+                    self._write_back.on_written(size_bytes)
                 yield
         except BaseException:
+            self._write_back.close()
             os.close(fd)
             os.unlink(self._path)
             raise
@@ -102,6 +106,7 @@ class OutgoingSnapshotFile:
 
     def close(self) -> None:
         if self._fd >= 0:
+            self._write_back.close()
             os.close(self._fd)
             os.unlink(self._path)
             self._fd = -1
@@ -113,6 +118,7 @@ class IncomingSnapshotFile:
     def __init__(self, path: str, fd: int, manifest: Manifest) -> None:
         """Not for direct use: call IncomingSnapshotFile.create or IncomingSnapshotFile.restore."""
         self._path, self._fd, self.manifest = path, fd, manifest
+        self._write_back = PacedWriteBack(fd)
         self._digest = _Digest()
         self._staging: _Installer | None = None
         self._may_stage = True
@@ -157,6 +163,7 @@ class IncomingSnapshotFile:
         checksum = _checksum(data)
         _pwrite_all(self._fd, checksum, self._chunk_file_offset(number))
         _pwrite_all(self._fd, data, self._chunk_file_offset(number) + SLOT.size)
+        self._write_back.on_written(self._chunk_file_offset(number))
         if number < self._digest.chunks:
             self._stop_staging()
             self._digest = _Digest()
@@ -211,6 +218,7 @@ class IncomingSnapshotFile:
 
     def close(self, remove: bool) -> None:
         self._stop_staging()
+        self._write_back.close()
         os.close(self._fd)
         if remove:
             os.unlink(self._path)
