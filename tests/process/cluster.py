@@ -11,9 +11,8 @@ from redis.backoff import ConstantBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
-from nodedb_node.cli.http import http_get
 from tests.process.node import BUSY_MACHINE, wait_for
-from tools.support.cluster import HOST, LocalCluster, down
+from tools.support.cluster import LocalCluster, down
 from tools.support.ports import free_ports
 
 EQUAL = "8 of 8 groups are equal on all replicas\n"
@@ -63,9 +62,3 @@ def client(cluster: LocalCluster) -> RedisCluster:
     """Returns a cluster client that retries for long enough to outlast an election."""
     host, port = cluster.clients[0].split(":")
     return RedisCluster(host=host, port=int(port), retry=Retry(ConstantBackoff(0.2), 5000))
-
-
-def metric(cluster: LocalCluster, node: int, name: str) -> float:
-    """Returns the sum of the node's samples whose name and labels begin with `name`."""
-    lines = http_get(HOST, cluster.port(node, 1), path="/metrics").decode().splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"nodedb_{name}"))

@@ -24,8 +24,3 @@ def values(one: Node) -> dict[tuple[str, str], float]:
 
 def total(found: dict[tuple[str, str], float], name: str) -> float:
     return sum(value for (sample, _), value in found.items() if sample == name)
-
-
-def metric(one: Node, name: str) -> float:
-    """Returns the sum of the metric's samples."""
-    return total(values(one), f"nodedb_{name}")

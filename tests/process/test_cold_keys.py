@@ -6,7 +6,6 @@ import lmdb
 import pytest
 
 from tests.old_data import unpack
-from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named
 
@@ -77,10 +76,10 @@ def test_absent_keys_are_hardly_looked_for_on_disk_after_a_restart(tmp_path):
         stop_with_all_on_disk(node)
         client = node.start().client()
         assert client.exists(*(f"{{{n}}}absent" for n in range(8))) == 0
-        wait_for(lambda: metric(node, "store_filter_builds_total") == 8, "the filters", 120)
-        before = metric(node, "store_absent_reads_total")
+        wait_for(lambda: node.metric("store_filter_builds_total") == 8, "the filters", 120)
+        before = node.metric("store_absent_reads_total")
         assert not any(client.mget(f"{{{n % 8}}}absent{n}" for n in range(KEYS)))
-        wait_for(lambda: metric(node, "store_filter_skips_total") >= 0.97 * KEYS, "the metrics", 120)
-        assert metric(node, "store_absent_reads_total") - before <= 0.03 * KEYS
-        assert metric(node, "store_filter_bytes") > 0
+        wait_for(lambda: node.metric("store_filter_skips_total") >= 0.97 * KEYS, "the metrics", 120)
+        assert node.metric("store_absent_reads_total") - before <= 0.03 * KEYS
+        assert node.metric("store_filter_bytes") > 0
         assert client.mget(f"{{{n % 8}}}{n}" for n in range(KEYS)) == [b"%d" % n for n in range(KEYS)]

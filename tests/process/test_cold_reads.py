@@ -8,7 +8,7 @@ import pytest
 
 from nodedb_node.client import command
 from tests.process.cluster import three_nodes
-from tests.process.metrics import metric, total, values
+from tests.process.metrics import total, values
 from tests.process.node import Node, wait_for
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
@@ -64,11 +64,11 @@ def node(tmp_path_factory):
 @pytest.fixture
 def client(node):
     """Checks afterwards that the test's commands were parked."""
-    before = metric(node, "commands_parked_total")
+    before = node.metric("commands_parked_total")
     with node.client() as one:
         yield one
-    wait_for(lambda: metric(node, "commands_parked_total") > before, "a parked command")
-    wait_for(lambda: metric(node, "commands_parked_now") == 0, "no parked command")
+    wait_for(lambda: node.metric("commands_parked_total") > before, "a parked command")
+    wait_for(lambda: node.metric("commands_parked_now") == 0, "no parked command")
 
 
 def piped(client, commands, transaction=False):
@@ -127,8 +127,8 @@ def settled(node, name):
     with node.client() as client:
         piped(client, [("SET", f"{{{tag}}}{uuid.uuid4()}", 1) for tag in "ab"])
         rows = sum(database["keys"] for database in client.info("keyspace").values())
-    wait_for(lambda: metric(node, "store_rows") == rows, "fresh metrics")
-    return metric(node, name)
+    wait_for(lambda: node.metric("store_rows") == rows, "fresh metrics")
+    return node.metric(name)
 
 
 @pytest.mark.parametrize(
@@ -186,10 +186,10 @@ def test_others_are_served_while_the_disk_does_not_answer(tmp_path):
         with one.client(socket_timeout=60) as client:
             links = []
             for commands in waiting:
-                before = metric(one, "commands_parked_now")
+                before = one.metric("commands_parked_now")
                 links.append(socket.create_connection(("127.0.0.1", one.port)))
                 links[-1].sendall(b"".join(command(*words) for words in commands))
-                wait_for(lambda n=before: metric(one, "commands_parked_now") > n, f"{commands} to be parked")
+                wait_for(lambda n=before: one.metric("commands_parked_now") > n, f"{commands} to be parked")
             for key in ("warm", "c", "d", "e"):  # of both workers, in vShards without rows on disk
                 assert client.incr(key) == 1
                 assert client.get(key) == b"1"
@@ -208,7 +208,7 @@ def test_a_write_that_is_parked_beyond_its_deadline_does_not_run(tmp_path):
         with Connection(one.port, 60) as link:
             key, owner = ("{b}1", 0) if link.call("CLIENT", "ID") >> 40 else ("{a}1", 1)  # not the client's worker
             assert link.call("SET", key, "late").kind == "UNKNOWN"
-            wait_for(lambda: metric(one, "store_fetches_total"), "the fetch to end", 60)
+            wait_for(lambda: one.metric("store_fetches_total"), "the fetch to end", 60)
             with Connection(one.worker_ports[owner], 60) as direct:
                 assert direct.call("GET", key) == b"old"
 

@@ -11,7 +11,6 @@ import pytest
 import redis
 
 from nodedb_node.native.kernels import slot_of_key
-from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named, verb
 from tests.process.test_check import flip as flip_value
@@ -92,7 +91,7 @@ def test_a_flipped_bit_costs_one_key(original: Path, tmp_path: Path) -> None:
                 print(command, client.execute_command(*command))
         assert {slot_of_key(key) // 16 for key in refused(node)} == {slot_of_key(b"key:77") // 16}
         assert client.ping() and client.info()["db0"]["keys"] == client.dbsize()
-        wait_for(lambda: metric(node, "store_damaged_vshards") == 1, "the metric")
+        wait_for(lambda: node.metric("store_damaged_vshards") == 1, "the metric")
         assert node.pids().items() >= pids.items()
         node.kill()
         assert named(check(node, "--repair"), "lost: ", 65) == {'key "key:77"'}

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.process.metrics import metric
 from tests.process.node import PATIENT, node, wait_for
 from tests.process.test_cold_series import LEFT_BYTES, check, fill, memory
 from tools.support import trial
@@ -29,7 +28,7 @@ def test_every_engine_keeps_its_data_through_a_crash(tmp_path):
         trial.read_with_every_engine(user)
         check(client, samples)
         wait_for(
-            lambda: user.ask("VSIM", "many", "ELE", 7) and metric(one, "vector_set_queries_total"),
+            lambda: user.ask("VSIM", "many", "ELE", 7) and one.metric("vector_set_queries_total"),
             "the vector process to answer",
             60,
         )

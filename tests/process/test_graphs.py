@@ -14,7 +14,6 @@ import pytest
 import redis
 
 from tests.process.cluster import three_nodes
-from tests.process.metrics import metric
 from tests.process.node import node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
@@ -122,7 +121,7 @@ def test_a_graph_is_one_key_and_its_rows_go_with_it(server, client):
 
     wait_for(lambda: status()["graphs"] == [{"name": "g", "nodes": 2, "edges": 0}], "the status to show the graph")
     client.set("g", "replaced")
-    wait_for(lambda: metric(server, "store_hidden_rows") == 0, "the rows to be swept")
+    wait_for(lambda: server.metric("store_hidden_rows") == 0, "the rows to be swept")
     wait_for(lambda: [index["name"] for index in status()["indexes"]] == ["everything"], "its index to be dropped")
 
 
@@ -148,7 +147,7 @@ def test_a_graph_is_copied_and_renamed_with_its_indexes(server, client):
     wait_for(lambda: status()["graphs"] == [{"name": "{shop}live", "nodes": 2, "edges": 1}], "the new name to show")
     assert query(client, found, name="{shop}live") == [[2]]
     client.delete("{shop}live")
-    wait_for(lambda: metric(server, "store_hidden_rows") == 0, "the rows to be swept")
+    wait_for(lambda: server.metric("store_hidden_rows") == 0, "the rows to be swept")
 
 
 def test_profile_memory_and_info(server, client):
@@ -272,13 +271,13 @@ def test_large_requests_and_replies_pass_between_workers(server, client):
 
 def test_a_killed_process_loses_nothing_and_others_go_on_meanwhile(server, client):
     query(client, "CREATE (:P)")
-    wait_for(lambda: metric(server, "store_data_bytes") < 1 << 20, "earlier graphs to be gone")
-    before = metric(server, "graph_commits_total")
+    wait_for(lambda: server.metric("store_data_bytes") < 1 << 20, "earlier graphs to be gone")
+    before = server.metric("graph_commits_total")
     with ThreadPoolExecutor(1) as pool, connect(server) as writer:
         # The changes outgrow what the process holds back, so they are staged long before the query could end.
         staged = f"UNWIND range(1, 99) AS i CREATE (:P {{t: '{'x' * 100_000}'}}) WITH count(*) AS n {SLOW} RETURN c"
         write = pool.submit(query, writer, staged)
-        wait_for(lambda: metric(server, "store_data_bytes") > 3 << 20 or write.done(), "staged commits", 120)
+        wait_for(lambda: server.metric("store_data_bytes") > 3 << 20 or write.done(), "staged commits", 120)
         assert query(client, "MATCH (n) RETURN count(n)") == [[1]]
         with pytest.raises(redis.ResponseError, match="Query timed out"):
             query(client, "CREATE ()", "TIMEOUT", 10)
@@ -287,20 +286,20 @@ def test_a_killed_process_loses_nothing_and_others_go_on_meanwhile(server, clien
             write.result()
     assert query(client, "MATCH (n) RETURN count(n)") == [[1]]
     assert query(client, "CREATE (n:P) WITH n MATCH (m:P) RETURN id(n), count(m)") == [[1, 2]]
-    wait_for(lambda: metric(server, "graph_commits_total") > before, "commits to be counted")
+    wait_for(lambda: server.metric("graph_commits_total") > before, "commits to be counted")
 
 
 def test_maxmemory_is_not_used_up_by_a_refused_write_or_by_former_values(server, client):
     query(client, "UNWIND range(1, 20) AS i CREATE (:Doc {t: 'apple'})")
     query(client, "CREATE FULLTEXT INDEX FOR (d:Doc) ON (d.t)")
-    wait_for(lambda: metric(server, "store_data_bytes") < 1 << 20, "earlier graphs to be gone")
+    wait_for(lambda: server.metric("store_data_bytes") < 1 << 20, "earlier graphs to be gone")
     client.config_set("maxmemory", 4 << 20)
     try:
         blobs = f"UNWIND range(1, 300) AS i CREATE ({{b: '{'x' * 100_000}'}})"
         with pytest.raises(redis.exceptions.OutOfMemoryError):
             query(client, f"MATCH (d:Doc) SET d.t = 'pear' WITH count(*) AS n {blobs}")
         assert query(client, "CALL db.idx.fulltext.queryNodes('Doc', 'apple') YIELD node RETURN count(node)") == [[20]]
-        wait_for(lambda: metric(server, "store_data_bytes") < 1 << 19, "the space to come back")
+        wait_for(lambda: server.metric("store_data_bytes") < 1 << 19, "the space to come back")
         for turn in range(50):
             query(client, f"MATCH (d:Doc) SET d.other = '{turn:06000}'")
     finally:

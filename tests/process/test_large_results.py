@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.process.cluster import three_nodes
-from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_archive import verb
 from tests.process.test_cold_reads import restart_cold
@@ -50,7 +49,7 @@ def ports(request, tmp_path_factory):
         return
     with Node(directory, LOW, workers=request.param) as node:
         yield itertools.repeat(node.start().port)
-        wait_for(lambda: metric(node, "transactions_staged_bytes_total"), "staged bytes")
+        wait_for(lambda: node.metric("transactions_staged_bytes_total"), "staged bytes")
         verb("check", "--data-dir", node.data_dir)
 
 
@@ -140,8 +139,8 @@ def test_above_maxmemory_the_true_size_decides_whether_a_value_can_move(tmp_path
         assert in_script(link, ("DEL", "a"), ("COPY", "small", "a"), ("LLEN", "a"))[1:] == [1, 2001]
         assert "OOM" in str(link.call("RENAME", "large", "b"))
         assert link.call("LLEN", "large") == 80_000
-        wait_for(lambda: metric(node, "transactions_copied_bytes_total") > 17 << 20, "the counter")
-        assert metric(node, "transactions_copied_bytes_total") < 60 << 20
+        wait_for(lambda: node.metric("transactions_copied_bytes_total") > 17 << 20, "the counter")
+        assert node.metric("transactions_copied_bytes_total") < 60 << 20
 
 
 def test_a_rename_loses_no_concurrent_write(ports, link):
@@ -199,7 +198,7 @@ def test_a_slow_rename_survives_the_deadline_blocks_nobody_and_leaves_nothing_af
             restart_cold(node, client)
         with Connection(node.port, 120) as slow, node.client() as client:
             slow.send(("RENAME", "a", "b"))
-            wait_for(lambda: metric(node, "transactions_staged_bytes_total") > 50_000, "some chunks")
+            wait_for(lambda: node.metric("transactions_staged_bytes_total") > 50_000, "some chunks")
             assert client.mset({"{a}1": 1, "{b}1": 1}) and client.get("b") == b"old"
             assert not select.select([slow.socket], [], [], 0)[0]
             node.kill_all()
@@ -207,7 +206,7 @@ def test_a_slow_rename_survives_the_deadline_blocks_nobody_and_leaves_nothing_af
             assert (client.llen("a"), client.get("b"), client.dbsize()) == (1500, b"old", 6)
             assert client.rename("a", "b") and (client.llen("a"), client.llen("b")) == (0, 1500)
             verb("check", "--data-dir", node.data_dir)
-            wait_for(lambda: metric(node, "store_hidden_rows") == 0, "the staging row to expire", 120)
+            wait_for(lambda: node.metric("store_hidden_rows") == 0, "the staging row to expire", 120)
 
 
 def test_an_abandoned_transfer_frees_its_pages(tmp_path):
@@ -215,7 +214,7 @@ def test_an_abandoned_transfer_frees_its_pages(tmp_path):
     with Node(tmp_path, LOW) as node, Connection(node.start().port, 120) as link:
         link.call("RPUSH", "a", *WORDS)
         in_multi(link, ("LPUSH", "a", 1), ("RENAME", "a", "b"))
-        wait_for(lambda: metric(node, "transactions_staged_bytes_total") > 2 * sum(map(len, WORDS)), "two copies")
-        wait_for(lambda: metric(node, "store_data_bytes") > 50_000, "the value to be counted")
+        wait_for(lambda: node.metric("transactions_staged_bytes_total") > 2 * sum(map(len, WORDS)), "two copies")
+        wait_for(lambda: node.metric("store_data_bytes") > 50_000, "the value to be counted")
         assert link.call("DEL", "b") == 1
-        wait_for(lambda: metric(node, "store_data_bytes") < 2000, "all pages to be freed")
+        wait_for(lambda: node.metric("store_data_bytes") < 2000, "all pages to be freed")

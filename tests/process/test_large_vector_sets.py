@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_once import new_token
 from tests.seeds import run_seed
@@ -35,7 +34,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 def node(running: Node) -> Iterator[Node]:
     yield running
     running.client().flushall()
-    wait_for(lambda: metric(running, "vector_set_bytes") == 0, "the copies to be freed")
+    wait_for(lambda: running.metric("vector_set_bytes") == 0, "the copies to be freed")
 
 
 def vector_processes(node: Node) -> list[int]:
@@ -53,14 +52,14 @@ def fill(link: Connection, key: str, rng: random.Random, members: int, dimension
 
 def copied(node: Node, link: Connection, key: str, member: int = 0) -> None:
     """Returns once the vector process answers for the set."""
-    before = metric(node, "vector_set_queries_total")
+    before = node.metric("vector_set_queries_total")
     ask = "VSIM", key, "ELE", member
-    wait_for(lambda: link.call(*ask) and metric(node, "vector_set_queries_total") > before, "the set to be copied")
+    wait_for(lambda: link.call(*ask) and node.metric("vector_set_queries_total") > before, "the set to be copied")
 
 
 def linked(node: Node, link: Connection, key: str, members: int) -> None:
     copied(node, link, key, members - 1)
-    wait_for(lambda: metric(node, "vector_set_linked") == members, "the graph to be built", 60)
+    wait_for(lambda: node.metric("vector_set_linked") == members, "the graph to be built", 60)
 
 
 def recall(link: Connection, key: str, rng: random.Random, *options: str | int) -> float:
@@ -123,7 +122,7 @@ def test_a_query_sees_the_writes_before_it_and_none_behind_it(
             for at, command in enumerate(commands):
                 assert command[-1] != "TRUTH" or repr(replies[at - 1]) == repr(replies[at]), commands[at - 2]
                 assert command[0] == "VSIM" or not isinstance(replies[at], ErrorReply), command
-    assert metric(node, "vector_set_refusals_total") == 0
+    assert node.metric("vector_set_refusals_total") == 0
 
 
 def test_errors_protocols_and_rights_are_those_of_the_worker(node: Node) -> None:
@@ -162,10 +161,10 @@ def test_exact_queries_stay_in_the_worker(node: Node) -> None:
     with Connection(node.port) as link:
         fill(link, "v", random.Random(1), LARGE)
         copied(node, link, "v")
-        ask, before = ("VSIM", "v", "ELE", 0), metric(node, "vector_set_queries_total")
+        ask, before = ("VSIM", "v", "ELE", 0), node.metric("vector_set_queries_total")
         script = "EVAL", "return redis.call('VSIM', KEYS[1], 'ELE', 0)", 1, "v"
         replies = link.pipeline([(*ask, "TRUTH"), (*ask, "NOTHREAD"), script, ("MULTI",), ask, ("EXEC",)])
-        assert replies[:3] == replies[5] * 3 and metric(node, "vector_set_queries_total") == before
+        assert replies[:3] == replies[5] * 3 and node.metric("vector_set_queries_total") == before
 
 
 def test_the_worker_answers_for_a_process_that_dies(node: Node) -> None:
@@ -214,8 +213,8 @@ def test_a_set_without_room_for_its_copy_stays_exact(tmp_path: Path) -> None:
     with Node(tmp_path, SETTINGS | {"index.memory_bytes_max": 1 << 20}) as node, Connection(node.start().port) as link:
         link.pipeline(("VADD", "v", "FP32", struct.pack("f", n - 30) * 8192, n, "NOQUANT") for n in range(LARGE))
         ask = "VSIM", "v", "ELE", 0
-        wait_for(lambda: link.call(*ask) and metric(node, "vector_set_refusals_total") == 1, "the refusal")
-        assert link.call(*ask) == link.call(*ask, "TRUTH") and metric(node, "vector_sets") == 0
+        wait_for(lambda: link.call(*ask) and node.metric("vector_set_refusals_total") == 1, "the refusal")
+        assert link.call(*ask) == link.call(*ask, "TRUTH") and node.metric("vector_sets") == 0
         fill(link, "small", random.Random(1), LARGE)
         copied(node, link, "small")
 
@@ -245,7 +244,7 @@ def test_graphs_outlast_a_restart_and_go_with_their_owners(tmp_path: Path) -> No
         with Connection(node.start().port) as link:
             for kind in ("indexes", "sets"):
                 node.wait_log(f"a saved HNSW graph is used.*{kind}")
-            wait_for(lambda: metric(node, "vector_set_linked") == 900, "the members to have their nodes")
+            wait_for(lambda: node.metric("vector_set_linked") == 900, "the members to have their nodes")
             wait_for(lambda: node.client().ft("i").info()["vectors_in_graph"] == 10_500, "the documents to have theirs")
             assert recall(link, "kept", rng) > 0.9 and saved() == ["indexes", "sets"]
             assert link.pipeline([("FT.DROPINDEX", "i"), ("DEL", "kept")]) == [b"OK", 1]

@@ -16,7 +16,6 @@ from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
-from tests.process.cluster import metric
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
@@ -59,7 +58,7 @@ def cluster(tmp_path_factory, own_network):
 
 
 def all_alive(cluster):
-    return all(metric(cluster, node, 'nodes{state="alive"}') == 4 for node in cluster.numbers)
+    return all(cluster.node(node).metric('nodes{state="alive"}') == 4 for node in cluster.numbers)
 
 
 def node_list(cluster, node):
@@ -83,7 +82,7 @@ def cut(cluster, one, other):
 
 def test_control_lanes_close_at_rest_and_open_for_a_status(cluster):
     def sessions():
-        return sum(metric(cluster, node, 'lane_sessions{process="control"}') for node in cluster.numbers)
+        return sum(cluster.node(node).metric('lane_sessions{process="control"}') for node in cluster.numbers)
 
     wait_for(lambda: sessions() <= 2 * 4, "all lanes but the planner's to close", WAIT_S)
     wait_for(lambda: cluster.document(4).nodes_to_lose == 1, "reports of all nodes", WAIT_S)
@@ -110,11 +109,11 @@ def test_bad_datagrams_are_counted_and_change_nothing(cluster):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for reason, data in bad.items():
             name = f'swim_refusals_total{{reason="{reason}"}}'
-            before = metric(cluster, 1, name)
+            before = cluster.node(1).metric(name)
             sock.sendto(data, (HOST, cluster.port(1, 3)))
-            wait_for(lambda: metric(cluster, 1, name) > before, f"a refusal as {reason}")  # noqa: B023
+            wait_for(lambda: cluster.node(1).metric(name) > before, f"a refusal as {reason}")  # noqa: B023
     wait_for(lambda: all_alive(cluster), "all nodes to be alive")
-    assert metric(cluster, 1, 'swim_refusals_total{reason="replayed"}') == 1, "node 2's own datagrams still pass"
+    assert cluster.node(1).metric('swim_refusals_total{reason="replayed"}') == 1, "node 2's own datagrams still pass"
 
 
 def test_a_cut_link_kills_nobody_and_is_named(cluster, own_network):
@@ -128,7 +127,7 @@ def test_a_cut_link_kills_nobody_and_is_named(cluster, own_network):
             wait_for(lambda: line in node_list(cluster, node), "the cut to be named", WAIT_S)  # noqa: B023
         wait_for(lambda: time.monotonic() > end and all_alive(cluster), "further probes", WAIT_S)
         assert [cluster.log_of(node).count("a node is dead") for node in cluster.numbers] == deaths
-    wait_for(lambda: not metric(cluster, 4, "nodes_indirect"), "the link to be used again", WAIT_S)
+    wait_for(lambda: not cluster.node(4).metric("nodes_indirect"), "the link to be used again", WAIT_S)
 
 
 def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
@@ -136,7 +135,7 @@ def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
         one.mset({f"key{n}": n for n in range(100)})
     assert any(5 in row.voters for row in cluster.overview(2).groups)
     cluster.signal(5, signal.SIGKILL)
-    wait_for(lambda: all(metric(cluster, node, 'nodes{state="dead"}') for node in range(1, 5)), "its death", WAIT_S)
+    wait_for(lambda: all(cluster.node(node).metric('nodes{state="dead"}') for node in range(1, 5)), "its death", WAIT_S)
     listed = node_list(cluster, 2)
     assert "dead for" in listed and "node 5 is down" in listed
 

@@ -8,7 +8,6 @@ from itertools import count
 import pytest
 from redis.crc import key_slot
 
-from tests.process.metrics import metric
 from tests.process.node import PATIENT, Node, wait_for
 from tools.support.raw import RawConnection, encode
 
@@ -95,10 +94,10 @@ ODDITIES = (
 
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_operations_share_appends(node, link, name):
-    before = metric(node, "wal_appends_total")
+    before = node.metric("wal_appends_total")
     replies = run(link, [command for n in range(200) for command in OPERATIONS[name](f"a{n}", f"b{n}")])
     assert not [reply for reply in replies if reply.startswith(b"-")]
-    assert metric(node, "wal_appends_total") - before < 100
+    assert node.metric("wal_appends_total") - before < 100
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
