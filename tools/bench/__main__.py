@@ -258,13 +258,17 @@ def scaling(
 @directory_option
 @json_option
 @click.option("--workers", multiple=True, type=click.IntRange(1), default=(1, 4, 15), help="Repeat; default: 1, 4, 15.")
-@click.option("--seconds", default=8.0, show_default=True, type=click.FloatRange(1), help="Per measurement.")
-def volume(base: Path, json_path: Path | None, workers: tuple[int, ...], seconds: float) -> None:
+@click.option("--seconds", default=4.0, show_default=True, type=click.FloatRange(1), help="Per measurement.")
+@click.option("--load", "names", multiple=True, type=click.Choice([*volume_run.LOADS]), help="Repeat; default: all.")
+@click.option("--runs", default=5, show_default=True, type=click.IntRange(1))
+def volume(
+    base: Path, json_path: Path | None, workers: tuple[int, ...], seconds: float, names: tuple[str, ...], runs: int
+) -> None:
     """Compares numbers of workers with Redis on a volume of 3,000 IOPS, 125 MB/s and 1 ms. Needs root."""
     if unavailable():
         raise click.ClickException(unavailable())
-    found = []
-    for one in volume_run.measure(base, sorted(set(workers)), seconds):
+    found, loads = [], [volume_run.LOADS[name] for name in names or volume_run.LOADS]
+    for one in volume_run.measure(base, sorted(set(workers)), loads, runs, seconds):
         console.print(f"{one.server}, {one.load}: {one.per_s:,.0f} per s")
         found.append(one)
     console.print(volume_run.results_table(found))

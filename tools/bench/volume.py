@@ -7,6 +7,7 @@ scaled back: they are what the volume allows.
 from __future__ import annotations
 
 import random
+import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +36,10 @@ def _multi() -> Commands:
     return [("MULTI",), *[("INCR", f"count:{random.getrandbits(17)}") for _ in range(5)], ("EXEC",)]
 
 
+def _multi_with_hot_key() -> Commands:
+    return [*_multi()[:-2], ("INCR", "hot"), ("EXEC",)]
+
+
 class Load(NamedTuple):
     name: str
     commands: Callable[[], Commands]
@@ -42,12 +47,13 @@ class Load(NamedTuple):
     slowdown: float
 
 
-LOADS = (
-    Load("SET, 1 client", _set, 1, 30),
-    Load("SET, 50 clients", _set, 50, 100),
-    Load("SET, 500 clients", _set, 500, 300),
-    Load("MULTI of 5, 50 clients", _multi, 50, 100),
-)
+LOADS = {
+    "set-1": Load("SET, 1 client", _set, 1, 30),
+    "set": Load("SET, 50 clients", _set, 50, 100),
+    "set-500": Load("SET, 500 clients", _set, 500, 300),
+    "multi": Load("MULTI of 5, 50 clients", _multi, 50, 100),
+    "hot": Load("the same with a hot key", _multi_with_hot_key, 50, 100),
+}
 
 
 class Result(NamedTuple):
@@ -59,18 +65,24 @@ class Result(NamedTuple):
     errors: int
 
 
-def measure(base: Path, worker_counts: Sequence[int], seconds: float) -> Iterator[Result]:
-    """Runs one server at a time, each on a new volume."""
-    path = base / "volume"
-    nodes = [NodeServer(f"{n} worker" + "s" * (n > 1), path, workers=n, environment=SETTINGS) for n in worker_counts]
-    for server in (RedisServer("Redis", path), *nodes):
-        with LimitedVolume(path) as volume:
+def measure(
+    base: Path, worker_counts: Sequence[int], loads: Sequence[Load], runs: int, seconds: float
+) -> Iterator[Result]:
+    """Gives each server a volume of its own. Each run measures every load on one server after the other."""
+    names = {f"{n} worker" + "s" * (n > 1): n for n in worker_counts}
+    nodes = [NodeServer(name, base / f"volume-{n}", workers=n, environment=SETTINGS) for name, n in names.items()]
+    with ExitStack() as stack:
+        running = []
+        for server in (RedisServer("Redis", base / "volume"), *nodes):
+            volume = stack.enter_context(LimitedVolume(server.directory))
             volume.callback(server.stop)
             volume.callback(volume.limit, UNLIMITED)
             server.start()
             if isinstance(server, NodeServer):
                 wait_for(lambda log=server.log: "msg=ready" in log.read_text(), "all workers", REPLY_S)
-            for load in LOADS:
+            running.append((server, volume))
+        for load in [*loads] * runs:
+            for server, volume in running:
                 yield _run_load(server, volume, load, seconds)
 
 
@@ -99,13 +111,27 @@ def _run_load(server: Server, volume: LimitedVolume, load: Load, seconds: float)
     return Result(load.name, server.name, per_s, requests / len(operations), longest_ms, len(operations) - done)
 
 
+def _format_ratio(runs: Sequence[Result], base: Sequence[Result]) -> str:
+    ratios = [one.per_s / other.per_s for one, other in zip(runs, base, strict=True)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
+
+
 def results_table(found: Sequence[Result]) -> Table:
+    """Returns the medians of the runs, with the ratios' ranges."""
     table = Table("load", "server", "per s", "÷ Redis", "÷ fewest workers", "requests each", "longest ms", "errors")
-    for load in LOADS:
-        rows = [one for one in found if one.load == load.name]
-        for one in rows:
-            ratios = [f"{one.per_s / other.per_s:.2f}" for other in rows[:2]]
-            figures = f"{one.requests_each:.2f}", f"{one.longest_ms:.1f}", str(one.errors)
-            table.add_row(one.load, one.server, f"{one.per_s:,.0f}", *ratios, *figures)
+    by_load: dict[str, dict[str, list[Result]]] = {}
+    for one in found:
+        by_load.setdefault(one.load, {}).setdefault(one.server, []).append(one)
+    for load, by_server in by_load.items():
+        for server, runs in by_server.items():
+            table.add_row(
+                load,
+                server,
+                f"{statistics.median(one.per_s for one in runs):,.0f}",
+                *(_format_ratio(runs, base) for base in [*by_server.values()][:2]),
+                f"{statistics.median(one.requests_each for one in runs):.2f}",
+                f"{max(one.longest_ms for one in runs):.1f}",
+                str(sum(one.errors for one in runs)),
+            )
         table.add_section()
     return table
