@@ -312,6 +312,8 @@ static void compact_if_due(nd_index *x)
 static void drop_vshard_documents(nd_index *x, uint32_t vshard)
 {
     x->missed_writes += x->full;
+    x->refused -= x->refused_in_vshard[vshard]; /* the next scan counts them again */
+    x->refused_in_vshard[vshard] = 0;
     for (uint32_t i = 0; i < x->documents_n && x->in_vshard[vshard]; i++)
         if (has_bit(x->alive, i) && x->documents[i].vshard == vshard)
             mark_deleted(x, i);
@@ -601,6 +603,7 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size)
         x->bytes -= x->kept.len - kept;
         x->kept.len = kept;
         x->refused++;
+        x->refused_in_vshard[vshard]++;
         return 0;
     }
     const uint32_t n = x->documents_n;

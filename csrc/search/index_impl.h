@@ -90,7 +90,7 @@ struct nd_index {
     int64_t soonest_ms;   /* no document that is there expires before this */
     champions *champions; /* cached top documents of frequent words (best.c) */
     uint64_t asked;       /* counts uses of the champion lists */
-    uint32_t live_count, in_vshard[ND_VSHARDS];
+    uint32_t live_count, in_vshard[ND_VSHARDS], refused_in_vshard[ND_VSHARDS];
     uint64_t words_in_vshard[ND_VSHARDS];
     uint8_t vshards[ND_VSHARDS / 8];
     uint64_t refused, bytes, compactions;

@@ -67,6 +67,13 @@ class ChangeFeed:
         """VShards still to be scanned for any index."""
         return int(lib.nd_engine_feed_unscanned_count(self._handle, self.number))
 
+    def start_copy(self) -> None:
+        """Sends the scanned rows again, for a second process. Their vShards still count as scanned."""
+        lib.nd_engine_feed_start_copy(self._handle, self.number)
+
+    def is_copying(self) -> bool:
+        return bool(lib.nd_engine_feed_is_copying(self._handle, self.number))
+
     @staticmethod
     def is_valid(followed: bytes) -> bool:
         """Whether `open` would take this declaration."""

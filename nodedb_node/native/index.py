@@ -305,8 +305,8 @@ class IndexSlots:
         return int(lib.nd_indexes_most_documents(self._handles, PLACES))
 
     def drop_vshards(self, vshards: Iterable[int]) -> None:
-        """Deletes the documents of these vShards from all indexes."""
-        self.take(b"".join(RECORD_HEAD.pack(RECORD_HEAD.size, RECORD_ALL, vshard) for vshard in vshards), self.size())
+        """Deletes the documents of these vShards from all indexes, and frees all the memory that those can spare."""
+        self.take(b"".join(RECORD_HEAD.pack(RECORD_HEAD.size, RECORD_ALL, vshard) for vshard in vshards), 0)
 
     def with_new_terms(self) -> list[int]:
         """The places of the indexes for which `take_new_terms` has something."""

@@ -147,23 +147,51 @@ def test_an_index_survives_a_restart_and_the_death_of_its_process(tmp_path: Path
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 12
 
 
-def test_workers_share_one_process_until_an_index_is_large(tmp_path: Path) -> None:
-    with Node(tmp_path, {"clients.deadline_ms": 60_000}, workers=3) as node:
+def program_after(tmp_path: Path, shell_command: str) -> tuple[str, str]:
+    """A node whose processes each run the shell command before they start."""
+    python = tmp_path / "python"
+    python.write_text(f'#!/bin/sh\n{shell_command}\nexec {sys.executable} "$@"')
+    python.chmod(0o755)
+    return "-c", f"import sys; sys.executable = '{python}'; from nodedb_node.__main__ import main; sys.exit(main())"
+
+
+@pytest.mark.parametrize("cause", ["size", "locations"])
+def test_workers_share_one_process_until_their_own_are_filled(tmp_path: Path, cause: str) -> None:
+    hold = tmp_path / "hold"
+    program = program_after(tmp_path, f"while [ -e {hold} ]; do sleep 0.1; done")
+    with Node(tmp_path, {"clients.deadline_ms": 60_000}, workers=3, program=program) as node:
         clients = [node.start().client(), *(node.client() for _ in range(5))]
-        index(clients[0], "idx", "a:")
+        found, written = index(clients[0], "idx", "a:"), list[int]()
+        for number in range(20):
+            clients[0].hset(f"a:{number}", "price", "no number")
 
-        def processes() -> int:
-            return sum(len(live.children(pid)) for pid in node.pids().values())
+        def processes() -> list[int]:
+            return [pid for worker in range(3) for pid in live.children(node.pids()[f"worker-{worker}"])]
 
-        for turn, client in enumerate(clients * 2):
-            assert turn > 5 or processes() == 1
-            with clients[0].pipeline(transaction=False) as pipe:
-                for number in range(1000):
-                    pipe.hset(f"a:{turn}:{number}", "title", "walking")
-                pipe.execute()
-            assert [client.ft("idx").search("walks").total for _ in range(2)] == [1000 * (turn + 1)] * 2
-        assert processes() == 3
-        wait_for(lambda: [one["documents"] for one in status(node)["indexes"]] == [12_000], "each to be held once")
+        def write_and_search(count: int) -> None:
+            for client in clients:
+                with clients[0].pipeline(transaction=False) as pipe:
+                    for number in range(count + 1):
+                        pipe.hset(f"a:{len(written)}:{number}", "title", "walking")
+                    pipe.delete(f"a:0:{len(written)}").execute()
+                written.append(count)
+                assert [client.ft("idx").search("walks").total for _ in range(2)] == [sum(written)] * 2
+
+        write_and_search(100)
+        assert len(processes()) == 1
+        hold.touch()
+        if cause == "size":
+            write_and_search(1600)
+        else:
+            clients[0].execute_command("FT.CREATE", "places", "PREFIX", 1, "p:", "SCHEMA", "at", "GEO")
+        wait_for(lambda: len(processes()) == 3, "the workers' own processes")
+        write_and_search(10)
+        os.kill(processes()[2], signal.SIGKILL)
+        hold.unlink()
+        write_and_search(10)
+        wait_for(lambda: int(found.info()["hash_indexing_failures"]) == 20, "each failure to be counted once", 60)
+        wait_for(lambda: status(node)["indexes"][0]["documents"] == sum(written), "each to be held once", 60)
+        write_and_search(10)
 
 
 def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
@@ -172,11 +200,7 @@ def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
     package.parent.mkdir()
     package.write_text("raise ModuleNotFoundError(name='Stemmer')")
     package.with_name("postgast.py").write_text("raise OSError('/lib/parser.so: undefined symbol: strlcpy')")
-    python = tmp_path / "python"  # of the node's processes
-    python.write_text(f'#!/bin/sh\nPYTHONPATH="{package.parent}:$PYTHONPATH" exec {sys.executable} "$@"')
-    python.chmod(0o755)
-    begin = f"import sys; sys.executable = '{python}'; from nodedb_node.__main__ import main; sys.exit(main())"
-    with Node(tmp_path, program=("-c", begin)) as node:
+    with Node(tmp_path, program=program_after(tmp_path, f'export PYTHONPATH="{package.parent}:$PYTHONPATH"')) as node:
         client, found = node.start().client(), node.client().ft("goods")
         for price in ("1", "2", "none"):
             client.hset(f"a:{price}", mapping={"title": "word", "price": price})
@@ -203,7 +227,7 @@ def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
         with pytest.raises(redis.ResponseError, match=r"sql process cannot start: OSError.*strlcpy"):
             client.execute_command("SQL", "SELECT 1")
         wait_for(lambda: ["strlcpy" in line for line in status(node)["warnings"]] == [True], "the warning")
-    argv = [python, "-m", "nodedb_node", "doctor", "--data-dir", tmp_path]
+    argv = [tmp_path / "python", "-m", "nodedb_node", "doctor", "--data-dir", tmp_path]
     assert "postgast fails to load: OSError" in subprocess.run(argv, capture_output=True, text=True, check=False).stdout
 
 

@@ -11,6 +11,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -34,7 +35,7 @@ from workers.sidecar.health import ENDED_AT_START, SidecarHealth, Watchdog
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.sharing import Sharing
-from workers.sidecar.spawn import spawn
+from workers.sidecar.spawn import SpawnedProcess, spawn
 
 ROWS = 256  # rows sent per batch, which takes under a millisecond
 BURST_ROWS = 8192  # so many unsent changes slow no writer down while the stream has room
@@ -44,6 +45,7 @@ MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
 AGAIN_S = 0.5  # delay before a dead sidecar is restarted
 AGAIN_S_MAX = 30.0  # the longest delay, for one that keeps dying before its first reply
+SUCCESSOR_S = 30.0  # the longest wait for a reply of the process that is to replace a shared one
 FAILURES_MAX = 3  # a process that ends so many times without finishing its first scan has failed
 
 
@@ -115,12 +117,13 @@ class Sidecar(Generic[D]):
     ) -> None:
         """answer: handles the process's requests; opened: builds the message that maps feed places to declarations."""
         self._host, self._feed, self._program, self._answer = host, feed, program, answer
-        self._open, self._sharing, self._is_guest = opened, sharing, False
+        self._open, self._sharing, self.is_guest = opened, sharing, False
         self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
         self._declared: dict[int, D] = {}  # the indexes or tables, by number
         self._acceptor: Acceptor | None = None
         self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
         self._link: Link | None = None
+        self._successor: Link | None = None  # a guest's own process, while it is being filled
         self._opened = False  # the process has its declarations; rows sent earlier would be lost
         self._up = asyncio.Event()  # set together with _opened
         self._waiting: list[WaitingRequest] = []
@@ -259,8 +262,9 @@ class Sidecar(Generic[D]):
 
     def _send_declarations(self) -> None:
         assert self._link is not None
-        opened = {self._places[number]: one for number, one in self._declared.items()}
-        self.spawn(self._reset_backoff_after(self._link.call(self._open(opened), None)))
+        opened = self._open({self._places[number]: one for number, one in self._declared.items()})
+        for link in filter(None, (self._link, self._successor)):
+            self.spawn(self._reset_backoff_after(link.call(opened, None)))
 
     async def _reset_backoff_after(self, opened: Awaitable[None]) -> None:
         await opened
@@ -285,8 +289,9 @@ class Sidecar(Generic[D]):
             self._start_process(self.shared)
         elif stream := sharing.join():
             link = Link(self._answer, lambda _: None, self._on_dismissal, self._program.buffer_bytes)
-            self._is_guest = True
-            self._attach(link, stream, sharing.host_pid)
+            self.is_guest = True
+            self._attach(link, sharing.host_pid)
+            self.spawn(self._connect(link, stream))
         else:
             self._start_process(sharing.listener.fileno() if sharing.listener else -1)
             sharing.close_listener()
@@ -295,32 +300,85 @@ class Sidecar(Generic[D]):
         """Makes the next start that of a process of its own."""
         if self._sharing is not None:
             self._sharing.leave()
-        if self._is_guest:
-            self._is_guest = False
+        if self.is_guest:
+            self.is_guest = False
             self.require_link().close()
             self._detach()
+        if self._successor is not None:
+            self._successor.close()
+            self._successor = None
+
+    def start_own_process(self) -> None:
+        """Like `stop_sharing`, but a shared process that can answer does so until this worker's own is filled."""
+        if not self.is_guest:
+            self.stop_sharing()
+        elif self._successor is None:
+            with suppress(Refused, OSError):  # the ordinary start reports the reason
+                if self._opened and self.active and not self._rebuilding:
+                    self._successor, process = self._spawn_process(-1)
+                    self.spawn(self._fill_successor(self._successor, process))
+                    return
+            self.stop_sharing()
+            self._restart()
+
+    async def _fill_successor(self, link: Link, process: SpawnedProcess) -> None:
+        """Copies the rows to a guest's own process, and then switches to it. If that fails, it starts another."""
+        await self._host.loop.create_unix_connection(lambda: link, sock=process.stream)
+        if link is not self._successor:
+            return
+        self._send_declarations()
+        self._feed.start_copy()
+        self.send_changes()
+        try:
+            await asyncio.wait_for(link.ping(), SUCCESSOR_S)
+            while self._feed.is_copying():
+                await asyncio.sleep(MOVED_S)
+                await asyncio.wait_for(link.ping(), SUCCESSOR_S)
+            await asyncio.wait_for(link.ping(), SUCCESSOR_S)
+        except (Refused, TimeoutError):
+            link.close()
+        if link is not self._successor:
+            return
+        if not link.is_closed:
+            self.is_guest, self._successor = False, None
+            self.require_link().close()
+            self._attach(link, lambda: process.pid)
+        self.stop_sharing()
+        self._restart()
+        self.send_changes()
+
+    async def wait_for_own_process(self) -> None:
+        """Returns when no process is being filled to replace a shared one."""
+        while self._successor is not None:
+            await asyncio.sleep(MOVED_S)
 
     def _on_dismissal(self) -> None:
         """Starts this guest's own process: at once if the data has grown, and else only if the node keeps running."""
-        if self._is_guest:
+        if self.is_guest:
             has_grown = bool(self.require_link().why)
             self.stop_sharing()
             self._rebuilding |= not has_grown and self.active
             self._host.loop.call_later(0 if has_grown else AGAIN_S, self._restart)
 
+    def _spawn_process(self, inherited: int) -> tuple[Link, SpawnedProcess]:
+        """Raises Refused or OSError."""
+        program = self._program
+        link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, new.pid), program.buffer_bytes)
+        bytes_max = self._host.sidecar_memory.data_allowance(program.name, program.base_bytes)
+        on_kill = partial(setattr, link, "why")
+        if program.connects_as is not None and self._acceptor is None:
+            self._acceptor = Acceptor(self._host.loop, self._host.engine, program.connects_as)
+        door = self._acceptor.door if self._acceptor else None
+        new = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, inherited)
+        self.starts += 1
+        self._row.pid = new.pid
+        return link, new
+
     def _start_process(self, inherited: int) -> None:
         """Starts the process. If that fails, requests get the reason until a later attempt succeeds."""
         program = self._program
-        link = Link(self._answer, lambda _: None, lambda: self._on_process_exit(link, pid), program.buffer_bytes)
         try:
-            bytes_max = self._host.sidecar_memory.data_allowance(program.name, program.base_bytes)
-            on_kill = partial(setattr, link, "why")
-            if program.connects_as is not None and self._acceptor is None:
-                self._acceptor = Acceptor(self._host.loop, self._host.engine, program.connects_as)
-            door = self._acceptor.door if self._acceptor else None
-            pid, stream = spawn(
-                self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, inherited
-            )
+            link, process = self._spawn_process(inherited)
         except Refused as error:
             self._schedule_restart("cannot start", str(error))
         except OSError as error:
@@ -328,14 +386,12 @@ class Sidecar(Generic[D]):
                 "cannot start", f"TRYAGAIN the {program.name} process cannot start: {error.strerror}"
             )
         else:
-            self.starts += 1
-            self._row.pid = pid
-            self._attach(link, stream, lambda: pid)
+            self._attach(link, lambda: process.pid)
+            self.spawn(self._connect(link, process.stream))
 
-    def _attach(self, link: Link, stream: socket.socket, pid: Callable[[], int]) -> None:
+    def _attach(self, link: Link, pid: Callable[[], int]) -> None:
         self._link, link.drained = link, self.send_changes
         self._watchdog = self._host.sidecar_health.watch(self._program.name, pid, link)
-        self.spawn(self._connect(link, stream))
 
     def _detach(self) -> None:
         """Forgets the link, and resets the feed for the next process."""
@@ -363,12 +419,14 @@ class Sidecar(Generic[D]):
 
     def _on_process_exit(self, link: Link, pid: int) -> None:
         """Reaps the process after its stream has closed, resets the feed, and schedules a restart."""
+        os.kill(pid, 9)
+        os.waitpid(pid, 0)
+        if link is not self._link:  # it was to replace a shared one
+            return
         self._detach()
         self.stop_sharing()
         self._rebuilding = True
         self._failures += self.active or not link.heard
-        os.kill(pid, 9)
-        os.waitpid(pid, 0)
         keeps_crashing = not link.heard and self._failures > 1
         self._schedule_restart("has ended", link.why or ENDED_AT_START.format(kind=self._program.name) * keeps_crashing)
 
@@ -418,9 +476,11 @@ class Sidecar(Generic[D]):
             return
         if records := self._feed.take(ROWS, self._host.time_ms()):
             link.send_records(records)
+            if self._successor is not None:
+                self._successor.send_records(records)
         self._publish_backlog()
         self._release_ready_requests()
-        if not self._again and (self.unsent_changes or self._feed.unscanned_vshards()):
+        if not self._again and (self.unsent_changes or self._feed.unscanned_vshards() or self._feed.is_copying()):
             self._again = True
             self._host.loop.call_soon(self._continue_sending_changes)
 

@@ -1,8 +1,8 @@
 """Lets a node's workers share worker 0's sidecar while their data is small, so that a query wakes one process.
 
 The other workers are its *guests*: they send their changes and requests over a Unix socket instead of starting a
-process. When the data grows, or any of them leaves, the process closes these streams, and each guest starts its own.
-The node then stays so until it restarts.
+process. When the data grows, or any of them leaves, each guest starts its own. It sends its changes to both, and
+asks the shared one until its own has all rows. The node then stays so until it restarts.
 
 Invariant: `confirmed` in a worker's nd_feed_row equals `changes` only if the shared process has applied all that the
 worker's feed has noted. A query thus need not wake a worker without new writes. Does I/O: sockets and shared memory.

@@ -179,7 +179,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
     if (!f) {
         if (!d->indexes_n) {
             memset(d->scans, 0, sizeof d->scans);
-            d->cursor = d->unscanned = 0;
+            d->cursor = d->unscanned = d->uncopied = 0;
         }
         return 0;
     }
@@ -542,6 +542,12 @@ typedef struct found_keys {
     bytes keys; /* {u32 length, key} */
 } found_keys;
 
+/* Whether the index gets the rows of the current vShard. A copy leaves out what a later scan will send. */
+static bool is_scanning_for(const feed *d, const followed *f)
+{
+    return d->uncopied ? !f->scans[d->scanning] : f->scans[d->scanning];
+}
+
 static void collect_indexed_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     found_keys *k = ctx;
@@ -550,7 +556,7 @@ static void collect_indexed_key(void *ctx, const nd_arg *key, const nd_row *row)
     for (uint32_t i = longest_prefix(k->feed, key); i != NO_PREFIX && !wanted;
          i = filter_graph_key_match(k->feed, k->feed->prefixes[i].parent, key)) {
         const followed *f = k->feed->indexes[k->feed->prefixes[i].place];
-        wanted = f->type == type && f->scans[k->feed->scanning];
+        wanted = f->type == type && is_scanning_for(k->feed, f);
     }
     if (!wanted || is_ignored_key(k->feed, key))
         return;
@@ -591,11 +597,21 @@ static void end_scan(feed *d)
     d->scanning = ND_VSHARDS;
 }
 
+static bool has_rows_to_copy(const feed *d)
+{
+    for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
+        if (d->indexes[i] && is_scanning_for(d, d->indexes[i]))
+            return true;
+    return false;
+}
+
 /* Scans the next rows of a vShard. Returns the number of rows visited, at least 1, or 0 if no scan is pending. */
 static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
 {
     found_keys k = {.feed = d};
-    if (d->cursor == 0) {
+    if (d->uncopied) {
+        d->scanning = e->vshard_last + 1 - d->uncopied;
+    } else if (d->cursor == 0) {
         const uint32_t next = next_vshard_to_scan(d);
         if (next == ND_VSHARDS)
             return 0;
@@ -603,18 +619,19 @@ static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
     }
     /* Skip a vShard that is still being copied from a mirror's source cluster, because its collections may be
      * incomplete. The vShard is scanned again when the copy is complete. */
-    const bool loading = nd_store_fence_state(e->store, d->scanning) == ND_FENCE_LOADING;
-    if (loading)
+    const bool skips =
+        nd_store_fence_state(e->store, d->scanning) == ND_FENCE_LOADING || (d->uncopied && !has_rows_to_copy(d));
+    if (skips)
         d->cursor = 0;
     const int looked =
-        loading ? 0 : nd_store_scan(e->store, d->scanning, &d->cursor, SCAN_ROWS, now_ms, collect_indexed_key, &k);
+        skips ? 0 : nd_store_scan(e->store, d->scanning, &d->cursor, SCAN_ROWS, now_ms, collect_indexed_key, &k);
     store_failed(e, looked);
     for (size_t at = 0; at < k.keys.len;) {
         const nd_arg key = {k.keys.p + at + 4, get32(k.keys.p + at)};
         for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
              i = filter_graph_key_match(d, d->prefixes[i].parent, &key)) {
             const size_t begun = d->out.len;
-            if (!d->indexes[d->prefixes[i].place]->scans[d->scanning])
+            if (!is_scanning_for(d, d->indexes[d->prefixes[i].place]))
                 continue;
             append_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
             put16(d->out.p + begun + 6, (uint16_t)(d->scanning | RECORD_SCANNED));
@@ -622,10 +639,20 @@ static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
         at += 4 + key.len;
     }
     free(k.keys.p);
-    if (d->cursor == 0)
+    if (d->cursor == 0 && d->uncopied)
+        d->uncopied--;
+    else if (d->cursor == 0)
         end_scan(d);
     return looked > 0 ? (uint32_t)looked : 1;
 }
+
+void nd_engine_feed_start_copy(nd_engine *e, uint32_t of)
+{
+    e->feed[of].uncopied = e->vshard_last - e->vshard_first + 1;
+    e->feed[of].cursor = 0;
+}
+
+bool nd_engine_feed_is_copying(const nd_engine *e, uint32_t of) { return e->feed[of].uncopied != 0; }
 
 /* ---- handing records to Python ---- */
 
@@ -695,7 +722,8 @@ void nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64
     feed *d = &e->feed[of];
     d->out.len = 0;
     /* Half is left for a pending scan, which must end even if writes never do. */
-    const uint32_t scan_rows = d->unscanned ? rows / 2 : 0, bytes_max = d->unscanned ? OUT_BYTES / 2 : OUT_BYTES;
+    const bool scans = d->unscanned || d->uncopied;
+    const uint32_t scan_rows = scans ? rows / 2 : 0, bytes_max = scans ? OUT_BYTES / 2 : OUT_BYTES;
     for (followed *f; rows > scan_rows && d->out.len < bytes_max && !e->fatal && (f = d->first) != NULL; rows--) {
         const uint8_t *entry = take_changed_key(&f->queue);
         d->unsent--;

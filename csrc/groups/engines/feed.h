@@ -45,6 +45,10 @@ uint32_t nd_engine_feed_unscanned_count(const nd_engine *e,
                                         uint32_t of); /* vShards still to be scanned for any index */
 /* Whether all vShards in the 1024-bit set have been scanned to fill the index at position `place`. */
 bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128]);
+/* Sends all rows again that have already been scanned, for a second process that gets the same records from here on.
+ * Their vShards still count as scanned. Other scans pause until the copy ends. */
+void nd_engine_feed_start_copy(nd_engine *e, uint32_t of);
+bool nd_engine_feed_is_copying(const nd_engine *e, uint32_t of);
 /* cffi:end */
 
 #define FEED_WAITING_MAX 1048576 /* most changed keys in all queues; beyond that, the key's vShard is rescanned */
@@ -64,6 +68,7 @@ typedef struct feed {
     uint64_t noted[ND_FEED_INDEXES_MAX]; /* by position */
     bytes out;
     uint32_t scanning; /* the vShard being scanned */
+    uint32_t uncopied; /* the number of vShards that a copy has left, which are the worker's last */
     uint64_t cursor;
     bool sees_graphs; /* the feed's indexes may cover the internal keys that store graphs */
 } feed;

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 LATE = "DEADLINE the query took too long: narrow it, or raise its TIMEOUT"
 GROWING_MS = 60_000  # for so long after a new term, patterns also match the terms that appear during a query
 SHARED_DOCUMENTS_MAX = 10_000  # in one index; with more, a scan gains from several cores, and vectors get a graph
-SHARED_BYTES_MAX = 32 << 20  # of all indexes; the workers must rebuild them within the wait of a query
+SHARED_BYTES_MAX = 32 << 20  # of all indexes
 RETRY_MS = 60_000  # an evicted index whose rows have changed is tried again after this, and then after twice as long
 
 
@@ -155,14 +155,14 @@ class IndexManager:
         slots.take(records, self._memory_limit())
         _take_new_terms(indexes, slots, self._now_ms())
 
+    def are_small(self) -> bool:
+        """Whether one process suffices for the indexes of all workers."""
+        bytes_max = min(SHARED_BYTES_MAX, self._memory_limit() // 4)
+        return self._places.size() < bytes_max and self._places.most_documents() < SHARED_DOCUMENTS_MAX
+
     def has_room_for_guests(self, more_bytes: int) -> bool:
-        """Whether the indexes are small enough for one process, and far from the memory limit even with more data."""
-        size, held = self._places.size() + more_bytes, self._places.most_documents()
-        return (
-            not self._evicted
-            and size < min(SHARED_BYTES_MAX, self._memory_limit() // 2)
-            and held < SHARED_DOCUMENTS_MAX
-        )
+        """Whether the indexes are far from the memory limit, even with more data."""
+        return not self._evicted and self._places.size() + more_bytes < self._memory_limit() // 2
 
     def drop_guests(self) -> None:
         """Deletes the other workers' documents."""

@@ -288,7 +288,7 @@ class GuestSession(Process):
         super().__init__(begin)
         self.indexes, self.guests, self._threads = host.indexes, host.guests, host._threads
         self.cursors = host.cursors
-        self.link = Link(self._handle_request, self._apply_changes, self.guests.dismiss)
+        self.link = Link(self._handle_request, self._apply_changes, self.guests.on_stream_closed)
         self._vshards = b""
 
     def _apply_changes(self, records: bytes) -> None:
@@ -299,7 +299,8 @@ class GuestSession(Process):
 
     def _open_indexes(self, asked: OpenIndexes) -> None:
         self._vshards, self.lexicon = asked.vshards, asked.lexicon
-        self.indexes.open_for_guest(asked.vshards, asked.indexes)
+        shared = {place: schema for place, schema in asked.indexes.items() if not schema.has_locations}
+        self.indexes.open_for_guest(asked.vshards, shared)
 
     def _handle_request(self, body: bytes) -> Any:
         if not self.guests.are_served:

@@ -151,6 +151,10 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         """The tokenizer's ND_TEXT_* flags for this index (csrc/search/text.h)."""
         return int((self.language == CHINESE) * lib.ND_TEXT_IDEOGRAPHS | self.legacy * lib.ND_TEXT_LEGACY)
 
+    @property
+    def has_locations(self) -> bool:
+        return any(field.kind in ("GEO", "GEOSHAPE") for field in self.fields)
+
     def extends(self, old: Schema) -> bool:
         """Whether this is `old` with added fields."""
         shortened = structs.replace(self, number=old.number, fields=self.fields[: len(old.fields)])

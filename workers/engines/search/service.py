@@ -44,6 +44,7 @@ from workers.engines.search.wire import (
     RunCommand,
     RunQuery,
     Scatter,
+    StartOwnProcess,
     SyncIndex,
     ToWorker,
 )
@@ -95,6 +96,7 @@ class SearchService:
         )
         self.command = self._dispatcher.command
         self._by_number = dict[int, Schema]()
+        self._with_locations = set[int]()
         self._earlier = dict[int, Schema]()  # by the number of an altered index: the one that answers during its build
         self._rows = dict[int, IndexRow]()  # the metrics of each index, as of the last poll
         self.vectors: dict[int, int] = {}  # the number of vectors in each vShard, as of the last poll
@@ -111,9 +113,11 @@ class SearchService:
                 self._earlier[index.number] = old
         self.schemas, self._by_number = schemas, {index.number: index for index in schemas.indexes}
         indexes = (*schemas.indexes, *self._earlier.values())
-        has_places = any(field.kind in ("GEO", "GEOSHAPE") for index in indexes for field in index.fields)
-        if has_places or self._legacy:  # a later change of process would lose the crossings of fences
+        self._with_locations = {index.number for index in indexes if index.has_locations}
+        if self._legacy:
             self.sidecar.stop_sharing()
+        elif self._with_locations:  # a later change of process would lose crossings of fences
+            self.sidecar.start_own_process()
         self.sidecar.set_declarations(msgspec.structs.replace(index, legacy=self._legacy) for index in indexes)
         if not schemas.indexes:  # no index process will start, so delete the saved HNSW graphs here
             self.sidecar.spawn(hnsw_files.prune_graph_files(self._graph_directory))
@@ -194,6 +198,7 @@ class SearchService:
         """Returns when the index process has been sent all acknowledged writes to these vShards. Raises Refused, and
         does so early if another copy of the index may answer."""
         self._rebuild_on_level_change()
+        await self._wait_if_unshared(number)
         if number in self._earlier or has_other_copies(self._host.boot):
             self.sidecar.require_ready(number, vshards)
         if since_us:
@@ -201,6 +206,13 @@ class SearchService:
         return await self.sidecar.wait_caught_up(
             [number], vshards, since_us, REPLICA_PATIENCE if since_us else PATIENCE
         )
+
+    async def _wait_if_unshared(self, number: int) -> None:
+        """Waits for this worker's own process if the shared one does not hold the index. Raises Refused."""
+        if self.sidecar.is_guest and number in self._with_locations:
+            if number in self._earlier:
+                raise Refused(UNSHARED)
+            await self.sidecar.wait_for_own_process()
 
     async def wait_until_built(self, number: int) -> None:
         """Waits a few seconds at most until all leaders have scanned their rows for the index."""
@@ -251,6 +263,7 @@ class SearchService:
 
     async def local_indexing_progress(self, number: int, share: Share) -> Progress:
         """Returns the index's backfill progress and statistics. Raises Refused."""
+        await self._wait_if_unshared(number)
         left, link = self.sidecar.vshards_left_to_scan(number), self.sidecar.require_link()
         part, parts = (
             PeerQuery(msgspec.msgpack.encode(GetIndexStats(number)), share.vshards),
@@ -307,7 +320,9 @@ class SearchService:
                     self._publish(to_bytes(f"{FENCE}{fence}"), (b"enter " if enters else b"leave ") + key)
             return None
         if isinstance(asked, ResendRows):
-            return self._resend_rows(self.sidecar.require_link(), asked.indexes)
+            return self._resend_rows(asked.indexes)
+        if isinstance(asked, StartOwnProcess):
+            return self.sidecar.start_own_process()
         if isinstance(asked, Scatter):
             index, question = asked.index, asked.question
             return asyncio.gather(
@@ -315,8 +330,10 @@ class SearchService:
             )
         return self._documents.fetch(asked)
 
-    async def _resend_rows(self, link: Link, numbers: list[int]) -> None:
+    async def _resend_rows(self, numbers: list[int]) -> None:
         """Sends all rows of these indexes again, unless they are dropped or the process ends meanwhile."""
+        await self.sidecar.wait_for_own_process()
+        link = self.sidecar.require_link()
         for number in numbers:
             await link.call(Rescan(number, done=False), None)
             with suppress(Refused):

@@ -127,7 +127,11 @@ class ResendRows(Struct, frozen=True, tag="refill"):
     indexes: list[int]  # the indexes' numbers
 
 
-ToWorker = Scatter | FetchDocuments | PublishCrossings | ResendRows
+class StartOwnProcess(Struct, frozen=True, tag="leave"):
+    """Asks a guest to fill a process of its own, and then to close this stream. Answer: null."""
+
+
+ToWorker = Scatter | FetchDocuments | PublishCrossings | ResendRows | StartOwnProcess
 
 # ---- between workers ----
 
