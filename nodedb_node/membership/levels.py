@@ -93,7 +93,7 @@ BATCHES = 10  # transactions commit in batches (batches.h), which have one time 
 MERGED_SCRIPTS = 10  # a run can stop between two operations: csrc/turn/pipeline_merge.c
 
 SEARCH_RECHECK = 11  # hits that are compared with their documents: workers/engines/search/recheck.py
-SEARCH_REPLICAS = 11  # searches that any node's replicas answer: workers/engines/search/dispatch.py
+SEARCH_REPLICAS = 11  # searches and SQL queries that any node answers: workers/sidecar/copies.py
 SQL_FURTHER_TYPES = 11  # arrays, time, interval, inet, timestamp(n), recorded indexes: engines/sql/schema/table.py
 JOURNAL = 11  # appends that are durable only in the node's journal: nodedb_node/storage/journal.py
 RDB_15 = 11  # RESTORE of format 15, and refusals that name the type: csrc/commands/rdb/cmd_dump.c

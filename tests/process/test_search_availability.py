@@ -1,7 +1,8 @@
-"""Searches go on while one node's copy of an index cannot answer."""
+"""Searches and SQL queries go on while one node's copy cannot answer."""
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from tools.support import live
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
-def test_a_node_with_a_hung_index_process_answers_and_holds_back_restarts(tmp_path: Path) -> None:
+def test_a_node_with_a_hung_sidecar_answers_and_holds_back_restarts(tmp_path: Path) -> None:
     # Proves: P16
     with three_nodes(tmp_path, CLIENTS_DEADLINE_MS="60000") as cluster:
         clients = [redis.Redis(port=cluster.port(node), protocol=2, socket_timeout=90) for node in cluster.numbers]
@@ -43,3 +44,13 @@ def test_a_node_with_a_hung_index_process_answers_and_holds_back_restarts(tmp_pa
         os.kill(process, signal.SIGKILL)
         write_and_search()
         wait_for(lambda: cluster.document(3).ready, "node 3 to rebuild its index", 60)
+
+        clients[0].execute_command("SQL", "CREATE TABLE t (title text) WITH (prefix = 'a:')")
+        scan = "SQL", "SELECT count(*) FROM t"
+        assert [client.execute_command(*scan)[1] for client in clients] == [[len(written)]] * 3
+        leader = max(led := cluster.count_led_groups(), key=led.get)
+        sidecars = {name: pid for one in live.children(cluster.pid(leader)) for pid, name in live.children(one).items()}
+        os.kill(sidecars["nodedb-sql-0"], signal.SIGSTOP)
+        with ThreadPoolExecutor(3) as pool:
+            assert [*pool.map(lambda client: client.execute_command(*scan)[1], clients)] == [[len(written)]] * 3
+        os.kill(sidecars["nodedb-sql-0"], signal.SIGCONT)  # raises if it has been replaced

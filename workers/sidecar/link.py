@@ -70,7 +70,7 @@ class Link(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._buffer, self._buffer_bytes = bytearray(), buffer_bytes
         # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
-        self._calls: dict[int, tuple[asyncio.Future[Any], Any]] = {}
+        self._calls: dict[int, tuple[asyncio.Future[Any], Any, bool]] = {}
         self._number = 0
         self._tasks = Tasks()
         self.full = False  # the send buffer is full
@@ -173,12 +173,13 @@ class Link(asyncio.Protocol):
         self._send(END, 0, why.encode())
         self.is_closed = True
 
-    def fail_calls(self, why: str) -> None:
+    def fail_calls(self, why: str, only_repeatable: bool = False) -> None:
         """Makes the open calls fail with ProcessExited."""
-        calls, self._calls = self._calls, {}
-        for future, _ in calls.values():
-            if not future.done():
-                future.set_result(ProcessExited(why))
+        for number, (future, _, is_repeatable) in [*self._calls.items()]:
+            if is_repeatable or not only_repeatable:
+                del self._calls[number]
+                if not future.done():
+                    future.set_result(ProcessExited(why))
 
     @property
     def is_awaited(self) -> bool:
@@ -196,14 +197,17 @@ class Link(asyncio.Protocol):
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
 
-    def call(self, question: Any, answer: Any, kind: int = CALL) -> Coroutine[Any, Any, Any]:
-        """Sends a request at once. The coroutine returns its reply as type `answer`, or raises Refused."""
+    def call(
+        self, question: Any, answer: Any, kind: int = CALL, is_repeatable: bool = False
+    ) -> Coroutine[Any, Any, Any]:
+        """Sends a request at once. The coroutine returns its reply as type `answer`, or raises Refused.
+        is_repeatable: another process could answer it, so it should fail as soon as this one stalls."""
         self._number = self._number % 0xFFFFFFFF + 1
         future = asyncio.get_running_loop().create_future()
         if self._transport is None:
             future.set_result(ProcessExited(self.why or ENDED))
         else:
-            self._calls[self._number] = future, answer
+            self._calls[self._number] = future, answer, is_repeatable
             self._send(kind, self._number, msgspec.msgpack.encode(question))
         return self._await_reply(self._number, future)
 

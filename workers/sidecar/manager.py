@@ -173,8 +173,13 @@ class Sidecar(Generic[D]):
         return EngineState.FILLING if self._feed.unscanned_vshards() else EngineState.WARM
 
     @property
-    def _is_stalled(self) -> bool:
+    def is_stalled(self) -> bool:
         return self._watchdog is not None and self._watchdog.is_stalled
+
+    def require_responsive(self) -> None:
+        """Raises Refused while the process is stalled."""
+        if self.is_stalled:
+            raise Refused(self._silence_message)
 
     def tick(self) -> None:
         """Runs on each of the worker's ticks, once it has the catalog."""
@@ -184,10 +189,9 @@ class Sidecar(Generic[D]):
             return
         if self._sharing is not None and self._host.store.damaged():  # queries must ask, and get the error
             self._sharing.withdraw_confirmation()
-        if self._is_stalled:
+        if self.is_stalled:
             self._fail_waiting_requests(self._silence_message)
-            if self._program.only_reads:
-                self._link.fail_calls(self._silence_message)
+            self._link.fail_calls(self._silence_message, only_repeatable=not self._program.only_reads)
         elif self._rebuilding and not self._feed.unscanned_vshards():
             self.spawn(self._finish_rebuild_after(self._link.ping()))
 
@@ -522,8 +526,7 @@ class Sidecar(Generic[D]):
         places = [self.feed_slot(number) for number in numbers]
         if self._feed.check_replicas(vshards, since_us) != CURRENT:
             raise Refused(MOVED)
-        if self._is_stalled:
-            raise Refused(self._silence_message)
+        self.require_responsive()
         if not self._opened or self.unsent_changes or self._feed.unscanned_vshards():
             await self._wait_until_sent(places, vshards, patience)
             if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait

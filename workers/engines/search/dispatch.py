@@ -9,19 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from typing import Protocol
 
 from nodedb_node.clocks.system import now_us
-from nodedb_node.config import ENTRY_BYTES_MAX
 from nodedb_node.host.boot import BootParams
-from nodedb_node.membership.levels import SEARCH_REPLICAS
 from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.partition import VSHARDS, bounds
 from workers import resp
 from workers.engines.search.wire import RunQuery
+from workers.sidecar.copies import QUERY_BYTES_MAX, checked_reply, has_other_copies, other_nodes
 from workers.sidecar.link import Refused, decode
 from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker
 from workers.sidecar.router import ClusterClient
@@ -29,8 +27,6 @@ from workers.sidecar.wire import Share
 
 RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE are not waited out
 LATE = "DEADLINE the index did not answer in time: narrow the query, or try again"
-TOO_LARGE = "TRYAGAIN this node's index cannot answer, and the reply is too large to pass on: use another node"
-OTHER_NODES_MAX = 2  # how many are tried in one round
 
 
 class LocalIndexes(Protocol):
@@ -39,10 +35,6 @@ class LocalIndexes(Protocol):
     async def run(self, number: int, argv: list[bytes], version: int, shares: list[Share], since_us: int) -> bytes: ...
     def numbers_to_try(self, number: int, argv: list[bytes]) -> list[int]: ...
     def is_large_scan(self, number: int, argv: list[bytes]) -> bool: ...
-
-
-def has_other_copies(boot: BootParams) -> bool:
-    return boot.cluster is not None and len(boot.cluster.nodes) > 1 and boot.cluster.level >= SEARCH_REPLICAS
 
 
 def worker_shares(boot: BootParams) -> list[Share]:
@@ -86,10 +78,7 @@ class QueryDispatcher:
     async def answer(self, asked: RunQuery) -> bytes:
         """Runs a command that another node has passed on."""
         run = self._on_replicas if self._replica_shares() else self._on_leaders
-        reply = await run(asked.index, asked.argv, asked.resp)
-        if len(reply) > ENTRY_BYTES_MAX:
-            raise Refused(TOO_LARGE)
-        return reply
+        return checked_reply(await run(asked.index, asked.argv, asked.resp))
 
     def _attempts(
         self, number: int, argv: list[bytes]
@@ -100,21 +89,11 @@ class QueryDispatcher:
             yield self._on_leaders
         if has_replicas:
             yield self._on_replicas
-        if has_other_copies(boot) and sum(map(len, argv)) < ENTRY_BYTES_MAX // 2:
-            yield from (partial(self._on_node, share) for share in self._other_nodes())
+        if has_other_copies(boot) and sum(map(len, argv)) < QUERY_BYTES_MAX:
+            self._turn += 1
+            yield from (partial(self._on_node, share) for share in other_nodes(boot, self._peers, self._turn))
         if not prefers_leaders:
             yield self._on_leaders
-
-    def _other_nodes(self) -> list[Share]:
-        """Returns a worker of each of a few other nodes. It prefers leaders, which are alive and usually warm."""
-        boot, self._turn = self._host.boot, self._turn + 1
-        leaders = list[Share]()
-        with suppress(Refused):
-            leaders = [share for share in self._peers.shares() if share.node != boot.node_number]
-        at = self._turn % max(1, len(leaders))
-        workers = {share.node: share.worker for share in leaders[at:] + leaders[:at]}
-        nodes = [*workers, *(node.number for node in boot.others if node.number not in workers)]
-        return [Share(node, workers.get(node, 0), b"") for node in nodes[:OTHER_NODES_MAX]]
 
     def _replica_shares(self) -> list[Share]:
         """The shares of this node's workers if they have a replica of every group, and otherwise none."""

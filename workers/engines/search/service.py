@@ -19,7 +19,7 @@ from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import IndexRow, publish_index_metrics
 from nodedb_node.partition import VSHARDS
 from workers import resp
-from workers.engines.search.dispatch import RETRIED, QueryDispatcher, has_other_copies, worker_shares
+from workers.engines.search.dispatch import RETRIED, QueryDispatcher, worker_shares
 from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
 from workers.engines.search.page import Page
@@ -49,6 +49,7 @@ from workers.engines.search.wire import (
     ToWorker,
 )
 from workers.sidecar import hnsw_files
+from workers.sidecar.copies import has_other_copies
 from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker, Sidecar, SidecarSpec

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,7 @@ from workers.engines.sql.run.isolation import Sequencer, handle_sequencer_pause,
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.wire import (
+    AnswerQuery,
     AskTables,
     Authenticate,
     AuthResult,
@@ -59,6 +61,8 @@ from workers.engines.sql.wire import (
     ToWorker,
     Visible,
 )
+from workers.resp import ReplyError
+from workers.sidecar.copies import checked_reply, has_other_copies, other_nodes
 from workers.sidecar.dependencies import SQL, missing_package_error
 from workers.sidecar.link import Link, ProcessExited, Refused, decode
 from workers.sidecar.manager import OwningWorker, Sidecar, SidecarSpec
@@ -96,11 +100,12 @@ class SqlService:
     """The worker's SQL service, which delegates to its SQL process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SQL
-    REQUESTS: ClassVar[tuple[type, ...]] = (AskTables, CallLockTable, EndSqlClients, PauseTransactions)
+    REQUESTS: ClassVar[tuple[type, ...]] = (AnswerQuery, AskTables, CallLockTable, EndSqlClients, PauseTransactions)
 
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
         self._peers = peers
+        self._turns = itertools.count()
         host.engine.protect_tables(None)
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
         self._change_counter = ChangeCounter()
@@ -154,6 +159,32 @@ class SqlService:
                 raise Refused(LOST) from None
             raise
 
+    async def query(self, asked: RunCommand) -> bytes:
+        """Like `command`, for a short statement without effects. Another node answers it while the process hangs."""
+        if not has_other_copies(self._host.boot):
+            return await self.command(asked, may_write=False)
+        try:
+            return await self._query_unless_stalled(asked)
+        except Refused:
+            if not self.sidecar.is_stalled:  # a query that has ended one process must not end the others
+                raise
+        *first, last = other_nodes(self._host.boot, self._peers, next(self._turns))
+        for share in first:
+            try:
+                return await self._query_node(asked, share)
+            except ReplyError as error:
+                if not str(error).startswith("TRYAGAIN"):
+                    raise
+        return await self._query_node(asked, last)
+
+    async def _query_node(self, asked: RunCommand, share: Share) -> bytes:
+        return bytes(decode(await self._ask(share.worker, AnswerQuery(asked, share)), bytes))
+
+    async def _query_unless_stalled(self, asked: RunCommand) -> bytes:
+        link = await self.sidecar.ensure_started()
+        self.sidecar.require_responsive()
+        return bytes(await link.call(asked, bytes, is_repeatable=True))
+
     async def kill_clients(self, wanted: Disconnect) -> int:
         """Ends connections to this node's SQL port, and returns their number. Any worker may call it."""
         if not self._host.boot.ports.sql:
@@ -177,8 +208,10 @@ class SqlService:
             with suppress(Refused):  # without a process there are no connections
                 self.sidecar.spawn(self.sidecar.require_link().call(wanted, int))
 
-    async def answer(self, request: AskTables | CallLockTable | EndSqlClients | PauseTransactions) -> Any:
+    async def answer(self, request: AnswerQuery | AskTables | CallLockTable | EndSqlClients | PauseTransactions) -> Any:
         """The reply to another worker's request; raises Refused."""
+        if isinstance(request, AnswerQuery):
+            return checked_reply(await self._query_unless_stalled(request.command))
         if isinstance(request, CallLockTable):
             return await self._locks.handle_request(request.call)
         if isinstance(request, PauseTransactions):
@@ -189,7 +222,8 @@ class SqlService:
             return 0
         vshards = request.share.vshards
         link = await self._flush_changes(request.tables, vshards) if request.tables else self.sidecar.require_link()
-        return msgspec.Raw(bytes(await link.call(PeerRequest(request.question, vshards), msgspec.Raw)))
+        asked = PeerRequest(request.question, vshards)
+        return msgspec.Raw(bytes(await link.call(asked, msgspec.Raw, is_repeatable=has_other_copies(self._host.boot))))
 
     async def _flush_changes(self, tables: list[int], vshards: bytes) -> Link:
         """Returns when the process has been sent every change so far. The caller must ask it without awaiting anything

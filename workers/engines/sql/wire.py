@@ -371,3 +371,10 @@ class AskTables(Struct, frozen=True, tag="sql"):
     tables: list[int]
     question: bytes
     share: Share
+
+
+class AnswerQuery(Struct, frozen=True, tag="sql query"):
+    """Run a query for a node whose SQL process hangs. Reply: the client's reply, as bytes."""
+
+    command: RunCommand
+    share: Share

@@ -5,6 +5,7 @@ to the SQL process. Does I/O: it waits.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from itertools import dropwhile
 
@@ -19,6 +20,7 @@ from workers.engines.registry import EngineCatalog
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import Create, Drop, parse
 from workers.engines.sql.parse.scanner import (
+    QUERY_STARTS,
     SHORT_CHARS,
     STATEMENT_BYTES_MAX,
     WRITES,
@@ -51,6 +53,9 @@ from workers.sidecar.link import Refused
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
 ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
+# A query without these words changes nothing, so it may run twice. U& begins a name with escapes.
+EFFECTS = re.compile(r"\b(?:insert|update|delete|merge|into|nextval|setval)\b|u&")
+SEARCHED_CHARS = 1 << 16  # the longest text that is searched for them, which takes about a millisecond
 
 
 class AuthorizedCatalog:
@@ -301,6 +306,8 @@ async def sql(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     if first in BEGINNINGS:
         ctx.session.sql_begun = beginning
     asked = RunCommand(ctx.user, text, ctx.resp, ctx.output_bytes_max, ctx.session.sql_begun, f"id={client_id_of(ctx)}")
+    if first in QUERY_STARTS and len(text) <= SEARCHED_CHARS and not EFFECTS.search(text.lower()):
+        return await ctx.sql.query(asked)
     reply = await ctx.sql.command(asked, first in (*WRITES, "TRUNCATE"))
     if _ends_transaction(first, beginning) and not reply.startswith(b"-"):
         ctx.session.sql_begun = ""
