@@ -1,6 +1,7 @@
 """Makes the imports of a starting process cheaper."""
 
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -17,3 +18,14 @@ def without_garbage_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def hide_modules(*hidden: str) -> None:
+    """Makes modules look uninstalled to the libraries that would import them just because they are there."""
+
+    class Finder:
+        def find_spec(self, name: str, path: object, target: object = None) -> None:
+            if name in hidden:
+                raise ModuleNotFoundError(f"No module named {name!r}", name=name)
+
+    sys.meta_path.insert(0, Finder())

@@ -27,6 +27,7 @@ def run(module: str) -> int:
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
     begin = msgspec.msgpack.decode(rest, type=Begin)
     log.setup(begin.name, begin.log_level, begin.log_format)
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # numpy would start a thread for each core, in each process
     try:
         with without_garbage_collection():
             serve = import_module(module).serve

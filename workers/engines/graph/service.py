@@ -1,8 +1,8 @@
 """The worker's side of graphs: takes each request to the right graph process, and brings back its reply.
 
-Reads run in the process beside this worker. Writes go to the one beside the leader of the graph's home, so that they
-share commits. That only saves work: any process may write. Invariant: a write whose reply is lost gets UNKNOWN, and is
-never sent again. Does I/O: it waits.
+Requests go to the process beside the graph's home: writes to its leader's, so that they share commits, and reads to
+this node's, until this worker has enough of them for a process of its own. That only saves work: any process may read
+and write. Invariant: a write whose reply is lost gets UNKNOWN, and is never sent again. Does I/O: it waits.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ BASE_BYTES = 64 << 20
 PIECE_BYTES = 1 << 20
 WAIT_SHARE = 0.25  # A request between workers waits this share of the deadline for its reply, and is then repeated.
 KEPT_DEADLINES = 3  # Another worker's request is dropped if it is not polled for this many command deadlines.
+BUSY_S, PERIOD_S = 2.0, 10.0  # A worker that waits so long in one period for others' processes starts its own.
 UNREACHED = "cannot be reached"  # This text in an error means that the request was never sent to the other node.
 LIST_QUERIES = msgspec.msgpack.encode(wire.ListQueries())
 FORGOTTEN = "TRYAGAIN the worker that ran the query has restarted: try again"
@@ -73,6 +74,7 @@ class GraphService:
         self._tickets: dict[bytes, ForwardedRequest] = {}
         self._requests = self._errors = 0
         self._installed = False
+        self._waited_s = self._period_ends = self._counted_until = 0.0
 
     def missing_package(self) -> str:
         """Returns the client's error if a required package is missing, or "". Success is cached: the check is slow."""
@@ -129,7 +131,24 @@ class GraphService:
                 return await self._run_remote(route.node, int(route.worker), work)
             except UnavailableError:
                 return await self._run_local(work)
-        return await self._run_local(work)
+        return await (self._run_local(work) if may_write or self._process.starts else self._read_at_home(work))
+
+    async def _read_at_home(self, work: wire.Work) -> bytes:
+        """Runs a read of a worker that has had no process so far."""
+        boot, began = self._host.boot, self._host.loop.time()
+        home = worker_of_vshard(home_vshard(work.name), boot.groups, boot.workers)
+        if home == boot.worker or self._waited_s >= BUSY_S:
+            return await self._run_local(work)
+        if began > self._period_ends:
+            self._waited_s, self._period_ends = 0.0, began + PERIOD_S
+        try:
+            return await self._run_remote(boot.node_number, home, work)
+        except UnavailableError:
+            return await self._run_local(work)
+        finally:
+            now = self._host.loop.time()
+            self._waited_s += now - max(began, self._counted_until)  # concurrent waits count once
+            self._counted_until = now
 
     @property
     def cluster_apply_level(self) -> int:

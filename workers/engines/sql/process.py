@@ -14,7 +14,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
@@ -27,8 +27,6 @@ from workers.engines.sql.locks.leases import LockReply
 from workers.engines.sql.memory.tables import TableCache
 from workers.engines.sql.parse.postgres import parse
 from workers.engines.sql.parse.scanner import SHORT_CHARS, identifiers_in_text
-from workers.engines.sql.pgwire.server import Server
-from workers.engines.sql.pgwire.service import serve_port
 from workers.engines.sql.plan.plans import PlanCache
 from workers.engines.sql.rights_cache import RightsCache
 from workers.engines.sql.run import fragments
@@ -47,12 +45,14 @@ from workers.engines.sql.wire import (
     Denied,
     Disconnect,
     GetDefinitions,
+    GetPortConfig,
     GetTableStats,
     ListChanges,
     ListVisible,
     MayWrite,
     OpenTables,
     PeerRequest,
+    PortConfig,
     Reload,
     RunCommand,
     ToSql,
@@ -62,6 +62,9 @@ from workers.sidecar import client
 from workers.sidecar.allowance import DataAllowance
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
+
+if TYPE_CHECKING:
+    from workers.engines.sql.pgwire.server import Server
 
 SPARE_BYTES = 1 << 30
 FEW_ROWS, FEW_BYTES = 16, 1 << 16  # a smaller reply is encoded on the event loop instead of in a thread
@@ -189,5 +192,10 @@ async def serve(fd: int, begin: Begin) -> None:
     gc.set_threshold(20_000)  # the tree of a batch has many objects, and no cycles
     gc.freeze()  # the libraries' objects stay, so collections need not visit them
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
-    async with serve_port(process, process.link) as process.port:
+    if (port := await process.link.call(GetPortConfig(), PortConfig | None)) is None:
+        await process.ended.wait()
+        return
+    from workers.engines.sql.pgwire.service import serve_port  # imported late: only one process needs its 4 MiB
+
+    async with serve_port(process, process.link, port) as process.port:
         await process.ended.wait()

@@ -17,17 +17,13 @@ from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import SessionBackend
-from workers.engines.sql.wire import Authenticate, AuthResult, GetPortConfig, PortConfig
+from workers.engines.sql.wire import Authenticate, AuthResult, PortConfig
 from workers.sidecar.link import Link, Refused
 
 
 @asynccontextmanager
-async def serve_port(node: SessionBackend, link: Link) -> AsyncIterator[Server | None]:
-    """Serves the PostgreSQL port within the context, if this worker has the port."""
-    door: PortConfig | None = await link.call(GetPortConfig(), PortConfig | None)
-    if door is None:
-        yield None
-        return
+async def serve_port(node: SessionBackend, link: Link, door: PortConfig) -> AsyncIterator[Server]:
+    """Serves the PostgreSQL port within the context."""
     catalogs, certificate = CatalogCache(), Certificate(door.clients)
 
     async def log_in_client(
