@@ -488,12 +488,14 @@ class Worker:
         unfinished = self._housekeeping.step(now)
         self._store_health.check_disk_errors()
         self.on_committed()
-        self.log.tick()
+        if self.link.members is None:  # otherwise they tick the log, and also send what that produces
+            self.log.tick()
         self.turns.reject_halted_group_commands()
         self.events.write_suppressed_counts()
         self.statistics.publish()
         self.link.log_clock_offset()
         self.link.pace_snapshots()
+        self.turns.enable_fast_path()
         return unfinished or self.log.busy
 
     # ---- shared cluster state ----

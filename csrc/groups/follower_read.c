@@ -80,13 +80,22 @@ static void request_applied_indexes(nd_engine *e, group *g, uint64_t bound_us)
     forward_enqueue(e, g, all->row, g->first, &name, 1, &to);
 }
 
+/* Whether the query that caused this request has another one open, whose reply will wake it. */
+static bool awaits_other_leader(const nd_engine *e, const follower_read_request *asked)
+{
+    for (uint32_t i = 0; asked->query_us && i < e->remotes_n; i++)
+        if (e->follower_reads->asks[i].open && e->follower_reads->asks[i].query_us == asked->query_us)
+            return true;
+    return false;
+}
+
 void follower_read_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     follower_read_request *asked = &e->follower_reads->asks[call_participant_index(to)];
     if (call_attempt(to) != asked->number)
         return; /* ignore the reply to an older request */
     asked->open = false;
-    if (asked->signals)
+    if (asked->signals && !awaits_other_leader(e, asked))
         (void)nd_eventfd_signal(e->follower_reads->eventfd);
     if (n == 0 || p[0] != 'c')
         return;
@@ -120,6 +129,8 @@ static int ask_for_query(nd_engine *e, group *g, uint64_t since_us)
     const uint16_t before = last->number;
     request_applied_indexes(e, g, last->asked_us >= since_us ? OMITTED_US : 0);
     last->signals = true;
+    if (last->number != before)
+        last->query_us = since_us;
     return last->number == before ? ND_REPLICAS_BEHIND : ND_REPLICAS_ASKING;
 }
 

@@ -32,6 +32,7 @@ void nd_engine_set_replicas_eventfd(nd_engine *e, int fd); /* it is signalled wh
 
 typedef struct follower_read_request { /* the latest request for a leader's applied indexes (nd.closed) */
     uint64_t asked_us;
+    uint64_t query_us; /* the `since_us` of the query that caused it, or 0 */
     uint16_t number;
     bool open, signals; /* signals: a query waits for the reply */
 } follower_read_request;

@@ -32,11 +32,11 @@ class ReplicaBarrier:
         """Returns when these vShards have all writes that were acknowledged before `since_us`. Raises Refused."""
         until_us = now_us() + WAIT_US
         while (state := self._feed.check_replicas(vshards, since_us)) != CURRENT:
-            if state == ASKING:
-                self._host.loop.call_soon(self._host.turns.on_remote, False)
             if state == UNUSABLE or now_us() > until_us:
                 raise Refused(BEHIND)
             self._waiting.append(changed := self._host.loop.create_future())
+            if state == ASKING:
+                self._host.turns.on_remote(propose=False)
             await changed
 
     def _on_leader_reply(self) -> None:
