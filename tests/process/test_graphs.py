@@ -371,3 +371,11 @@ def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp
             clients.stop()
         clients.read_all()
         assert clients.strange == [] and clients.done["graph transfers"] > 0
+
+
+def test_a_few_reads_start_no_further_process(tmp_path):
+    with Node(tmp_path, {"clients.deadline_ms": 60_000}, workers=3) as server:
+        query(server.start().client(), "CREATE (:P {n: 7})")
+        for port in server.worker_ports:
+            assert query(redis.Redis(port=port, protocol=2), "MATCH (p:P) RETURN p.n") == [[7]]
+        assert len(graph_processes(server.pids().values())) == 1
