@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from tests.process.cluster import three_nodes
-from tests.process.node import node, wait_for
+from tests.process.node import Node, node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
 from tools.drilling.graphs import GRAPH, GraphClients

@@ -53,6 +53,7 @@ from workers.sidecar.link import Refused
 BEGINNINGS, ENDINGS = ("BEGIN", "START"), ("COMMIT", "END", "ROLLBACK", "ABORT")  # of a transaction
 ALL_WRITES = ("INSERT", "UPDATE", "DELETE")
 PEEK_WORDS = 64  # leading words searched for the options of BEGIN and COMMIT
+# These statements need no scanner, which takes 7 MiB in each worker.
 PLAIN_START = re.compile(r"[ \n]*(SELECT|WITH|INSERT|UPDATE|DELETE)[ \n]", re.IGNORECASE | re.ASCII)
 # A query without these words changes nothing, so it may run twice. U& begins a name with escapes.
 EFFECTS = re.compile(r"\b(?:insert|update|delete|merge|into|nextval|setval)\b|u&")
@@ -296,8 +297,12 @@ async def sql(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     except UnicodeDecodeError:
         return resp.error("ERR the statement is not valid UTF-8")
     try:
-        is_quick = len(text) <= SHORT_CHARS and (is_loaded() or PLAIN_START.match(text))
-        first, beginning = _leading_keywords(text) if is_quick else await asyncio.to_thread(_leading_keywords, text)
+        if ctx.sql.sidecar.starts and (plain := PLAIN_START.match(text)) and len(text) <= SHORT_CHARS:
+            first = beginning = plain[1].upper()
+        elif len(text) <= SHORT_CHARS and is_loaded():
+            first, beginning = _leading_keywords(text)
+        else:
+            first, beginning = await asyncio.to_thread(_leading_keywords, text)
     except (ImportError, OSError, AttributeError) as error:  # the parser's library, or a symbol in it, is missing
         return resp.error(missing_package_error(always=SQL) or ctx.sql.sidecar.report_load_failure(error))
     except SqlError as error:
@@ -326,8 +331,6 @@ async def _table_names(ctx: HandlerContext) -> bytes:
 def _leading_keywords(text: str) -> tuple[str, str]:
     """The first word in capitals, and the first words of a statement that the worker must understand. Any number of
     comments may stand among them. Raises SqlError."""
-    if plain := PLAIN_START.match(text):  # the scanner takes 8 MiB in each worker
-        return plain[1].upper(), plain[1].upper()
     words = list[str]()
     for token in dropwhile(lambda one: one.text == ";", scan(text)):
         words.append(token.text.upper() if token.kind in ("word", "sign") else "?")
