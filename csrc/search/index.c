@@ -312,8 +312,7 @@ static void compact_if_due(nd_index *x)
 static void drop_vshard_documents(nd_index *x, uint32_t vshard)
 {
     x->missed_writes += x->full;
-    x->refused -= x->refused_in_vshard[vshard]; /* the next scan counts them again */
-    x->refused_in_vshard[vshard] = 0;
+    x->refused_in_vshard[vshard] = 0; /* the next scan counts them again */
     for (uint32_t i = 0; i < x->documents_n && x->in_vshard[vshard]; i++)
         if (has_bit(x->alive, i) && x->documents[i].vshard == vshard)
             mark_deleted(x, i);
@@ -602,7 +601,6 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size)
     if (!store_column_values(x, p, size, fields)) {
         x->bytes -= x->kept.len - kept;
         x->kept.len = kept;
-        x->refused++;
         x->refused_in_vshard[vshard]++;
         return 0;
     }
@@ -728,7 +726,6 @@ void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
     *out = (nd_index_stats){.held = x->live_count,
                             .terms = x->terms_n,
                             .bytes = x->bytes,
-                            .refused = x->refused,
                             .compactions = x->compactions,
                             .missed_writes = x->missed_writes,
                             .missed_deletions = x->missed_deletions,
@@ -736,6 +733,7 @@ void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
     for (uint32_t i = 0; i < x->fields_n; i++)
         out->drawn += x->columns[i].hnsw ? hnsw_size(x->columns[i].hnsw) : 0;
     for (uint32_t v = 0; v < ND_VSHARDS; v++) {
+        out->refused += x->refused_in_vshard[v];
         if (x->vshards[v / 8] >> v % 8 & 1) {
             out->documents += x->in_vshard[v];
             out->words += x->words_in_vshard[v];

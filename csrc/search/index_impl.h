@@ -93,7 +93,7 @@ struct nd_index {
     uint32_t live_count, in_vshard[ND_VSHARDS], refused_in_vshard[ND_VSHARDS];
     uint64_t words_in_vshard[ND_VSHARDS];
     uint8_t vshards[ND_VSHARDS / 8];
-    uint64_t refused, bytes, compactions;
+    uint64_t bytes, compactions;
     uint64_t missed_writes, missed_deletions;
     uint32_t old_terms; /* the terms that nd_index_take_new_terms has reported */
     bool full;

@@ -94,7 +94,7 @@ class BusySidecar:
         self.full = False
         return self
 
-    async def call(self, question, kind):
+    async def call(self, question, kind, is_repeatable: bool):
         return msgspec.msgpack.encode(self.unsent_changes)
 
 
