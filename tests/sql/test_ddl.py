@@ -4,7 +4,7 @@ import pytest
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import Create, Drop, parse
-from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.parse.duckdb_text import for_duckdb_parser
 from workers.engines.sql.parse.postgres import split_statements
 from workers.engines.sql.parse.scanner import tokens
 from workers.engines.sql.schema.table import Column
@@ -78,6 +78,6 @@ def test_a_second_statement_is_seen() -> None:
 
 
 def test_the_schema_public_needs_no_name() -> None:
-    assert strip_public_schema('SELECT public.a.b, "public".a FROM public . a') == 'SELECT a.b, "public".a FROM a'
-    assert strip_public_schema("FROM public.a SELECT public.a.b") == "FROM a SELECT a.b"
-    assert strip_public_schema("SELECT 'public.a', a.public.b, public") == "SELECT 'public.a', a.public.b, public"
+    assert for_duckdb_parser('SELECT public.a.b, "public".a FROM public . a', False) == 'SELECT a.b, "public".a FROM a'
+    assert for_duckdb_parser("FROM public.a SELECT public.a.b", False) == "FROM a SELECT a.b"
+    assert for_duckdb_parser("SELECT 'public.a', a.public.b, public", False) == "SELECT 'public.a', a.public.b, public"

@@ -11,7 +11,7 @@ from nodedb_node.config import ClientsSection
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks
-from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.parse.duckdb_text import for_duckdb_parser
 from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
@@ -46,7 +46,7 @@ class Session:
             Session.running -= 1
 
     def run(self, text, parameters):
-        text = strip_public_schema(text)
+        text = for_duckdb_parser(text, False)
         try:
             found = self.db.sql(text, params=list(parameters) or None)
             table = None if found is None else found.to_arrow_table()

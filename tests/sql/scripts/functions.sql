@@ -23,3 +23,5 @@ SELECT doc -> '$ref', doc ->> '$ref', doc -> '', doc ->> '' FROM f ORDER BY id
 INSERT INTO f (id, n) VALUES (6, 99999999999999999999999.000000000000001), (7, 1.0 / 3), (8, 100.0 / 3)
 SELECT round(n, 15), to_hex(id + 4), lpad(id::text, 2) FROM f ORDER BY id
 DROP TABLE f
+SELECT 2 BETWEEN SYMMETRIC CASE WHEN true AND true THEN 3 END AND (1), (1, 2) BETWEEN SYMMETRIC (2, 0) AND (1, 1), 'ab'::char, |/ 4 + 5
+SELECT timestamp(1) with time zone '2024-01-01 10:00:00.56Z', CAST('10:00:00.5' AS time(0) without time zone), '2024-01-01 10:00:00.56'::timestamp(1) AT TIME ZONE 'UTC'

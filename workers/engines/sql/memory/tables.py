@@ -28,7 +28,7 @@ from workers.engines.sql.memory.snapshot import (
     deserialize_table,
     serialize_table,
 )
-from workers.engines.sql.plan.fixed_keys import KEYS_MAX
+from workers.engines.sql.plan.index_choice import KEYS_MAX
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.conversion import arrow_schema_for_table, convert_texts
 from workers.engines.sql.wire import FetchByKey, Piece, Release, RowCounts, TableStats, TakeSnapshot

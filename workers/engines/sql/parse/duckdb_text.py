@@ -1,41 +1,45 @@
 """Changes the spellings of a statement that duckdb's parser refuses or reads in another way. Pure.
 
-Each function edits the client's text where a node or a token lies, so all else reaches duckdb as it was written.
-Changes of meaning that need types are made later, on duckdb's tree (rewrite/).
+PostgreSQL's tree tells which tokens to replace, so all else reaches duckdb as it was written. A replacement only
+carries syntax through the parser. It gets its meaning later, on the bound tree (rewrite/).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from workers.engines.sql.parse.locking import split_locking_clauses
 from workers.engines.sql.parse.postgres import (
     Statement,
+    Tree,
     constant_kind_and_text,
     find_nodes,
+    locations,
     name_parts,
     parse,
     walk_nodes,
 )
-from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, apply_edits, quote_literal, strip_quotes
+from workers.engines.sql.parse.scanner import QUERY_STARTS, Edit, Token, apply_edits, quote_literal, strip_quotes
 
 PUBLIC = "public"
+# duckdb's parser lacks these operators, or binds them too loosely. It gives their stand-ins PostgreSQL's precedence.
+SPELLINGS = {"->": "<->", "#>": "@@>", "#>>": "@@>>", "#-": "@@<", "?": "@@=", "?|": "@@|", "?&": "@@&", "#": "@@^"}
+SYMMETRIC = "symmetric bound"  # a call of this name marks the first bound of BETWEEN SYMMETRIC
+ROUNDED_TYPES = ("time", "timestamp", "timestamptz")
 
 
-def strip_public_schema(text: str) -> str:
-    """Removes the schema in which all tables are. Raises SqlError.
+def for_duckdb_parser(text: str, is_postgres: bool) -> str:
+    """Returns a query without locking clauses, and without the schema in which all tables are. Raises SqlError.
 
     SELECT public.t.a, public.b FROM public.t, u AS public  ->  SELECT t.a, public.b FROM t, u AS public
     """
-    if PUBLIC not in text.lower():
-        return text
-    statement = parse(text)
-    tokens = statement.tokens
-    places = (
-        map(statement.token_index_at, _qualifier_locations(statement))
-        if statement.tree
-        else _certain_qualifiers(statement)
-    )
-    return apply_edits(statement.text, (Edit(tokens[at].start, tokens[at + 2].start, "") for at in places))
+    statement = parse(split_locking_clauses(text)[0])
+    tokens, located = statement.tokens, map(statement.token_index_at, _qualifier_locations(statement))
+    qualifiers = located if statement.tree else _certain_qualifiers(statement)
+    edits = [Edit(tokens[at].start, tokens[at + 2].start, "") for at in qualifiers]
+    if is_postgres:
+        edits += [*_respell_nodes(statement), *_respell_tokens(statement)]
+    return apply_edits(statement.text, edits)
 
 
 def _qualifier_locations(statement: Statement) -> Iterator[int]:
@@ -57,22 +61,52 @@ def _certain_qualifiers(statement: Statement) -> list[int]:
     return [at for at in dotted if len(dotted) == len(named) or word(at + 3) == "."]
 
 
-def respell_for_duckdb(text: str) -> str:
-    """Rewrites `float` as `float8`, and strings with escapes as plain ones, since duckdb reads both differently."""
-    if "float" not in text.lower() and "\\" not in text and "&'" not in text:
-        return text
-    statement, edits = parse(text), list[Edit]()
-    word = statement.keyword_at
-    types = {cast["typeName"]["location"] for cast in find_nodes(statement.tree, "TypeCast")}
-    for at, token in enumerate(statement.tokens):
-        if token.text.lower() == "float" and word(at + 1) != "(":
-            is_cast = word(at - 1) == "::" or (word(at - 1), word(at + 1)) == ("AS", ")")
-            if token.start in types if statement.tree else is_cast:
-                edits.append(Edit(token.start, token.end, "float8"))
-        elif token.text.startswith(("e'", "E'", "u&'", "U&'")):
+def _replace(token: Token, text: str) -> Edit:
+    return Edit(token.start, token.end, f" {text} ")
+
+
+def _respell_nodes(statement: Statement) -> Iterator[Edit]:
+    tokens, word, index_at = statement.tokens, statement.keyword_at, statement.token_index_at
+    for node in walk_nodes(statement.tree):
+        match node:
+            case {"kind": "AEXPR_BETWEEN_SYM" | "AEXPR_NOT_BETWEEN_SYM", "rexpr": {"List": {"items": [_, high]}}}:
+                places = range(index_at(node["location"]), index_at(min(locations(high))))
+                yield _replace(tokens[min(at for at in places if word(at) == "SYMMETRIC")], f'"{SYMMETRIC}"(')
+                yield _replace(tokens[max(at for at in places if word(at) == "AND")], ") AND")
+            case {"lexpr": _, "location": start} if (sign := tokens[index_at(start)]).text in SPELLINGS:
+                yield _replace(sign, SPELLINGS[sign.text])
+            case {"typeName": {"location": start} as kind} if start >= 0:
+                yield from _respell_type(statement, kind)
+
+
+def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
+    """duckdb has other default sizes, and keeps the precision of a time only after a quoted name."""
+    at, name = statement.token_index_at(kind["location"]), name_parts(kind["names"])[-1]
+    tokens, word = statement.tokens, statement.keyword_at
+    if word(at + 1) != "(":
+        if (name, tokens[at].text.lower()) in (("float8", "float"), ("bpchar", "char"), ("bpchar", "character")):
+            yield _replace(tokens[at], "char(1)" if name == "bpchar" else name)
+    elif name in ROUNDED_TYPES and "arrayBounds" not in kind:
+        yield _replace(tokens[at], f'"{name}"')
+        if (word(at + 5), word(at + 6)) == ("TIME", "ZONE") and word(at + 4) in ("WITH", "WITHOUT"):
+            yield Edit(tokens[at + 4].start, tokens[at + 6].end, "")
+
+
+def _respell_tokens(statement: Statement) -> Iterator[Edit]:
+    """Resolves the escapes of strings. In duckdb's own syntax, it also finds evident casts and operators of JSON."""
+    tokens, word = statement.tokens, statement.keyword_at
+    for at, token in enumerate(tokens):
+        if token.text.startswith(("e'", "E'", "u&'", "U&'")):
             _, value = constant_kind_and_text(find_nodes(parse(f"SELECT {token.text}").fields, "A_Const")[0])
-            edits.append(Edit(token.start, token.end, f" {quote_literal(value)}"))
-    return apply_edits(statement.text, edits)
+            yield _replace(token, quote_literal(value))
+        if statement.tree:
+            continue
+        is_cast = word(at - 1) == "::" or (word(at - 1), word(at + 1)) == ("AS", ")")
+        if is_cast and token.text.lower() == "float" and word(at + 1) != "(":
+            yield _replace(token, "float8")
+        is_key = token.kind in ("string", "parameter", "number") or token.text.upper() == "CAST"
+        if is_key and word(at - 1) in SPELLINGS.keys() - {"#"}:  # duckdb's #1 is a column
+            yield _replace(tokens[at - 1], SPELLINGS[word(at - 1)])
 
 
 def split_explain(text: str) -> tuple[str, str]:

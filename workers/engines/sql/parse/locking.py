@@ -28,11 +28,6 @@ def has_locking_clause(statement: Statement) -> bool:
     return "lockingClause" in statement.tree.get("SelectStmt", ()) or bool(split_locking_clauses(statement.text)[1])
 
 
-def without_locking_clauses(text: str) -> str:
-    """Returns the statement without its locking clauses."""
-    return split_locking_clauses(text)[0]
-
-
 def split_locking_clauses(text: str) -> tuple[str, LockMode]:
     """The text without its locking clauses, and the strongest of them."""
     mode, edits, small = LockMode.NONE, list[Edit](), text.lower()

@@ -109,7 +109,7 @@ class Statement:
         """The tokens of a whole clause or list item. The tree does not tell where a node ends, so the
         part reaches to the delimiters around it. depth: the number of brackets around it. until: the location of what
         follows without such a delimiter."""
-        if not (found := [node["location"] for node in walk_nodes(part) if node.get("location", -1) >= 0]):
+        if not (found := locations(part)):
             raise SqlError("0A000", "a query without columns is not supported")
         tokens, first, end = self.tokens, self.token_index_at(min(found)), self.token_index_at(max(found)) + 1
 
@@ -138,6 +138,10 @@ def walk_nodes(tree: Any, without: str = "") -> Iterator[Tree]:
             waiting += [value for name, value in reversed(part.items()) if name != without]
         elif type(part) is list:
             waiting += reversed(part)
+
+
+def locations(tree: Any) -> list[int]:
+    return [node["location"] for node in walk_nodes(tree) if node.get("location", -1) >= 0]
 
 
 def find_nodes(tree: Any, kind: str, without: str = "") -> list[Tree]:

@@ -19,8 +19,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.engines.sql.database import JSONB, LOCK, bind_read_only, connect, fetch_typed_result, to_sql_error
-from workers.engines.sql.parse.duckdb_text import strip_public_schema
-from workers.engines.sql.parse.locking import without_locking_clauses
 from workers.engines.sql.parse.postgres import Statement
 from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import CLOSED
@@ -84,10 +82,7 @@ class CatalogView(CancellableTask):
 
     def run_query(self, question: Statement, parameters: Sequence[str | None], now: datetime | None = None) -> pa.Table:
         """Runs a catalog query, blocking its thread. `now` is the start of the transaction. Raises SqlError."""
-        text, cursor = (
-            translate_query(strip_public_schema(without_locking_clauses(question.text))),
-            self._catalog.connect(self._dialect),
-        )
+        text, cursor = translate_query(question.text), self._catalog.connect(self._dialect)
         try:
             with self.running(cursor):
                 variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}

@@ -14,8 +14,6 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import dml
 from workers.engines.sql.parse.around_queries import parse_declare
 from workers.engines.sql.parse.dml import Expression
-from workers.engines.sql.parse.duckdb_text import strip_public_schema
-from workers.engines.sql.parse.locking import without_locking_clauses
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts, parse
 from workers.engines.sql.parse.scanner import WRITES, quote_identifier
 from workers.engines.sql.rewrite.statement import expected_parameter_types
@@ -26,7 +24,7 @@ def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int
     """The types of $1, $2 …"""
     found = dict[int, int]()
     with suppress(SqlError):  # the error is reported when the statement runs
-        statement = parse(without_locking_clauses(strip_public_schema(text)))
+        statement = parse(text)
         for query in _equivalent_queries(statement, tables):
             for number, kind in expected_parameter_types(query, tables).items():
                 found.setdefault(number, _oid(kind.removesuffix("[]"), kind.endswith("[]")))

@@ -18,16 +18,15 @@ from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Upda
 from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.plan.expressions import KEY_PLACE, PLANNED_KEYS_MAX, Compiler, Compute, EvaluationInputs
-from workers.engines.sql.plan.index_choice import choose_index, entry_keys
-from workers.engines.sql.schema.owned_keys import key_builder
+from workers.engines.sql.plan.index_choice import IndexChoice
 from workers.engines.sql.schema.table import INTEGERS, Column, Table
 from workers.engines.sql.values import scalars
 from workers.engines.sql.values.conversion import arrow_type, convert_texts
 from workers.engines.sql.values.result_types import as_extension_type, is_extension_type
 from workers.engines.sql.values.scalars import BOOLEAN, DOUBLE, TEXT, UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.values.text_rows import TextRows, encode_text_value, encoder_for_column
 
-Texts = list[str | None]
 Row = tuple[str, Texts]  # a key and its row
 
 FEW_ROWS = 32  # Arrow is faster above this number of rows
@@ -60,12 +59,11 @@ def _equality_conditions(condition: Tree) -> Iterator[tuple[Tree, Tree, Tree]]:
                     yield from ((term, left, {"List": {"items": [right]}}), (term, right, {"List": {"items": [left]}}))
 
 
-class IndexSearch:
-    """A compiled WHERE or ON, and the index that serves it. A table over a prefix is searched by key."""
+class IndexSearch(IndexChoice):
+    """A compiled WHERE or ON, and the index that serves it."""
 
     def __init__(self, where: Tree | None, compiler: Compiler, outer: Compiler | None = None) -> None:
         """`outer` has the tables whose columns may give the values. Of joined tables, the first is searched."""
-        self.table = table = compiler.table
         wanted, terms, outer = dict[int, Compute](), dict[int, Tree](), outer or compiler.without_row()
         for term, node, others in _equality_conditions(where or {}):
             if (place := compiler.column_position(node)) is not None:
@@ -73,21 +71,14 @@ class IndexSearch:
                     kind, _, column, _ = compiler.compile(node)
                     if kind != DOUBLE:
                         wanted[place], terms[place] = outer.compile_elements(others, kind, column), term
-        self.index = choose_index(table, wanted)
-        if self.index is None and KEY_PLACE not in wanted:
-            raise UnsupportedByPlan
-        places = table.column_positions(self.index.columns) if self.index else [KEY_PLACE]
-        self._values = [wanted[place] for place in places]
-        self.entry_of = None if self.index is None else key_builder(table, self.index)
-        rest = [term for term in _conjuncts(where or {}) if all(term is not terms[place] for place in places)]
+        super().__init__(compiler.table, wanted)
+        self._values = [wanted[place] for place in self.places]
+        rest = [term for term in _conjuncts(where or {}) if all(term is not terms[place] for place in self.places)]
         self._condition = compiler.compile({"BoolExpr": {"boolop": "AND_EXPR", "args": rest}}).compute if rest else None
 
     def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
         """The keys of the index's entries, which for a primary key are those of the rows."""
-        values = [compute(frame) for compute in self._values]
-        if self.entry_of:
-            return entry_keys(self.entry_of, values, PLANNED_KEYS_MAX)
-        return [key for key in dict.fromkeys(values[0]) if key is not None and self.table.may_contain_key(key)]
+        return self.keys([compute(frame) for compute in self._values], PLANNED_KEYS_MAX)
 
     def filter_rows(self, frame: EvaluationInputs, rows: Mapping[str, Texts]) -> dict[str, Texts]:
         """Filters the rows that the index found by the remaining conditions."""

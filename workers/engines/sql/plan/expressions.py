@@ -3,7 +3,7 @@
     n > 0 AND name = $1  ->  a function of EvaluationInputs, which have the row and the statement's constants
 
 Invariant: the result is what duckdb would compute in the session's dialect. Anything else raises UnsupportedByPlan,
-either when it is compiled or when it is computed.
+either when it is compiled or when it is computed. Types follow the binder's rules, in rewrite/signatures.py.
 """
 
 from __future__ import annotations
@@ -23,20 +23,24 @@ from msgspec import structs
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB, UUID
+from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, NUMBERS, UNKNOWN, common_type, resolve
+from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB
 from workers.engines.sql.schema.table import DIGITS_MAX, INTEGERS, KEY, Column, Table
 from workers.engines.sql.values import scalars
 from workers.engines.sql.values.parameters import parse_array
 from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, READERS, TEXT, ZONED, UnsupportedByPlan
+from workers.engines.sql.values.types import BPCHAR, NAME, type_named
 from workers.engines.sql.wire import Dialect
 
-UNKNOWN = "unknown"  # the kind of a string, a parameter and NULL, which take their type from their context
-NUMBERS = (*INTEGERS, DECIMAL, DOUBLE)  # each can be converted to the later ones
 KEY_PLACE, KEY_COLUMN = -1, Column(KEY, TEXT, "")  # the key column of a table over a prefix
-TYPES = {"int2": "SMALLINT", "int4": "INTEGER", "int8": "BIGINT", "text": TEXT, "varchar": TEXT, "bool": BOOLEAN}
-TYPES |= {"date": "DATE", "timestamp": "TIMESTAMP", "timestamptz": ZONED, "uuid": UUID, "double": DOUBLE}
-TYPES |= {"json": JSON, "jsonb": JSONB, "bytea": BYTEA, "blob": BYTEA, "float4": "FLOAT"}
-POSTGRES_TYPES = TYPES | {"numeric": DECIMAL, "float8": DOUBLE}  # duckdb's `numeric` and `float` are narrower
+CAST_TYPES = {*READERS, JSON, JSONB, BYTEA, "FLOAT"}
+# The lines of rewrite/signature_table.py that a plan computes, by name and families. Each also gets the inputs.
+CALLS: dict[tuple[str, ...], Callable[..., Any]] = {
+    **dict.fromkeys([("now",), ("transaction_timestamp",)], lambda frame: frame.now),
+    **dict.fromkeys([("length", "text"), ("char_length", "text")], lambda _, text: len(text)),
+    ("gen_random_uuid",): lambda _: str(uuid.uuid4()),
+    ("||", "text", "text"): lambda _, left, right: left + right,
+}
 COMPARISONS = {
     "=": operator.eq, "<>": operator.ne, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
 }  # fmt: skip
@@ -172,20 +176,14 @@ class Compiler:
 
     def _resolve_type(self, name: Tree) -> str:
         *schema, last = name_parts(name["names"])
-        kind = (POSTGRES_TYPES if self.dialect.postgres else TYPES).get(last)
-        if (
-            kind is None
-            or schema not in ([], ["pg_catalog"])
-            or name.keys()
-            - {
-                "names",
-                "typemod",
-                "location",
-                *["typmods"] * (self.dialect.postgres and last in ("varchar", "numeric")),
-            }
-        ):
+        known, is_postgres = type_named(last), self.dialect.postgres
+        if not known or known.duck not in CAST_TYPES or known in (NAME, BPCHAR) or schema not in ([], ["pg_catalog"]):
             raise UnsupportedByPlan
-        return kind
+        if not is_postgres and (known.duck == DECIMAL or last == "float8"):  # duckdb's numeric and float are narrower
+            raise UnsupportedByPlan
+        if "arrayBounds" in name or ("typmods" in name and not (is_postgres and last in ("varchar", "numeric"))):
+            raise UnsupportedByPlan
+        return known.duck
 
     def compile(self, node: Tree) -> TypedExpression:
         match node:
@@ -246,7 +244,7 @@ class Compiler:
         keys = [constants.compile_as(one["rexpr"], tested.kind, tested.column) for one in tests]
         results = [constants.compile(one["result"]) for one in branches]
         results.append(self.compile(case.get("defresult", DEFAULT.node)))
-        kind = max({one.kind for one in results} - {UNKNOWN}, key=_width, default=TEXT)
+        kind = TEXT if (kind := common_type(one.kind for one in results)) == UNKNOWN else kind
         *values, otherwise = (self.compile_conversion(one, kind) for one in results)
 
         def compute(frame: EvaluationInputs) -> Any:
@@ -272,7 +270,7 @@ class Compiler:
                 "typmods" not in name
             ):
                 if (own := self._resolve_type({"names": names})) == kind or {own, kind} <= {*INTEGERS}:
-                    return self.compile_elements(inner, min(own, kind, key=_width), column if own == kind else None)
+                    return self.compile_elements(inner, own, column if own == kind else None)
             case _ if self.dialect.postgres and kind in READERS and (text := self.compile(array)).kind == UNKNOWN:
                 read = scalars.parser_for_column(column) if column else READERS[kind]
                 return lambda frame: [read(one) for one in _array_texts(text.compute(frame)) if one is not None]
@@ -312,7 +310,7 @@ class Compiler:
             raise UnsupportedByPlan
         if all(one.kind in INTEGERS for one in typed):
             typed = [one for one in typed if not one.is_literal] or typed
-        kind = max((one.kind for one in typed), key=_width)
+        kind = common_type(one.kind for one in typed)
         convert = self.compile_conversion
         return kind, convert(left, kind, right.column), convert(right, kind, left.column)
 
@@ -332,12 +330,12 @@ class Compiler:
                 )
             case "AEXPR_OP", _ if sign in COMPARISONS:
                 return TypedExpression(BOOLEAN, self._compile_comparison(sign, left, right))
+            case "AEXPR_OP", _ if sign not in ARITHMETIC:
+                return self._compile_call(sign, [left, self.compile(right)])
             case "AEXPR_OP", _:
                 other = self.compile(right)
                 kind, first, second = self.convert_to_common_type(left, other)
-                if (sign, kind) == ("||", TEXT):
-                    return TypedExpression(TEXT, _null_propagating_binary(operator.add, first, second))
-                if sign in ARITHMETIC and kind in (INTEGERS if UNKNOWN in (left.kind, other.kind) else NUMBERS):
+                if kind in (INTEGERS if UNKNOWN in (left.kind, other.kind) else NUMBERS):
                     result = _null_propagating_binary(ARITHMETIC[sign][kind == DECIMAL], first, second)
                     return TypedExpression(
                         kind, _null_propagating_unary(partial(scalars.check_number_range, kind), result)
@@ -345,14 +343,16 @@ class Compiler:
         raise UnsupportedByPlan
 
     def _compile_call(self, name: str, arguments: list[TypedExpression]) -> TypedExpression:
-        match name, arguments:
-            case "now" | "transaction_timestamp", []:
-                return TypedExpression(ZONED, lambda frame: frame.now)
-            case "gen_random_uuid", []:
-                return TypedExpression(UUID, lambda _: str(uuid.uuid4()))
-            case "length" | "char_length", [text]:
-                return TypedExpression("INTEGER", _null_propagating_unary(len, self.compile_conversion(text, TEXT)))
-        raise UnsupportedByPlan
+        found = resolve(name, tuple(one.kind for one in arguments))
+        if not found or not (function := CALLS.get((name, *found[1]))):
+            raise UnsupportedByPlan
+        operands = [*map(self.compile_conversion, arguments, (FAMILY_TYPES[family] for family in found[1]))]
+
+        def compute(frame: EvaluationInputs) -> Any:
+            values = [one(frame) for one in operands]
+            return None if None in values else function(frame, *values)
+
+        return TypedExpression(found[0].result, compute)
 
     def compile_assignment(self, node: Tree, target: Column) -> Compute:
         """The text that a column is given, which storing.py then checks and spells in the standard way."""
@@ -378,10 +378,6 @@ class Compiler:
         if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
             return _null_propagating_unary(scalars.format_value, compute)
         raise UnsupportedByPlan
-
-
-def _width(kind: str) -> int:
-    return NUMBERS.index(kind) if kind in NUMBERS else 0
 
 
 def _fit_to_sizes(value: str | Decimal, sizes: list[int]) -> str | Decimal:

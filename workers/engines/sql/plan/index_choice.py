@@ -1,56 +1,132 @@
-"""Chooses the index entries that contain all rows which a query needs of an owned table. Pure.
+"""Chooses the keys that contain all rows which a statement needs of a table, for plans and for duckdb. Pure.
 
-Invariant: as in fixed_keys.py, the query has the same result over these rows as over the whole table.
+Invariant: a query has the same result over the rows of these keys as over whole tables. Whatever is not recognised
+restricts nothing.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
-from workers.engines.sql.parse.syntax_tree import Node, fold_case
-from workers.engines.sql.plan.fixed_keys import KEYS_MAX, TableUse, equality_operands
+from workers.engines.sql.parse.postgres import walk_nodes
+from workers.engines.sql.parse.scanner import cached_by_text
+from workers.engines.sql.parse.syntax_tree import (
+    TEXT_MAX,
+    UNREAD,
+    Node,
+    conjuncts,
+    empty_database,
+    fold_case,
+    parse_query,
+)
+from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE
 from workers.engines.sql.schema.column_types import CHAR, INET
-from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, key_builder
-from workers.engines.sql.schema.table import INTEGERS, Column, Index, Table
+from workers.engines.sql.schema.owned_keys import key_builder
+from workers.engines.sql.schema.table import INTEGERS, Column, Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan, base_type_name, format_value, parser_for_column
 from workers.engines.sql.values.types import type_named
 
-
-def choose_index(table: Table, fixed: Collection[int]) -> Index | None:
-    """The best index for conditions that fix the values of the columns at these places."""
-    usable = (one for one in table.indexes if one.is_ready and {*table.column_positions(one.columns)} <= {*fixed})
-    return min(usable, key=lambda one: (one.number > 0, not one.is_unique, -len(one.columns)), default=None)
+KEYS_MAX = 100  # keys per table in one query
+INDIRECT = ("TABLE_FUNCTION", "SHOW_REF")  # These can name a table by a string.
+JOINS = ("INNER", "LEFT", "RIGHT", "FULL")
 
 
-def entry_keys(builder: IndexKeyBuilder, values: Sequence[Sequence[Any]], most: int) -> list[str]:
-    """The entries for all combinations of these values of an index's columns. Raises UnsupportedByPlan."""
-    if math.prod(map(len, values)) > most:
-        raise UnsupportedByPlan
-    texts = ([format_value(one) for one in some if one is not None] for some in values)
-    return [*dict.fromkeys(filter(None, map(builder.key_of_values, itertools.product(*texts))))]
+class IndexChoice:
+    """The best index for conditions that fix the columns at some places. A table over a prefix has only `key`."""
+
+    def __init__(self, table: Table, fixed: Collection[int]) -> None:
+        """Raises UnsupportedByPlan if the table must be scanned."""
+        usable = (one for one in table.indexes if one.is_ready and {*table.column_positions(one.columns)} <= {*fixed})
+        index = min(usable, key=lambda one: (one.number > 0, not one.is_unique, -len(one.columns)), default=None)
+        if index is None and KEY_PLACE not in fixed:
+            raise UnsupportedByPlan
+        self.table, self.index = table, index
+        self.places = table.column_positions(index.columns) if index else [KEY_PLACE]
+        self.entry_of = key_builder(table, index) if index else None
+
+    def keys(self, values: Sequence[Sequence[Any]], most: int) -> list[str]:
+        """The entries for all combinations of these values of the chosen columns. Raises UnsupportedByPlan."""
+        if math.prod(map(len, values)) > most:
+            raise UnsupportedByPlan
+        texts = [[format_value(one) for one in some if one is not None] for some in values]
+        if self.entry_of is None:
+            return [*dict.fromkeys(filter(self.table.may_contain_key, texts[0]))]
+        return [*dict.fromkeys(filter(None, map(self.entry_of.key_of_values, itertools.product(*texts))))]
 
 
-def index_keys_for_query(table: Table, uses: list[TableUse]) -> list[str]:
-    """The keys of entries and of rows for a query that duckdb runs; none if the table must be scanned."""
+class TableUse(NamedTuple):
+    """One place at which a query reads a table."""
+
+    source: Node
+    conditions: Sequence[Node] = ()  # conditions that every row read here must meet
+    is_only_table: bool = True
+
+
+@cached_by_text
+def uses_of_tables(query: str) -> dict[str, list[TableUse]]:
+    """Returns each table's uses by its folded name, or nothing if the query may read tables indirectly."""
+    tree = Node()
+    with suppress(*UNREAD), empty_database().cursor() as cursor:
+        tree = parse_query(cursor, query) if len(query) <= TEXT_MAX else tree
+    parts = [node for node in walk_nodes(tree) if isinstance(node.get("type"), str)]
+    if any(node["type"] in INDIRECT for node in parts):
+        return {}
+    filtered, found = dict[int, TableUse](), dict[str, list[TableUse]]()
+    for select in (node for node in parts if node["type"] == "SELECT_NODE" and not node["sample"]):
+        for source in tables_allowing_pushdown(select["from_table"]):
+            filtered[id(source)] = TableUse(source, conjuncts(select["where_clause"]), source is select["from_table"])
+    for source in (node for node in parts if node["type"] == "BASE_TABLE"):
+        found.setdefault(fold_case(source["table_name"]), []).append(filtered.get(id(source), TableUse(source)))
+    return found
+
+
+def tables_allowing_pushdown(source: Node) -> Iterator[Node]:
+    """The tables of a FROM clause whose rows may be filtered before it instead of after it."""
+    if source["sample"]:
+        return
+    if source["type"] == "BASE_TABLE" and not source["column_name_alias"] and not source["at_clause"]:
+        yield source
+    is_join = source["type"] == "JOIN" and not source["alias"]
+    if is_join and source["ref_type"] in ("REGULAR", "CROSS") and source["join_type"] in JOINS:
+        yield from tables_allowing_pushdown(source["left"])
+        yield from tables_allowing_pushdown(source["right"])
+
+
+def keys_for_query(table: Table, uses: list[TableUse]) -> list[str] | None:
+    """The keys of entries and of rows for a query that duckdb runs; None if the table must be scanned."""
     found = set[str]()
-    for use in uses:
-        fixed = dict[int, list[Any]]()
-        for (place, column), condition in itertools.product(enumerate(table.columns), use.conditions):
+    try:
+        for use in uses:
+            choice = IndexChoice(table, fixed := _fixed_values(table, use))
+            found.update(choice.keys([fixed[place] for place in choice.places], KEYS_MAX))
+    except UnsupportedByPlan:
+        return None
+    return sorted(found) if uses and len(found) <= KEYS_MAX else None
+
+
+def _fixed_values(table: Table, use: TableUse) -> dict[int, list[Any]]:
+    """The values to which conditions restrict columns, by their places."""
+    columns = enumerate(table.columns) if table.is_owned else [(KEY_PLACE, KEY_COLUMN)]
+    alias, fixed = fold_case(use.source["alias"] or use.source["table_name"]), dict[int, list[Any]]()
+    for (place, column), (tested, *values) in itertools.product(columns, _equalities(use.conditions)):
+        *owner, name = map(fold_case, tested.get("column_names", [""]))
+        if name == fold_case(column.name) and (owner == [alias] or (use.is_only_table and not owner)):
             with suppress(UnsupportedByPlan):
-                if 0 < len(values := equality_operands(condition, use, fold_case(column.name))) <= KEYS_MAX:
-                    fixed[place] = [_exact_value(one, column) for one in values]
-        if (index := choose_index(table, fixed)) is None:
-            return []
-        try:
-            places = table.column_positions(index.columns)
-            found.update(entry_keys(key_builder(table, index), [fixed[at] for at in places], KEYS_MAX - len(found)))
-        except UnsupportedByPlan:
-            return []
-    return sorted(found)
+                fixed[place] = [_exact_value(one, column) for one in values]
+    return fixed
+
+
+def _equalities(conditions: Sequence[Node]) -> Iterator[list[Node]]:
+    """Yields the tested expression and the values of each `=`, and of each short `IN`."""
+    for one in conditions:
+        if one["type"] == "COMPARE_IN" and len(one["children"]) - 1 <= KEYS_MAX:
+            yield one["children"]
+        elif one["type"] == "COMPARE_EQUAL":
+            yield from ([one["left"], one["right"]], [one["right"], one["left"]])
 
 
 def _exact_value(node: Node, column: Column) -> Any:

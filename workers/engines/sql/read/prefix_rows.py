@@ -11,7 +11,7 @@ import re
 from typing import Any
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.plan.fixed_keys import KEYS_MAX
+from workers.engines.sql.plan.index_choice import KEYS_MAX
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.values import documents
 from workers.engines.sql.values.scalars import UnsupportedByPlan

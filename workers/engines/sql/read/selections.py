@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import Any
 
-from workers.engines.sql.plan.by_index import FEW_ROWS, IndexSearch, PlannedSelect, Texts, evaluate_rows, join_rows
+from workers.engines.sql.plan.by_index import FEW_ROWS, IndexSearch, PlannedSelect, evaluate_rows, join_rows
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, EvaluationInputs
 from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key
@@ -17,6 +17,7 @@ from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_v
 from workers.engines.sql.txn.marks import KeyClient, Marks
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
 from workers.engines.sql.values.scalars import UnsupportedByPlan
+from workers.engines.sql.values.storing import Texts
 
 
 class CommittedReader(CachingRowReader):

@@ -30,12 +30,12 @@ from workers.engines.sql.parse.syntax_tree import (
     select_all,
     subquery_node,
 )
+from workers.engines.sql.rewrite.signatures import UNKNOWN, common_type
 from workers.engines.sql.schema.table import INTEGERS
 from workers.engines.sql.values.result_types import declared_type_from_metadata, empty_table, enum_labels
 from workers.engines.sql.values.scalars import number_type
 
 BOUND = "bound"
-UNKNOWN = "unknown"  # the type of a string, a parameter and NULL, which take another from their context
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 HELD_AS_TEXT = re.compile(r"^(BPCHAR\d+|INET)")
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
@@ -174,8 +174,9 @@ class Binder:
         return tuple((name, str(one)) for name, one in self._cursor.sqltype(kind).children) if is_struct else ()
 
     def common_type(self, kinds: Iterable[str]) -> str:
-        if len(known := sorted({*kinds} - {UNKNOWN})) < 2 or "" in known:
-            return known[0] if known else UNKNOWN
+        known = sorted({*kinds} - {UNKNOWN})
+        if (found := common_type(known)) or "" in known:
+            return found
         return self._ask_type(function_call_node("list_value", *map(_stand_in, known))).removesuffix("[]")
 
     def named_type(self, kind: Node) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.duckdb_text import ROUNDED_TYPES
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.scanner import quote_literal, tokens
 from workers.engines.sql.parse.stored_expressions import VOLATILE
@@ -26,12 +27,12 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite import numeric_semantics
-from workers.engines.sql.rewrite.binder import BOUND, UNKNOWN, Binder, cast_to, enum_type
+from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to, enum_type
 from workers.engines.sql.rewrite.functions import array_as_list, text_operation_node, to_number_template
 from workers.engines.sql.rewrite.json_semantics import JsonBuilder, json_operation_node, to_json
 from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import is_enum
-from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, Signature, families_of, resolve
+from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, PATTERNS, UNKNOWN, Signature, families_of, resolve
 from workers.engines.sql.schema.column_types import CHAR, INET
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 from workers.engines.sql.values.assignment import QUOTED_INTEGER
@@ -141,6 +142,8 @@ class CallRewriter:
             sizes = DIGITS_MAX, exact.scale if exact else NUMERIC_SCALE
             sizes = decimal_size_of_text(value["literal"]["text"]) if "literal" in value else sizes
             element["children"] = [*map(integer_node, sizes)]
+        if name in ROUNDED_TYPES and element is target and target["children"]:
+            return function_call_node("round_time", self.rewrite_cast(cast_node(value, name)), *target["children"])
         if name == "inet":
             return self._cast_to_inet(value, INET + "[]" * (element is not target))
         if name in self._enums:

@@ -6,11 +6,8 @@ Values are built as text, because duckdb's own functions turn numerics into floa
 from __future__ import annotations
 
 from functools import partial
-from itertools import pairwise
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse import postgres
-from workers.engines.sql.parse.scanner import Edit, apply_edits
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     cast_node,
@@ -23,9 +20,6 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to
 from workers.engines.sql.schema.table import PLAIN_NUMERIC
 
-# duckdb's parser lacks these operators, or binds them too loosely. It gives their stand-ins PostgreSQL's precedence.
-SPELLINGS = {"->": "<->", "#>": "@@>", "#>>": "@@>>", "#-": "@@<", "?": "@@=", "?|": "@@|", "?&": "@@&"}
-OPERATORS = {spelling: name for name, spelling in SPELLINGS.items()}
 SETS = {  # functions that return rows: the name, operation and type of each column
     "array_elements": [("value", "elements", "JSON")],
     "array_elements_text": [("value", "elements as text", "VARCHAR")],
@@ -129,16 +123,3 @@ def _string_agg_node(call: Node, element: Node) -> Node:
     return renamed_call(call, "string_agg") | {
         "arguments": function_call_node("", element, string_node(", "))["arguments"]
     }
-
-
-def with_known_operators(text: str) -> str:
-    """Replaces the operators of SPELLINGS. In duckdb's own syntax, only those before a constant are recognised."""
-    if not any(sign in text for sign in SPELLINGS):
-        return text
-    statement, edits = postgres.parse(text), list[Edit]()
-    binary = {one["location"] for one in postgres.find_nodes(statement.tree, "A_Expr") if "lexpr" in one}
-    for sign, operand in pairwise(statement.tokens):
-        is_key = operand.kind in ("string", "parameter", "number") or operand.text.upper() == "CAST"
-        if sign.text in SPELLINGS and (is_key or sign.start in binary):
-            edits.append(Edit(sign.start, sign.end, f" {SPELLINGS[sign.text]} "))
-    return apply_edits(statement.text, edits)

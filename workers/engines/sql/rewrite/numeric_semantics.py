@@ -22,7 +22,8 @@ from workers.engines.sql.parse.syntax_tree import (
     renamed_call,
     replace_node,
 )
-from workers.engines.sql.rewrite.binder import UNKNOWN, cast_to
+from workers.engines.sql.rewrite.binder import cast_to
+from workers.engines.sql.rewrite.signatures import UNKNOWN
 from workers.engines.sql.rewrite.wide_numerics import PRODUCT, QUOTIENT
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 

@@ -28,6 +28,7 @@ from workers.engines.sql.parse.syntax_tree import (
     fill_template,
     find_expressions,
     fold_case,
+    function_call_node,
     renamed_call,
     replace_node,
     select_all,
@@ -37,7 +38,6 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.binder import (
     BOUND,
-    UNKNOWN,
     Binder,
     Columns,
     Relation,
@@ -51,8 +51,8 @@ from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.numeric_semantics import recursive_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import has_own_order, is_enum, rewrite_sort_keys, sort_key
-from workers.engines.sql.rewrite.row_values import expand_row_comparison
-from workers.engines.sql.rewrite.signatures import families_of
+from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
+from workers.engines.sql.rewrite.signatures import UNKNOWN, families_of
 from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
@@ -215,7 +215,7 @@ class Rewriter:
     def _bind_expression(self, node: Node, scope: Scope) -> None:
         if node["class"] == "CONSTANT" or BOUND in node:
             return
-        replace_node(node, expand_row_comparison(node) or node)
+        replace_node(node, expand_symmetric(node) or expand_row_comparison(node) or node)
         if node.get("syntax_type") == "LAMBDA_KEYWORD":
             names = tuple((one["column_names"][0], "") for one in find_expressions(node["lhs"], "COLUMN_REF"))
             scope = scope.with_relations([Relation("", names)])
@@ -262,6 +262,8 @@ class Rewriter:
                 node = renamed_call(node, name) | {"schema": ""} if node.get("schema") == "pg_catalog" else node
                 if name in CLOCK_CASTS and not arguments:
                     return self._clock(name)
+                if name in CLOCK_KEYWORDS:
+                    return function_call_node("time_with_precision", self._clock(name), *arguments)
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())

@@ -1,4 +1,4 @@
-"""Spells out comparisons of rows such as `(a, b) > (1, 2)` field by field. Pure.
+"""Spells out comparisons of rows such as `(a, b) > (1, 2)` field by field, and BETWEEN SYMMETRIC. Pure.
 
 duckdb takes NULL in a row for a value like any other. In PostgreSQL it makes the comparison unknown.
 """
@@ -6,11 +6,24 @@ duckdb takes NULL in a row for a value like any other. In PostgreSQL it makes th
 from __future__ import annotations
 
 from copy import deepcopy
+from itertools import permutations
 
-from workers.engines.sql.parse.syntax_tree import Node
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.duckdb_text import SYMMETRIC
+from workers.engines.sql.parse.syntax_tree import Node, arguments_of, find_expressions
 
 EQUAL, AND, OR = "COMPARE_EQUAL", "CONJUNCTION_AND", "CONJUNCTION_OR"
 ORDERINGS = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
+
+
+def expand_symmetric(node: Node) -> Node | None:
+    """Two BETWEENs for a BETWEEN SYMMETRIC. Raises SqlError for nesting, which would grow exponentially."""
+    if node.get("lower", {}).get("function_name") != SYMMETRIC:
+        return None
+    if sum(one["function_name"] == SYMMETRIC for one in find_expressions(node, "FUNCTION")) > 1:
+        raise SqlError("0A000", "BETWEEN SYMMETRIC inside another is not supported")
+    orders = permutations([*arguments_of(node["lower"]), node["upper"]])
+    return _combine_conditions(OR, [deepcopy(node | {"alias": "", "lower": a, "upper": b}) for a, b in orders])
 
 
 def expand_row_comparison(node: Node) -> Node | None:
@@ -39,7 +52,7 @@ def _row_fields(operands: list[Node]) -> list[list[Node]]:
     """Returns each operand's fields, or nothing unless all operands are rows of one length."""
     if not all(one["class"] == "FUNCTION" and one["function_name"].lower() == "row" for one in operands):
         return []
-    rows = [[argument["expression"] for argument in one["arguments"]] for one in operands]
+    rows = [*map(arguments_of, operands)]
     return rows if rows[0] and len({*map(len, rows)}) == 1 else []
 
 

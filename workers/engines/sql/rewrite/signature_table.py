@@ -46,6 +46,9 @@ SIGNATURES = r"""
 >>(int4, int4) = x >> (y & 31)
 >>(int, int4) = x >> (y & 63)
 ~(int)
+#(int|any, int|any) = xor(x, y)
+|/(float) float = sqrt(x)
+||/(float) float = cbrt(x)
 ^ pow power(float, float) float = CASE WHEN isfinite(x) AND isfinite(y) AND NOT isfinite(native)
     THEN error('SQLSTATE 2201F: the result of a power is undefined or out of range') ELSE native END
 acosh(float) float = CASE WHEN x < 1 THEN error('SQLSTATE 22003: input is out of range') ELSE native END
@@ -158,6 +161,7 @@ to_timestamp(text, fields) timestamptz = strptime(x, y)
 to_date(text, fields) date = strptime(x, y)
 to_char(timestamptz|timestamp|date, fields) text = CASE WHEN isfinite(x) THEN strftime(x, y) END
 to_char(float|interval, text) = @refused use round, printf or extract
+now transaction_timestamp() timestamptz
 statement_timestamp clock_timestamp() timestamptz = now()
 
 host(inet) text = split_part(x, '/', 1)
@@ -228,5 +232,6 @@ string_agg(text, text) text = @separator
 quantile_cont(any, any?) = @percentile
 setval(text, int, bool?) int
 uuid_generate_v4() uuid = gen_random_uuid()
+gen_random_uuid() uuid
 pg_typeof(any) text = @type_name
 """

@@ -1,17 +1,19 @@
-"""Chooses the line of signature_table.py that a call means, from the types of its arguments. Pure."""
+"""The rules for types that the binder and the plans share: common types, and the signature that a call means. Pure."""
 
 from __future__ import annotations
 
 import functools
 import math
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
-from workers.engines.sql.rewrite.binder import UNKNOWN
 from workers.engines.sql.rewrite.signature_table import SIGNATURES
-from workers.engines.sql.schema.table import PLAIN_NUMERIC
+from workers.engines.sql.schema.table import INTEGERS, PLAIN_NUMERIC
 from workers.engines.sql.values.scalars import ZONED
 
+UNKNOWN = "unknown"  # the type of a string, a parameter and NULL, which take another from their context
+NUMBERS = (*INTEGERS, "DECIMAL", "DOUBLE")  # each can be converted to the later ones
 # The type that a family gives to a string or a result.
 FAMILY_TYPES = {"int": "BIGINT", "int4": "INTEGER", "numeric": "DECIMAL", "float": "DOUBLE", "float4": "FLOAT"}
 FAMILY_TYPES |= {"text": "VARCHAR", "texts": "VARCHAR[]", "bool": "BOOLEAN", "bytea": "BLOB", "timestamptz": ZONED}
@@ -49,6 +51,14 @@ ALL_SIGNATURES = [
     for names, parameters, result, implementation in LINE.findall(SIGNATURES.replace("\n    ", " "))
     for name in names.split()
 ]
+
+
+def common_type(kinds: Iterable[str]) -> str:
+    """The type to which values of these types are converted. It is empty if only duckdb can tell."""
+    known = {*kinds} - {UNKNOWN} or {UNKNOWN}
+    if len(known) == 1:
+        return known.pop()
+    return max(known, key=NUMBERS.index) if known <= {*NUMBERS} else ""
 
 
 def families_of(kind: str) -> tuple[str, ...]:

@@ -16,8 +16,7 @@ import pyarrow as pa
 
 from workers.engines.sql.database import READ_ONLY, connect
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.duckdb_text import respell_for_duckdb, split_explain
-from workers.engines.sql.parse.missing_syntax import with_known_syntax
+from workers.engines.sql.parse.duckdb_text import SPELLINGS, for_duckdb_parser, split_explain
 from workers.engines.sql.parse.postgres import SEVERAL, TOO_DEEP, walk_nodes
 from workers.engines.sql.parse.scanner import HAS_NUL, strip_quotes, tokens
 from workers.engines.sql.parse.syntax_tree import (
@@ -35,7 +34,6 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite.binder import HELD_AS_TEXT, Scope
-from workers.engines.sql.rewrite.json_semantics import OPERATORS, with_known_operators
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.schema.column_types import JSONB
 from workers.engines.sql.values.result_types import with_declared_types
@@ -51,6 +49,7 @@ FORBIDDEN = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 CALL = re.compile(r'"?([a-z_]\w*)"?\(.*\)$', re.DOTALL)  # duckdb's name for a column that is a function call
+OPERATORS = {spelling: name for name, spelling in SPELLINGS.items()}
 SYNTAX = OPERATORS | {"date_part": "extract", "regexp_matches": "regexp_like", "regexp_full_match": "similar_to"}
 NULL = constant_node("NULL_LITERAL", "")
 PREPARED_MAX = 256  # queries that the process keeps
@@ -112,7 +111,7 @@ def prepare_query(
     key = text, (*parameters,), dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
     if found := _prepared.get(key):
         return found
-    explain, query = split_explain(_for_duckdb_parser(text) if dialect.postgres else text)
+    explain, query = split_explain(for_duckdb_parser(text, dialect.postgres))
     statements = cursor.extract_statements(query)
     if len(statements) > 1:
         raise SqlError(*SEVERAL)
@@ -153,15 +152,11 @@ def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dic
     with connect(empty_database(), Dialect(True)) as cursor:
         rewriter = Rewriter(cursor, QueryContext(tables))
         with suppress(SqlError, *UNREAD):
-            tree, uses = _parse_checked(cursor, split_explain(_for_duckdb_parser(query))[1])
+            tree, uses = _parse_checked(cursor, split_explain(for_duckdb_parser(query, True))[1])
             for node in (one for one in uses if one["identifier"].isdecimal()):
                 replace_node(node, NULL | {"parameter": int(node["identifier"])})
             rewriter.bind_query(tree, Scope({}))
         return rewriter.calls.parameter_types
-
-
-def _for_duckdb_parser(text: str) -> str:
-    return respell_for_duckdb(with_known_operators(with_known_syntax(text)))
 
 
 def _parse_checked(cursor: duckdb.DuckDBPyConnection, query: str) -> tuple[Node, list[Node]]:

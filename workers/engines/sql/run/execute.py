@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
 
@@ -29,9 +29,8 @@ from workers.engines.sql.database import (
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory.snapshot import PIECE_BYTES, serialize_table
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
-from workers.engines.sql.parse.syntax_tree import CLOSED, UNREAD, fold_case, parse_query
-from workers.engines.sql.plan.fixed_keys import keys_fixed_by_conditions, may_restrict_keys, uses_of_tables
-from workers.engines.sql.plan.index_choice import index_keys_for_query
+from workers.engines.sql.parse.syntax_tree import CLOSED, fold_case
+from workers.engines.sql.plan.index_choice import keys_for_query, uses_of_tables
 from workers.engines.sql.plan.join_placement import choose_placement
 from workers.engines.sql.plan.joins import TableSchema, input_name
 from workers.engines.sql.plan.query_split import PARTIALS, SplitQuery, split_query
@@ -205,17 +204,14 @@ class Query:
 
     def _plan_reads(self, text: str, tables: list[Table]) -> list[TableRead]:
         """Which rows of each table are needed."""
-        uses, reads = {}, list[TableRead]()
-        if not self.keys and may_restrict_keys(text, tables):
-            with suppress(*UNREAD), self._open_duckdb_cursor() as cursor:
-                uses = uses_of_tables(parse_query(cursor, text))
+        uses, reads = {} if self.keys else uses_of_tables(text), list[TableRead]()
         for table in tables:
             own = uses.get(fold_case(table.name), []) + uses.get(TARGET, []) * (table == self.target)
             own += [use for name, _, one in self._views_with_tables() if one == table for use in uses.get(name, [])]
             if table.is_owned:
-                reads.append(TableRead(table, None, index_keys_for_query(table, own)))
+                reads.append(TableRead(table, None, keys_for_query(table, own) or ()))
             else:
-                reads.append(TableRead(table, self.keys.get(table.number, keys_fixed_by_conditions(own))))
+                reads.append(TableRead(table, self.keys.get(table.number, keys_for_query(table, own))))
         return reads
 
     def _to_client_error(self, error: Exception) -> SqlError:

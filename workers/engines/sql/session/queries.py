@@ -17,7 +17,6 @@ import pyarrow as pa
 from workers.engines.sql.database import TRANSIENT, NotInMemory
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.parse import postgres
-from workers.engines.sql.parse.duckdb_text import strip_public_schema
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.plan.by_index import PlannedSelect, Source, queried_tables
@@ -58,7 +57,7 @@ class Queries:
             self._selection_limit.reschedule(0)
 
     async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
-        query = Query(self._state.node.home, visible, strip_public_schema(text), 0, parameters, self._state.dialect)
+        query = Query(self._state.node.home, visible, text, 0, parameters, self._state.dialect)
         try:
             async with asyncio.timeout(self._state.timeout_s):
                 return await self._run_query(query, query.describe)
@@ -150,7 +149,7 @@ class Queries:
         self, text: str, parameters: Sequence[str | None], scope: QueryScope, begun: float | None = None
     ) -> pa.Table:
         """Runs a query in duckdb, and retries after transient errors such as a change of leader."""
-        text, loop = strip_public_schema(text), asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
         begun, uses_indexes, reads_store = loop.time() if begun is None else begun, True, False
         dialect = Dialect(True, self._state.dialect.zone) if scope.is_definition else self._state.dialect
         names = (identifiers_in_text(text) - {scope.without.lower()}) | (

@@ -17,7 +17,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
-from workers.engines.sql.parse.locking import has_locking_clause, without_locking_clauses
+from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
@@ -137,7 +137,7 @@ class Session(SessionState):
         visible = await self._definitions.retry_after_concurrent_ddl(
             partial(self.visible_tables, identifiers_in_text(text))
         )
-        return await self._queries.describe_query(visible, without_locking_clauses(text), [None] * 0xFFFF)
+        return await self._queries.describe_query(visible, text, [None] * 0xFFFF)
 
     def cancel(self) -> None:
         """Cancels the running statement with SQLSTATE 57014."""

@@ -5,6 +5,7 @@ Invariant: a type that PostgreSQL lacks is shown as one that can hold all its va
 
 from __future__ import annotations
 
+import functools
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -128,6 +129,7 @@ def duckdb_cast_type(oid: int) -> str:
     return "" if found is None or found.duck == "VARCHAR" else found.duck
 
 
+@functools.lru_cache(256)
 def type_named(name: str) -> Type | None:
     """The type that has this name in PostgreSQL or in duckdb, with any size."""
     name = "BPCHAR" if name.startswith("BPCHAR") else name.upper().partition("(")[0]
