@@ -426,6 +426,7 @@ def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:
     values = {"int": "1", "text": "é", "numeric(5,2)": "-1.5", "bool": "t", "float4": "0.1", "bytea": "\\x00"}
     values |= {"jsonb": '{"a": 1}', "char(3)": "a", "date": "infinity", "timestamptz": "2025-01-01 10:00:00.5+02"}
     values |= {"time": "9:30", "interval": "1 mon -2 days 3 s", "text[]": '{a,NULL,"b c"}', "int8[]": "{}"}
+    values |= {"varchar(3)[]": "{a}", "varchar[]": "{}", "interval[]": "{1 day,NULL}", "time[]": "{9:30}"}
     values |= {"inet": "2001:db8::1/64", "uuid": "0" * 32, "uuid[]": "{" + "1" * 32 + "}"}
 
     def exported(client: psycopg.Connection[Any]) -> list[bytes]:

@@ -23,6 +23,7 @@ from workers.engines.sql.rewrite.signatures import ALL_SIGNATURES, GENERIC
 from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.values.rows import encode_column
 from workers.engines.sql.values.types import oid_for_arrow_type
+from workers.engines.sql.values.zones import ABBREVIATIONS
 from workers.engines.sql.wire import Dialect
 
 pytestmark = pytest.mark.slow
@@ -41,6 +42,7 @@ SAMPLES = {  # by family: a type, an ordinary value, and others
     "replacement": ("text", "-", r"<\&>", ""),
     "flags": ("text", "i", "n"),
     "fields": ("text", "YYYY-MM-DD"),
+    "zone": ("text", "Asia/Tokyo", "UTC", "UTC+2", "-05:30", *ABBREVIATIONS),
     "bool": ("bool", "t", "off"),
     "bytea": ("bytea", "ab", "", r"\x00ff5c"),
     "uuid": ("uuid", "A0EEBC999C0B4EF8BB6D6BB9BD380A11"),
@@ -59,8 +61,7 @@ UNITS = "hour second milliseconds day week month quarter year decade century"
 WORDS = {  # for the text at a place of some functions
     ("extract date_part", 0): f"{UNITS} epoch dow isodow doy",
     ("date_trunc", 0): UNITS,
-    ("date_trunc", 2): "Asia/Tokyo",
-    ("timezone", 0): "Asia/Tokyo UTC",
+    ("::date ::timestamp ::timestamptz", 0): "2024-02-29 03/01/26",
     ("encode decode", 1): "hex base64",
     ("convert_to convert_from length", 1): "UTF8",
     ("format", 0): "%s%% %I %L %1$s%1$s",
@@ -95,6 +96,8 @@ def cursor():
 
 
 def values_of(name, place, family):
+    if family == "row":
+        return ["(1, 'a b')", r"""ROW(NULL::int, '', true, 'q"\', ARRAY[1, 2], (0.5::float8, 'x,y'))"""]
     kind, *texts = SAMPLES[family]
     for (names, at), words in WORDS.items():
         texts = words.split() if name in names.split() and (at, family) == (place, "text") else texts

@@ -8,11 +8,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.values.parameters import binary_to_text
+from workers.engines.sql.values.result_types import VARCHARS, declared_type_from_metadata
 from workers.engines.sql.values.rows import ROWS, encode_column
+from workers.engines.sql.values.types import VARCHAR
 
 Row = list[str | None]
 
@@ -110,12 +113,20 @@ class CopyFormat:
         return value if plain else self._quote + value.replace(self._quote, self._quote * 2) + self._quote
 
 
+def _binary_values(column: pa.Array, field: pa.Field) -> list[bytes | None]:
+    """An array names the type of its elements, and PostgreSQL refuses to load text[] into varchar[]."""
+    values = encode_column(column, True)
+    if declared_type_from_metadata(field) == VARCHARS:
+        values = pc.binary_replace_slice(values, 8, 12, VARCHAR.oid.to_bytes(4))
+    return list(values.to_pylist())
+
+
 def _binary_messages(table: pa.Table) -> Iterator[bytes]:
     """The header shares a message with what follows it, as clients that read row by row expect."""
     header, width = BINARY_SIGNATURE + bytes(8), table.num_columns.to_bytes(2)
     for batch in table.to_batches(ROWS):
         messages = []
-        for row in zip(*(encode_column(column, True).to_pylist() for column in batch.columns), strict=True):
+        for row in zip(*map(_binary_values, batch.columns, table.schema), strict=True):
             cells = (b"\xff" * 4 if value is None else len(value).to_bytes(4) + value for value in row)
             messages.append(wire.message(b"d", b"".join([header, width, *cells])))
             header = b""

@@ -25,6 +25,7 @@ from workers.engines.sql.parse.syntax_tree import (
     fill_template,
     fold_case,
     function_call_node,
+    integer_node,
     is_constant,
     print_query,
     select_all,
@@ -36,6 +37,7 @@ from workers.engines.sql.values.result_types import declared_type_from_metadata,
 from workers.engines.sql.values.scalars import number_type
 
 BOUND = "bound"
+ROW_TYPES = ("ROW(", "TUPLE(")  # a table's row and a constructed one; other structs are duckdb's own
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
 HELD_AS_TEXT = re.compile(r"^(BPCHAR\d+|INET)")
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
@@ -84,6 +86,10 @@ def alternatives(node: Node) -> list[Node]:
     if node["class"] == "CASE":
         return [*(check["then_expr"] for check in node["case_checks"]), node["else_expr"]]
     return list(node["children"]) if node["type"] == "OPERATOR_COALESCE" else []
+
+
+def field_of(row: Node, place: int) -> Node:
+    return function_call_node("struct_extract_at", row | {"alias": ""}, integer_node(place + 1))
 
 
 def _stand_in(kind: str, name: str = "") -> Node:
@@ -166,12 +172,13 @@ class Binder:
         row = next((one for one in scope.relations if not owner and one.alias == name), None)
         fields = [_stand_in(kind or "VARCHAR", column) for column, kind in row.columns] if row else []
         whole = build_select([column_ref_node(name)], subquery_node(build_select(fields)) | {"alias": name})
-        node[BOUND] = "".join(kind for _, kind in self._ask(whole)) if row else ""
+        node[BOUND] = "".join(kind for _, kind in self._ask(whole)).replace("STRUCT", "ROW", 1) if row else ""
         return row
 
     def fields(self, kind: str) -> Columns:
-        is_struct = kind.startswith("STRUCT(") and kind.endswith(")")
-        return tuple((name, str(one)) for name, one in self._cursor.sqltype(kind).children) if is_struct else ()
+        is_struct = kind.startswith(("STRUCT(", *ROW_TYPES)) and kind.endswith(")")
+        found = self._cursor.sqltype(kind).children if is_struct else []
+        return tuple((name or f"f{number}", str(one)) for number, (name, one) in enumerate(found, 1))
 
     def common_type(self, kinds: Iterable[str]) -> str:
         known = sorted({*kinds} - {UNKNOWN})
@@ -213,6 +220,8 @@ class Binder:
             return "VARCHAR" if (kind := self.common_type(map(self.type_of, values))) == UNKNOWN else kind
         kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
         kind = "" if "" in kinds else self._ask_type(self._on_stand_ins(node))
+        if (row := kind.replace("STRUCT", "ROW", 1)).removesuffix("[]") in kinds:
+            return row
         return kind.replace("JSON", "JSONB") if kind in ("JSON", "JSON[]") and kinds & {"JSONB", "JSONB[]"} else kind
 
     def _on_stand_ins(self, node: Node) -> Node:

@@ -27,7 +27,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite import numeric_semantics
-from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to, enum_type
+from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to, enum_type, field_of
 from workers.engines.sql.rewrite.functions import array_as_list, text_operation_node, to_number_template
 from workers.engines.sql.rewrite.json_semantics import JsonBuilder, json_operation_node, to_json
 from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text, decimal_size_of_type, wide_common_type
@@ -38,16 +38,26 @@ from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 from workers.engines.sql.values.assignment import QUOTED_INTEGER
 from workers.engines.sql.values.parameters import is_array_literal
 from workers.engines.sql.values.types import type_named
+from workers.engines.sql.values.zones import ABBREVIATIONS, zone_in_expression
 
 LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 # Times that duckdb misreads: the year is not first, or they have AM or PM.
 MISREAD = re.compile(r"^\s*\d\d?[-/ ]\d\d?[-/ ]\d|\d ?[AP]M\b", re.IGNORECASE)
+ABBREVIATED = re.compile(rf" ({'|'.join(ABBREVIATIONS)})$", re.IGNORECASE)
+CHECKED_TIME = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{ABBREVIATED.pattern}', 'i')
+    THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"') ELSE x END"""
+ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one) FOR one IN y], ',') || ')' END"
 SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
-MISREAD_KEY = re.compile(r"|\*|\$[^.\[].*", re.DOTALL)  # duckdb takes '' and '$ref' for paths
+MISREAD_KEY = re.compile(r"|\*|/.*|\$[^.\[].*", re.DOTALL)  # duckdb takes '', '/a' and '$ref' for paths
 FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
 FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
-JSONB_MEMBER = """CASE WHEN left(native, 1) IN ('{', '[')
-    THEN json_operation('#>>', [json_extract(x, y)::VARCHAR, '[]']) ELSE native END"""  # duckdb drops the spaces
+# duckdb drops the spaces of a member, and passes its fractions through floats.
+INEXACT = r"regexp_matches(x::VARCHAR, '[ \[]-?(\d+\.\d*0\b|[\d.]{17}|0\.0000)')"
+JSONB_MEMBER = f"""CASE WHEN {INEXACT} AND json_extract(x, y) IS NOT NULL
+    THEN json_operation('#>', [x::VARCHAR, to_json([y::VARCHAR])::VARCHAR]) ELSE json_extract(x, y)::VARCHAR END"""
+JSONB_MEMBER_TEXT = f"""CASE WHEN json_type(json_extract(x, y))
+    IN ('OBJECT', 'ARRAY', CASE WHEN {INEXACT} THEN 'DOUBLE' END)
+    THEN json_operation('#>>', [x::VARCHAR, to_json([y::VARCHAR])::VARCHAR]) ELSE native END"""
 COPIED_NODES_MAX = 100  # a larger argument is not repeated, or nested calls would grow exponentially
 
 
@@ -95,6 +105,7 @@ class CallRewriter:
                 if MISREAD.search(text):
                     message = f'unsupported date or time format: "{text[:64]}"'
                     raise SqlError("22007", message, "write 2026-03-01 22:00:00")
+                text = ABBREVIATED.sub(lambda name: f" {zone_in_expression(name[1])}", text)
                 replace_node(node, string_node(SPACED_OFFSET.sub(r"\1\2", text)))
             case "interval":
                 with suppress(SqlError):  # duckdb has further units
@@ -125,6 +136,15 @@ class CallRewriter:
             for one in values:
                 replace_node(one, cast_to(one, wanted))
         return self._binder.common_type(map(self._type_of, values))
+
+    def widen_beside_reals(self, values: Sequence[Node]) -> bool:
+        """Has a real and an exact number compared as doubles, and returns whether there is such a pair."""
+        kinds = [*map(self._type_of, values)]
+        is_mixed = "FLOAT" in kinds and any(map(decimal_size_of_type, kinds))
+        for one, kind in zip(values, kinds, strict=True):
+            if is_mixed and kind != "FLOAT":
+                replace_node(one, cast_to(one, "FLOAT" if kind == UNKNOWN else "DOUBLE"))
+        return is_mixed
 
     def _before_cast(self, value: Node, kind: str) -> Node:
         """What duckdb must cast in place of the value."""
@@ -177,14 +197,15 @@ class CallRewriter:
             if family in PATTERNS:
                 replace_node(one, text_operation_node(family, dict(one), *flags * (family == "regex")))
             elif family not in ("any", "same", "flags"):
-                replace_node(one, self._convert_argument(dict(one), family, known))
+                replace_node(one, self.convert(dict(one), family, known))
         if "same" in families and INET in kinds:
             raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
             return node | {BOUND: "VARCHAR" if (kind := self.unify(arguments)) == UNKNOWN else kind}
         return self._implement(signature, node, arguments)
 
-    def _convert_argument(self, value: Node, family: str, beside: str) -> Node:
+    def convert(self, value: Node, family: str, beside: str = "") -> Node:
+        """A value as an argument of a family. `beside` is the type of another argument."""
         kind = self._type_of(value)
         if family in ("printed", "output"):
             if (family, kind) == ("output", "BOOLEAN"):
@@ -193,7 +214,7 @@ class CallRewriter:
                 return cast_to(value, "VARCHAR")
             return value if kind in (UNKNOWN, "VARCHAR") else cast_to(self._before_cast(value, "VARCHAR"), "VARCHAR")
         if family == "texts" and kind not in (UNKNOWN, "VARCHAR[]"):
-            text = self._convert_argument(column_ref_node("element") | {BOUND: kind.rpartition("[")[0]}, "output", "")
+            text = self.convert(column_ref_node("element") | {BOUND: kind.rpartition("[")[0]}, "output")
             return fill_template("list_transform(x, lambda element: y)", x=value, y=text) | {BOUND: "VARCHAR[]"}
         wanted = beside if family in families_of(beside) and family != "text" else FAMILY_TYPES.get(family, "")
         if kind != UNKNOWN:
@@ -233,7 +254,16 @@ class CallRewriter:
                 return numeric_semantics.rewrite_call(node, name, arguments, kinds)
             case "interval_sum":  # duckdb has no such aggregate
                 template = "list_reduce(nullif(list_filter(x, lambda a: a IS NOT NULL), []), lambda a, b: a + b)"
-                return fill_template(template, x=renamed_call(node, "list"))
+                template = template if name == "sum" else f"divide_interval({template}, y)"
+                return fill_template(template, x=renamed_call(node, "list"), y=renamed_call(node, "count"))
+            case "default":
+                replace_node(arguments[0], cast_to(arguments[0], self.unify(arguments[::2]).replace(UNKNOWN, "TEXT")))
+            case "time_text":
+                return CHECKED_TIME
+            case "row_text":
+                row, fields = arguments[0], enumerate(self._binder.fields(kinds[0]))
+                shown = (self.convert(field_of(row, at) | {BOUND: own}, "output") for at, (_, own) in fields)
+                return fill_template(ROW_TEXT, x=row, y=function_call_node("list_value", *shown))
             case "to_number":
                 return to_number_template(texts[1])
             case "percentile":  # duckdb would keep the precision of the values
@@ -248,9 +278,7 @@ class CallRewriter:
                 has_group = "(" in re.findall(r"\\.|\[[^\]]*\]|\(\??", texts[1] or "")
                 return f"CASE WHEN regexp_matches(x, y) THEN regexp_extract(x, y, {has_group:d}) END"
             case "format" if "%" in (texts[0] or "%") or "{" not in (texts[0] or ""):  # duckdb's own has {}
-                values = function_call_node(
-                    "list_value", *(self._convert_argument(one, "output", "") for one in arguments[1:])
-                )
+                values = function_call_node("list_value", *(self.convert(one, "output") for one in arguments[1:]))
                 return text_operation_node("format", arguments[0], to_json(values))
             case "extract":
                 part = (texts[0] or "epoch").lower()
@@ -266,20 +294,23 @@ class CallRewriter:
             case "array_text" | "cardinality" if kinds[0].endswith("][]"):
                 raise SqlError("0A000", f"{name} of an array of arrays is not supported")
             case "array_text":
-                return function_call_node("texts_text", self._convert_argument(arguments[0], "texts", ""))
+                return function_call_node("texts_text", self.convert(arguments[0], "texts"))
             case "cardinality":
                 return "len(x)"
             case "array_length" if not kinds[0].endswith("][]"):
                 return "CASE y WHEN 1 THEN nullif(len(x), 0) END"
             case "member" if "INT" in kinds[1] or not MISREAD_KEY.fullmatch(texts[1] or ""):
-                return "json_extract(x, y)" if name == "->" else JSONB_MEMBER if kinds[0] == "JSONB" else node
+                if kinds[0] != "JSONB" or (texts[1] or "").startswith("$"):
+                    return "json_extract(x, y)" if name == "->" else node
+                template, kind = (JSONB_MEMBER, "JSONB") if name == "->" else (JSONB_MEMBER_TEXT, "VARCHAR")
+                return cast_to(expand(template, arguments, node), kind)
             case "member" | "path" if not (name.startswith("json_") and (texts[1] or "").startswith(("$", "/"))):
                 path, as_text = to_json(function_call_node("list_value", *arguments[1:])), name.endswith((">>", "text"))
                 found = json_operation_node("#>>" if as_text else "#>", arguments[0], path)
                 return found if as_text else cast_to(found, "JSONB" if kinds[0] == "JSONB" else "JSON")
             case "build_json":
                 for key in arguments[::2] if name.endswith("build_object") else ():
-                    replace_node(key, self._convert_argument(dict(key), "printed", ""))
+                    replace_node(key, self.convert(dict(key), "printed"))
                 return JsonBuilder(self._binder).build(node, name, arguments)
             case "type_name" if known := type_named(kinds[0].removesuffix("[]")):
                 return string_node(known.title + "[]" * kinds[0].endswith("[]"))

@@ -17,10 +17,11 @@ from workers.engines.sql.rewrite import json_values, wide_numerics
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
-from workers.engines.sql.schema.times import parse_interval
+from workers.engines.sql.schema.times import divide_interval, parse_interval
 from workers.engines.sql.values.parameters import array_to_list, is_array_literal
 from workers.engines.sql.values.storing import column_values_as_text
 from workers.engines.sql.values.types import type_named
+from workers.engines.sql.values.zones import zone_in_expression
 
 MACROS = r"""CREATE MACRO btrim(x) AS trim(x, ' '), (x, characters) AS trim(x, characters);
 CREATE MACRO initcap(x) AS array_to_string(list_transform(regexp_extract_all(x, '[\pL\pN]+|[^\pL\pN]+'),
@@ -38,6 +39,9 @@ CREATE MACRO time_with_precision(x, digits) AS
 CREATE MACRO round_time(x, digits) AS
   coalesce(time_with_precision(x + to_microseconds(500000 // (10 ** least(digits, 6))::BIGINT), digits), x);
 CREATE MACRO inet_network(x) AS text_operation('network', [x]);
+CREATE MACRO divide_interval(x, y) AS text_operation('divide', [interval_text(x), y::VARCHAR])::INTERVAL;
+CREATE MACRO field_text(x) AS CASE WHEN regexp_matches(x, '^$|[\s\v,()"\\]')
+  THEN '"' || regexp_replace(x, '["\\]', '\0\0', 'g') || '"' ELSE coalesce(x, '') END;
 CREATE MACRO every(x) AS bool_and(x);
 CREATE MACRO date_bin(width, x, origin) AS time_bucket(to_seconds(epoch(width::INTERVAL)), x, origin);
 CREATE MACRO make_interval(years := 0, months := 0, weeks := 0, days := 0, hours := 0, mins := 0, secs := 0) AS
@@ -80,6 +84,7 @@ NOT_WORD = r"[^\pL\p{Nd}_]"
 REGEX_ESCAPES = {r"\w": r"[\pL\p{Nd}_]", r"\W": NOT_WORD, r"\Z": r"\z"}
 WILDCARDS = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$"}
 TRUTHS = dict.fromkeys(("t", "true", "y", "yes", "on", "1"), "t") | dict.fromkeys(("no", "off", "n", "0"), "f")
+INTERVAL_TEXT = "{} months {} days {} microseconds"
 PRINTED = {"float4_text": "FLOAT", "float8_text": "DOUBLE", "interval_text": "INTERVAL", "texts_text": "VARCHAR[]"}
 
 
@@ -171,7 +176,9 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "inet": lambda text: parse_address(text).text,
     "inet key": lambda text: parse_address(text).sort_key,
     "network": lambda text: parse_address(text).network,
-    "interval": lambda text: "{} months {} days {} microseconds".format(*parse_interval(text)),
+    "interval": lambda text: INTERVAL_TEXT.format(*parse_interval(text)),
+    "divide": lambda text, by: INTERVAL_TEXT.format(*divide_interval(parse_interval(text), float(by))),
+    "zone": zone_in_expression,
     "jsonb": jsonb_text,
     "uuid": uuid_text,
     "regex": _translate_regex,

@@ -17,7 +17,7 @@ from workers.engines.sql.parse.syntax_tree import (
     string_constant_value,
     string_node,
 )
-from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to
+from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to, field_of
 from workers.engines.sql.schema.table import PLAIN_NUMERIC
 
 SETS = {  # functions that return rows: the name, operation and type of each column
@@ -102,8 +102,8 @@ class JsonBuilder:
                 raise SqlError("0A000", "an array with numerics, times or bytea cannot become JSON", "use json_agg")
         elif fields := self._fields(kind):
             members = [
-                _concat_node(to_json(key), ":", self._element_text(fill_template("x[y]", x=value, y=key), own))
-                for key, own in ((string_node(name), own) for name, own in fields)
+                _concat_node(to_json(string_node(name)), ":", self._element_text(field_of(value, place), own))
+                for place, (name, own) in enumerate(fields)
             ]
             text = _join_in_brackets("{", members, ",", "}")
             return fill_template("CASE WHEN x IS NOT NULL THEN y END", x=value, y=text)

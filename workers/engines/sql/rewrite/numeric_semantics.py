@@ -21,6 +21,7 @@ from workers.engines.sql.parse.syntax_tree import (
     integer_node,
     renamed_call,
     replace_node,
+    string_node,
 )
 from workers.engines.sql.rewrite.binder import cast_to
 from workers.engines.sql.rewrite.signatures import UNKNOWN
@@ -56,6 +57,19 @@ def decimal_size_of_text(text: str) -> tuple[int, int]:
     if digits > DIGITS_MAX:
         raise SqlError("22003", f"numeric values have at most {DIGITS_MAX} digits")
     return DIGITS_MAX if digits > 9 else SHORT_DIGITS, scale  # with room for products
+
+
+def exact_constant(node: Node) -> Node:
+    """duckdb takes a number with an exponent for a float. A long one stays so, since a numeric could overflow."""
+    kind, text = node["literal"]["kind"], node["literal"]["text"]
+    if (
+        kind == "NUMERIC"
+        and "e" in text.lower()
+        and NUMBER.fullmatch(text)
+        and len(plain := f"{Decimal(text):f}") <= 15
+    ):
+        return cast_node(string_node(plain), "DECIMAL", *decimal_size_of_text(plain))
+    return node
 
 
 def wide_common_type(kinds: Iterable[str]) -> str:

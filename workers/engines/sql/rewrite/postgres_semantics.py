@@ -7,7 +7,7 @@ database.py. Invariant: a rule sees only the tree and its types, so comments and
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -17,7 +17,6 @@ import pyarrow as pa
 
 from workers.engines.sql.database import READ_ONLY
 from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
-from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     WRITTEN,
     Node,
@@ -38,6 +37,7 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.binder import (
     BOUND,
+    ROW_TYPES,
     Binder,
     Columns,
     Relation,
@@ -49,10 +49,11 @@ from workers.engines.sql.rewrite.binder import (
 from workers.engines.sql.rewrite.calls import CallRewriter, expand
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
-from workers.engines.sql.rewrite.numeric_semantics import recursive_type, wide_common_type
+from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import has_own_order, is_enum, rewrite_sort_keys, sort_key
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.signatures import UNKNOWN, families_of
+from workers.engines.sql.rewrite.using_joins import expand_stars
 from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
@@ -89,8 +90,15 @@ class Rewriter:
         self._now, self.reads_clock = string_node((context.now or datetime.now(UTC)).isoformat()), False
         self._root: Node | None = None
 
+    def bind_statement(self, query: Node) -> Columns:
+        """Binds the outermost query. Its client gets rows as their text."""
+        self._root = query
+        kinds = [kind for _, kind in self.bind_query(query, Scope({}))]
+        families = [("texts" if one.endswith("]") else "printed") if one.startswith(ROW_TYPES) else "" for one in kinds]
+        _cast_columns(query, families, self.calls.convert)
+        return tuple(query[BOUND])
+
     def bind_query(self, query: Node, scope: Scope) -> Columns:
-        self._root = self._root or query
         for cte in query["cte_map"]["map"]:
             scope = scope.with_cte(
                 cte["key"], self.bind_query(cte["value"]["query_node"], scope), cte["value"]["aliases"]
@@ -117,6 +125,8 @@ class Rewriter:
             )
         table_functions.resolve_aliases(query)
         relations, items = self._bind_source(query["from_table"], scope), query["select_list"]
+        if any(one.merged for one in relations):
+            expand_stars(query, relations)
         names = [one["alias"] or _default_column_name(one) for one in items]
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
         table_functions.expand_series(items)
@@ -137,8 +147,9 @@ class Rewriter:
         common = [wide_common_type(same) or self._binder.common_type(same) for same in kinds]
         for part in query["children"]:
             for item, kind in zip(items := part.get("select_list", ()), common, strict=False):
-                if "parameter" in item and len(items) == len(common) and kind != UNKNOWN:
-                    self.calls.parameter_types.setdefault(item["parameter"], kind)
+                if len(items) == len(common) and self._type_of(item) == UNKNOWN and kind not in ("", UNKNOWN):
+                    self.calls.read_literal(item, kind)
+                    replace_node(item, cast_to(item, kind) if self._type_of(item) == UNKNOWN else item)
             _cast_columns(part, [*map(wide_common_type, kinds)])
         return tuple((name, kind) for (name, _), kind in zip(parts[0], common, strict=True))
 
@@ -213,7 +224,10 @@ class Rewriter:
                 raise SqlError("42804", f"{NOT_BOOLEAN}, not {kind.lower()}")
 
     def _bind_expression(self, node: Node, scope: Scope) -> None:
-        if node["class"] == "CONSTANT" or BOUND in node:
+        if BOUND in node:
+            return
+        if node["class"] == "CONSTANT":
+            replace_node(node, exact_constant(node))
             return
         replace_node(node, expand_symmetric(node) or expand_row_comparison(node) or node)
         if node.get("syntax_type") == "LAMBDA_KEYWORD":
@@ -235,7 +249,8 @@ class Rewriter:
 
     def _row_if_filled(self, row: Node, conjunction: str) -> Node:
         """The row if any or all of its fields have values, and otherwise NULL."""
-        tests = [f"x[{quote_literal(name)}] IS NOT NULL" for name, _ in self._binder.fields(self._type_of(row))]
+        count = len(self._binder.fields(self._type_of(row)))
+        tests = [f"struct_extract_at(x, {place + 1}) IS NOT NULL" for place in range(count)]
         template = f"CASE WHEN {f' {conjunction} '.join(tests)} THEN x END"
         return expand(template, [row]) | {BOUND: row[BOUND]} if tests else row
 
@@ -253,10 +268,16 @@ class Rewriter:
                 replace_node(value, self._row_if_filled(value, "AND" if "NOT" in test else "OR"))
             case {"type": "ARRAY_EXTRACT", "children": [array, _]} if self._type_of(array).endswith("]"):
                 return self.calls.rewrite_call(node, "[]", node["children"])
+            case {"type": "ARRAY_SLICE", "children": [array, low, high]} if self._type_of(array).endswith("]"):
+                for bound in (one for one in (low, high) if one.get("function_name") != "list_value"):  # unless omitted
+                    self.calls.read_literal(bound, "INTEGER")
+                    replace_node(bound, expand("CASE WHEN x::BIGINT < 0 THEN 0 ELSE x::BIGINT END", [bound]))
+                node[BOUND] = array[BOUND]
             case {"type": "ARRAY_CONSTRUCTOR"} | {"function_name": "list_value"}:
                 self.calls.unify([*child_expressions(node)])
             case {"function_name": "nullif"}:
                 self.calls.read_literals(arguments_of(node))
+                self.calls.widen_beside_reals(arguments_of(node))
             case {"class": "FUNCTION" | "WINDOW"}:
                 name, arguments = node.get(WRITTEN) or node["function_name"].lower(), arguments_of(node)
                 node = renamed_call(node, name) | {"schema": ""} if node.get("schema") == "pg_catalog" else node
@@ -267,21 +288,28 @@ class Rewriter:
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())
+                if name in ("array_agg", "string_agg") and node["distinct"] and "order_bys" in node:
+                    order = {"type": "ASCENDING", "null_order": "NULLS LAST", "expression": arguments[0]}
+                    node["order_bys"]["orders"] = node["order_bys"]["orders"] or [order]  # PostgreSQL sorts them
                 return self.calls.rewrite_call(node, name, arguments)
             case _:
                 self.calls.unify(alternatives(node))
         return node
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
-        """Returns whether the operands were replaced by their sort keys. An index can still serve equal enums."""
+        """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
         found = sorted({CATEGORIES.get(families_of(kind)[0], "") for kind in {*map(self._type_of, operands)}} - {""})
         if len(found) > 1 and self._context.is_strict:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
+        if kind == "FLOAT" and sign.endswith("_IN"):  # several constants become an array of reals
+            constants = [one for one in operands[1:] if not find_expressions(one, "COLUMN_REF")]
+            for one in constants if len(constants) > 1 else ():
+                replace_node(one, cast_to(one, kind))
         needs_keys = has_own_order(kind) and not ((is_enum(kind) or kind == "INET") and sign in EQUALITIES)
         for one in operands if needs_keys else ():
             replace_node(one, sort_key(one, kind))
-        return needs_keys
+        return needs_keys or self.calls.widen_beside_reals(operands)
 
     def _bind_quantified(self, node: Node, scope: Scope) -> None:
         """IN, ANY and ALL. The parser turns an array into a query, which would take NULL for an empty array."""
@@ -302,15 +330,16 @@ class Rewriter:
                 node["subquery"]["node"] = build_select([other], subquery_node(query, ["compared"]))
 
 
-def _cast_columns(query: Node, kinds: list[str]) -> None:
+def _cast_columns(query: Node, kinds: list[str], cast: Callable[[Node, str], Node] = cast_to) -> None:
     """Casts the columns of a bound query for which a type is given."""
     if any(kinds) and len(kinds) == len(query[BOUND]):
         names = [f"c{place}" for place in range(len(kinds))]
-        columns = tuple((name, kind or own) for (name, own), kind in zip(query[BOUND], kinds, strict=True))
+        values = (column_ref_node(name) | {BOUND: own} for name, (_, own) in zip(names, query[BOUND], strict=True))
         items = [
-            (cast_to(value, kind) if kind else value) | {"alias": name}
-            for value, kind, (name, _) in zip(map(column_ref_node, names), kinds, columns, strict=True)
+            (cast(value, kind) if kind else value) | {"alias": name}
+            for value, kind, (name, _) in zip(values, kinds, query[BOUND], strict=True)
         ]
+        columns = tuple((one["alias"], one[BOUND]) for one in items)
         replace_node(query, build_select(items, subquery_node(dict(query), names)) | {BOUND: columns})
 
 

@@ -20,6 +20,7 @@ SIGNATURES = r"""
 ::text(float) text = float8_text(x)
 ::text(interval) text = interval_text(x)
 ::text(unscaled) text = rtrim(rtrim(x::VARCHAR, '0'), '.')
+::text(row) text = @row_text
 ::text(array) text = @array_text
 ::text ::jsonb(jsonb) = @json jsonb
 ::text(int|numeric|bool|date|time|timestamp|timestamptz|uuid|text)
@@ -35,6 +36,7 @@ SIGNATURES = r"""
 ::uuid(text) = @python uuid
 ::bytea(text) = from_hex(text_operation('bytea', [x]))
 ::array(text) = text_operation('array', [x])::VARCHAR[]
+::date ::timestamp ::timestamptz(text) = @time_text
 ::date ::timestamp ::timestamptz(date|timestamp|timestamptz)
 
 + - * // % mod(int|numeric, int|numeric) = @arithmetic
@@ -142,15 +144,15 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
 -(timestamptz, timestamptz) interval = timezone('UTC', x) - timezone('UTC', y)
 *(interval, float) interval
 *(float, interval) interval
-//(interval, float) interval = x * (1 / y)
+//(interval, float) interval = divide_interval(x, y)
 age(timestamp, timestamp) interval
 extract date_part(text, timestamptz|timestamp|date|time|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
 date_trunc(text, timestamp) timestamp = @date_trunc
-date_trunc(text, timestamptz, text) timestamptz = @date_trunc
+date_trunc(text, timestamptz, zone) timestamptz = @date_trunc
 date_bin(interval, timestamp, timestamp) timestamp
 date_bin(interval, timestamptz, timestamptz) = timezone('UTC', date_bin(x, timezone('UTC', y), timezone('UTC', z)))
-timezone(text, timestamptz|timestamp)
+timezone(zone, timestamptz|timestamp)
 isfinite(date|timestamp|timestamptz) bool
 make_date(int4, int4, int4) date = make_date(at_least(x, 1), y, z)
 make_time(int4, int4, float) time
@@ -188,7 +190,8 @@ array_to_string(texts, text, text) text = CASE WHEN y IS NOT NULL
 unnest(array)
 generate_series(int, int)
 generate_series(int, int, int) = generate_series(x, y, CASE z WHEN 0 THEN error('SQLSTATE 22023: step 0') ELSE z END)
-generate_series(timestamptz|timestamp, timestamptz|timestamp, interval)
+generate_series(timestamptz, timestamptz, interval)
+generate_series(timestamp, timestamp, interval)
 
 -> ->>(json, text|int) = @member
 #>(json, texts) jsonb = @json #>
@@ -215,7 +218,7 @@ sum(int4) int = native
 sum(float4) float4 = native
 sum(int) = native::DECIMAL(38, 0)
 sum(numeric|float)
-sum(interval) interval = @interval_sum
+sum avg(interval) interval = @interval_sum
 avg(int|numeric) = @average
 avg stddev stddev_pop stddev_samp variance var_pop var_samp(float) float
 covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy(float, float) float
@@ -224,6 +227,7 @@ regr_count(float, float) int = native
 min max(same)
 array_agg first_value last_value(any)
 lag lead(any, int4)
+lag lead(any, int4, any) = @default
 nth_value(any, int4) = @position
 ntile(int4) int4 = native
 bit_and bit_or bit_xor(int)

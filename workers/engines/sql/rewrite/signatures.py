@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from workers.engines.sql.rewrite.signature_table import SIGNATURES
 from workers.engines.sql.schema.table import INTEGERS, PLAIN_NUMERIC
+from workers.engines.sql.values.result_types import VARCHARS
 from workers.engines.sql.values.scalars import ZONED
 
 UNKNOWN = "unknown"  # the type of a string, a parameter and NULL, which take another from their context
@@ -19,13 +20,14 @@ FAMILY_TYPES = {"int": "BIGINT", "int4": "INTEGER", "numeric": "DECIMAL", "float
 FAMILY_TYPES |= {"text": "VARCHAR", "texts": "VARCHAR[]", "bool": "BOOLEAN", "bytea": "BLOB", "timestamptz": ZONED}
 FAMILY_TYPES |= {name: name.upper() for name in ("date", "time", "timestamp", "interval", "uuid", "json", "jsonb")}
 FAMILY_TYPES |= {"inet": "INET"}
-PATTERNS = ("regex", "similar", "replacement", "fields")  # texts that functions.py translates for duckdb
+PATTERNS = ("regex", "similar", "replacement", "fields", "zone")  # texts that functions.py translates for duckdb
 # These take any type: as it is, as that of an array or of the other arguments, cast to text, or as a client gets it.
 GENERIC = {"any", "element", "same", "printed", "output"}
 FAMILIES: dict[str, tuple[str, ...]] = {kind: (name,) for name, kind in FAMILY_TYPES.items()}
 FAMILIES |= dict.fromkeys(("TINYINT", "SMALLINT", "INTEGER"), ("int", "int4")) | {"HUGEINT": ("int",)}
 FAMILIES |= dict.fromkeys(("VARCHAR", "BPCHAR", "ENUM"), ("text", "flags", *PATTERNS)) | {"JSONB": ("jsonb", "json")}
 FAMILIES |= {"FLOAT": ("float", "float4"), PLAIN_NUMERIC: ("numeric", "unscaled"), "VARCHAR[]": ("array", "texts")}
+FAMILIES |= dict.fromkeys(("ROW", "TUPLE"), ("row",)) | {VARCHARS: ("array", "texts")}
 IMPLICIT = {"int": {"int4", "numeric", "float"}, "numeric": {"float"}, "date": {"timestamp", "timestamptz"}}
 IMPLICIT |= {"timestamp": {"timestamptz"}, "array": {"texts"}}
 LINE = re.compile(r"^([^(\n]+)\((.*?)\) ?(\w*)(?: ?= (.*))?$", re.MULTILINE)

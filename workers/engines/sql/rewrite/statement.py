@@ -33,10 +33,10 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite.binder import HELD_AS_TEXT, Scope
+from workers.engines.sql.rewrite.binder import HELD_AS_TEXT
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
 from workers.engines.sql.schema.column_types import JSONB
-from workers.engines.sql.values.result_types import with_declared_types
+from workers.engines.sql.values.result_types import DECLARED, VARCHARS, with_declared_types
 from workers.engines.sql.wire import Dialect
 
 # Table functions that run a string as SQL, change the database, or show other clients' statements. A read-only
@@ -78,6 +78,9 @@ class PreparedQuery(NamedTuple):
             names[len(names) - len(self.last_names) :] = self.last_names
         if not self.explain and len(self.types) == len(names):
             result = with_declared_types(result, [*map(_declared_type, self.types, result.schema.types)])
+            for place in (place for place, kind in enumerate(self.types) if kind == VARCHARS):
+                field = result.field(place).with_metadata({DECLARED: VARCHARS})
+                result = result.set_column(place, field, result.column(place))
         return result.rename_columns([new or old for new, old in zip(names, result.column_names, strict=True)])
 
 
@@ -132,7 +135,7 @@ def prepare_query(
             replace_node(node, NULL if (value := parameters[int(name) - 1]) is None else string_node(value))
         changed = (has_public and _without_public_schema(tree)) or uses or rewrites
         if rewrites:
-            (first, last), columns = column_names(tree), rewriter.bind_query(tree, Scope({}))
+            (first, last), columns = column_names(tree), rewriter.bind_statement(tree)
             found = found._replace(first_names=first, last_names=last, types=[kind for _, kind in columns])
         found = found._replace(query=print_query(cursor, tree) if changed else query)
     except UnanalyzableQuery:
@@ -155,7 +158,7 @@ def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dic
             tree, uses = _parse_checked(cursor, split_explain(for_duckdb_parser(query, True))[1])
             for node in (one for one in uses if one["identifier"].isdecimal()):
                 replace_node(node, NULL | {"parameter": int(node["identifier"])})
-            rewriter.bind_query(tree, Scope({}))
+            rewriter.bind_statement(tree)
         return rewriter.calls.parameter_types
 
 

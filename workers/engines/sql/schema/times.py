@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from datetime import datetime, timedelta
 from fractions import Fraction
@@ -130,6 +131,18 @@ def parse_interval(text: str, precision: int | None = None) -> Interval:
     if max(abs(months), abs(days)) >= 1 << 31 or abs(micros := round_micros(micros, precision)) > MICROS_MAX:
         raise SqlError("22015", f'interval field value out of range: "{text[:64]}"')
     return Interval(months, days, micros)
+
+
+def divide_interval(value: Interval, divisor: float) -> Interval:
+    """What remains of a part passes to the smaller ones, rounded to six places. Raises SqlError."""
+    if not divisor:
+        raise SqlError("22012", "division by zero")
+    month_rest, months = math.modf(value.months / divisor)
+    passed_rest, passed_days = math.modf(round(month_rest * MONTH_DAYS, 6))
+    day_rest, days = math.modf(value.days / divisor)
+    micros = round((day_rest + passed_rest) * DAY)
+    days += passed_days + int(micros / DAY)
+    return Interval(int(months), int(days), round(value.micros / divisor + math.fmod(micros, DAY)))
 
 
 def format_interval(value: Interval) -> str:

@@ -17,6 +17,7 @@ from workers.engines.sql.schema.table import PRIMARY, Column, Table
 
 DECLARED, LABELS, IN_PRIMARY_KEY = b"declared", b"labels", b"in primary key"  # in the metadata of a table's field
 DEFINITION = b"definition"  # in the metadata of a table's schema, for the catalog
+VARCHARS = "CHARACTER VARYING[]"  # binary COPY must tell it from text[]
 UUIDS = pa.list_(pa.uuid())
 OF_DUCKDB = {"UUID": pa.uuid(), "UUID[]": UUIDS, "JSON": pa.json_()}
 
@@ -25,6 +26,8 @@ def declared_type(column: Column) -> str:
     """Returns a column's type name if its Arrow type is ambiguous, and otherwise an empty string."""
     if column.type == CHAR:
         return f"{CHAR}{column.chars_max}"
+    if column.is_array and (column.is_varchar or column.chars_max):
+        return VARCHARS
     return column.type if column.type in (JSON, JSONB, INET) else ""
 
 

@@ -133,4 +133,4 @@ def duckdb_cast_type(oid: int) -> str:
 def type_named(name: str) -> Type | None:
     """The type that has this name in PostgreSQL or in duckdb, with any size."""
     name = "BPCHAR" if name.startswith("BPCHAR") else name.upper().partition("(")[0]
-    return next((kind for kind in (TEXT, *TYPES) if name in (kind.duck, kind.name.upper())), None)
+    return next((kind for kind in (TEXT, *TYPES) if name in (kind.duck, kind.name.upper(), kind.title.upper())), None)

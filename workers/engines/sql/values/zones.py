@@ -14,6 +14,8 @@ HOURS = re.compile(r"[+-]?\d{1,2}(\.\d{1,2})?", re.ASCII)  # an offset east of G
 # An offset west of Greenwich.
 POSIX = re.compile(r"(?:UTC|GMT)?([+-]?)(\d{1,2})(?::([0-5]\d))?", re.ASCII | re.IGNORECASE)
 FIXED = re.compile(r"GMT([+-])(\d\d):(\d\d)")  # duckdb's name for a fixed offset, east of Greenwich
+# PostgreSQL takes these for so many hours east of Greenwich, and duckdb for the zones of cities.
+ABBREVIATIONS = {"PST": -8, "CST": -6, "AST": -4, "WET": 0, "BST": 1, "CET": 1, "MET": 1, "EET": 2, "IST": 2}
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECONDS_MIN, SECONDS_MAX = -62_135_000_000, 253_402_000_000  # Python's dates have the years 1 to 9999
 
@@ -40,6 +42,13 @@ def resolve_zone(name: str) -> tuple[str, str]:
     clock = f"{abs(minutes) // 60:02}:{abs(minutes) % 60:02}"
     east, west = "+-" if minutes > 0 else "-+"
     return (f"GMT{west}{clock}", f"GMT{east}{clock}") if minutes else ("UTC", "UTC")
+
+
+def zone_in_expression(name: str) -> str:
+    """duckdb's name for the zone of AT TIME ZONE, where every offset is west of Greenwich. Raises SqlError."""
+    if name.upper() in ABBREVIATIONS:
+        return f"Etc/GMT{-ABBREVIATIONS[name.upper()]:+}"
+    return resolve_zone(f"UTC{name}" if HOURS.fullmatch(name) else name)[1] if POSIX.fullmatch(name) else name
 
 
 def utc_offset_s(zone: str, unix_s: int) -> int:
