@@ -35,6 +35,7 @@ class Request:
     outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
     on_loss: Callable[[], None] | None = None
     is_interrupted: bool = False  # another session may have had its locks since they were granted
+    is_probe: bool = False
 
 
 class LockClient:
@@ -61,9 +62,21 @@ class LockClient:
             self._polling = asyncio.create_task(self._poll_outcomes())
         return request
 
+    def probe(self, wanted: Acquire) -> Request:
+        """Takes locks without waiting and frees them in the same call. The request ends with its outcome."""
+        request = Request(wanted, asyncio.get_running_loop().create_future(), is_probe=True)
+        self._requests[wanted.ticket] = request
+        self._enqueue_request(request)
+        return request
+
     def release(self, request: Request) -> None:
         self._reclaiming.discard(request.wanted.ticket)
         if self._requests.pop(request.wanted.ticket, None):
+            self._enqueue_operation(request.wanted.ticket)
+
+    def _enqueue_request(self, request: Request) -> None:
+        self._enqueue_operation(request.wanted)
+        if request.is_probe:
             self._enqueue_operation(request.wanted.ticket)
 
     def _enqueue_operation(self, operation: Acquire | int) -> None:
@@ -119,7 +132,7 @@ class LockClient:
             if (request := self._requests.get(ticket)) is None:
                 continue
             self._reclaiming.discard(ticket)
-            if outcome is not Outcome.GRANTED:
+            if outcome is not Outcome.GRANTED or request.is_probe:
                 del self._requests[ticket]
             if not request.outcome.done():
                 request.outcome.set_result(outcome)
@@ -135,7 +148,7 @@ class LockClient:
                 request.is_interrupted = True
                 request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False)
                 self._reclaiming.add(request.wanted.ticket)
-            self._enqueue_operation(request.wanted)
+            self._enqueue_request(request)
 
     def _check_lease(self) -> None:
         if asyncio.get_running_loop().time() >= self._trusted_until_s:

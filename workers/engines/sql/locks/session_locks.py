@@ -100,16 +100,24 @@ class SessionLocks:
             self._client.release(request)
         return request is not None and request.outcome.result() is Outcome.GRANTED
 
+    async def are_free(self, wanted: Wanted) -> bool:
+        """Whether the lock table could grant these locks now."""
+        request = self._client.probe(Acquire(next(self._client.numbers), self._session, [*wanted.items()], False))
+        try:
+            await self._wait_for_grant(request)
+        finally:
+            self._client.release(request)
+        return request.outcome.result() is Outcome.GRANTED
+
     async def are_still_held(self) -> bool:
         """Whether the lock table confirms that the transaction has held its locks without a break."""
-        if request := await self._request_locks([], waits=False):
-            self._client.release(request)
+        await self.are_free({})
         return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
 
     async def _flush_releases(self) -> None:
         """Waits until sessions on other nodes see the releases so far, if the lock table can be reached."""
         with suppress(SqlError):
-            await self.are_still_held()
+            await self.are_free({})
 
     # ---- advisory locks ----
 

@@ -46,6 +46,7 @@ class IndexChoice:
             raise UnsupportedByPlan
         self.table, self.index = table, index
         self.places = table.column_positions(index.columns) if index else [KEY_PLACE]
+        self.names_rows = index is None or not index.number  # its entries are the keys of rows
         self.entry_of = key_builder(table, index) if index else None
 
     def keys(self, values: Sequence[Sequence[Any]], most: int) -> list[str]:

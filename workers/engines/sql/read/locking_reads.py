@@ -21,7 +21,8 @@ from workers.engines.sql.locks.clauses import (
     build_select_query,
     plan_row_locks,
 )
-from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
+from workers.engines.sql.locks.client import LOCKS_MAX
+from workers.engines.sql.locks.session_locks import SessionLocks, Wanted, key_lock_name, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import locking_clauses
@@ -73,17 +74,25 @@ class RowLocker:
         self._transaction.add_step(self._step)
         return plain, self._views
 
-    async def lock_read_rows(self, statement: postgres.Statement, table: str, keys: list[str], marks: Marks) -> bool:
-        """Locks the rows that a plan has read. Returns whether they are unchanged; otherwise `lock` must follow."""
+    async def _planned_locks(self, statement: postgres.Statement, table: str, keys: list[str]) -> Wanted:
+        """The locks of a plan's rows; none if its clause has options."""
         match statement.fields.get("lockingClause"):
             case [{"LockingClause": {"strength": strength, **others}}] if others == {"waitPolicy": WAIT}:
                 await self._permitted(table, ["UPDATE"])
-            case _:
-                return False
-        wanted = dict.fromkeys(
-            map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys)), STRENGTHS[strength]
-        )
-        await self._locks.acquire({table_lock_name(table): Strength.SHARE} | wanted, self._number)
+                names = map(key_lock_name, keys if "sortClause" in statement.fields else sorted(keys))
+                return {table_lock_name(table): Strength.SHARE} | dict.fromkeys(names, STRENGTHS[strength])
+        return {}
+
+    async def can_read_unlocked(self, statement: postgres.Statement, table: str, keys: list[str]) -> bool:
+        """In autocommit the locks would end with the query. So it is enough that they are free before it reads."""
+        wanted = await self._planned_locks(statement, table, keys) if self.commits_at_once else {}
+        return 0 < len(wanted) <= LOCKS_MAX and await self._locks.are_free(wanted)
+
+    async def lock_read_rows(self, statement: postgres.Statement, table: str, keys: list[str], marks: Marks) -> bool:
+        """Locks the rows that a plan has read. Returns whether they are unchanged; otherwise `lock` must follow."""
+        if not (wanted := await self._planned_locks(statement, table, keys)):
+            return False
+        await self._locks.acquire(wanted, self._number)
         if not self.commits_at_once and await self._transaction.keys.changed_keys(marks):
             return False
         own = {key: marks[key] for key in map(str.encode, keys) if key in marks}

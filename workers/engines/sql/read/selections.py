@@ -78,9 +78,11 @@ class PlannedQueryRunner:
     def __init__(self, transaction: Transaction, fences: SchemaFenceCache, keys: KeyClient) -> None:
         self._transaction, self._fences, self._keys, self.marks = transaction, fences, keys, Marks()
 
-    async def read(self, selection: PlannedSelect, frame: EvaluationInputs, locks: bool) -> dict[str, Texts]:
+    async def read(
+        self, selection: PlannedSelect, frame: EvaluationInputs, entries: list[str], locks: bool
+    ) -> dict[str, Texts]:
         """The joined rows. With `locks`, all that it reads gets a mark."""
-        entries, is_only_read = selection.search.index_entry_keys(frame), not (locks or selection.joins)
+        is_only_read = not (locks or selection.joins)
         rows = await self._read_rows(selection.tables[0], selection.search, entries, is_only_read)
         for search, is_outer in selection.joins:
             lists = evaluate_rows(search.index_entry_keys, frame, [*rows.items()], len(selection.search.table.columns))

@@ -78,24 +78,23 @@ class Queries:
         state, node = self._state, self._state.node
         if not (sources := queried_tables(statement, bool(locker))):
             return None
-        bound, names = (
-            node.plans.bind(statement, parameters, state.dialect, state.now),
-            frozenset(one.name for one in sources),
-        )
+        bound = state.bind_plan(statement, parameters)
+        name, names = sources[0].name, frozenset(one.name for one in sources)
         runner = PlannedQueryRunner(state.transaction, node.fences, KeyClient(node.connections))
         try:
             async with asyncio.timeout(state.timeout_s) as self._selection_limit:
                 selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
-                found, rows = selection.result(bound.frame, await runner.read(selection, bound.frame, bool(locker)))
+                entries = selection.search.index_entry_keys(frame := bound.frame)
+                if locker and selection.search.names_rows and await locker.can_read_unlocked(statement, name, entries):
+                    locker = None
+                found, rows = selection.result(frame, await runner.read(selection, frame, entries, bool(locker)))
         except TimeoutError:
             raise SqlError(*CANCELLED if state.cancelled else TIMED_OUT) from None
         except (UnsupportedByPlan, SqlError):
             return None
         finally:
             self._selection_limit = None
-        if locker and not await locker.lock_read_rows(
-            statement, sources[0].name, [key for key, _ in rows], runner.marks
-        ):
+        if locker and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], runner.marks):
             return None
         # A block may have claimed a table, and stored uncommitted rows.
         return found if await state.visible_tables(names) == visible else None

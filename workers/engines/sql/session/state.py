@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum, auto
@@ -17,7 +17,8 @@ from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.plan.plans import BoundPlan, PlanCache
 from workers.engines.sql.read.owned_reads import CachingRowReader
 from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.peers import LocalProcess
@@ -104,6 +105,9 @@ class SessionState:
     def check_cancelled(self) -> None:
         if self.cancelled:
             raise SqlError(*CANCELLED)
+
+    def bind_plan(self, statement: Statement, parameters: Sequence[str | None]) -> BoundPlan:
+        return self.node.plans.bind(statement, parameters, self.dialect, self.now)
 
     async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
