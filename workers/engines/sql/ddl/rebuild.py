@@ -21,7 +21,7 @@ from workers.engines.sql.values import storing
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Dialect
 from workers.engines.sql.write import constraints, per_row
-from workers.engines.sql.write.constraints import RowChange
+from workers.engines.sql.write.constraints import RowChange, deletions
 from workers.engines.sql.write.owned_writes import GIVEN
 from workers.engines.sql.write.writes import QueryScope, Select
 
@@ -38,7 +38,7 @@ class TableRebuilder:
 
         async def process_batch(reader: CachingRowReader, keys: list[str]) -> None:
             rows = await _load_rows(reader, keys)
-            await constraints.stage_row_changes(reader, [RowChange(key, row, None) for key, row in rows.items()])
+            await constraints.stage_row_changes(reader, deletions(rows))
             for key, row in zip(rows, await self._convert_rows(before, after, expressions, rows), strict=True):
                 staged = staging_prefix(after) + key.removeprefix(before.prefix)
                 reader.step.commands += constraints.row_write_commands(after, staged, None, row)

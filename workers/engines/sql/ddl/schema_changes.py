@@ -199,19 +199,11 @@ class SchemaChanger:
 
     # ---- changes ----
 
-    async def drop_indexes(self, wanted: NamedObjectsStatement) -> None:
-        draft = await self._load_draft()
-        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
-
-    async def alter(self, wanted: Alter) -> str:
-        """Returns a notice for the client, or nothing."""
-        draft = await self._load_draft()
-        await self._apply_all_actions(draft, draft.resolve_alter_actions(wanted))
-        return draft.notice
-
-    async def _apply_all_actions(self, draft: SchemaDraft, actions: list[tuple[str, Action]]) -> None:
+    async def alter(self, wanted: Alter | NamedObjectsStatement) -> str:
         """Checks all actions against the definitions, and then applies them. During an upgrade, earlier actions stay if
-        a later one fails."""
+        a later one fails. Returns a notice for the client, or nothing."""
+        draft = await self._load_draft()
+        actions = draft.resolve_alter_actions(wanted)
         for name, _ in actions[:1]:  # missing rights are reported before other errors
             await self._catalog.redefine(Redefine(self._user, [draft.require_owned_table(name)], is_trial=True))
         for name, action in actions:
@@ -228,6 +220,7 @@ class SchemaChanger:
                     message = f"{error.message}; the first {done} of the statement's changes stay"
                     raise SqlError(error.code, message, error.hint).with_fields(**error.fields) from None
                 raise
+        return draft.notice
 
     async def _run_action(self, name: str, action: Action) -> None:
         if isinstance(action, Rename) and not action.part:
@@ -440,8 +433,7 @@ async def _backfill_rows(reader: CachingRowReader, keys: list[str]) -> None:
 
 
 async def _check_foreign_key(key: ForeignKey, reader: CachingRowReader, keys: list[str]) -> None:
-    await reader.load_rows_and_entries(rows=keys)
-    changes = [RowChange(one, None, row) for one in keys if (row := reader.row(one))]
+    changes = [RowChange(one, None, row) for one, row in (await reader.existing_rows(keys)).items()]
     await constraints.check_foreign_keys(
         reader, [*constraints.new_references(table_being_written(reader), key, changes)]
     )
@@ -451,8 +443,7 @@ async def _build_index(index: Index, reader: CachingRowReader, keys: list[str]) 
     """Gives rows their entries in a new index."""
     table, step = table_being_written(reader), reader.step
     entry_of = key_builder(table, index)
-    await reader.load_rows_and_entries(rows=keys)
-    rows = {key: row for key in keys if (row := reader.row(key)) and entry_of.key(row)}
+    rows = {key: row for key, row in (await reader.existing_rows(keys)).items() if entry_of.key(row)}
     entries = {key: entry_of.key(row) or "" for key, row in rows.items()}
     for key, entry in entries.items():
         reader.lock(key)
@@ -466,6 +457,5 @@ async def _build_index(index: Index, reader: CachingRowReader, keys: list[str]) 
             detail = f"{entry_of.describe(rows[key])} is duplicated."
             raise constraints.violation_error("23505", message, table.name, constraint=index.name, detail=detail)
     for reference in (one for one in table.foreign_keys if one.name == index.name):
-        changes = [RowChange(key, None, row) for key, row in rows.items()]
-        await constraints.check_foreign_keys(reader, [*constraints.new_references(table, reference, changes)])
+        await _check_foreign_key(reference, reader, [*rows])
     step.commands += constraints.index_entry_commands(step)

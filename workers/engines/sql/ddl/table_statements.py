@@ -32,10 +32,8 @@ async def run_ddl(host: DdlSession, changer: SchemaChanger, statement: Statement
     match statement:
         case CreateTable():
             await changer.create(statement)
-        case Alter():
+        case Alter() | NamedObjectsStatement("DROP INDEX"):
             return await changer.alter(statement)
-        case NamedObjectsStatement("DROP INDEX"):
-            await changer.drop_indexes(statement)
         case NamedObjectsStatement():
             await drop_prefix_tables(host, await changer.drop(statement))
     return ""

@@ -48,10 +48,8 @@ class CachedTable:
 
     def __init__(self, table: Table, secret: bytes) -> None:
         self.table = table
-        self.columns, self.reader = (
-            ColumnStore(arrow_schema_for_table(table.with_key_column)),
-            ColumnReader(len(table.field_paths), secret),
-        )
+        self.columns = ColumnStore(arrow_schema_for_table(table.with_key_column))
+        self.reader = ColumnReader(len(table.field_paths), secret)
         self.is_full = False  # the table was evicted for lack of memory
         self.is_reloading = False
         self.has_reason = False  # reloading the table is worth a try

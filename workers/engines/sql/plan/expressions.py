@@ -235,10 +235,8 @@ class Compiler:
         tests = [one["expr"].get("A_Expr", {}) for one in branches]
         if "arg" in case or any(one.get("kind") != "AEXPR_OP" or name_parts(one["name"]) != ["="] for one in tests):
             raise UnsupportedByPlan
-        tested, places = (
-            self.compile(tests[0].get("lexpr", {})),
-            {self.column_position(one.get("lexpr", {})) for one in tests},
-        )
+        tested = self.compile(tests[0].get("lexpr", {}))
+        places = {self.column_position(one.get("lexpr", {})) for one in tests}
         if len(places) > 1 or None in places:
             raise UnsupportedByPlan
         keys = [constants.compile_as(one["rexpr"], tested.kind, tested.column) for one in tests]
@@ -281,7 +279,7 @@ class Compiler:
 
     def compile_conversion(self, given: TypedExpression, kind: str, column: Column | None = None) -> Compute:
         """Compiles a lossless conversion to a type, which may be that of `column`."""
-        if given.kind == kind:
+        if given.kind == kind or (given.kind in INTEGERS and kind in INTEGERS[INTEGERS.index(given.kind) :]):
             return given.compute
         if given.kind == UNKNOWN and column is not None:
             return _null_propagating_unary(
@@ -292,8 +290,6 @@ class Compiler:
             return _null_propagating_unary(READERS[kind], given.compute)
         if (given.kind, kind, self.dialect.postgres) == (UNKNOWN, JSONB, True):
             return _null_propagating_unary(scalars.read_jsonb, given.compute)
-        if given.kind in INTEGERS and kind in INTEGERS[INTEGERS.index(given.kind) :]:
-            return given.compute
         if given.kind in INTEGERS and kind in INTEGERS:
             return _null_propagating_unary(partial(scalars.check_number_range, kind), given.compute)
         if given.kind in INTEGERS and kind in (DECIMAL, DOUBLE):

@@ -12,7 +12,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.locking import LockMode
-from workers.engines.sql.parse.postgres import Statement, find_nodes
+from workers.engines.sql.parse.postgres import Statement, find_nodes, table_name
 from workers.engines.sql.txn.transaction import StatementStep, Transaction
 
 # Indexed by PostgreSQL's lock mode minus 1.
@@ -28,9 +28,7 @@ async def lock_tables(
     """permitted: raises unless the user may run statements with these verbs on a table. Raises SqlError."""
     strength, waits = STRENGTHS[statement.fields["mode"] - 1], "nowait" not in statement.fields
     for relation in find_nodes(statement.fields, "RangeVar"):
-        name = relation["relname"].lower()
-        if (schema := relation.get("schemaname", "public")) != "public":
-            raise SqlError("3F000", f'schema "{schema}" does not exist')
+        name = table_name(relation)
         await permitted(name, ["UPDATE"] * (strength is not Strength.KEY_SHARE))
         if not await locks.acquire({table_lock_name(name): strength}, len(transaction.steps), waits):
             raise SqlError("55P03", f'could not obtain lock on relation "{name}"')

@@ -86,24 +86,22 @@ class CachingRowReader:
                 if self._exists_after_writes(key) is None:
                     commands.append((b"EXISTS", key.encode()))
             else:
-                commands.append(
-                    (
-                        b"SRANDMEMBER",
-                        key.encode(),
-                        b"%d" % (len(self._uncommitted_index_members(key)) + 2 + ROWS_MAX * whole),
-                    )
-                )
+                count = len(self._uncommitted_index_members(key)) + 2 + ROWS_MAX * whole
+                commands.append((b"SRANDMEMBER", key.encode(), b"%d" % count))
         for some in split_pipelines(commands):
             keys = [command[1].decode() for command in some]
             for key, command, reply in zip(keys, some, await self._read(keys, some), strict=True):
                 self._cache_reply(key, command[0], reply)
 
+    async def existing_rows(self, keys: list[str]) -> dict[str, Texts]:
+        await self.load_rows_and_entries(rows=keys)
+        return {key: row for key in keys if (row := self.row(key))}
+
     async def rows_by_index(self, search: IndexSearch, entries: list[str]) -> dict[str, Texts]:
         """The rows of some entries of the search's index. Raises UnsupportedByPlan if they are many."""
         assert search.index is not None and search.entry_of is not None
         keys = await self._all_index_members(entries) if search.index.number else entries
-        await self.load_rows_and_entries(rows=keys)
-        rows = {key: row for key in keys if (row := self.row(key))}
+        rows = await self.existing_rows(keys)
         if search.index.number:
             wanted = {*entries}
             rows = {key: row for key, row in rows.items() if search.entry_of.key(row) in wanted}

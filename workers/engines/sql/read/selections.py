@@ -60,10 +60,8 @@ class CommittedReader(CachingRowReader):
             self._needs_marks = not is_only_read or len(entries) > 1 or not search.index.is_unique
             found = await self.rows_by_index(search, entries)
         else:
-            pending, commands = (
-                self._transaction.uncommitted_rows(self._table),
-                prefix_rows.build_read_commands(self._table, entries),
-            )
+            pending = self._transaction.uncommitted_rows(self._table)
+            commands = prefix_rows.build_read_commands(self._table, entries)
             self._needs_marks = not is_only_read or len(commands) > 1
             stored = prefix_rows.rows_from_replies(self._table, entries, await self._read(entries, commands))
             found = {key: row for key in entries if (row := pending.get(key, stored[key]))}

@@ -14,6 +14,7 @@ from workers.engines.sql.parse.syntax_tree import Node, arguments_of, find_expre
 
 EQUAL, AND, OR = "COMPARE_EQUAL", "CONJUNCTION_AND", "CONJUNCTION_OR"
 ORDERINGS = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
+COMPARISONS = {EQUAL, "COMPARE_NOTEQUAL", *ORDERINGS}
 
 
 def expand_symmetric(node: Node) -> Node | None:
@@ -29,7 +30,7 @@ def expand_symmetric(node: Node) -> Node | None:
 def expand_row_comparison(node: Node) -> Node | None:
     """The replacement for a comparison of rows, or None for any other part of a tree."""
     kind = node.get("type")
-    if node.get("class") == "COMPARISON" and (kind in (EQUAL, "COMPARE_NOTEQUAL", *ORDERINGS)):
+    if node.get("class") == "COMPARISON" and kind in COMPARISONS:
         rows = _row_fields([node["left"], node["right"]])
         return _compare_rows(node["type"], *rows) if rows else None
     if kind in ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL") and (rows := _row_fields(node["children"])):

@@ -25,13 +25,12 @@ from workers.engines.sql.parse.syntax_tree import (
     parse_query,
     print_query,
 )
+from workers.engines.sql.rewrite.row_values import COMPARISONS
 from workers.engines.sql.schema.table import SAMPLE
+from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.wire import Dialect
 
-ORDERING = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
-ORDERING |= {"COMPARE_EQUAL", "COMPARE_NOTEQUAL"}
 SIDES = ("left", "right"), ("right", "left")
-ZONED = "TIMESTAMP WITH TIME ZONE"
 WITH_OFFSET = re.compile(r"\d{4}-.*:\d\d(\.\d*)? ?[+-]\d\d(:?\d\d)?")  # as a timestamp it would lose the offset
 
 
@@ -46,7 +45,7 @@ def _timestamp_conditions(tree: Node) -> Iterator[tuple[Node, list[str]]]:
         for one in conjuncts(node.get("where_clause") or node.get("condition")):
             if one["type"] == "COMPARE_BETWEEN" and _is_time(one["input"]):
                 yield one, ["lower", "upper"]
-            elif one["type"] in ORDERING:
+            elif one["type"] in COMPARISONS:
                 yield from ((one, [side]) for side, other in SIDES if _is_time(one[other]))
 
 

@@ -312,10 +312,8 @@ class Query:
         if halves is None:
             return None
         used = [next(one for one in whole if one.name == name) for name in halves.tables]
-        staying, processes = (
-            {at for at, one in enumerate(used) if not one.table.is_kept_in_memory},
-            len(self._peers.places),
-        )
+        staying = {at for at, one in enumerate(used) if not one.table.is_kept_in_memory}
+        processes = len(self._peers.places)
         plan = choose_placement(halves.shape, [one.rows for one in used], staying, processes)
         if plan is None:
             return None

@@ -86,13 +86,13 @@ def bytea_value(text: str) -> bytes:
     return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1], 8)]), data)
 
 
-def _reject_json_constant(text: str) -> NoReturn:
+def reject_json_constant(text: str) -> NoReturn:
     raise ValueError(text)
 
 
 def json_value(text: str) -> Any:
     try:
-        return json.loads(text, parse_int=Decimal, parse_float=Decimal, parse_constant=_reject_json_constant)
+        return json.loads(text, parse_int=Decimal, parse_float=Decimal, parse_constant=reject_json_constant)
     except RecursionError:
         raise SqlError("54001", "the JSON value is nested too deeply") from None
     except (ValueError, ArithmeticError):

@@ -19,7 +19,7 @@ from workers.engines.sql.parse import ddl, owned_ddl
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.queries import Queries
-from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState, StatementResult
+from workers.engines.sql.session.state import CommitMode, SessionState, StatementResult
 from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.txn.marks import UNKNOWN
 from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transaction
@@ -45,10 +45,10 @@ class Definitions:
 
     async def run_table_statement(self, word: str, text: str) -> StatementResult:
         if self._state.mode is CommitMode.READ_ONLY and word != "CHECK":
-            raise SqlError(*REFUSALS[self._state.mode])
+            self._state.check_writable()
         if (statement := owned_ddl.parse(text)) is None:
             return await self.change_definitions("CREATE TABLE", partial(self._declare_table, text))
-        batches = BatchRunner(self._state.node.connections, self._state.node.fences, self._state.check_cancelled)
+        batches = self._state.batch_runner()
         if isinstance(statement, owned_ddl.NamedObjectsStatement) and word == "TRUNCATE":
             return await self._truncate(statement, batches)
         if isinstance(statement, owned_ddl.NamedObjectsStatement) and word in ("CHECK", "REINDEX"):
@@ -62,7 +62,7 @@ class Definitions:
         if self._state.mode is CommitMode.REFUSED and (
             statement.tag == "DROP TABLE" or (isinstance(statement, owned_ddl.Alter) and statement.destroys_values)
         ):
-            raise SqlError(*REFUSALS[self._state.mode])
+            self._state.check_writable()
         return await self.change_definitions(
             statement.tag, lambda changer: table_statements.run_ddl(self, changer, statement)
         )
@@ -152,8 +152,7 @@ class Definitions:
             await self._state.transaction.commit_early()
 
     async def _truncate(self, statement: owned_ddl.NamedObjectsStatement, batches: BatchRunner) -> StatementResult:
-        if self._state.mode in REFUSALS:
-            raise SqlError(*REFUSALS[self._state.mode])
+        self._state.check_writable()
 
         async def compute_write_steps() -> list[StatementStep]:
             found, tables = list[StatementStep](), await table_statements.tables_to_truncate(self, statement)

@@ -6,31 +6,35 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+import pyarrow as pa
+
 from workers.engines.sql.ddl.large_writes import LargeWrite, tables_to_claim
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import dml, postgres
+from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.session.definitions import Definitions
-from workers.engines.sql.session.queries import TIMED_OUT
+from workers.engines.sql.session.queries import TIMED_OUT, Queries
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.writes import NO_STATEMENT, Writes, required_verbs
 from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.owned_writes import OwnedTableWriter, PendingRows
+from workers.engines.sql.write.writes import QueryScope
 
 
 class LargeWrites:
     """Runs one session's writes, and repeats in batches those that were too large. Methods raise SqlError."""
 
-    def __init__(self, state: SessionState, writes: Writes, definitions: Definitions) -> None:
-        self._state, self._writes, self._definitions = state, writes, definitions
+    def __init__(self, state: SessionState, queries: Queries, writes: Writes, definitions: Definitions) -> None:
+        self._state, self._queries, self._writes, self._definitions = state, queries, writes, definitions
 
-    async def run_write_statement(self, text: str, parameters: Sequence[str | None]) -> StatementStep:
+    async def run_write_statement(self, given: postgres.Statement, parameters: Sequence[str | None]) -> StatementStep:
         try:
-            return await self._writes.run_write_statement(text, parameters)
+            return await self._writes.run_write_statement(given, parameters)
         except SqlError as error:
-            if error.code != TOO_LARGE[0] or not _allows_batches(postgres.parse(text)):
+            if error.code != TOO_LARGE[0] or not _allows_batches(given):
                 raise
-            statement, _, source = dml.parse(text)
+            statement, _, source = dml.parse(given.text)
             if not await self._can_spill(statement.table):
                 raise
 
@@ -39,7 +43,7 @@ class LargeWrites:
                 return await writer.rows_to_update(statement, StatementStep(writer.table))
             return await writer.rows_to_insert(statement, StatementStep(writer.table))
 
-        return await self._run_in_block(statement.table, select, statement, source, parameters)
+        return await self._run_in_block(statement.table, select, statement, self._state.bind_plan(source, parameters))
 
     async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
         try:
@@ -52,7 +56,7 @@ class LargeWrites:
         async def select(writer: OwnedTableWriter) -> PendingRows:
             return writer.rows_to_copy(columns, values)
 
-        await self._run_in_block(table, select, None, NO_STATEMENT, ())
+        await self._run_in_block(table, select, None, self._state.bind_plan(NO_STATEMENT, ()))
 
     async def _can_spill(self, table: str) -> bool:
         """The SQL command must reply within its deadline, and other commands may write a table over a prefix."""
@@ -66,18 +70,20 @@ class LargeWrites:
         name: str,
         select: Callable[[OwnedTableWriter], Awaitable[PendingRows]],
         statement: dml.Insert | dml.Update | None,
-        source: postgres.Statement,
-        parameters: Sequence[str | None],
+        bound: BoundPlan,
     ) -> StatementStep:
         state, outcome, transaction = self._state, StatementStep(), Transaction(self._state.node.connections)
         transaction.last_values = state.transaction.last_values
         check_cancelled = partial(self._check_cancelled, asyncio.get_running_loop().time())
 
+        async def query(text: str, scope: QueryScope) -> pa.Table:  # each has the whole time limit
+            return await self._queries.select_with_timeout(bound.frame.parameters)(text, scope)
+
         async def attempt(_: object) -> str:
             table = await state.require_table_access(name, required_verbs(statement) if statement else ["INSERT"])
             names = tables_to_claim(table.name, await state.block.latest_definitions(None))
             await self._definitions.prepare_for_ddl([*names, *state.transaction.involved_tables()], True)
-            writer = self._writes.batch_writer(table, transaction, source, parameters)
+            writer = self._writes.statement_writer(table, transaction, query, bound)
             writer.warn = outcome.warn
             pending = await select(writer)
             await state.block.claim_tables(names)  # an isolated transaction has watched the tables again

@@ -27,7 +27,7 @@ from workers.engines.sql.read.selections import PlannedQueryRunner
 from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
-from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState
+from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ReadsInvalidated, StatementStep
@@ -105,10 +105,8 @@ class Queries:
         known = {one.name.lower(): one for one in visible.tables if one.is_kept_in_memory}
         if len(tables := [known[one.name] for one in sources if one.name in known]) < len(sources):
             raise UnsupportedByPlan
-        build, versions = (
-            partial(PlannedSelect, statement.fields, sources, tables),
-            [(one.number, one.version) for one in tables],
-        )
+        build = partial(PlannedSelect, statement.fields, sources, tables)
+        versions = [(one.number, one.version) for one in tables]
         selection = bound.compiled_clause(tables[0], ("SELECT", *versions), build, sources[0].alias)
         if selection.tables != tables:
             raise UnsupportedByPlan
@@ -122,8 +120,6 @@ class Queries:
     async def run_read_statement(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:
         """The rows of a client's query. With FOR UPDATE it is a step of the transaction, like a write."""
         plain, locks = split_locking_clauses(text)
-        if locks and self._state.mode in REFUSALS:
-            raise SqlError(*REFUSALS[self._state.mode])
         step = StatementStep(locks=locks if self._state.mode is CommitMode.DEFERRED else LockMode.NONE)
         scope = QueryScope(step if step.locks or self._state.transaction.is_isolated else None)
         found = await self.query_rows(plain, parameters, scope, begun)

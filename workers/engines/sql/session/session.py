@@ -25,7 +25,7 @@ from workers.engines.sql.session.definitions import Definitions
 from workers.engines.sql.session.known_settings import WITHOUT_EFFECT
 from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
-from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionBackend, SessionState, StatementResult
+from workers.engines.sql.session.state import CommitMode, SessionBackend, SessionState, StatementResult
 from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
@@ -58,7 +58,7 @@ class Session(SessionState):
         self._queries = Queries(self)
         self._writes = Writes(self, self._queries)
         self._definitions = Definitions(self, self._queries, self._writes)
-        self._large_writes = LargeWrites(self, self._writes, self._definitions)
+        self._large_writes = LargeWrites(self, self._queries, self._writes, self._definitions)
         self.commit = self._definitions.commit
 
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
@@ -103,7 +103,7 @@ class Session(SessionState):
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
         if word in WRITES:
-            step = await (self._writes if is_locked else self._large_writes).run_write_statement(text, parameters)
+            step = await (self._writes if is_locked else self._large_writes).run_write_statement(statement, parameters)
             count = len(step.rows) if step.count is None else step.count
             return StatementResult(
                 f"{word}{' 0' * (word == 'INSERT')} {count}", step.result, count, warning=step.warning
@@ -185,8 +185,8 @@ class Session(SessionState):
 
     async def _with_row_locks(self, statement: postgres.Statement, parameters: Sequence[str | None]) -> StatementResult:
         """Runs a statement that has locking clauses."""
-        if (mode := self.mode) in REFUSALS:
-            raise SqlError(*REFUSALS[mode])
+        self.check_writable()
+        mode = self.mode
         take, text, plan = self.take, statement.text, partial(self._queries.select_by_plan, statement, parameters)
 
         async def select(query: str, views: Views) -> pa.Table:

@@ -12,6 +12,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from nodedb_node.membership import levels
+from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, SharedCatalog
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import LockClient
@@ -106,6 +107,13 @@ class SessionState:
         if self.cancelled:
             raise SqlError(*CANCELLED)
 
+    def check_writable(self) -> None:
+        if self.mode in REFUSALS:
+            raise SqlError(*REFUSALS[self.mode])
+
+    def batch_runner(self) -> BatchRunner:
+        return BatchRunner(self.node.connections, self.node.fences, self.check_cancelled)
+
     def bind_plan(self, statement: Statement, parameters: Sequence[str | None]) -> BoundPlan:
         return self.node.plans.bind(statement, parameters, self.dialect, self.now)
 
@@ -148,8 +156,8 @@ class SessionState:
         return table
 
     async def _require_sequence_access(self, name: str) -> Table:
-        if self.mode in REFUSALS and not self.is_read_write:
-            raise SqlError(*REFUSALS[self.mode])
+        if not self.is_read_write:
+            self.check_writable()
         return await self.require_table_access(name, ["INSERT"], needs_rows=False)
 
     async def has_transactional_ddl(self) -> bool:

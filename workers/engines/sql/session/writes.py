@@ -6,13 +6,9 @@ import asyncio
 import random
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from functools import partial
 from typing import TypeVar
 
-import pyarrow as pa
-
 from workers.engines.sql.database import TRANSIENT
-from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import DEADLOCK
 from workers.engines.sql.parse import bare_values, dml, duckdb_writes, postgres
@@ -20,12 +16,12 @@ from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session.queries import Queries
-from workers.engines.sql.session.state import REFUSALS, CommitMode, SessionState
+from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
-from workers.engines.sql.write.writes import PrefixTableWriter, QueryScope
+from workers.engines.sql.write.writes import PrefixTableWriter, Select
 from workers.sidecar.manager import PATIENCE
 
 CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
@@ -40,17 +36,20 @@ class Writes:
     def __init__(self, state: SessionState, queries: Queries) -> None:
         self._state, self._queries = state, queries
 
-    async def run_write_statement(self, text: str, parameters: Sequence[str | None]) -> StatementStep:
-        is_quick = postgres.parse(text).tree  # without a tree, duckdb's slower parser is needed
+    async def run_write_statement(self, given: postgres.Statement, parameters: Sequence[str | None]) -> StatementStep:
+        text, is_quick = given.text, given.tree  # without a tree, duckdb's slower parser is needed
         statement, locks, source = dml.parse(text) if is_quick else await asyncio.to_thread(dml.parse, text)
         if not self._state.dialect.postgres:
             bare_values.refuse_literal_or_operands(source)
         elif not source.tree:
             duckdb_writes.refuse_lax_syntax(source)
-        verbs = required_verbs(statement)
 
-        async def compute_write_steps(table: Table) -> list[StatementStep]:
-            writer, step = self.writer_for_table(table, source, parameters), StatementStep(table, locks)
+        async def compute_write_steps() -> list[StatementStep]:
+            table = await self._writable_table(statement.table, required_verbs(statement))
+            writer, step = (
+                self._writer_for_table(table, self._state.bind_plan(source, parameters)),
+                StatementStep(table, locks),
+            )
             if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
                 writer.warn = step.warn
             await (
@@ -60,55 +59,44 @@ class Writes:
                 self._state.check_result(step.result)
             return [step, *step.followers]
 
-        return (
-            await self.apply_write_steps(partial(self.write_if_permitted, statement.table, verbs, compute_write_steps))
-        )[0]
+        return (await self.apply_write_steps(compute_write_steps))[0]
 
-    async def insert_copy_batch(self, table: str, columns: list[str], values: list[Texts]) -> None:
-        async def compute_write_steps(found: Table) -> list[StatementStep]:
-            writer, step = self.writer_for_table(found, NO_STATEMENT, ()), StatementStep(found)
-            await writer.insert_values(columns, values, None, step)
+    async def insert_copy_batch(self, name: str, columns: list[str], values: list[Texts]) -> None:
+        async def compute_write_steps() -> list[StatementStep]:
+            table, bound = await self._writable_table(name, ["INSERT"]), self._state.bind_plan(NO_STATEMENT, ())
+            await self._writer_for_table(table, bound).insert_values(
+                columns, values, None, step := StatementStep(table)
+            )
             return [step]
 
-        await self.apply_write_steps(partial(self.write_if_permitted, table, ["INSERT"], compute_write_steps))
+        await self.apply_write_steps(compute_write_steps)
 
-    async def write_if_permitted(self, name: str, verbs: list[str], compute: Callable[[Table], Awaitable[T]]) -> T:
-        if self._state.mode in REFUSALS:
-            raise SqlError(*REFUSALS[self._state.mode])
-        return await compute(await self._state.require_table_access(name, verbs))
+    async def _writable_table(self, name: str, verbs: list[str]) -> Table:
+        self._state.check_writable()
+        return await self._state.require_table_access(name, verbs)
 
-    def writer_for_table(
-        self, table: Table, source: postgres.Statement, parameters: Sequence[str | None]
-    ) -> PrefixTableWriter | OwnedTableWriter:
-        bound = self._state.node.plans.bind(source, parameters, self._state.dialect, self._state.now)
+    def _writer_for_table(self, table: Table, bound: BoundPlan) -> PrefixTableWriter | OwnedTableWriter:
+        transaction, select = self._state.transaction, self._queries.select_with_timeout(bound.frame.parameters)
         if table.is_owned:
-            writer = self.owned_writer(table, self._state.transaction, bound)
-            writer.children = self._child_table_writer
-            return writer
-        return PrefixTableWriter(self._state.transaction, table, self._queries.select_with_timeout(parameters), bound)
+            return self.statement_writer(table, transaction, select, bound)
+        return PrefixTableWriter(transaction, table, select, bound)
 
-    def owned_writer(self, table: Table, transaction: Transaction, bound: BoundPlan | None = None) -> OwnedTableWriter:
-        bound = bound or self._state.node.plans.bind(NO_STATEMENT, (), self._state.dialect, self._state.now)
-        select = self._queries.select_with_timeout(bound.frame.parameters)
-        return OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, self._scan_keys)
-
-    def batch_writer(
-        self, table: Table, transaction: Transaction, source: postgres.Statement, parameters: Sequence[str | None]
+    def statement_writer(
+        self, table: Table, transaction: Transaction, select: Select, bound: BoundPlan
     ) -> OwnedTableWriter:
-        """A writer for a statement that runs in batches, each of whose queries has the whole time limit."""
+        def scan(prefix: str) -> AsyncIterator[list[bytes]]:
+            return self._state.batch_runner().scan_keys(prefix)
 
-        async def select(text: str, scope: QueryScope) -> pa.Table:
-            return await self._queries.select_with_timeout(parameters)(text, scope)
-
-        bound = self._state.node.plans.bind(source, parameters, self._state.dialect, self._state.now)
-        writer = OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, self._scan_keys)
+        writer = OwnedTableWriter(transaction, self._state.node.fences, table, select, bound, scan)
         writer.children = self._child_table_writer
         return writer
 
-    def _scan_keys(self, prefix: str) -> AsyncIterator[list[bytes]]:
-        return BatchRunner(
-            self._state.node.connections, self._state.node.fences, self._state.check_cancelled
-        ).scan_keys(prefix)
+    def owned_writer(self, table: Table, transaction: Transaction) -> OwnedTableWriter:
+        """A writer without a statement, which starts no actions of foreign keys."""
+        select, bound = self._queries.select_with_timeout(()), self._state.bind_plan(NO_STATEMENT, ())
+        writer = self.statement_writer(table, transaction, select, bound)
+        writer.children = None
+        return writer
 
     async def _child_table_writer(self, name: str, verb: str) -> OwnedTableWriter:
         self._state.check_cancelled()

@@ -9,10 +9,11 @@ from __future__ import annotations
 import json
 import re
 from decimal import Decimal
-from typing import Any, NoReturn
+from typing import Any
 
 from nodedb_node.tabular import rows as tabular
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.schema.column_types import reject_json_constant
 from workers.engines.sql.schema.table import INTEGERS, Column, Command
 
 Value = tuple[Column, str, str | None]  # a column, the path to which it is written, and its text
@@ -112,10 +113,10 @@ def checked_json(text: str, column: Column, in_document: bool) -> str:
     """The text to store. A hash keeps it as it is; a document must be able to hold it exactly. Raises SqlError."""
     try:
         if not in_document:
-            json.loads(text, parse_int=str, parse_float=str, parse_constant=_reject_json_constant)
+            json.loads(text, parse_int=str, parse_float=str, parse_constant=reject_json_constant)
             return text
         value = json.loads(
-            text, parse_int=_parse_integer, parse_float=_parse_float, parse_constant=_reject_json_constant
+            text, parse_int=_parse_integer, parse_float=_parse_float, parse_constant=reject_json_constant
         )
         if _nesting_depth(value) + len(_path_members(column, column.path)) > DEPTH_MAX:
             raise RecursionError
@@ -124,10 +125,6 @@ def checked_json(text: str, column: Column, in_document: bool) -> str:
         raise SqlError("54001", f'the value of column "{column.name}" is nested too deeply') from None
     except (ValueError, ArithmeticError):
         raise SqlError("22P02", f'invalid input syntax for type json in column "{column.name}"') from None
-
-
-def _reject_json_constant(text: str) -> NoReturn:
-    raise ValueError(text)
 
 
 def _inexact_number_error(text: str) -> SqlError:

@@ -8,14 +8,16 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timedelta
+from datetime import date, timedelta
 from typing import Any
 
 import pyarrow as pa
 
+from workers.engines.sql.schema.times import EPOCH
+from workers.engines.sql.values.scalars import format_value
+
 ROWS_MAX = 16
 NULL = b"\xff" * 4
-START = datetime(2000, 1, 1)  # the epoch of PostgreSQL's binary dates
 MICROSECOND = timedelta(microseconds=1)
 TIMESTAMP = pa.timestamp("us").id
 Cells = Callable[[pa.Array, bool], pa.Array]
@@ -51,11 +53,6 @@ def _format_float(value: float) -> bytes:
     return repr(value).removesuffix(".0").encode()
 
 
-def _format_timestamp(value: datetime) -> bytes:
-    text = value.replace(tzinfo=None).isoformat(" ", "microseconds").rstrip("0").removesuffix(".")
-    return text.encode() + b"+00" * (value.tzinfo is not None)
-
-
 def _binary_packer(code: str) -> Callable[[Any], bytes]:
     return struct.Struct(f">{code}").pack
 
@@ -66,7 +63,7 @@ TEXT: dict[int, Callable[[Any], bytes]] = {
     **dict.fromkeys((pa.int16().id, pa.int32().id, pa.int64().id), lambda value: b"%d" % value),
     pa.float64().id: _format_float,
     pa.date32().id: lambda value: date.isoformat(value).encode(),
-    TIMESTAMP: _format_timestamp,
+    TIMESTAMP: lambda value: format_value(value).encode(),
 }
 BINARY: dict[int, Callable[[Any], bytes]] = {
     pa.string().id: str.encode,
@@ -75,6 +72,6 @@ BINARY: dict[int, Callable[[Any], bytes]] = {
     pa.int32().id: _binary_packer("i"),
     pa.int64().id: _binary_packer("q"),
     pa.float64().id: _binary_packer("d"),
-    pa.date32().id: lambda value: struct.pack(">i", (value - START.date()).days),
-    TIMESTAMP: lambda value: struct.pack(">q", (value.replace(tzinfo=None) - START) // MICROSECOND),
+    pa.date32().id: lambda value: struct.pack(">i", (value - EPOCH.date()).days),
+    TIMESTAMP: lambda value: struct.pack(">q", (value.replace(tzinfo=None) - EPOCH) // MICROSECOND),
 }

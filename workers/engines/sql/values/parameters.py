@@ -6,11 +6,12 @@ import re
 import struct
 import uuid
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, timedelta
+from datetime import date, timedelta
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.addresses import decode_address, parse_address
 from workers.engines.sql.schema.column_types import bytea_value
+from workers.engines.sql.schema.times import EPOCH
 from workers.engines.sql.values import types
 
 NUMBERS = {types.INT2.oid: ">h", types.INT4.oid: ">i", types.INT8.oid: ">q", types.OID.oid: ">I"}
@@ -18,7 +19,6 @@ NUMBERS |= {types.FLOAT4.oid: ">f", types.FLOAT8.oid: ">d"}
 TEXTS = (0, types.TEXT.oid, types.VARCHAR.oid, types.BPCHAR.oid, types.NAME.oid, types.JSON.oid)
 INTEGERS = (types.INT2.oid, types.INT4.oid, types.INT8.oid)
 INTEGER = re.compile(r"\s*[+-]?\d+\s*", re.ASCII)
-START = datetime(2000, 1, 1)
 DATES = (types.DATE.oid, types.TIMESTAMP.oid, types.TIMESTAMPTZ.oid)
 ZONED_DATE = re.compile(rb"(\d{4}-\d\d-\d\d) ([+-]\d\d(?::\d\d){0,2})")  # as JDBC's setDate sends it
 INFINITIES = {b"\x7f" + b"\xff" * size: "infinity" for size in (3, 7)}
@@ -86,9 +86,9 @@ def _binary_decoder(oid: int) -> Callable[[bytes], str]:
         types.JSONB.oid: _decode_jsonb,
         types.UUID.oid: lambda data: str(uuid.UUID(bytes=data)),
         types.DATE.oid: lambda data: str(date(2000, 1, 1) + timedelta(days=struct.unpack(">i", data)[0])),
-        types.TIME.oid: lambda data: str((START + _decode_micros(data)).time()),
-        types.TIMESTAMP.oid: lambda data: str(START + _decode_micros(data)),
-        types.TIMESTAMPTZ.oid: lambda data: f"{START + _decode_micros(data)}+00",
+        types.TIME.oid: lambda data: str((EPOCH + _decode_micros(data)).time()),
+        types.TIMESTAMP.oid: lambda data: str(EPOCH + _decode_micros(data)),
+        types.TIMESTAMPTZ.oid: lambda data: f"{EPOCH + _decode_micros(data)}+00",
         types.INTERVAL.oid: lambda data: "{} microseconds {} days {} months".format(*struct.unpack(">qii", data)),
         types.NUMERIC.oid: _decode_numeric,
     }

@@ -5,7 +5,6 @@ Invariant: conversion.py reads back exactly the value that was written. A value 
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from decimal import Decimal
 
@@ -22,20 +21,12 @@ from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, 
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name
 from workers.engines.sql.values.rows import encode_column
-from workers.engines.sql.values.scalars import UnsupportedByPlan, normalize_text
+from workers.engines.sql.values.scalars import READERS, ZONED, UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
 
 Texts = list[str | None]
 
-ZONED = "TIMESTAMP WITH TIME ZONE"
 FEW_VALUES = 32  # Arrow is faster above this number of values
-_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
-_BITS = dict(zip(INTEGERS, (15, 31, 63), strict=True))
-
-
-def fits_integer(text: str, kind: str) -> bool:
-    """Whether the text is the standard spelling of an integer of this type."""
-    return _INTEGER.fullmatch(text) is not None and -(1 << _BITS[kind]) <= int(text) < 1 << _BITS[kind]
 
 
 def column_values_as_text(values: pa.Array | pa.ChunkedArray) -> Texts:
@@ -61,8 +52,9 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
         return [None if text is None else _checked_text(text, table, column) for text in given]
     if column.type in OWNED_TYPES.values():
         return [None if text is None else canonical_text(text, column) for text in given]
-    if column.type in INTEGERS and all(text is None or fits_integer(text, column.type) for text in given):
-        return given
+    if column.type in INTEGERS:
+        with suppress(UnsupportedByPlan):
+            return [None if text is None else str(READERS[column.type](text)) for text in given]
     if len(given) <= FEW_VALUES:
         with suppress(UnsupportedByPlan):
             return [None if text is None else normalize_text(text, column) for text in given]

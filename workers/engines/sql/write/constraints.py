@@ -47,6 +47,10 @@ def duplicate_key_error(table: Table, index: Index, row: Texts) -> SqlError:
     return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
 
 
+def deletions(rows: dict[str, Texts]) -> list[RowChange]:
+    return [RowChange(key, row, None) for key, row in rows.items()]
+
+
 async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChange]) -> list[ForeignKeyChange]:
     """Checks unique keys, and adds the changes' commands to the step. Returns the references that remain to be checked.
     Raises SqlError."""

@@ -7,7 +7,7 @@ was marked, and has the values that a query's result was computed from.
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, compress
@@ -21,7 +21,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.dml import ABSENT, DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
 from workers.engines.sql.parse.postgres import Tree, find_nodes, parse
-from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
+from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.plan.by_index import (
     CompiledSetClause,
     IndexSearch,
@@ -43,9 +43,16 @@ from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write import constraints, per_row
-from workers.engines.sql.write.constraints import RowChange
+from workers.engines.sql.write.constraints import RowChange, deletions
 from workers.engines.sql.write.referential_actions import Children, run_actions
-from workers.engines.sql.write.writes import QueryScope, Select, uses_whole_table
+from workers.engines.sql.write.writes import (
+    QueryScope,
+    Select,
+    column_positions,
+    needed_columns,
+    select_matches,
+    uses_whole_table,
+)
 
 # Internal names, too long for a table's name.
 GIVEN, PROPOSED = (name.ljust(64, "_") for name in ("given rows", "proposed rows"))
@@ -79,11 +86,7 @@ class OwnedTableWriter:
         self.warn: Callable[[str], None] | None = None  # None if the client cannot receive a warning
         self._dialect, self._bound, self._scan = bound.dialect, bound, scan
         self._names = table.column_names
-
-    def _column_positions(self, names: Iterable[str]) -> list[int]:
-        if unknown := [name for name in names if name not in self._names]:
-            raise SqlError("42703", f'column "{unknown[0]}" of relation "{self.table.name}" does not exist')
-        return [self._names.index(name) for name in names]
+        self._column_positions = partial(column_positions, table, self._names)
 
     def _reader(self, step: StatementStep) -> CachingRowReader:
         return CachingRowReader(self._transaction, self._fences, step)
@@ -133,10 +136,8 @@ class OwnedTableWriter:
             output = self._bound.compiled_clause(self.table, "RETURNING", partial(OutputList, returning.node), alias)
             return output.result(self._bound.frame, [("", row) for row in rows])
         typed, text = self._to_arrow(rows), str(returning)
-        source, column = (
-            f"{quote_identifier(GIVEN)} AS {quote_identifier(alias)}",
-            f"{quote_identifier(alias)}.{quote_identifier(typed.column_names[0])}",
-        )
+        source = f"{quote_identifier(GIVEN)} AS {quote_identifier(alias)}"
+        column = f"{quote_identifier(alias)}.{quote_identifier(typed.column_names[0])}"
         scope = self._expression_scope(text, step, {GIVEN: typed})
         found = await per_row.evaluate_per_row(self._select, "RETURNING", text, scope, source, column)
         if found.num_rows != len(rows):
@@ -368,9 +369,7 @@ class OwnedTableWriter:
         too. By then both may have new rows with the old values, which RESTRICT does not forbid."""
         reader, name = self._reader(step), self.table.name.lower()
         old, _ = await self._match_by_query(reader, Update(name, name, {}))
-        references = await constraints.stage_row_changes(
-            reader, [RowChange(key, row, None) for key, row in old.items()]
-        )
+        references = await constraints.stage_row_changes(reader, deletions(old))
         step.references = [one._replace(restricts=False) for one in references]
         step.sequences = dict.fromkeys(sequences, 0)
         for key in sequences:
@@ -378,10 +377,7 @@ class OwnedTableWriter:
             step.commands.append((b"DEL", key.encode()))
 
     async def delete_keys(self, reader: CachingRowReader, keys: list[str]) -> None:
-        await reader.load_rows_and_entries(rows=keys)
-        await self._finish_statement(
-            reader, [RowChange(key, row, None) for key in keys if (row := reader.row(key))], "", ABSENT
-        )
+        await self._finish_statement(reader, deletions(await reader.existing_rows(keys)), "", ABSENT)
 
     def _compile_set_clause(self, update: Update, is_upsert: bool) -> CompiledSetClause:
         """Returns the compiled SET clause. Raises UnsupportedByPlan."""
@@ -433,16 +429,7 @@ class OwnedTableWriter:
 
     async def _select_matches(self, update: Update, needed: list[str], step: StatementStep) -> pa.Table:
         """The needed columns of the matching rows, of which the first is the key, and then the assigned values."""
-        alias = quote_identifier(update.alias)
-        picked = [
-            *(f"{alias}.{quote_identifier(name)}" for name in needed),
-            *(f"({one})" for one in update.assignments.values()),
-        ]
-        query = f"SELECT {', '.join(picked)} FROM {quote_identifier(TARGET)} AS {alias}"
-        query += f"{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})"
-        found = await self._query_matching_rows(update, query, step)
-        if found.num_columns != len(picked):
-            raise SqlError("42601", "each assignment needs exactly one value")
+        found = await select_matches(partial(self._query_matching_rows, update, step=step), TARGET, update, needed)
         keys = found.column(0)
         return found.take(pc.index_in(keys.unique(), keys))  # a row that a join repeats is changed once
 
@@ -452,8 +439,7 @@ class OwnedTableWriter:
 
         async def changes(reader: CachingRowReader, part: range) -> list[RowChange]:
             first, *values = found[part.start : part.stop].columns
-            await reader.load_rows_and_entries(rows=(keys := first.to_pylist()))
-            old = {key: row for key in keys if (row := reader.row(key))}
+            old = await reader.existing_rows(keys := first.to_pylist())
             if len(old) < len(keys):  # FLUSHALL ignores locks
                 raise StaleRead
             return await self._apply_assignments(update, old, [*map(storing.column_values_as_text, values)])
@@ -461,15 +447,12 @@ class OwnedTableWriter:
         return PendingRows(found.num_rows, changes)
 
     async def _match_by_query(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
-        table, text = self.table, f"{update.sources} {update.where}"
-        named = self._names if update.assignments or uses_whole_table(text, update.alias) else identifiers_in_text(text)
-        needed = [ROW_KEY, *(column.name for column in table.columns if column.name.lower() in named)]
+        table, needed = self.table, [ROW_KEY, *needed_columns(self.table, update)]
         found = await self._select_matches(update, needed, reader.step)
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         keys = found.column(0).to_pylist()
-        await reader.load_rows_and_entries(rows=keys)
-        old = {key: row for key in keys if (row := reader.row(key))}
+        old = await reader.existing_rows(keys)
         current = storing.to_arrow(table, old).select(needed)
         for seen, stored in zip(found.columns, current.columns, strict=False):
             if not _columns_equal(seen, stored):
@@ -479,7 +462,7 @@ class OwnedTableWriter:
     async def _apply_assignments(self, update: Update, old: dict[str, Texts], values: list[Texts]) -> list[RowChange]:
         """Returns the changes of an UPDATE or DELETE. `values` has the assigned values by column."""
         if not update.assignments:
-            return [RowChange(key, row, None) for key, row in old.items()]
+            return deletions(old)
         by_place: dict[int, Texts] = {}
         for name, place, given in zip(
             update.assignments, self._column_positions(update.assignments), values, strict=True

@@ -18,7 +18,7 @@ from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, ForeignKeyChange, StatementStep
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write import constraints
-from workers.engines.sql.write.constraints import RowChange
+from workers.engines.sql.write.constraints import RowChange, deletions
 
 
 class ChildTableWriter(Protocol):
@@ -94,7 +94,7 @@ async def _child_changes(
         await reader.check_stale_reads()
         raise SqlError("XX002", f'index "{cause.key.name}" does not match its table', "run REINDEX TABLE")
     if deletes:
-        return [RowChange(key, row, None) for key, row in old.items()]
+        return deletions(old)
     values = dict[int, Texts]()
     for part, place in enumerate(table.column_positions(cause.key.columns)):
         if cause.action == SET_DEFAULT:

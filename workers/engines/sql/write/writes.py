@@ -8,7 +8,7 @@ marked afterwards and then found to have the values that the query saw.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -60,12 +60,7 @@ class PrefixTableWriter:
         self.table, self._transaction, self._select = table, transaction, select
         self._dialect, self._bound = bound.dialect, bound
         self._names = [name.lower() for name, _ in table.column_names_and_types]
-
-    def _column_positions(self, names: Sequence[str]) -> list[int]:
-        """The numbers of columns; `key` has 0."""
-        if unknown := [name for name in names if name not in self._names]:
-            raise SqlError("42703", f'column "{unknown[0]}" of relation "{self.table.name}" does not exist')
-        return [self._names.index(name) for name in names]
+        self._column_positions = partial(column_positions, table, self._names)  # `key` has 0
 
     def _check_row(self, key: str, row: Texts | None) -> None:
         if not key.startswith(self.table.prefix):
@@ -232,10 +227,8 @@ class PrefixTableWriter:
             part, frame, is_upsert = self._bound.compiled_clause, self._bound.frame, bool(excluded)
             search = None if is_upsert else part(table, "WHERE", partial(IndexSearch, update.where.node), update.alias)
             assignments = part(table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert)
-            keys, pending = (
-                search.index_entry_keys(frame) if search else [*excluded],
-                transaction.uncommitted_rows(table),
-            )
+            keys = search.index_entry_keys(frame) if search else [*excluded]
+            pending = transaction.uncommitted_rows(table)
             unread = [key for key in keys if key not in pending and key not in read]
             replies = await transaction.watch_and_read(step, unread, prefix_rows.build_read_commands(table, unread))
             read = read | prefix_rows.rows_from_replies(table, unread, replies)
@@ -245,28 +238,12 @@ class PrefixTableWriter:
             return [*rows], old + new
         return None
 
-    def _needed_columns(self, update: Update) -> list[str]:
-        """The columns of a matching row on which the write depends, the key first."""
-        text = f"{update.sources} {update.where}"
-        if update.assignments or uses_whole_table(text, update.alias):
-            return self._names
-        named = identifiers_in_text(text)
-        return [name for name in self._names if name == KEY or name in named]
-
     async def _match_by_query(self, update: Update, scope: QueryScope, step: StatementStep) -> Matching:
         """The matching rows, whose keys are then marked."""
-        alias, needed = quote_identifier(update.alias), self._needed_columns(update)
-        picked = [
-            *(f"{alias}.{quote_identifier(name)}" for name in needed),
-            *(f"({one})" for one in update.assignments.values()),
-        ]
-        query = f"SELECT {', '.join(picked)} FROM {quote_identifier(self.table.name)} AS {alias}"
-        query += f"{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})"
-        found = await self._select(query, scope)
+        needed = [KEY, *needed_columns(self.table, update)]
+        found = await select_matches(lambda query: self._select(query, scope), self.table.name, update, needed)
         if found.num_rows > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
-        if found.num_columns != len(picked):
-            raise SqlError("42601", "each assignment needs exactly one value")
         if found.column(0).null_count:
             hint = "use Redis commands for it, or add the condition key IS NOT NULL"
             raise SqlError("22021", "a matching row has a key that is not valid UTF-8", hint)
@@ -374,6 +351,34 @@ class PrefixTableWriter:
             if types and types[0] not in (b"object", b"null"):
                 message = f'column "{column.name}" cannot be written: {parent.decode()} of "{key[:64]}" is no object'
                 raise SqlError("22023", message, "change the document with JSON.SET first")
+
+
+def column_positions(table: Table, known: list[str], names: Collection[str]) -> list[int]:
+    if unknown := [name for name in names if name not in known]:
+        raise SqlError("42703", f'column "{unknown[0]}" of relation "{table.name}" does not exist')
+    return [known.index(name) for name in names]
+
+
+def needed_columns(table: Table, update: Update) -> list[str]:
+    """The columns of a matching row on which the write depends, besides its key."""
+    text = f"{update.sources} {update.where}"
+    needs_all = update.assignments or uses_whole_table(text, update.alias)
+    named = table.column_names if needs_all else identifiers_in_text(text)
+    return [column.name for column in table.columns if column.name.lower() in named]
+
+
+async def select_matches(
+    select: Callable[[str], Awaitable[pa.Table]], source: str, update: Update, needed: list[str]
+) -> pa.Table:
+    """The needed columns of the matching rows, and then the assigned values."""
+    alias = quote_identifier(update.alias)
+    picked = [f"{alias}.{quote_identifier(name)}" for name in needed]
+    picked += [f"({one})" for one in update.assignments.values()]
+    query = f"SELECT {', '.join(picked)} FROM {quote_identifier(source)} AS {alias}"
+    found = await select(f"{query}{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})")
+    if found.num_columns != len(picked):
+        raise SqlError("42601", "each assignment needs exactly one value")
+    return found
 
 
 def _refuse_returning(statement: Insert | Update) -> None:
