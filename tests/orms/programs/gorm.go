@@ -127,6 +127,24 @@ func queries(db *gorm.DB) {
 	list("remaining", workers().Where("firm_id IS NULL"))
 }
 
+func batches(db *gorm.DB) {
+	bills, ids := make([]Bill, 1000), []uint{}
+	for n := range bills {
+		bills[n] = Bill{WorkerID: 1, Amount: float64(n) / 4}
+	}
+	show("create 1,000", db.CreateInBatches(&bills, len(bills)).Error, &bills)
+	for n := range bills {
+		bills[n].Code, ids = fmt.Sprint(n), append(ids, bills[n].ID)
+	}
+	show("save 1,000", db.Save(&bills).Error)
+	updated := db.Model(&Bill{}).Where("id IN ?", ids).Update("amount", gorm.Expr("amount + ?", 1))
+	show("update 1,000", updated.Error, updated.RowsAffected)
+	var found []Bill
+	show("read 1,000", db.Order("id").Find(&found, ids).Error, &found)
+	deleted := db.Delete(&Bill{}, ids)
+	show("delete 1,000", deleted.Error, deleted.RowsAffected)
+}
+
 func main() {
 	models := []any{&Firm{}, &Skill{}, &Worker{}, &Bill{}}
 	show("create", open().AutoMigrate(models...))
@@ -137,6 +155,7 @@ func main() {
 	show("second start", db.AutoMigrate(models...), &changes)
 	showColumns(db, "columns", "workers")
 	queries(db)
+	batches(db)
 	failure := db.Transaction(func(tx *gorm.DB) error {
 		show("begin a migration", errors.Join(tx.AutoMigrate(&LaterBill{}), tx.Migrator().DropTable("worker_skills")))
 		return tx.Exec("SELECT 1 / 0").Error

@@ -53,6 +53,13 @@ async function queries(db) {
   await step("soft delete", async () => [await User.destroy({ where: { id: 3 } }), await names({})]);
   await step("cascade", async () => [await Tag.destroy({ where: { label: "a" } }), await PostTags.count()]);
   await step("set null", async () => [await User.destroy({ where: { id: 1 }, force: true }), await Post.count({ where: { UserId: null } })]);
+  const batch = (label) => Array.from({ length: 1000 }, (_, n) => ({ id: 100 + n, label: label + n }));
+  const where = { id: batch("").map((one) => one.id) };
+  await step("create 1,000", async () => (await Tag.bulkCreate(batch("old"))).length);
+  await step("upsert 1,000", async () => (await Tag.bulkCreate(batch("new"), { updateOnDuplicate: ["label"] })).length);
+  await step("read 1,000", () => Tag.findAll({ where, order: ["id"] }));
+  await step("update 1,000", () => Tag.update({ label: "same" }, { where }));
+  await step("delete 1,000", () => Tag.destroy({ where }));
   await step("find or create", async () => (await Tag.findOrCreate({ where: { label: "d" } }))[1]);
 }
 
