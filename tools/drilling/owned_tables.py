@@ -3,12 +3,14 @@
 They compete for a few unique names, move money between wallets that they find by a unique index, refer to members that
 others delete, and build and drop an index meanwhile. They book seats under a lock, and replace a table by migrations
 that commit, roll back or lose their connection. Invariant: no name is taken twice, the wallets keep their sum, no note
-loses its member, no show is overbooked, a migration is applied whole or not at all, and the indexes equal their tables.
+loses its member, no show is overbooked, a migration or a write in batches is applied whole or not at all, and the
+indexes equal their tables.
 """
 
 from __future__ import annotations
 
 import random
+import time
 from collections import Counter
 from contextlib import suppress
 from typing import Any
@@ -17,7 +19,10 @@ import psycopg
 
 WALLETS, OPENING, NAMES = 8, 1000, 12
 SHOWS, PRICES = 2, 20
+PAGES, PAGE_BYTES = 8_500, 2_000  # together more than one transaction of the node takes
+REWRITE_EVERY_S = 60.0
 SETUP = (
+    "CREATE TABLE IF NOT EXISTS pages (id int PRIMARY KEY, edition int, body text)",
     "CREATE TABLE IF NOT EXISTS wallets (id int PRIMARY KEY, owner text UNIQUE, balance bigint NOT NULL)",
     "CREATE INDEX IF NOT EXISTS wallets_by_balance ON wallets (balance)",
     f"INSERT INTO wallets SELECT i, 'owner' || i, {OPENING} FROM range({WALLETS}) r(i) ON CONFLICT DO NOTHING",
@@ -72,7 +77,8 @@ class OwnedTableClient:
         ]
         self.steps += [self.change_index] * (number == 0)
         self.steps += [self.migrate] * (number == 1)
-
+        self.steps += [self.rewrite_pages] * (number == 2)
+        self._edition, self._editions, self._rewrite_at_s = 0, {0}, 0.0  # `_editions`: those that may be stored
     def _random_name(self) -> str:
         return f"name{self._rng.randrange(NAMES)}"
 
@@ -141,6 +147,24 @@ class OwnedTableClient:
         else:
             cursor.connection.close()
         self._done[f"migrations that end with {end or 'a lost connection'}"] += 1
+        return []
+
+    def rewrite_pages(self, cursor: Cursor) -> list[str]:
+        """Checks the table `pages`. Now and then it rewrites all rows by one statement, which must run in batches."""
+        found = cursor.execute("SELECT edition, count(*) FROM pages GROUP BY edition").fetchall()
+        if found not in [[(one, PAGES)] if one else [] for one in self._editions]:
+            return [f"the pages have the editions {found}, and may all have one of {sorted(self._editions)}"]
+        if time.monotonic() < self._rewrite_at_s:
+            return []
+        self._edition, self._rewrite_at_s = self._edition + 1, time.monotonic() + REWRITE_EVERY_S
+        cursor.execute(f"""BEGIN; INSERT INTO pages
+            SELECT i, {self._edition}, repeat('{self._edition % 10}', {PAGE_BYTES}) FROM range({PAGES}) r(i)
+            ON CONFLICT (id) DO UPDATE SET edition = excluded.edition, body = excluded.body""")
+        if (end := self._rng.choice(("COMMIT", "COMMIT", "ROLLBACK"))) == "COMMIT":
+            self._editions.add(self._edition)  # the outcome may stay unknown
+        cursor.execute(end)
+        self._editions = {self._edition} if end == "COMMIT" else self._editions
+        self._done[f"writes in batches that end with {end}"] += 1
         return []
 
     def check_invariants(self, cursor: Cursor) -> list[str]:
