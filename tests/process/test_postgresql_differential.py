@@ -326,6 +326,15 @@ def test_columns_have_the_same_names(servers: list[str], text: str) -> None:
     assert found[1] == found[0]
 
 
+def test_a_locking_query_in_autocommit_waits_only_for_the_rows_that_it_returns(servers: list[str]) -> None:
+    for address in servers:
+        with psycopg.connect(address) as holder, psycopg.connect(address, autocommit=True) as other:
+            other.execute("DELETE FROM w; INSERT INTO w VALUES ('w:1', 1), ('w:2', 2); SET lock_timeout = 50")
+            holder.execute("UPDATE w SET n = 5 WHERE key = 'w:1'; INSERT INTO w VALUES ('w:3', 3)")
+            found = [outcome(other, f"SELECT n FROM w WHERE key = 'w:{n}' FOR UPDATE") for n in (1, 2, 3)]
+            assert found == ["error 55", [["2"]], []]
+
+
 def test_a_cast_to_an_array_of_limited_texts_is_refused(servers: list[str]) -> None:
     with psycopg.connect(servers[1], autocommit=True) as client:
         with pytest.raises(psycopg.errors.FeatureNotSupported):

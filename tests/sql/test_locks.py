@@ -171,6 +171,19 @@ def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
     assert slot_of_key(LOSS_KEY) == 0
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_probe_sees_held_locks_and_leaves_none(seed):
+    async def main():
+        network = Network(seed)
+        prober, holder = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        assert await prober.are_free({"row": UPDATE})  # it is sent again after the registration
+        assert await holder.acquire({"row": SHARE}, 0, waits=False)
+        assert await prober.are_free({"row": SHARE}) and not await prober.are_free({"other": UPDATE, "row": UPDATE})
+        assert await holder.acquire({"other": UPDATE, "row": UPDATE}, 0, waits=False)
+
+    simulate(main())
+
+
 def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
     async def main():
         locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)

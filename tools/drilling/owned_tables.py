@@ -20,7 +20,7 @@ import psycopg
 WALLETS, OPENING, NAMES = 8, 1000, 12
 SHOWS, PRICES = 2, 20
 PAGES, PAGE_BYTES = 8_500, 2_000  # together more than one transaction of the node takes
-REWRITE_EVERY_S = 60.0
+REWRITE_EVERY_S = 30.0
 SETUP = (
     "CREATE TABLE IF NOT EXISTS pages (id int PRIMARY KEY, edition int, body text)",
     "CREATE TABLE IF NOT EXISTS wallets (id int PRIMARY KEY, owner text UNIQUE, balance bigint NOT NULL)",

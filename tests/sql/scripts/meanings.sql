@@ -7,7 +7,7 @@ SELECT avg(i), avg(DISTINCT i), avg(i) FILTER (WHERE id > 9), interval '49 mons'
 SELECT avg(i) OVER (ORDER BY id), lag(id, 1, 0.5) OVER (ORDER BY id) = 0.5, lead(s, 1, 'z') OVER (ORDER BY id) FROM m ORDER BY id
 SELECT (id * 5, s), (id, i) || 'x', ARRAY[(id, s)], to_json((id, s)), ROW(NULL, a) FROM m ORDER BY 1 DESC
 SELECT p, p::text, (p).s FROM m LEFT JOIN (SELECT id, s, j FROM m) p ON p.id = m.id + 1 ORDER BY m.id
-SELECT array_agg(p ORDER BY id), array_agg(DISTINCT 5 - id), string_agg(DISTINCT s, ',') FROM (SELECT id, s FROM m) p
+SELECT array_agg(p ORDER BY id), array_agg(DISTINCT 5 - id), string_agg(DISTINCT s, ','), array_agg(DISTINCT 'a'::text), string_agg(DISTINCT 'a', ','), char 'abc' FROM (SELECT id, s FROM m) p
 SELECT a[-1:2], a[2:-1], a[:2], a[id:], a[NULL:1], a[0:0], 1e-1 + 2e-1 = 0.3, 1.5e3 FROM m ORDER BY id
 SELECT v, v::text, v[1] || 'x', v @> '{a}', 'a' = ANY(v), array_append(v, 'b'), array_to_string(v, ','), v = '{}', to_json(v) FROM m ORDER BY id
 SELECT j -> 'a', j ->> 'a', j -> 'a' ->> 'p', j -> '/b' -> 0, j -> '/b' ->> -1, j -> 'a' -> 'p' -> 'x' -> 'y' ->> 'z' FROM m ORDER BY id

@@ -84,8 +84,10 @@ def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
     at, name = statement.token_index_at(kind["location"]), name_parts(kind["names"])[-1]
     tokens, word = statement.tokens, statement.keyword_at
     if word(at + 1) != "(":
-        if (name, tokens[at].text.lower()) in (("float8", "float"), ("bpchar", "char"), ("bpchar", "character")):
-            yield _replace(tokens[at], "char(1)" if name == "bpchar" else name)
+        if tokens[at].text.lower() == "float":
+            yield _replace(tokens[at], "float8")
+        elif tokens[at].text.lower() in ("char", "character") and name == "bpchar" and "typmods" in kind:
+            yield _replace(tokens[at], "char(1)")
     elif name in ROUNDED_TYPES and "arrayBounds" not in kind:
         yield _replace(tokens[at], f'"{name}"')
         if (word(at + 5), word(at + 6)) == ("TIME", "ZONE") and word(at + 4) in ("WITH", "WITHOUT"):

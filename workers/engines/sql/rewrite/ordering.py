@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from workers.engines.sql.parse.syntax_tree import (
     Node,
+    arguments_of,
     column_ref_node,
     fold_case,
     replace_node,
@@ -50,3 +51,13 @@ def rewrite_sort_keys(node: Node, type_of: Callable[[Node], str], columns: Colum
             if node["type"] == "SET_OPERATION_NODE":  # it can be sorted only by its columns
                 outer = select_all(subquery_node(node | {"modifiers": []}))
                 replace_node(node, outer | {"modifiers": node["modifiers"], BOUND: columns})
+
+
+def sort_distinct_values(call: Node) -> None:
+    """PostgreSQL finds an aggregate's distinct values by sorting them, and programs rely on that order."""
+    match call:
+        case {"function_name": "array_agg" | "string_agg", "distinct": True, "order_bys": {"orders": []}}:
+            for value in (one for one in arguments_of(call)[:1] if "literal" not in one):
+                call["order_bys"]["orders"].append(
+                    {"type": "ASCENDING", "null_order": "NULLS LAST", "expression": value}
+                )

@@ -50,7 +50,13 @@ from workers.engines.sql.rewrite.calls import CallRewriter, expand
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
-from workers.engines.sql.rewrite.ordering import has_own_order, is_enum, rewrite_sort_keys, sort_key
+from workers.engines.sql.rewrite.ordering import (
+    has_own_order,
+    is_enum,
+    rewrite_sort_keys,
+    sort_distinct_values,
+    sort_key,
+)
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
 from workers.engines.sql.rewrite.signatures import UNKNOWN, families_of
 from workers.engines.sql.rewrite.using_joins import expand_stars
@@ -288,9 +294,7 @@ class Rewriter:
                 if len(columns := set_returning_function_columns(node)) == 1:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())
-                if name in ("array_agg", "string_agg") and node["distinct"] and "order_bys" in node:
-                    order = {"type": "ASCENDING", "null_order": "NULLS LAST", "expression": arguments[0]}
-                    node["order_bys"]["orders"] = node["order_bys"]["orders"] or [order]  # PostgreSQL sorts them
+                sort_distinct_values(node)
                 return self.calls.rewrite_call(node, name, arguments)
             case _:
                 self.calls.unify(alternatives(node))
