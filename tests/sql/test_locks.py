@@ -171,6 +171,16 @@ def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
     assert slot_of_key(LOSS_KEY) == 0
 
 
+def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
+    async def main():
+        locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)
+        assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held()
+        with pytest.raises(SqlError, match="older nodes"):
+            await locks.acquire_advisory("a", UPDATE, None, True)
+
+    simulate(main())
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_a_probe_sees_held_locks_and_leaves_none(seed):
     async def main():
@@ -180,15 +190,5 @@ def test_a_probe_sees_held_locks_and_leaves_none(seed):
         assert await holder.acquire({"row": SHARE}, 0, waits=False)
         assert await prober.are_free({"row": SHARE}) and not await prober.are_free({"other": UPDATE, "row": UPDATE})
         assert await holder.acquire({"other": UPDATE, "row": UPDATE}, 0, waits=False)
-
-    simulate(main())
-
-
-def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
-    async def main():
-        locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)
-        assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held()
-        with pytest.raises(SqlError, match="older nodes"):
-            await locks.acquire_advisory("a", UPDATE, None, True)
 
     simulate(main())

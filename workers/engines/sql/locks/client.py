@@ -33,9 +33,9 @@ class Request:
 
     wanted: Acquire
     outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
+    is_probe: bool = False  # it is released in the call that acquires it
     on_loss: Callable[[], None] | None = None
     is_interrupted: bool = False  # another session may have had its locks since they were granted
-    is_probe: bool = False
 
 
 class LockClient:

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from workers.engines.sql.database import TRANSIENT, NotInMemory
 from workers.engines.sql.errors import CANCELLED, SqlError
+from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
@@ -81,15 +82,18 @@ class Queries:
         bound = state.bind_plan(statement, parameters)
         name, names = sources[0].name, frozenset(one.name for one in sources)
         runner = PlannedQueryRunner(state.transaction, node.fences, KeyClient(node.connections))
+        late = TIMED_OUT  # the error if the time runs out
         try:
             async with asyncio.timeout(state.timeout_s) as self._selection_limit:
                 selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
                 entries = selection.search.index_entry_keys(frame := bound.frame)
-                if locker and selection.search.names_rows and await locker.can_read_unlocked(statement, name, entries):
-                    locker = None
+                if locker and selection.search.names_rows:
+                    late = TIMED_OUT if state.timeout_ms else UNREACHABLE
+                    locker = None if await locker.can_read_unlocked(statement, name, entries) else locker
+                    late = TIMED_OUT
                 found, rows = selection.result(frame, await runner.read(selection, frame, entries, bool(locker)))
         except TimeoutError:
-            raise SqlError(*CANCELLED if state.cancelled else TIMED_OUT) from None
+            raise SqlError(*CANCELLED if state.cancelled else late) from None
         except (UnsupportedByPlan, SqlError):
             return None
         finally:

@@ -46,10 +46,8 @@ class Writes:
 
         async def compute_write_steps() -> list[StatementStep]:
             table = await self._writable_table(statement.table, required_verbs(statement))
-            writer, step = (
-                self._writer_for_table(table, self._state.bind_plan(source, parameters)),
-                StatementStep(table, locks),
-            )
+            writer = self._writer_for_table(table, self._state.bind_plan(source, parameters))
+            step = StatementStep(table, locks)
             if isinstance(writer, OwnedTableWriter) and self._state.dialect.postgres:
                 writer.warn = step.warn
             await (
@@ -64,9 +62,8 @@ class Writes:
     async def insert_copy_batch(self, name: str, columns: list[str], values: list[Texts]) -> None:
         async def compute_write_steps() -> list[StatementStep]:
             table, bound = await self._writable_table(name, ["INSERT"]), self._state.bind_plan(NO_STATEMENT, ())
-            await self._writer_for_table(table, bound).insert_values(
-                columns, values, None, step := StatementStep(table)
-            )
+            step = StatementStep(table)
+            await self._writer_for_table(table, bound).insert_values(columns, values, None, step)
             return [step]
 
         await self.apply_write_steps(compute_write_steps)
