@@ -9,11 +9,12 @@ from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import Struct, msgpack
 
 from nodedb_node.native.kernels import slot_of_key
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY
+from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, LockReply
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
@@ -169,6 +170,34 @@ def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
 
     simulate(main())
     assert slot_of_key(LOSS_KEY) == 0
+
+
+@pytest.mark.parametrize(("restarts", "hold_s", "all_finish"), [(True, 1, True), (True, 30, False), (False, 1, False)])
+def test_the_sql_command_waits_while_the_queue_moves(restarts, hold_s, all_finish):
+    async def update(client, rows):
+        locks = SessionLocks(client, 30)
+        locks.timeout_ms, locks.progress_restarts_timeout = 10_000, restarts
+        await locks.acquire(dict.fromkeys(rows, UPDATE), 0)
+        await asyncio.sleep(hold_s)
+        locks.release()
+
+    async def main():
+        clients = [*map(Network(1).client, range(3))]
+        updates = [update(clients[n % 3], ["hot"]) for n in range(60)]
+        updates += [update(clients[0], ["other", "hot"]) for _ in range(2)]  # the second waits for one that waits
+        return await asyncio.gather(*updates, return_exceptions=True)
+
+    assert {error.code for error in simulate(main()) if error} == (set() if all_finish else {"55P03"})
+
+
+def test_a_reply_with_progress_suits_older_nodes():
+    class OlderReply(Struct, array_like=True):
+        registration: int
+        first: int
+        outcomes: list[tuple[int, Outcome]]
+
+    assert msgpack.decode(msgpack.encode(LockReply(1, 2, [], [3])), type=OlderReply) == OlderReply(1, 2, [])
+    assert msgpack.decode(msgpack.encode(OlderReply(1, 2, [])), type=LockReply) == LockReply(1, 2, [])
 
 
 def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():

@@ -123,6 +123,7 @@ class Process:
         if asked.begun:
             session.mode = CommitMode.READ_ONLY if "only" in identifiers_in_text(asked.begun) else CommitMode.REFUSED
         session.locks.timeout_ms = self.timeout_ms  # the SQL command can neither set a timeout nor cancel
+        session.locks.progress_restarts_timeout = True
         encode = partial(reply.encode_result, version=asked.resp, bytes_max=asked.bytes_max)
         session.check_result = lambda result: encode(StatementResult("", result))
         try:

@@ -36,6 +36,7 @@ class Request:
     is_probe: bool = False  # it is released in the call that acquires it
     on_loss: Callable[[], None] | None = None
     is_interrupted: bool = False  # another session may have had its locks since they were granted
+    moved_s: float = 0.0  # when its wait last made progress
 
 
 class LockClient:
@@ -124,6 +125,8 @@ class LockClient:
         new = reply.outcomes[self._received - reply.first :]
         self._received += len(new)
         self._apply_outcomes([*new])
+        for ticket in self._requests.keys() & reply.moving:
+            self._requests[ticket].moved_s = self.answered_s
         if not self._reclaiming:
             self._trusted_until_s = max(self._trusted_until_s, begun_s + TRUSTED_S)
 

@@ -33,6 +33,7 @@ class LockReply(Struct, frozen=True, array_like=True):
     registration: int
     first: int  # the number of earlier outcomes
     outcomes: list[tuple[int, Outcome]]  # with their tickets
+    moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore it
 
 
 @dataclass
@@ -43,6 +44,7 @@ class _Client:
     serial: int = 0
     first: int = 0
     outcomes: list[tuple[int, Outcome]] = field(default_factory=list)  # not yet acknowledged by the client
+    moving: set[int] = field(default_factory=set)  # tickets for the next reply
 
 
 class LeasedLockTable:
@@ -55,7 +57,7 @@ class LeasedLockTable:
         # Requests that wait for the grace period, by client and ticket.
         self._postponed = dict[tuple[int, int], Acquire]()
         self.losses = 1  # how often locks were taken from their holders, as by the start of this term
-        self.notified = set[int]()  # clients with new outcomes; the caller empties it
+        self.notified = set[int]()  # clients with new outcomes or progress; the caller empties it
 
     def apply_operations(self, call: LockCall, now_s: float) -> None:
         client = self._clients.get(call.client) or self._register_client(call, now_s)
@@ -70,9 +72,17 @@ class LeasedLockTable:
                     self._apply_operation(call.client, operation, now_s)
         self._queue_outcomes()
 
+    def has_news(self, call: LockCall) -> bool:
+        """Whether a poll should be answered at once."""
+        client = self._clients[call.client]
+        is_current = (client.registration, client.first) == (call.registration, call.received)
+        return bool(client.outcomes or client.moving) or not is_current
+
     def build_reply(self, number: int) -> LockReply | None:
-        client = self._clients.get(number)
-        return None if client is None else LockReply(client.registration, client.first, [*client.outcomes])
+        if (client := self._clients.get(number)) is None:
+            return None
+        moving, client.moving = [*client.moving], set()
+        return LockReply(client.registration, client.first, [*client.outcomes], moving)
 
     def tick(self, now_s: float) -> None:
         for number in [number for number, client in self._clients.items() if client.expires_s < now_s]:
@@ -81,6 +91,9 @@ class LeasedLockTable:
             for (number, _), wanted in self._postponed.items():
                 self._table.acquire(number, wanted)
             self._postponed.clear()
+        for number, ticket in self._table.take_moving_waits():
+            self._clients[number].moving.add(ticket)
+            self.notified.add(number)
         self._queue_outcomes()
 
     def _register_client(self, call: LockCall, now_s: float) -> _Client:

@@ -67,7 +67,7 @@ class LockServer:
         leases.apply_operations(call, asyncio.get_running_loop().time())
         leases.notified.discard(call.client)
         self._wake_pollers()
-        if not call.operations and leases.build_reply(call.client) == LockReply(call.registration, call.received, []):
+        if not call.operations and not leases.has_news(call):
             await self._wait_for_outcomes(call.client)
         while self._announced != (self._term, self._leases.losses):
             await self._announce_lost_locks()

@@ -45,6 +45,7 @@ class SessionLocks:
         """patience_s: how long the lock table may be silent."""
         self._client, self._session, self._patience_s = client, next(client.numbers), max(patience_s, CALL_S)
         self.timeout_ms = 0  # lock_timeout
+        self.progress_restarts_timeout = False
         self.waited_s = 0.0  # the running statement's time in lock waits; every grant increases it
         self.on_loss: Callable[[], None] = lambda: None  # is called when an advisory lock is lost
         self._statement_ends_s = math.inf
@@ -176,12 +177,15 @@ class SessionLocks:
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
         cancelled = self._cancelled = loop.create_future()
-        limits: list[tuple[float, tuple[str, ...]]] = [(self._statement_ends_s, STATEMENT_TIMEOUT)]
-        if self.timeout_ms and request.wanted.waits:
-            limits.append((begun_s + self.timeout_ms / 1000, LOCK_TIMEOUT))
+        timeout_s = self.timeout_ms / 1000 if self.timeout_ms and request.wanted.waits else math.inf
         try:
             while not request.outcome.done():
-                ends_s, error = min(*limits, (max(begun_s, self._client.answered_s) + self._patience_s, UNREACHABLE))
+                since_s = max(begun_s, request.moved_s) if self.progress_restarts_timeout else begun_s
+                ends_s, error = min(
+                    (self._statement_ends_s, STATEMENT_TIMEOUT),
+                    (since_s + timeout_s, LOCK_TIMEOUT),
+                    (max(begun_s, self._client.answered_s) + self._patience_s, UNREACHABLE),
+                )
                 if cancelled.done() or ends_s <= loop.time():
                     raise SqlError(*CANCELLED if cancelled.done() else error)
                 events = request.outcome, cancelled

@@ -6,7 +6,7 @@ are served in their order of arrival, unless that order alone would cause a dead
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
@@ -52,6 +52,7 @@ class _Request:
     wanted: Acquire
     taken: int = 0  # how many of its locks it holds
     skips_queue: bool = False
+    has_moved: bool = False  # its queue has advanced since the last take_moving_waits
 
     @property
     def next_lock(self) -> tuple[str, Strength]:
@@ -82,6 +83,21 @@ class LockTable:
         if request := self._requests.get((client, ticket)):
             self._remove_request(request)
             self._grant_waiting_requests()
+
+    def take_moving_waits(self) -> list[tuple[int, int]]:
+        """The client and ticket of each wait whose queue has advanced since the last call, or whose holder's has."""
+        held = defaultdict[Owner, list[str]](list)
+        for name in self._queues:
+            for holder in self._holders.get(name, ()):
+                held[holder.owner].append(name)
+        moving, visited = [one for one in self._waiting.values() if one.has_moved], set[str]()
+        for request in moving:  # the list grows
+            for name in {*held[request.owner]} - visited:
+                visited.add(name)
+                moving += [one for one in self._queues[name] if not one.has_moved]
+        for request in moving:
+            request.has_moved = False
+        return [(one.owner[0], one.wanted.ticket) for one in moving]
 
     def _advance_request(self, request: _Request) -> None:
         while request.taken < len(request.wanted.locks):
@@ -129,8 +145,10 @@ class LockTable:
 
     def _grant_waiting_requests(self) -> None:
         while self._changed:
-            queue = self._queues.get(self._changed.popleft(), ())
+            queue = self._queues.get(self._changed.popleft(), [])
             if request := next((one for one in queue if not any(self._blocking_sessions(one))), None):
+                for one in queue[queue.index(request) :]:
+                    one.has_moved = True
                 self._dequeue(request)
                 self._grant_next_lock(request)
                 self._advance_request(request)
