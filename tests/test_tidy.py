@@ -382,7 +382,7 @@ def test_every_counter_has_a_producer() -> None:
         ways = (
             rf"(?:->|\.){name}\s*(?:(?:,[^=\n]*)?=[^=]|\+=|-=|\+\+|--)|\+\+\s*\w+(?:->|\.){name}\b",
             rf'(?:observe|histogram)\([^)]*"{name}"',
-            rf"nd_hist_add\(&[\w>.\-\[\]]*{name}\b",
+            rf"(?:nd_hist_add|__atomic_store_n)\(&[\w>.\-\[\]]*{name}\b",
         )
         return name in text and any(re.search(way, text) for way in ways)
 

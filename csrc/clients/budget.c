@@ -34,15 +34,24 @@ static void note_freed_memory(nd_engine *e, const conn *c)
         e->budget.exempt = NULL;
 }
 
+static void publish_room(nd_engine *e)
+{
+    const uint64_t max = e->cfg.clients_bytes_max ? e->cfg.clients_bytes_max : UINT64_MAX;
+    const uint64_t room = e->budget.starved.n || e->budget.bytes > max ? 0 : max - e->budget.bytes;
+    __atomic_store_n(&e->m->client_room, room, __ATOMIC_RELAXED);
+}
+
 void budget_update_conn_memory(nd_engine *e, conn *c)
 {
-    const size_t weight = c->in.cap + c->out.cap + c->ready + c->pipeline_bytes;
+    const size_t weight = c->in.cap + c->out.cap + c->ready + c->reserved + c->pipeline_bytes;
     if (weight + BUDGET_LARGE <= c->weight && !c->scan.passing) /* a discarded command is no progress */
         e->budget.moved_us = e->now_us;
     if (weight < c->weight)
         note_freed_memory(e, c);
     e->budget.bytes += weight - c->weight;
     c->weight = weight;
+    if (weight >= BUDGET_LARGE)
+        publish_room(e);
 }
 
 void budget_release_conn(nd_engine *e, const conn *c)
@@ -120,6 +129,7 @@ static void choose_exempt_client(nd_engine *e)
 void budget_resume_waiting(nd_engine *e)
 {
     list *l = &e->budget.starved;
+    publish_room(e);
     if (__builtin_expect(l->n == 0, 1) || !e->budget.eased)
         return;
     if (!e->budget.exempt)

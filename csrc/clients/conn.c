@@ -14,6 +14,7 @@
 #include "clients/backpressure.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
+#include "clients/large_replies.h"
 #include "clients/tls.h"
 #include "clients/progress.h"
 #include "clients/window.h"
@@ -337,8 +338,10 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         c->writing--;
         c->wrote_us = e->now_us;
     }
-    if (__builtin_expect(n >= BUDGET_LARGE, 0) && s->peer && !s->write && !c->solo &&
-        budget_request_memory(e, c, n, false) == BUDGET_NO) { /* a read that another worker has done already */
+    if (__builtin_expect(s->room != ROOM_UNCHECKED, 0)) {
+        large_reply_end_wait(e, c, s);
+    } else if (__builtin_expect(n >= BUDGET_LARGE, 0) && s->peer && !s->write && !c->solo &&
+               budget_request_memory(e, c, n, false) == BUDGET_NO) { /* a read that another worker cannot repeat */
         e->reply.len = 0;
         nd_reply_error(&e->reply, e->texts[ND_TEXT_OVERLOAD]);
         window_add_unacknowledged(e, c, s->peer - 1u, n - e->reply.len);
@@ -377,7 +380,7 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
     budget_update_conn_memory(e, c);
     /* epoll does not report input that was read but not parsed, so the connection must be resumed. */
     const bool has_input = (c->muted || c->in.len || c->more) && c->python == PY_NONE && !c->solo && !c->closing;
-    if (c->pipeline || (has_input && c->tail - c->head < SLOTS_MAX / 2))
+    if (c->pipeline || large_reply_is_next(c) || (has_input && c->tail - c->head < SLOTS_MAX / 2))
         conn_resume(e, c);
 }
 
@@ -571,14 +574,17 @@ static void time_out_pending_replies(nd_engine *e, conn *c, uint32_t now_ms)
 {
     const size_t unread = c->out.len - c->sent;
     const bool waits_for_client = unread && (c->full || unread > e->cfg.output_bytes_max / 4);
+    uint64_t withholding = 0; /* the workers at which the commands from here on wait for the memory budget */
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
         if (waits_for_client) /* a slow reader must not use up the room of others */
             admission_release(e, c, s);
         if (s->state != SLOT_PENDING || !timeout_has_elapsed(s->start_ms, now_ms, 0))
             continue;
+        const uint64_t worker = s->peer ? 1ull << (s->peer - 1) : 0;
+        withholding |= s->room == ROOM_WANTED ? worker : 0;
         /* Another worker may have parked the command until the client has taken earlier replies (window.c). */
-        if (s->peer && (unread || (q != c->head && c->ready > e->window / 2)))
+        if (s->peer && (unread || withholding & worker || (q != c->head && c->ready > e->window / 2)))
             s->start_ms = now_ms;
         /* This comes before the coordinator or a forwarding worker gives up. */
         if (s->cost && timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms * 5 / 8))

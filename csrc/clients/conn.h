@@ -34,6 +34,7 @@ typedef struct slot {
     bool write : 1;
     bool merged : 1;   /* the reply is that of several operations (conn_hooks.merged) */
     bool is_alone : 1; /* the command is small, and no other was in flight when it was admitted */
+    uint8_t room : 2;  /* enum reply_room */
     uint16_t peer;     /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
     union {
@@ -44,6 +45,7 @@ typedef struct slot {
     union {
         uint8_t small[20];
         uint8_t *big;
+        uint32_t withheld_bytes; /* with ROOM_WANTED */
     } u;
 } slot;
 /* SLOT_QUEUED: the operation waits in the connection's queue (turn/pipeline.h), and has no deadline yet. */
@@ -82,6 +84,7 @@ struct conn {
     bool starved;            /* the connection waits for room in the memory budget of all clients (budget.h) */
     uint64_t starved_us;     /* when the connection began to wait for memory, or 0 */
     size_t weight, wants;    /* bytes charged to the clients' memory budget, and bytes requested from it */
+    size_t reserved;         /* bytes of that budget for its next reply (large_replies.h) */
     bool cut;                /* above its output limit: gets nothing more, closed at the next flush */
     uint8_t python;          /* PY_*: a command for Python stops the scan until it is answered */
     bool queued;             /* in the queue for Python */

@@ -71,6 +71,11 @@ void window_on_client_gone(nd_engine *e, conn *c)
     free(c->unacknowledged);
 }
 
+void window_grant_room(nd_engine *e, const conn *c, uint32_t worker)
+{
+    queue_acknowledgement(e, worker, c, TAKEN_ROOM);
+}
+
 bool window_is_stuck(const nd_engine *e, const conn *c)
 {
     bool waits = false;
@@ -87,9 +92,14 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
 
 /* ---- at the worker that serves it ---- */
 
+static bool waits_for_reader(const nd_engine *e, const origin *from)
+{
+    return from->owed + from->promised > e->window || from->room == ROOM_WANTED;
+}
+
 static bool is_window_open(const nd_engine *e, const origin *from)
 {
-    return from->owed + from->promised <= e->window && !turn_time_exceeds_budget(e, from->spent_ns) &&
+    return !waits_for_reader(e, from) && !turn_time_exceeds_budget(e, from->spent_ns) &&
            !turn_time_exceeds_budget(e, from->planned_ns) && !from->fetch.waits;
 }
 
@@ -97,7 +107,7 @@ static uint32_t parking_timestamp_ms(const nd_engine *e) { return (uint32_t)(e->
 
 static void mark_waiting_for_reader(const nd_engine *e, origin *from)
 {
-    if (from->parked_at < from->parked.len && from->owed + from->promised > e->window)
+    if (from->parked_at < from->parked.len && waits_for_reader(e, from))
         put32(from->parked.p + from->parked_at + 4, PARKED_UNREAD);
 }
 

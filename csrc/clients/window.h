@@ -6,14 +6,16 @@
 /* An acknowledgement to a serving worker has any number of these items: u32 conn, u32 gen, u32 bytes. */
 #define TAKEN_BYTES 12
 #define TAKEN_GONE UINT32_MAX /* the client has left, so its parked commands are dropped */
+#define TAKEN_ROOM 0          /* there is room for the reply that was withheld (large_replies.h) */
 /* In a queue, this precedes another worker's command: u32 bytes of the command, u32 time in ms since which it waits. */
 #define QUEUED_HEADER 8
 
 /* These run at the client's worker. */
 void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker,
-                               size_t n);                /* counts reply bytes to acknowledge to the worker */
-void window_acknowledge(nd_engine *e, conn *c);          /* call after a send */
-void window_on_client_gone(nd_engine *e, conn *c);       /* the client has gone */
+                               size_t n);          /* counts reply bytes to acknowledge to the worker */
+void window_acknowledge(nd_engine *e, conn *c);    /* call after a send */
+void window_on_client_gone(nd_engine *e, conn *c); /* the client has gone */
+void window_grant_room(nd_engine *e, const conn *c, uint32_t worker);
 bool window_is_stuck(const nd_engine *e, const conn *c); /* whether its unread output is large or delays others */
 
 /* These run at the serving worker; window_reserve_for_command runs at both. */

@@ -31,6 +31,9 @@ typedef struct fetch_progress {
     uint64_t began_ns, spent_ns; /* start of the current probe, and time of the earlier ones */
 } fetch_progress;
 
+/* Whether the client's worker has memory for a large reply (clients/large_replies.h). */
+enum reply_room { ROOM_UNCHECKED, ROOM_WANTED, ROOM_GRANTED };
+
 /* One source of commands whose reads must wait for its writes: a connection here, or one of a peer. */
 typedef struct origin {
     uint32_t gen;
@@ -46,5 +49,6 @@ typedef struct origin {
     size_t parked_at;
     uint64_t moved_ms;    /* when a command of a peer's client last made progress (clients/progress.h) */
     fetch_progress fetch; /* disk fetch for its next command, which blocks all later ones */
+    enum reply_room room; /* for its next command, likewise */
 } origin;
 #endif

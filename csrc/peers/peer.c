@@ -3,7 +3,7 @@
  * Ring messages (type, then any number of items, little-endian, unaligned):
  *
  *   COMMANDS  u32 conn, u32 gen, u32 seq, u8 resp, u8 1 = TLS | 2 = patient, u16 command id, u16 vShard, u16 dest.stale, u32 argc, argc × {u32 length, bytes}
- *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, bytes
+ *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, u8 reply_room, bytes; with ROOM_WANTED, only the reply's u32 size
  *   TAKEN     u32 conn, u32 gen, u32 bytes: of replies that the client took, or that it has gone (window.c)
  *
  * conn, gen and seq come back as they were sent. A command sent to a process that died is answered UNKNOWN when it was
@@ -29,6 +29,8 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/budget.h"
+#include "clients/large_replies.h"
 #include "clients/progress.h"
 #include "clients/window.h"
 #include "engine/entry.h"
@@ -39,7 +41,7 @@
 
 #define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */
 #define COMMAND_PREFIX 20
-#define REPLY_PREFIX 16
+#define REPLY_PREFIX 17
 #define REPLIES_WAITING_MAX 8388608   /* above this many unsent reply bytes, the peer's commands wait */
 #define COMMANDS_WAITING_MAX 67108864 /* bytes that may wait for a full ring; only a hung worker leaves more */
 #define BUFFER_KEEP 1048576           /* a larger buffer is freed when it is empty */
@@ -105,9 +107,9 @@ void peers_report_progress(nd_engine *e)
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         peer *p = &e->peers[w];
         /* These wait for room, and are refused if that stops coming. */
-        for (size_t at = p->waiting_at; at < p->waiting.len && !has_reply_backlog(p);
-             at += QUEUED_HEADER + get32(p->waiting.p + at))
-            window_renew_queued_command(e, w, p->waiting.p + at, progress_now_ms(e));
+        const uint64_t moved_ms = has_reply_backlog(p) ? p->replied_ms : progress_now_ms(e);
+        for (size_t at = p->waiting_at; at < p->waiting.len; at += QUEUED_HEADER + get32(p->waiting.p + at))
+            window_renew_queued_command(e, w, p->waiting.p + at, moved_ms);
         for (uint32_t i = 0; i < e->backpressure[w].origins_cap; i++)
             if (e->backpressure[w].origins[i].parked.len)
                 window_report_progress(e, w, &e->backpressure[w].origins[i]);
@@ -215,19 +217,15 @@ static void push_replies(nd_engine *e, uint32_t worker)
         if (nd_ringset_push(e->rings, worker + 1, MSG_REPLIES, 0, &part, 1) == 0)
             break;
         p->replies_at = end; /* sent, or dropped because the peer is down */
+        p->replied_ms = progress_now_ms(e);
     }
     discard_consumed(&p->replies, &p->replies_at);
     e->backpressure[worker].behind = p->replies.len;
 }
 
-void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
+static void queue_reply(nd_engine *e, const dest *to, enum reply_room room, const void *bytes_, size_t n)
 {
     peer *p = &e->peers[to->src - 1];
-    origin *from = peer_client_state(e, to->src - 1u, to->conn, to->gen);
-    if (from) {
-        from->owed += n;
-        from->moved_ms = progress_now_ms(e);
-    }
     if (p->replies.len && p->replies.len + n > PEER_MSG_BYTES && !may_send_notifications(e))
         push_replies(e, to->src - 1u);
     uint8_t *q = extend_buffer(&p->replies, REPLY_PREFIX + n);
@@ -235,8 +233,35 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
     memcpy(q + 4, &to->gen, 4);
     memcpy(q + 8, &to->seq, 4);
     memcpy(q + 12, &(uint32_t){(uint32_t)n}, 4);
+    q[16] = (uint8_t)room;
     memcpy(q + REPLY_PREFIX, bytes_, n);
     e->backpressure[to->src - 1].behind = p->replies.len;
+}
+
+static enum reply_room check_reply_room(const nd_engine *e, const origin *from, const dest *to, size_t n)
+{
+    const dest *read = e->peers[to->src - 1].repeatable;
+    if (n < BUDGET_LARGE || !read || read->conn != to->conn || read->seq != to->seq)
+        return ROOM_UNCHECKED;
+    return from->room == ROOM_GRANTED || large_reply_fits(e, to->src - 1u, n) ? ROOM_GRANTED : ROOM_WANTED;
+}
+
+void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
+{
+    origin *from = peer_client_state(e, to->src - 1u, to->conn, to->gen);
+    if (!from) {
+        queue_reply(e, to, ROOM_UNCHECKED, bytes_, n);
+        return;
+    }
+    const enum reply_room room = check_reply_room(e, from, to, n);
+    from->moved_ms = progress_now_ms(e);
+    if (room == ROOM_WANTED) {
+        from->room = room;
+        queue_reply(e, to, room, &(uint32_t){(uint32_t)n}, 4);
+    } else {
+        from->owed += n;
+        queue_reply(e, to, room, bytes_, n);
+    }
 }
 
 /* Whether the peer has waiting commands, and the first can now be run or refused. */
@@ -344,6 +369,30 @@ static bool must_wait_for_disk(nd_engine *e, origin *from, const nd_cmdrow *row,
     return parking_end_disk_probe(&p, to);
 }
 
+/* Parks a command that was about to run, ahead of its client's later ones. */
+static void park_as_first(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n)
+{
+    if (past == PARKED) /* otherwise nothing of this client is parked */
+        window_requeue_parked(from, n);
+    else
+        ND_ASSERT(window_park_if_full(e, from, p, n));
+}
+
+/* Submits a client's command, whose arguments are in e->argv. Returns false if its reply was withheld. */
+static bool submit_for_client(nd_engine *e, origin *from, const nd_cmdrow *row, uint32_t vshard, uint32_t argc,
+                              const dest *to)
+{
+    peer *p = &e->peers[to->src - 1];
+    const uint32_t returns_data =
+        ND_CMD_READ | ND_CMD_RETURNS; /* other reads may pass their client's earlier commands */
+    p->repeatable = (row->flags & (returns_data | ND_CMD_TXN)) == returns_data ? to : NULL;
+    submit(e, row, vshard, e->argv, argc, to, from);
+    p->repeatable = NULL;
+    if (from->room == ROOM_GRANTED)
+        from->room = ROOM_UNCHECKED;
+    return from->room != ROOM_WANTED;
+}
+
 /* Handles the command at data[*at..n), and advances *at. Returns false if it is malformed. */
 static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, size_t n, size_t *at, enum past past)
 {
@@ -379,18 +428,17 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         return true;
     }
     if (__builtin_expect(e->probes, 0) && from && must_wait_for_disk(e, from, row, vshard, argc, &to)) {
-        if (past == PARKED) /* otherwise nothing of this client is parked, so the command becomes the first */
-            window_requeue_parked(from, n);
-        else
-            ND_ASSERT(window_park_if_full(e, from, q, (size_t)(data + *at - q)));
+        park_as_first(e, from, past, q, (size_t)(data + *at - q));
         return true;
     }
     e->m->commands_served_for_peers++;
     const uint64_t busy_ns = e->busy_ns;
     if (vshard < e->vshard_first || vshard > e->vshard_last)
         deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* the sender's routes were stale */
-    else if (from || !parking_delays_command(e, row, vshard, e->argv, argc, &to, NULL, NULL))
-        submit(e, row, vshard, e->argv, argc, &to, from);
+    else if (from && !submit_for_client(e, from, row, vshard, argc, &to))
+        park_as_first(e, from, past, q, (size_t)(data + *at - q));
+    else if (!from && !parking_delays_command(e, row, vshard, e->argv, argc, &to, NULL, NULL))
+        submit(e, row, vshard, e->argv, argc, &to, NULL);
     if (from && e->busy_ns != busy_ns)
         window_charge_run_time(e, worker, to.conn, from, e->busy_ns - busy_ns);
     return true;
@@ -442,12 +490,24 @@ static bool handle_reply(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, 
     if (!(to.conn & CONN_CALL) && to.conn >= e->cfg.connections_max)
         return false;
     uint32_t n = get32(q + 12);
-    conn *c = to.conn & CONN_CALL ? NULL : e->conns[to.conn];
-    if (c && c->origin.gen == to.gen && !conn_slot_is_pending(c, to.seq))
-        window_add_unacknowledged(e, c, worker, n);  /* the slot was already answered, so this reply is dropped */
-    if (!(to.conn & CONN_CALL) || to.gen == e->life) /* a previous process's call token may have been reused */
-        deliver_reply(e, &to, q + REPLY_PREFIX, n);
     *at += REPLY_PREFIX + n;
+    if (to.conn & CONN_CALL) {
+        if (to.gen == e->life) /* a previous process's call token may have been reused */
+            deliver_reply(e, &to, q + REPLY_PREFIX, n);
+        return true;
+    }
+    conn *c = e->conns[to.conn];
+    if (!c || c->origin.gen != to.gen)
+        return true;
+    if (q[16] == ROOM_WANTED) {
+        large_reply_on_withheld(e, c, worker, to.seq, get32(q + REPLY_PREFIX));
+        return true;
+    }
+    if (!conn_slot_is_pending(c, to.seq))
+        window_add_unacknowledged(e, c, worker, n); /* the slot was already answered, so this reply is dropped */
+    else if (q[16] == ROOM_GRANTED)
+        conn_slot_at(c, to.seq)->room = ROOM_GRANTED;
+    deliver_reply(e, &to, q + REPLY_PREFIX, n);
     return true;
 }
 
@@ -461,6 +521,8 @@ static bool handle_acknowledgement(nd_engine *e, uint32_t worker, const nd_ring_
     uint32_t n = get32(q + 8);
     if (!from)
         return true;
+    if (n == TAKEN_ROOM && from->room == ROOM_WANTED)
+        from->room = ROOM_GRANTED;
     if (n == TAKEN_GONE)
         window_drop_parked(from);
     from->owed -= n < from->owed ? n : from->owed;

@@ -9,6 +9,8 @@ struct peer {       /* one for each other worker */
     bytes waiting;  /* the peer's commands that are held back by backpressure, from waiting_at on */
     size_t replies_at, waiting_at;
     uint32_t waiting_n;
+    uint64_t replied_ms;    /* when replies last went into the ring */
+    const dest *repeatable; /* of the peer's read that is running, if its reply may be withheld */
 };
 
 size_t peer_command_bytes(const nd_arg *argv, uint32_t argc);

@@ -22,6 +22,7 @@
 #include "clients/budget.h"
 #include "clients/databases.h"
 #include "clients/owned_keys.h"
+#include "clients/large_replies.h"
 #include "clients/moved.h"
 #include "clients/tls.h"
 #include "clients/turn_time.h"
@@ -783,6 +784,8 @@ static void resume_connections(nd_engine *e)
         if (!c || !c->resuming)
             continue;
         c->resuming = false;
+        if (large_reply_is_next(c))
+            large_reply_request_memory(e, c);
         if (c->solo == SOLO_WAITS && c->head == c->tail && !c->origin.fetch.waits)
             dispatch_deferred(e, c);
         if (c->in.len)

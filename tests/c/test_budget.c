@@ -1,4 +1,5 @@
 /* test_budget.c: what all clients together make a worker hold has a bound: large commands and replies wait, then are refused. */
+#include "clients/budget.h"
 #include "worker_kit.h"
 
 #define VALUE (8u << 20)
@@ -12,6 +13,8 @@ static void start(worker *ws)
     clients_bytes_max = MAX;
     output_bytes_max = 64 << 20;
     start_both(ws);
+    for (worker *w = ws; w < ws + WORKERS; w++)
+        nd_engine_share_connection_limit(w->engine, w->shm, CLIENTS);
 }
 
 /* Until nothing moves: what is sent goes out, nothing is read. */
@@ -90,9 +93,36 @@ static void large_replies_take_turns(uint32_t owner)
     cs[0].out_len = cs[0].sent = cs[0].in_len = 0;
     for (uint32_t i = 0; i < CLIENTS; i++)
         say(&cs[i], "get", key_of(owner, 0), NULL, 0);
+    send_only(ws, cs, CLIENTS);
+    ND_ASSERT(nd_engine_client_memory(ws[0].engine) < CLIENTS * VALUE);
     serve(ws, cs, CLIENTS, 1);
     for (uint32_t i = 0; i < CLIENTS; i++) {
-        ND_ASSERT(cs[i].in_len == VALUE + 12 || (owner == 1 && says(&cs[i], "-OVERLOAD\r\n")));
+        ND_ASSERT(cs[i].in_len == VALUE + 12);
+        client_end(&cs[i]);
+    }
+    end_both(ws);
+}
+
+/* Later replies fill the budget, and a later write must not pass the read that waits. */
+static void withheld_replies_keep_their_order(void)
+{
+    worker ws[WORKERS];
+    client cs[CLIENTS];
+    start(ws);
+    for (uint32_t i = 0; i < CLIENTS; i++) {
+        cs[i] = connect_to(&ws[0]);
+        say(&cs[i], "set", key_of(0, 0), value, VALUE);
+        say(&cs[i], "set", key_of(1, i), value, VALUE / 8);
+        serve(ws, &cs[i], 1, 2);
+        cs[i].out_len = cs[i].sent = cs[i].in_len = 0;
+        say(&cs[i], "get", key_of(1, i), NULL, 0);
+        say(&cs[i], "get", key_of(0, 0), NULL, 0);
+        say(&cs[i], "set", key_of(1, i), "v", 1);
+    }
+    send_only(ws, cs, CLIENTS);
+    serve(ws, cs, CLIENTS, 3);
+    for (uint32_t i = 0; i < CLIENTS; i++) {
+        ND_ASSERT(cs[i].in_len == VALUE / 8 + 12 + VALUE + 12 + 5);
         client_end(&cs[i]);
     }
     end_both(ws);
@@ -133,6 +163,7 @@ int main(void)
     half_commands();
     large_replies_take_turns(0);
     large_replies_take_turns(1);
+    withheld_replies_keep_their_order();
     who_does_not_read_gives_way();
     return 0;
 }

@@ -51,7 +51,7 @@ static char dirs[WORKERS][64];
 static inline nd_cmdtab *new_table(void)
 {
     nd_cmdtab *t = nd_cmdtab_new();
-    ND_ASSERT(nd_cmdtab_add(t, "get", 1, 2, ND_CMD_READ | ND_CMD_VALUE, 1, 1, 1, "get") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "get", 1, 2, ND_CMD_READ | ND_CMD_VALUE | ND_CMD_RETURNS, 1, 1, 1, "get") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "set", 2, -3, ND_CMD_WRITE, 1, 1, 1, "set") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "mget", 3, -2, ND_CMD_READ | ND_CMD_SPLIT, 1, -1, 1, "mget") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "pttl", 4, 2, ND_CMD_READ, 1, 1, 1, "pttl") == 0);
