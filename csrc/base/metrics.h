@@ -95,7 +95,8 @@ typedef struct nd_metrics {
     uint64_t commands_denied, auth_failures, auth_refusals, protected_refusals, auth_timeouts;
     uint64_t acl_denied_commands, acl_denied_keys, acl_denied_channels, query_limit_closed, fields_expired;
     uint64_t bytes_in, bytes_out;
-    uint64_t client_room; /* free bytes of the budget for clients (clients/large_replies.h) */
+    uint64_t cpu_lag_ends_ms; /* clients/cpu_lag.h */
+    uint64_t client_room;     /* free bytes of the budget for clients (clients/large_replies.h) */
     uint64_t turns, batches, batch_bytes;
     uint64_t wal_appends, wal_bytes, wal_backend, wal_segments, wal_segment_bytes, journal_appends, journal_writes;
     uint64_t store_rows, store_answers, store_resident_rows, store_dirty_rows, store_dirty_bytes, store_memory_bytes;

@@ -1,9 +1,9 @@
 /* admission.c: see admission.h. */
 #include "clients/admission.h"
 
-#define QUEUE_MS 30 /* the time that admitted work should spend in queues */
-#define LATE_TICK_US 300000
-#define SMALL_BYTES 4096 /* a connection without work in flight never waits with a command up to this size */
+#define QUEUE_MS 30        /* the time that admitted work should spend in queues */
+#define HALVING_LAG_MS 100 /* a CPU lag of this much halves the minimum */
+#define SMALL_BYTES 4096   /* a connection without work in flight never waits with a command up to this size */
 
 static bool fits_share(const admission *a, const conn *c, size_t cost)
 {
@@ -111,12 +111,7 @@ void admission_resume_waiting(nd_engine *e)
     a->eased = false;
 }
 
-void admission_lift_limit(nd_engine *e)
-{
-    /* A worker whose own ticks are late lacks CPU time, and more work would make that worse. */
-    if (e->now_us < e->admission.tick_us + LATE_TICK_US)
-        e->admission.lifted_until_us = e->now_us + e->cfg.deadline_ms * 1000ull;
-}
+void admission_lift_limit(nd_engine *e) { e->admission.lifted_until_us = e->now_us + e->cfg.deadline_ms * 1000ull; }
 
 void admission_update_limit(nd_engine *e)
 {
@@ -128,6 +123,7 @@ void admission_update_limit(nd_engine *e)
         a->completed_at_tick = a->completed;
         a->tick_us = e->now_us;
     }
-    const bool applies = e->cfg.admit_bytes_min && e->now_us >= a->lifted_until_us;
-    a->limit = applies ? e->cfg.admit_bytes_min + a->measured : UINT64_MAX;
+    const bool applies = e->cfg.admit_bytes_min && (e->now_us >= a->lifted_until_us || e->cpu_lag_ms);
+    const uint64_t least = e->cfg.admit_bytes_min * HALVING_LAG_MS / (HALVING_LAG_MS + e->cpu_lag_ms);
+    a->limit = applies ? least + a->measured : UINT64_MAX;
 }

@@ -8,7 +8,8 @@
  * turns as room appears.
  *
  * A command that waits here has no deadline. So when admitted work stalls, the limit is lifted for a while: the waiting
- * commands then either run or get their errors, within the limits on memory (backpressure.h).
+ * commands then either run or get their errors, within the limits on memory (backpressure.h). While a worker
+ * lacks CPU time (cpu_lag.h), the limit stays in force and its minimum shrinks.
  */
 #ifndef ND_ADMISSION_H
 #define ND_ADMISSION_H

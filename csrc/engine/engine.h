@@ -184,9 +184,10 @@ struct nd_engine {
     uint64_t window;     /* unacknowledged reply bytes that a worker may send to another worker's client */
     bool leaving;        /* set by nd_engine_begin_drain */
     bool tells;          /* backpressure.taken has grown since the rings were last flushed */
-    bool store_full;     /* writes that need space wait for a checkpoint */
-    bool probes;         /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
-    conn **conns;        /* client connections, by index */
+    uint32_t configured_deadline_ms, cpu_lag_ms; /* cfg.deadline_ms follows from these (clients/cpu_lag.h) */
+    bool store_full;                             /* writes that need space wait for a checkpoint */
+    bool probes;  /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
+    conn **conns; /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
     struct {

@@ -253,6 +253,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     if (!e)
         return -ENOMEM;
     e->cfg = *cfg;
+    e->configured_deadline_ms = cfg->deadline_ms;
     e->store = store;
     e->tab = tab;
     e->m = metrics;

@@ -10,6 +10,7 @@
 #include "clients/admission.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
+#include "clients/cpu_lag.h"
 #include "clients/turn_time.h"
 #include "engine/remotes.h"
 #include "clients/progress.h"
@@ -95,6 +96,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     e->now_us = now_us;
     uint32_t now_ms = (uint32_t)(now_us / 1000);
     const bool catches_up = now_us < e->script->catch_up_us; /* replies that came during a long command are unread */
+    cpu_lag_update(e);
     backlog_begin_tick(e);
     remotes_observe_lanes(e);
     batches_report_progress(e);

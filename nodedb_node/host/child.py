@@ -11,7 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from nodedb_node import log
-from nodedb_node.host.aside import CoreChooser
+from nodedb_node.host.aside import CoreChooser, run_queue_wait_ns
 from nodedb_node.host.boot import BootParams, decode
 from nodedb_node.host.datadir import read_member_list
 from nodedb_node.ids import Process, process_name
@@ -101,6 +101,11 @@ class CpuAffinity:
         if cores:
             with suppress(OSError):
                 os.sched_setaffinity(thread_id, [*cores, own] if own_core and own is not None else cores)
+
+
+def cpu_wait_us() -> int:
+    """Returns how long the main thread has waited for a core so far, or 0 if the kernel does not say."""
+    return run_queue_wait_ns(_read_proc_file("/proc/self/schedstat")) // 1000
 
 
 def _read_proc_file(path: str) -> str:

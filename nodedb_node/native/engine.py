@@ -211,6 +211,9 @@ class Engine:
         """Refuses clients while all workers together have this many connections."""
         lib.nd_engine_share_connection_limit(self.handle, shm, connections_max)
 
+    def report_cpu_wait(self, now_us: int, waited_us: int) -> None:
+        lib.nd_engine_report_cpu_wait(self.handle, now_us, waited_us // 1000)
+
     def client_memory(self) -> int:
         return int(lib.nd_engine_client_memory(self.handle))
 

@@ -1,4 +1,6 @@
 /* test_overload.c: workers that get more than they can take slow their clients down, and refuse nothing. */
+#include "clients/budget.h"
+#include "clients/cpu_lag.h"
 #include "rounds_kit.h"
 
 static void expect_only(worker *ws, client *c, const char *reply, uint32_t n)
@@ -216,6 +218,24 @@ static void unadmitted_writes_learn_of_a_hung_disk(void)
     end_all(ws, &c, 1);
 }
 
+static void a_worker_that_waits_for_a_cpu_is_not_stuck(bool then_hangs)
+{
+    worker ws[WORKERS];
+    client c;
+    start_bulk_loads(ws, &c, 1);
+    nd_engine_share_connection_limit(ws[0].engine, ws[0].shm, 10);
+    nd_engine_report_cpu_wait(ws[1].engine, now_us, 1200);
+    pass_time(ws, 7000);
+    ND_ASSERT(ws[0].engine->admission.limit < 5000);
+    if (then_hangs)
+        pass_time(ws, 16000);
+    else
+        rounds_to_finish(ws);
+    serve(ws, &c, 1, BULK);
+    ND_ASSERT(!memchr(c.in, then_hangs ? ':' : '-', c.in_len));
+    end_all(ws, &c, 1);
+}
+
 /* The subscriber's worker takes no turns at first, and the messages exceed what the ring's queue holds. */
 static void a_publisher_waits_for_another_worker(void)
 {
@@ -276,6 +296,8 @@ int main(void)
     connections_share_a_short_queue();
     the_limit_follows_the_rate();
     unadmitted_writes_learn_of_a_hung_disk();
+    a_worker_that_waits_for_a_cpu_is_not_stuck(false);
+    a_worker_that_waits_for_a_cpu_is_not_stuck(true);
     a_publisher_waits_for_another_worker();
     partly_read_commands_do_not_block_each_other();
     return 0;

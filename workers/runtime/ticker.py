@@ -9,7 +9,7 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.clocks.system import now_us
-from nodedb_node.host.child import CpuAffinity
+from nodedb_node.host.child import CpuAffinity, cpu_wait_us
 from nodedb_node.native import engine as native
 from nodedb_node.native.engine import Engine
 from workers.runtime.checkpoint_thread import CheckpointThread
@@ -32,7 +32,7 @@ class PeriodicWork:
     stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
-        self._due_us = now_us()
+        self._due_us, self._cpu_wait_us = now_us(), cpu_wait_us()
         self._turns_seen = self._calm_ticks = self._refused_ticks = 0
         self._unfinished = False
 
@@ -53,6 +53,9 @@ class PeriodicWork:
             self._refused_ticks -= 1
             if self._refused_ticks == 0:
                 self.engine.refuse_writes(-1)
+        if metrics.turns != self._turns_seen:
+            before_us, self._cpu_wait_us = self._cpu_wait_us, cpu_wait_us()
+            self.engine.report_cpu_wait(now, min(late_us, max(0, self._cpu_wait_us - before_us)))
         self.poll(now, late_us > TICK_S * 1e6)
         turns, self._turns_seen = self._turns_seen, metrics.turns
         calm = turns == self._turns_seen and not (self._unfinished or self.stopping() or self._refused_ticks)

@@ -432,7 +432,7 @@ static void handle_slice_request(nd_engine *e, uint32_t vshard, const nd_arg *ar
     if (!waiting && barrier)
         waiting = find_waiting_lock_request(e, barrier - 1u, vshard, &tx);
     if (waiting && !deferred_is_past_deadline(e, waiting)) { /* cancel the queued lock request by expiring it */
-        waiting->start_ms = (uint32_t)(e->now_us / 1000) - e->cfg.deadline_ms;
+        waiting->start_ms = (uint32_t)(e->now_us / 1000) - INT32_MAX / 2; /* the deadline may yet grow */
         deliver_error(e, &waiting->to, e->texts[ND_TEXT_TRYAGAIN]);
     }
     if (g && !holds_leader_lease(g)) /* a newer leader may hold the lock without this worker knowing */
