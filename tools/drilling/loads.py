@@ -28,7 +28,7 @@ LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
 BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
 LIGHT_PAUSE_S = 0.02
-UNREAD_BYTES_MAX = 24 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
+UNREAD_BYTES_MAX = 16 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
 SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
 SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH', KEYS[2], KEYS[1])"
 
@@ -143,6 +143,7 @@ class Load:
         self.tally = Tally()
         self._work, self._ports, self._peak = work, itertools.cycle(ports), peak
         self._unread: dict[Link, int] = {}  # by subscriber; a message has the size of its PUBLISH
+        self._has_read = asyncio.Event()
         self._numbers = itertools.count()
         self._commands = [one for n in range(work.batch) for one in work.operation(f"{BATCH}:{n}", n)]
         self._batch = b"".join(encode(*command) for command in self._commands)
@@ -163,7 +164,7 @@ class Load:
             batches = replies = 0
             while True:
                 while not self._peak and batches < replies // len(self._commands) + PEAK_BATCHES:
-                    self._send_batch(link)
+                    await self._send_batch(link)
                     batches += 1
                 count = await link.read_replies()
                 replies += count
@@ -172,14 +173,15 @@ class Load:
     async def _offer(self, link: Link) -> None:
         tally = self.tally
         while True:
-            self._send_batch(link)
+            await self._send_batch(link)
             await link.writer.drain()
-            while max(self._unread.values(), default=0) > UNREAD_BYTES_MAX:
-                await asyncio.sleep(LIGHT_PAUSE_S)
             due_s = tally.began_s + tally.offered / (OVERLOAD * max(self._peak, tally.rate))
             await asyncio.sleep(max(0, due_s - time.monotonic()))
 
-    def _send_batch(self, link: Link) -> None:
+    async def _send_batch(self, link: Link) -> None:
+        while max(self._unread.values(), default=0) > UNREAD_BYTES_MAX:
+            self._has_read.clear()
+            await self._has_read.wait()
         link.writer.write(self._batch.replace(BATCH.encode(), b"%08d" % (next(self._numbers) % self._work.batches_max)))
         self.tally.offered += self._work.batch
         for subscriber in self._unread:
@@ -192,7 +194,8 @@ class Load:
                 while self._work.consumer[0] == "SUBSCRIBE":
                     self._unread.setdefault(link, 0)
                     size = len(await link.receive())
-                    self._unread[link] -= size
+                    self._unread[link] = max(0, self._unread[link] - size)  # an earlier load's messages come too
+                    self._has_read.set()
 
     async def _log_in(self) -> None:
         while True:
