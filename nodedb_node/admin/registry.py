@@ -401,7 +401,7 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
 """One metric for each field of a worker's counter block, except those in PROCESS_WORDS."""
 
 PROCESS_WORDS = frozenset({"started_ms", "heartbeat_us", "client_room", "cpu_lag_ends_ms"})
-"""The fields of the counter block that are exposed through PROCESS_METRICS."""
+"""The fields of the counter block that are exposed through PROCESS_METRICS, or that only other workers read."""
 
 
 def _define_process_metric(name: str, kind: MetricType, source: str, unit: str, text: str) -> MetricDefinition:
