@@ -21,6 +21,10 @@ def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
             yield f"NOT ALIKE: {name} is {a.plan.get(name, 'the default')} in A, {b.plan.get(name, 'the default')} in B"
     if a.knee is not None and b.knee is not None:
         yield f"knee: A keeps up with {a.knee:,.0f} requests/s, B with {b.knee:,.0f}"
+        yield _format_comparison("knees, and B ÷ A", a.knee, b.knee, format_number)
+        for name, result in (("A", a), ("B", b)):
+            for step in result.steps:
+                yield from (f"  {name} at {step.per_second:,.0f}/s: {text}" for text in step_warnings(step))
     pairs = list(steps_at_same_rate(a, b))
     if not pairs:
         yield "they have no rate in common"

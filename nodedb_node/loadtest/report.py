@@ -70,7 +70,7 @@ def headline_step(result: Result) -> RateStepResult:
 def summary_sentences(result: Result) -> Iterator[str]:
     """The test's conclusions, in a sentence each."""
     if result.knee is not None:
-        yield f"It keeps up with {result.knee:,.0f} requests a second."
+        yield f"It keeps up with {result.knee:,.0f} requests a second: this is the knee."
     if result.verified is not None:
         found = result.verified
         if found.wrong:
@@ -97,7 +97,7 @@ def render_headline(step: RateStepResult) -> str:
     trouble = step.totals.failed + step.totals.lost + step.totals.unsent
     shown = [(format_number(step.per_second), "requests/s", False)]
     shown += [(format_duration(step.percentiles_ms[name]), f"p{name}", False) for name in ("50", "99", "99.9")]
-    shown.append((f"{trouble:,}", "errors or no answer", trouble > 0))
+    shown.append((f"{trouble:,}", "failed, unanswered or unsent", trouble > 0))
     cells = (f"<div{' class=bad' * bad}><b>{text}</b><span class=soft>{name}</span></div>" for text, name, bad in shown)
     return f"<div class=tiles>{''.join(cells)}</div>"
 

@@ -52,6 +52,6 @@ def _format_step_measurements(step: RateStepResult) -> Iterator[str]:
 def step_warnings(step: RateStepResult) -> Iterator[str]:
     """Yields the reasons to distrust a step's latencies. The HTML report shows them too."""
     if step.totals.lost or step.totals.unsent:
-        yield f"{step.totals.lost:,} never answered, {step.totals.unsent:,} never sent: counted as long as was waited"
+        yield f"{step.totals.lost:,} never answered, {step.totals.unsent:,} never sent: their wait counts as latency"
     if step.offered and step.late_ms_max > max(1.0, step.percentiles_ms["99"]):
         yield f"the load itself was up to {step.late_ms_max:.1f} ms late: this machine is too busy"

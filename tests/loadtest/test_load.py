@@ -45,6 +45,9 @@ def test_every_form_of_a_result_gives_its_knee_and_its_warnings():
     for text in (page, "".join(format_text_report(result)), "".join(format_result_comparison(result, result))):
         assert "keeps up with 1,392" in text and "this machine is too busy" in text
     assert render_headline(knee) in page and page.count("3 times") == 2
+    other = replace(result, steps=(closed,), knee=696.0)  # two searches for a knee share no offered rate
+    compared = "\n".join(format_result_comparison(result, other))
+    assert "0.50" in compared and "A at 1,392/s: the load itself" in compared
 
 
 def test_a_stall_is_charged_to_all_who_were_due_meanwhile():
