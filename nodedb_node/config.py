@@ -296,7 +296,7 @@ class CpuSection(Struct, frozen=True):
     numa: Annotated[bool, describe_setting("flag", "Bind a pinned worker's memory to its NUMA node.")] = True
     cores: Annotated[
         list[Core],
-        describe_setting("cores", "Cores the node may use, e.g. to share a machine between nodes. Empty: all."),
+        describe_setting("cores", 'Cores the node may use, as a list or as "0-7,16". Empty: all.'),
     ] = []
     reserved: Annotated[list[Core], describe_setting("cores", "Cores to leave to other programs.")] = []
 

@@ -482,7 +482,7 @@ def large(
     base: Path, budget_mib: int, seconds: float, delay_us: int, only: tuple[str, ...], steady: float | None
 ) -> None:
     """Measures cold reads, absent keys, expiry and bytes written, with ten times as much data as memory. --steady exits
-    with 1 if memory or disk use grows while the live data stays constant."""
+    with 1 if memory or disk use grows while the live data stays constant. Needs 5 GB of disk."""
     plan = large_run.RunSize(budget_mib, seconds, delay_us)
     if steady:
         sys.exit(not large_run.run_steady_load(base, plan, steady, click.echo))

@@ -79,6 +79,7 @@ class OwnedTableClient:
         self.steps += [self.migrate] * (number == 1)
         self.steps += [self.rewrite_pages] * (number == 2)
         self._edition, self._editions, self._rewrite_at_s = 0, {0}, 0.0  # `_editions`: those that may be stored
+
     def _random_name(self) -> str:
         return f"name{self._rng.randrange(NAMES)}"
 
