@@ -115,7 +115,9 @@ def test_a_write_whose_process_ends_is_not_to_be_sent_again():
     """The process may have committed it."""
     link = Mock(call=AsyncMock(side_effect=ProcessExited(ENDED)))
     service = Mock(sidecar=Mock(ensure_started=AsyncMock(return_value=link)))
-    context = Mock(db=0, worker=0, session=Mock(gen=1), sql=Mock(command=partial(SqlService.command, service)))
+    service._host.boot.cluster = None
+    service.command, service.query = partial(SqlService.command, service), partial(SqlService.query, service)
+    context = Mock(db=0, worker=0, session=Mock(gen=1), sql=service)
     for text, word in {"SELECT 1": "TRYAGAIN", "update t": "UNKNOWN", " " * 5000 + "DELETE FROM t": "UNKNOWN"}.items():
         with pytest.raises(Refused, match=f"^{word}"):
             asyncio.run(sql_command(context, [b"sql", text.encode()]))
