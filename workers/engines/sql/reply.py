@@ -44,8 +44,21 @@ def _with_text_leaves(found: Any) -> Any:
     return type(found)(map(_with_text_leaves, found)) if isinstance(found, list | tuple) else found
 
 
+def _nanoseconds_as_text(kind: pa.DataType) -> pa.DataType:
+    """Returns the type with text in place of its timestamps in nanoseconds, which Python cannot hold."""
+    if pa.types.is_struct(kind):
+        return pa.struct([field.with_type(_nanoseconds_as_text(field.type)) for field in kind])
+    if pa.types.is_map(kind):
+        return pa.map_(_nanoseconds_as_text(kind.key_type), _nanoseconds_as_text(kind.item_type))
+    if hasattr(kind, "value_field"):
+        return pa.list_(_nanoseconds_as_text(kind.value_type))
+    return pa.string() if pa.types.is_timestamp(kind) and kind.unit == "ns" else kind
+
+
 def column_values(column: pa.ChunkedArray) -> list[Any]:
     """Converts a column to Python values, or to text if it has dates outside Python's range."""
+    if pa.types.is_nested(column.type) and "timestamp[ns" in str(column.type):
+        column = column.cast(_nanoseconds_as_text(column.type))
     if "interval" in str(column.type) or pa.types.is_nested(column.type):
         return [*map(_with_text_leaves, python_values(column))]
     try:
