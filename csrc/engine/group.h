@@ -34,6 +34,7 @@ typedef struct away { /* one group's commands to be forwarded, oldest first */
     uint64_t term;         /* the term when they were sent */
     bool guests;           /* some of the commands came from other nodes; they wait to run here, or were passed on */
     bool declined;         /* this leader's log accepts nothing at present, so do not retry at once */
+    bool has_no_steps;     /* no unsent command may overtake the others (forward.c) */
     uint64_t refused;      /* the newest term in which the presumed leader denied leading */
     uint64_t moved_ms;     /* when the commands that wait to run here last came closer to that */
     forward_cmd *notified; /* the command that got the latest progress notice, or NULL */

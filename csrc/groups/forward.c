@@ -79,8 +79,18 @@ static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
     put32(q + COMMAND_PREFIX, k->argc);
     memcpy(q + COMMAND_PREFIX + 4, k->args, k->n);
     k->sent = true;
+    k->overtook_in = 0;
     g->away.sent++;
     e->m->commands_forwarded++;
+}
+
+static void append_to_queue(away *a, forward_cmd *k)
+{
+    if (a->last)
+        a->last->next = k;
+    else
+        a->first = k;
+    a->last = k;
 }
 
 static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
@@ -114,6 +124,16 @@ static void submit_locally(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
     e->remote_ns += e->busy_ns - busy_ns;
 }
 
+static void submit_dequeued(nd_engine *e, forward_cmd *k)
+{
+    e->went_on = true;
+    progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
+    nd_arg *argv = args_decode(k->args, k->argc);
+    submit_locally(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
+    free(argv);
+    free(k);
+}
+
 /* Whether the leader keeps the command queued until a checkpoint has made room. Other nodes do not know that the store
  * is full, and so go on admitting writes. */
 static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const dest *to)
@@ -129,14 +149,8 @@ static void submit_queued_locally(nd_engine *e, group *g)
             g->away.moved_ms = e->backlog.drained_ms;
             return;
         }
-        e->went_on = true;
         g->away.moved_ms = progress_now_ms(e);
-        forward_cmd *k = dequeue_command(e, g, NULL, g->away.first);
-        progress_renew(e, &k->to, &k->start_ms, g->away.moved_ms);
-        nd_arg *argv = args_decode(k->args, k->argc);
-        submit_locally(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
-        free(argv);
-        free(k);
+        submit_dequeued(e, dequeue_command(e, g, NULL, g->away.first));
     }
 }
 
@@ -203,13 +217,71 @@ static bool awaits_earlier_replies(const nd_engine *e, const group *g)
     return false;
 }
 
+/* A client's optimistic read is a step too, but may rely on its place behind that client's writes. */
+static bool may_overtake(const nd_engine *e, const forward_cmd *k)
+{
+    return is_transaction_step(e, k->row, &k->to) && locks_request_needs_no_order(e, k->row, k->args);
+}
+
+static void send_steps_ahead(nd_engine *e, group *g)
+{
+    remote *leader = g->leader && g->term > g->away.refused ? remote_find_or_add(e, g->leader) : NULL;
+    if (!leader || !leader->up)
+        return;
+    g->away.has_no_steps = true;
+    for (forward_cmd *k = g->away.unsent; k; k = k->next)
+        if (!k->sent && may_overtake(e, k)) {
+            send_command(e, g, leader, k);
+            k->overtook_in = g->term;
+        }
+}
+
+static void submit_steps_ahead(nd_engine *e, group *g)
+{
+    if (g->away.declined || !holds_leader_lease(g))
+        return;
+    g->away.has_no_steps = true;
+    away steps = {0}; /* submitting one may change the group's queue */
+    for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
+        next = k->next;
+        if (k->sent || !may_overtake(e, k)) {
+            before = k;
+            continue;
+        }
+        dequeue_command(e, g, before, k)->next = NULL;
+        append_to_queue(&steps, k);
+    }
+    for (forward_cmd *k = steps.first, *next; k; k = next) {
+        next = k->next;
+        submit_dequeued(e, k);
+    }
+}
+
+/* Makes the current leader the queue's receiver, if only steps that were sent to it are still unanswered. */
+static bool try_switch_to_leader(group *g)
+{
+    if (!g->leader)
+        return false;
+    for (const forward_cmd *k = g->away.first; k; k = k->next)
+        if (k->sent && k->overtook_in != g->term)
+            return false;
+    g->away.term = g->term;
+    g->away.leader = g->away.member = g->leader;
+    return true;
+}
+
 void forward_dispatch(nd_engine *e, group *g)
 {
     away *a = &g->away;
     if (a->guests && !g->leads)
         reject_forwarded(e, g);
-    if (!a->first || awaits_earlier_replies(e, g))
+    if (!a->first)
         return;
+    if (awaits_earlier_replies(e, g) && !try_switch_to_leader(g)) {
+        if (!a->has_no_steps)
+            (g->leads ? submit_steps_ahead : send_steps_ahead)(e, g);
+        return;
+    }
     if (g->open || g->sealed)
         return; /* unproposed writes may be older than the queued commands, so they must go to the log first */
     if (g->leads) {
@@ -269,15 +341,6 @@ static forward_cmd *copy_command(nd_engine *e, const nd_cmdrow *row, uint32_t vs
     return k;
 }
 
-static void append_to_queue(away *a, forward_cmd *k)
-{
-    if (a->last)
-        a->last->next = k;
-    else
-        a->first = k;
-    a->last = k;
-}
-
 void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                      const dest *to)
 {
@@ -288,6 +351,7 @@ void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vsha
     if (!g->away.unsent)
         g->away.unsent = k;
     g->away.guests |= (to->src & SRC_REMOTE) != 0;
+    g->away.has_no_steps &= !may_overtake(e, k);
     forward_dispatch(e, g);
 }
 
@@ -302,6 +366,7 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child)
         away *a = &vshard_group(e, k->vshard)->away;
         next = k->next;
         k->next = NULL;
+        k->overtook_in = 0;
         append_to_queue(a, k);
         a->unsent = a->first;
         a->sent += k->sent;
@@ -439,7 +504,8 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         k->sent = false;
         g->away.sent--;
         g->away.unsent = g->away.first;
-        g->away.refused = g->away.term;
+        g->away.refused = k->overtook_in ? k->overtook_in : g->away.term;
+        g->away.has_no_steps &= !may_overtake(e, k);
     } else {
         if (get32(q + 12) && q[REPLY_PREFIX] != '-') {
             from->answered_id = k->id;
@@ -450,7 +516,7 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         free(k);
     }
     remote_drop_partial_reply(from);
-    if (g->away.sent == 0)
+    if (g->away.sent == 0 || g->away.term != g->term)
         forward_dispatch(e, g);
     return true;
 }
@@ -508,7 +574,7 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
             fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
         }
         g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
-        g->away.declined = false;
+        g->away.declined = g->away.has_no_steps = false;
         forward_dispatch(e, g);
     }
 }

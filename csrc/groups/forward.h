@@ -8,6 +8,9 @@
  * keep their order, and none runs twice. A write that is in flight when the connection breaks gets UNKNOWN. Commands
  * for a group without a leader wait until there is one, or until shortly before their deadline.
  *
+ * After a change of leader, commands wait for the replies of the old one. The steps of distributed transactions do not:
+ * the old leader may have passed a script to the coordinator, and then its reply depends on them.
+ *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.
  */
@@ -37,7 +40,8 @@ typedef struct forward_cmd {
     const nd_cmdrow *row;
     uint32_t id, vshard, argc, start_ms;
     bool sent;
-    bool is_slow; /* it has got the notice PROGRESS_SLOW */
+    bool is_slow;         /* it has got the notice PROGRESS_SLOW */
+    uint64_t overtook_in; /* the term to whose leader it was sent ahead of earlier commands, or 0 */
     size_t n;
     uint8_t args[]; /* argc × {u32 length, bytes} */
 } forward_cmd;

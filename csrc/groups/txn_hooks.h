@@ -103,6 +103,9 @@ enum {
     ASK_RECONNAISSANCE
 };
 
+/* Whether the request, with its encoded arguments, takes or releases a lock, or reads for the holder of one. */
+bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args);
+
 /* Whether the request is a step of a transaction that is under way. Such a step frees the write backlog, so it never
  * waits for room there. */
 static inline bool is_transaction_step(const nd_engine *e, const nd_cmdrow *row, const dest *to)

@@ -285,11 +285,12 @@ static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, c
 
 void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
-    if ((writes || asked->watches.len) && e->coordinator->sequencer && !is_coordinator(e)) {
+    const bool was_sent_to_coordinator = to->src & SRC_REMOTE && to->seq <= e->groups[0].last;
+    if ((writes || asked->watches.len || was_sent_to_coordinator) && e->coordinator->sequencer && !is_coordinator(e)) {
         /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
-         * vShard), send the request back. Forwarding could deadlock: if the sender is the new leader, it runs no
-         * forwarded command until its own requests are answered. */
-        if (to->src & SRC_REMOTE && to->seq <= e->groups[0].last)
+         * vShard), send the request back, even a read. Going on could deadlock: if the sender is the new leader, it
+         * runs no forwarded command until its own requests are answered. */
+        if (was_sent_to_coordinator)
             forward_to_coordinator(e, asked, writes, to);
         else
             dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, writes, to));

@@ -645,6 +645,13 @@ bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
            commands_are_well_formed(e, &argv[4], vshard);
 }
 
+bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args)
+{
+    if (row == e->locks->optimistic_read_row)
+        return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
+    return row == e->lock_row || row == e->slice_row || row == e->coordinator->pages_row;
+}
+
 bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                           const dest *to)
 {
