@@ -104,9 +104,8 @@ class SearchClients(ClientThreads):
             elif down_since is None:
                 down_since = time.monotonic()
             elif time.monotonic() > down_since + DOWN_S_MAX:
-                self.strange.append(
-                    f"{probe[0]} fails at port {port} for {DOWN_S_MAX} s, while keys are read: {answer!r}"
-                )
+                when = f"for {DOWN_S_MAX} s until {time.strftime('%T', time.gmtime())} UTC"
+                self.strange.append(f"{probe[0]} fails at port {port} {when}, while keys are read: {answer!r}")
                 return
 
 
