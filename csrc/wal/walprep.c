@@ -18,9 +18,10 @@
 #include "base/background.h"
 
 #define CHUNK_BYTES (256 * 1024)
-#define PAUSE_NS 1000000               /* between chunks: the foreground's syncs come first */
-#define RETRY_NS 50000000              /* retry interval while the disk is full */
-#define SMALL_BYTES (8u * 1024 * 1024) /* size of a hurried segment, in addition to the waiting append */
+#define HURRIED_BYTES (2 * 1024 * 1024) /* in one write; with less in flight than the appends have, they outrun it */
+#define PAUSE_NS 1000000                /* between chunks: the foreground's syncs come first */
+#define RETRY_NS 50000000               /* retry interval while the disk is full */
+#define SMALL_BYTES (8u * 1024 * 1024)  /* size of a hurried segment, in addition to the waiting append */
 #define NAME_BYTES 40
 
 struct nd_walprep {
@@ -95,12 +96,12 @@ static uint64_t awaited_segment_size(nd_walprep *p)
     return bytes;
 }
 
-static int write_zeros(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t off, uint64_t end)
+static int write_zeros(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t off, uint64_t end, uint64_t chunk)
 {
     const uint32_t turn = p != NULL ? nd_background_begin_job_turn(&p->turns) : 0;
     int rc = 0;
-    for (; rc == 0 && off < end; off += CHUNK_BYTES) {
-        rc = write_all(fd, zeros, end - off < CHUNK_BYTES ? end - off : CHUNK_BYTES, (off_t)off);
+    for (; rc == 0 && off < end; off += chunk) {
+        rc = write_all(fd, zeros, end - off < chunk ? end - off : chunk, (off_t)off);
         if (rc == 0 && p != NULL && !pause_until(p, turn != 0 ? 0 : PAUSE_NS))
             rc = -ECANCELED;
     }
@@ -115,9 +116,11 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
     const uint64_t bytes = *bytes_made;
     if (fallocate(fd, 0, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP && errno != ENOSYS)
         return -errno;
-    for (uint64_t off = 0; off < bytes; off += ND_BACKGROUND_TURN_BYTES) {
-        uint64_t n = bytes - off < ND_BACKGROUND_TURN_BYTES ? bytes - off : ND_BACKGROUND_TURN_BYTES;
-        int rc = write_zeros(p, fd, zeros, off, off + n);
+    for (uint64_t off = 0, n; off < bytes; off += n) {
+        const bool hurries = p != NULL && p->turns.urgent;
+        const uint64_t step = hurries ? HURRIED_BYTES : ND_BACKGROUND_TURN_BYTES;
+        n = bytes - off < step ? bytes - off : step;
+        int rc = write_zeros(p, fd, zeros, off, off + n, hurries ? HURRIED_BYTES : CHUNK_BYTES);
         if (rc < 0)
             return rc;
         if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
@@ -141,7 +144,7 @@ static int create_file_for_direct_io(int dirfd, const char *name)
 /* Writes and syncs the segment file `name`. A `fresh` file is filled with zeros, which may reduce seg->bytes. */
 static int write_file(nd_walprep *p, int dirfd, const char *name, bool fresh, nd_wal_segment *seg)
 {
-    uint8_t *zeros = mmap(NULL, CHUNK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    uint8_t *zeros = mmap(NULL, HURRIED_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (zeros == MAP_FAILED)
         return -ENOMEM;
     int fd = fresh ? create_file_for_direct_io(dirfd, name) : openat(dirfd, name, O_RDWR | O_CLOEXEC);
@@ -156,7 +159,7 @@ static int write_file(nd_walprep *p, int dirfd, const char *name, bool fresh, nd
         rc = -errno;
     if (fd >= 0)
         close(fd);
-    munmap(zeros, CHUNK_BYTES);
+    munmap(zeros, HURRIED_BYTES);
     return rc;
 }
 
