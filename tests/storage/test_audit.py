@@ -1,5 +1,6 @@
 """An audit judges the bytes in a store's file."""
 
+import re
 import struct
 import threading
 from pathlib import Path
@@ -34,11 +35,17 @@ def audited(file: Path) -> AuditReply:
     return audit(str(file.parents[2]), 1)
 
 
+def copies(data: bytearray, text: bytes) -> list[int]:
+    """Returns each offset of the text. A split may leave an unused copy of a row, before or behind the real one."""
+    return [found.start() for found in re.finditer(re.escape(text), data)]
+
+
 # From the end of the row's key: the value, the type, the key, and the hash by which the key is found.
 @pytest.mark.parametrize("offset", [5, 1, -1, -len(VICTIM) - 3])
 def test_a_flipped_bit_is_found(file: Path, offset: int) -> None:
     data = bytearray(file.read_bytes())
-    data[data.rindex(VICTIM + b"\0\1\0" + VICTIM) + len(VICTIM) + offset] ^= 2
+    for at in copies(data, VICTIM + b"\0\1\0" + VICTIM):
+        data[at + len(VICTIM) + offset] ^= 2
     file.write_bytes(data)
     (line,) = audited(file).damage
     assert str(VSHARD) in line, "a damaged key at the edge of its vShard also spoils the next one"
@@ -46,9 +53,11 @@ def test_a_flipped_bit_is_found(file: Path, offset: int) -> None:
 
 @pytest.mark.parametrize("truncated", [False, True])
 def test_a_lost_page_is_damage_although_lmdb_crashes(file: Path, truncated: bool) -> None:
-    data = file.read_bytes()
-    page = data.rindex(VICTIM + b" has") // 4096 * 4096
-    file.write_bytes(data[:page] + (b"" if truncated else bytes(4096) + data[page + 4096 :]))
+    data = bytearray(file.read_bytes())
+    pages = [at // 4096 * 4096 for at in copies(data, VICTIM + b" has")]
+    for page in pages:
+        data[page : page + 4096] = bytes(4096)
+    file.write_bytes(data[: pages[0]] if truncated else data)
     found = audited(file)
     assert found.damage and not found.problem
 
