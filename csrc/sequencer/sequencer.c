@@ -191,8 +191,15 @@ static uint32_t find_pause(const nd_sequencer *o, uint64_t token)
     return i;
 }
 
-/* A pause holds back only later transactions, so a stream of overlapping pauses starves none. */
+/* A transaction waits for at most two turns of pauses, so a stream of overlapping pauses starves none. */
 static bool is_paused(const nd_sequencer *o, const txn *t) { return o->pauses_n && o->pauses[0].arrival <= t->arrival; }
+
+/* Pauses that queue behind the oldest ones take their turn together, so the wait does not grow with their number. */
+static uint64_t first_to_hold_back(const nd_sequencer *o)
+{
+    const bool joins = o->pauses_n && o->pauses[o->pauses_n - 1].arrival != o->pauses[0].arrival;
+    return joins ? o->pauses[o->pauses_n - 1].arrival : o->arrivals;
+}
 
 bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64_t until_ms)
 {
@@ -200,8 +207,10 @@ bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64
     const uint32_t i = find_pause(o, token);
     if (i == ND_PAUSES_MAX)
         return false;
-    if (i == o->pauses_n)
-        o->pauses[o->pauses_n++] = (paused){.token = token, .arrival = o->arrivals};
+    if (i == o->pauses_n) {
+        o->pauses[i] = (paused){.token = token, .arrival = first_to_hold_back(o)};
+        o->pauses_n++;
+    }
     o->pauses[i].until_ms = until_ms;
     for (const txn *t = o->first; t; t = t->next) {
         const bool held_back = t->stage == WAITS && t->arrival >= o->pauses[i].arrival;

@@ -122,7 +122,7 @@ void nd_sequencer_resend_requests(nd_sequencer *o, uint32_t vshard_first, uint32
 bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard);
 
 /* Until until_ms, transactions that are added after this call do not begin. Calling it again with the same token
- * renews the pause. Returns true when all earlier transactions are over, so that none is partly applied. */
+ * renews the pause. Returns true when all transactions are over or held back, so that none is partly applied. */
 bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64_t until_ms);
 void nd_sequencer_resume(nd_sequencer *o, uint64_t token);
 /* Returns how many attempts this coordinator has begun. If the count is the same as when a pause returned true,

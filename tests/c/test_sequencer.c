@@ -303,10 +303,31 @@ static void test_pauses(void)
     nd_sequencer_free(w.o);
 }
 
+static void test_queued_pauses_share_a_turn(void)
+{
+    willing w = {nd_sequencer_new(), false, 0};
+    nd_sequencer_lead(w.o, 1);
+    for (uint32_t n = 1; n <= 9; n++) {
+        ND_ASSERT(nd_sequencer_pause(w.o, n, 0, 1000) == (n == 1));
+        nd_sequencer_add(w.o, n, (uint16_t[]){0, 1}, 2, 9000, true);
+    }
+    nd_sequencer_resume(w.o, 1);
+    run_until_idle(&w, 0);
+    ND_ASSERT(!nd_sequencer_pause(w.o, 10, 0, 1000)); /* too late for this turn */
+    for (uint32_t n = 2; n <= 9; n++) {
+        ND_ASSERT(w.results == 1 && nd_sequencer_pause(w.o, n, 0, 1000));
+        nd_sequencer_resume(w.o, n);
+        run_until_idle(&w, 0);
+    }
+    ND_ASSERT(w.results == 9 && nd_sequencer_pause(w.o, 10, 0, 1000));
+    nd_sequencer_free(w.o);
+}
+
 int main(int argc, char **argv)
 {
     uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
     test_pauses();
+    test_queued_pauses_share_a_turn();
     for (uint32_t seed = 0; seed < seeds; seed++)
         done += history(seed);
     fprintf(stderr, "%u of %u transactions were done\n", done, seeds * TXNS);

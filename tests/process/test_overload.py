@@ -1,7 +1,10 @@
-"""The short form of `tools/drill overload`: all kinds of work at once on slow disks, without the timings."""
+"""Nodes with slow disks and default deadlines. The first test is `tools/drill overload` in short, without timings."""
 
 import asyncio
+import itertools
 import os
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -10,6 +13,7 @@ from tests.process.node import BUSY_MACHINE
 from tools.drilling.loads import WORKS
 from tools.drilling.overload import measure, running
 from tools.support.delays import InjectedDelays
+from tools.support.wire import Connection, ErrorReply
 
 pytestmark = [
     pytest.mark.process,
@@ -33,3 +37,20 @@ def test_overloaded_nodes_give_no_error_and_keep_their_leaders(tmp_path: Path, s
         problems = asyncio.run(measure(cluster, peaks, SECONDS)).problems
         assert not problems, "\n".join(problems)
         assert cluster.terms() == terms
+
+
+def test_many_scans_finish_beside_many_transactions(tmp_path: Path) -> None:
+    """Each scan pauses the transactions. If the two took turns one by one, the last scans would miss their deadline."""
+    delays, count = InjectedDelays(tmp_path), ("SQL", "SELECT count(*) FROM t")
+    with running(tmp_path, "four-workers", BUSY_MACHINE | delays.settings) as cluster:
+        cluster.set_up([("SQL", "CREATE TABLE t (v text) WITH (prefix = 't:')"), *[count] * 4])
+        delays.set(SYNC_MS)
+
+        def write_and_scan(client: int) -> list[object]:
+            write = ("MSET", *itertools.chain(*((f"{client}:{n}", 1) for n in range(8))))
+            with Connection(cluster.port(1), 60) as link:
+                return [link.call(*command) for command in ([write, count] * 6)[client % 2 :]]
+
+        with ThreadPoolExecutor(48) as pool:
+            replies = [*itertools.chain(*pool.map(write_and_scan, range(48)))]
+        assert not Counter(str(reply) for reply in replies if isinstance(reply, ErrorReply))
