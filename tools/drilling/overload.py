@@ -1,6 +1,6 @@
 """Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
 
-    tools/drill overload                        every cell, in about ten minutes
+    tools/drill overload                        every cell, in about 20 minutes
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
 A cell is a setup, a kind of work and a scarce resource that the work needs. It fails on any error reply, any election,
@@ -25,6 +25,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 from nodedb_node.errors import StartError
 from tools.bench.proc import process_tree
@@ -44,6 +45,7 @@ FEW_REQUESTS = volume.CLOUD._replace(requests_per_s=300)
 LINK_MBIT = 100  # shared by all lanes
 PEAK_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 3.0, 120.0
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
+PAIRS = 3
 
 
 class LimitedCluster(LocalCluster):
@@ -193,19 +195,26 @@ def run_cell(cluster: LimitedCluster, work: str, resource: str, options: argpars
 
     if WORKS[work].warm_up_s:
         run(0, WORKS[work].warm_up_s)
-    peak = run(0, PEAK_S)
-    over = run(peak.rate, options.seconds)
-    if options.timings and over.rate < THROUGHPUT_MIN * peak.rate:  # so short a peak may have paid for no checkpoint
-        cluster.wait_until_idle()
-        peak = run(0, options.seconds)
-        if over.rate < THROUGHPUT_MIN * peak.rate:
+    peak = run(0, PEAK_S).rate
+    loaded = [run(peak, options.seconds)]
+    rate = loaded[0].rate
+    # One checkpoint more or less decides so short a pair, so a low ratio is measured in alternating runs of one length.
+    if options.timings and rate < THROUGHPUT_MIN * peak:
+        peaks = []
+        for _ in range(PAIRS):
+            cluster.wait_until_idle()
+            peaks.append(run(0, options.seconds).rate)
+            loaded.append(run(peak, options.seconds))
+        peak, rate = median(peaks), median(one.rate for one in loaded)
+        if rate < THROUGHPUT_MIN * peak:
             problems.append(f"throughput is below {THROUGHPUT_MIN} of the peak")
-    if options.timings and resource == "disk-bytes" and over.p99_s > P99_S_MAX:
+    p99_s, memory = max(one.p99_s for one in loaded), max(one.memory_mib for one in loaded)
+    if options.timings and resource == "disk-bytes" and p99_s > P99_S_MAX:
         problems.append(f"the light client's p99 is above {P99_S_MAX} s")
     if elections := cluster.terms() - terms:
         problems.append(f"{elections} elections")
-    rates = f"{peak.rate:9,.0f} {over.rate:9,.0f} {over.rate / (peak.rate or 1):6.2f}"
-    return f"{rates} {over.p99_s:6.2f} {over.memory_mib:5}/{cluster.limit_mib}", problems
+    rates = f"{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
+    return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib}", problems
 
 
 def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
