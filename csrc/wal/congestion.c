@@ -6,6 +6,7 @@
 #define BATCHES 1024          /* between two measurements */
 #define USELESS_BATCH_COST 32 /* a batch that saved no time counts as this many */
 #define RECENT_BATCHES 4
+#define AVERAGED_APPENDS 32
 #define DECAY 65536 /* writes in a crowd, over which an estimate that was too high fades */
 
 static void update_lone_time(nd_congestion *c, uint64_t us, uint32_t others)
@@ -35,4 +36,12 @@ void nd_congestion_on_batch(nd_congestion *c, uint64_t us, uint32_t others, uint
     const bool useless = (c->sharing == 0 && others == 0) || us < ND_CONGESTION_SLOW_US / 2;
     if (c->batches > 0)
         c->batches -= useless ? USELESS_BATCH_COST : 1;
+}
+
+void nd_congestion_on_durable(nd_congestion *c, uint64_t us, bool by_journal)
+{
+    _Atomic uint64_t *average = by_journal ? &c->journal_ns : &c->direct_ns;
+    *average = (*average * (AVERAGED_APPENDS - 1) + us * 1000) / AVERAGED_APPENDS;
+    if (by_journal && c->journal_ns > c->direct_ns)
+        c->batches = 0;
 }

@@ -89,7 +89,7 @@ struct nd_journal {
     uint64_t taken[ND_WORKERS_MAX]; /* their tickets, or 0 */
     uint64_t deadline_us;           /* of the posted append; 0 = none waits */
     uint64_t gathered_us;           /* when this leader has waited long enough for other appends; 0 = not begun */
-    uint64_t timer_us;
+    uint64_t posted_us, timer_us;
     stopwatch own_watch, batch_watch;
 };
 
@@ -153,8 +153,10 @@ void nd_journal_on_own_write(nd_journal *j) { begin_write(j, &j->own_watch); }
 
 void nd_journal_on_own_write_done(nd_journal *j)
 {
-    if (j->own_watch.began_us)
-        nd_congestion_on_append(&j->node->congestion, end_write(j, &j->own_watch), j->own_watch.others);
+    if (!j->own_watch.began_us)
+        return;
+    nd_congestion_on_durable(&j->node->congestion, nd_clock_us() - j->own_watch.began_us, false);
+    nd_congestion_on_append(&j->node->congestion, end_write(j, &j->own_watch), j->own_watch.others);
 }
 
 /* ---- chunks ---- */
@@ -321,7 +323,8 @@ void nd_journal_post(nd_journal *j, uint64_t segment, uint64_t off, const uint8_
     memcpy(s->append, append, stored);
     s->word = (ticket_of(s) + 1) * STATES + POSTED;
     const uint64_t us = PATIENCE_US_MIN + (PATIENCE_WRITES + j->cfg.workers) * lone_write_us(j);
-    j->deadline_us = nd_clock_us() + (us < PATIENCE_US_MAX ? us : PATIENCE_US_MAX);
+    j->posted_us = nd_clock_us();
+    j->deadline_us = j->posted_us + (us < PATIENCE_US_MAX ? us : PATIENCE_US_MAX);
 }
 
 static void give_up_waiting(nd_journal *j)
@@ -390,6 +393,7 @@ int nd_journal_take_outcome(nd_journal *j)
         return state == FAILED ? j->node->error : ND_JOURNAL_DECLINED;
     j->own->acknowledged = j->own->head.position;
     j->cfg.metrics->journal_appends++;
+    nd_congestion_on_durable(&j->node->congestion, nd_clock_us() - j->posted_us, true);
     return ND_JOURNAL_DURABLE;
 }
 

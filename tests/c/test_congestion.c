@@ -20,6 +20,15 @@ static uint32_t batches_until_left(uint64_t us, uint32_t appends)
     return n;
 }
 
+static bool keeps_journal(uint64_t direct_us, uint64_t journal_us)
+{
+    nd_congestion c = {0};
+    ND_ASSERT(wants_journal_after(&c, 1, 15, 1000, 333));
+    for (uint32_t i = 0; i < 200; i++)
+        nd_congestion_on_durable(&c, i < 100 ? direct_us : journal_us, i >= 100);
+    return nd_congestion_wants_journal(&c);
+}
+
 int main(void)
 {
     nd_congestion parallel = {.lone_ns = 3000000}, misled = {.lone_ns = 5000000};
@@ -28,6 +37,7 @@ int main(void)
     ND_ASSERT(!wants_journal_after(&parallel, 1000, 15, 3000, 0));
     ND_ASSERT(batches_until_left(1000, 8) > 1000);
     ND_ASSERT(batches_until_left(1000, 1) < 50 && batches_until_left(100, 8) < 50);
+    ND_ASSERT(keeps_journal(5000, 1500) && !keeps_journal(600, 800));
     for (uint32_t i = 0; i < 20000; i++) /* no write is ever alone, after one that was delayed */
         nd_congestion_on_append(&misled, 5000, 14);
     ND_ASSERT(nd_congestion_wants_journal(&misled));
