@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from nodedb_node.native.sequencer import SequencerEngine
 
@@ -34,13 +35,14 @@ class TransactionDrain:
         self._longest_s = DEADLINES_MAX * deadline_ms / 1000
         self._hand_over: Callable[[], object] | None = None
         self._until = self._latest = 0.0
-        self._moved_ms = 0
+        self._moved_ms = self._drains = 0
 
     def run_when_drained(self, hand_over: Callable[[], object]) -> None:
         """Calls `hand_over` once no transaction is running, replacing any callback that still waits. `hand_over`
         returns None, or the reason why the transfer was refused."""
         waits, self._hand_over = self._hand_over is not None, hand_over
         if not waits:
+            self._drains += 1
             self._until = self._loop.time() + self._patience_s
             self._latest = self._loop.time() + self._longest_s
             self._poll_drained()
@@ -53,11 +55,16 @@ class TransactionDrain:
             return
         hand_over, self._hand_over = self._hand_over, None
         assert hand_over is not None
-        is_refused = hand_over() is not None
-        self._idle(lambda: None)  # forces a turn, in which the engine learns that it is no longer the leader
-        self._loop.call_later(0 if is_refused else RESUME_S, self._resume_sequencer)
+        resume = partial(self._resume_sequencer, self._drains)
 
-    def _resume_sequencer(self) -> None:
-        """Ends the sequencer's pause. If this worker still leads group 0, the waiting transactions run here."""
-        if self._hand_over is None:
+        def resume_later() -> None:
+            self._loop.call_later(RESUME_S, resume)
+
+        if hand_over() is not None:
+            self._loop.call_soon(resume)
+        self._idle(resume_later)  # forces a turn, in which the engine learns that it is no longer the leader
+
+    def _resume_sequencer(self, drain: int) -> None:
+        """Ends the pause, unless a later drain needs it. If this worker still leads, waiting transactions run here."""
+        if drain == self._drains:
             self._sequencer.resume(TOKEN)
