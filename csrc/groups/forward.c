@@ -79,6 +79,7 @@ static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
     put32(q + COMMAND_PREFIX, k->argc);
     memcpy(q + COMMAND_PREFIX + 4, k->args, k->n);
     k->sent = true;
+    k->member = r->member;
     k->overtook_in = 0;
     g->away.sent++;
     e->m->commands_forwarded++;
@@ -689,27 +690,31 @@ int nd_engine_remote_receive(nd_engine *e, uint32_t member, uint32_t kind, const
 
 /* Fails or requeues the commands in flight on a peer connection that broke. A write may or may not have run, and gets
  * UNKNOWN. A read is retried, unless a later write of its client has been sent. */
-static void fail_in_flight(nd_engine *e, group *g)
+static void fail_in_flight(nd_engine *e, group *g, uint32_t member)
 {
     forward_cmd *before = NULL, *next;
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
-        if (k->sent && (k->row->flags & ND_CMD_WRITE)) {
+        if (!k->sent || k->member != member) {
+            before = k;
+            continue;
+        }
+        if (k->row->flags & ND_CMD_WRITE) {
             fail_command(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
             continue;
         }
         /* Return a relayed command to its sender, because only that node knows the client's later commands. */
-        if (k->sent && k->to.src & SRC_REMOTE) {
+        if (k->to.src & SRC_REMOTE) {
             dequeue_command(e, g, before, k);
             reply_leadership_lost(e, &k->to);
             free(k);
             continue;
         }
-        if (k->sent && retry_would_reorder(k)) {
+        if (retry_would_reorder(k)) {
             fail_command(e, g, before, k, e->texts[ND_TEXT_DEPOSED]);
             continue;
         }
-        g->away.sent -= k->sent;
+        g->away.sent--;
         k->sent = false;
         before = k;
     }
@@ -741,8 +746,8 @@ void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up)
     }
     for (uint32_t i = 0; i < e->groups_n; i++) {
         group *g = &e->groups[i];
-        if (!up && g->away.member == member)
-            fail_in_flight(e, g);
+        if (!up && g->away.sent)
+            fail_in_flight(e, g, member);
         forward_dispatch(e, g);
     }
 }

@@ -39,6 +39,7 @@ typedef struct forward_cmd {
     dest to;
     const nd_cmdrow *row;
     uint32_t id, vshard, argc, start_ms;
+    uint32_t member; /* its receiver, while it is sent */
     bool sent;
     bool is_slow;         /* it has got the notice PROGRESS_SLOW */
     uint64_t overtook_in; /* the term to whose leader it was sent ahead of earlier commands, or 0 */

@@ -535,8 +535,34 @@ static void a_lane_that_comes_up_is_told_of_subscribers(void)
     cluster_end(&c);
 }
 
+/* A write waits for the old leader, and a transaction's step has been sent ahead to the new one. */
+static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
+{
+    cluster c;
+    cluster_start(&c);
+    nd_engine *e = c.nodes[0].engine;
+    client one = connect_to(&c.nodes[0]);
+    lead(&c, 2);
+    c.cut[0][1] = true;
+    say_raw(&one, "INCR n\r\n");
+    go_on(&c, &one, 1);
+    group *g = e->groups;
+    while (!g->away.sent)
+        g++;
+    lead(&c, 3);
+    const dest step = {.src = SRC_LOCAL, .conn = CONN_CALL | 1, .seq = 1};
+    forward_enqueue(e, g, e->slice_row, g->first, &(nd_arg){(const uint8_t *)"x", 1}, 1, &step);
+    ND_ASSERT(g->away.sent == 2);
+    connect_lanes(&c, 0, broken, false);
+    ND_ASSERT(g->away.sent == 1 && (g->away.first->row == e->slice_row) == (broken == 1));
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_broken_lane_fails_only_its_own_commands(1);
+    a_broken_lane_fails_only_its_own_commands(2);
     a_lane_that_comes_up_is_told_of_subscribers();
     a_transaction_publishes_once();
     a_read_of_two_streams_tells_of_an_unknown_outcome();
