@@ -3,6 +3,8 @@
 import asyncio
 import itertools
 import os
+import random
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.node import BUSY_MACHINE
+from tests.seeds import run_seed
 from tools.drilling.loads import WORKS
 from tools.drilling.overload import measure, running
 from tools.support.delays import InjectedDelays
@@ -24,6 +27,7 @@ pytestmark = [
 SYNC_MS = 200  # so that the disks are the bottleneck, also on a busy machine
 SECONDS = 6  # longer than the default deadline
 BATCHES_PER_S = 20  # more than the nodes can take of each kind
+SCANNERS = 32  # as many as four workers run at once
 
 
 @pytest.mark.parametrize(("setup", "without"), [("four-workers", {"sql", "documents"}), ("three-nodes", {"logins"})])
@@ -43,14 +47,18 @@ def test_many_scans_finish_beside_many_transactions(tmp_path: Path) -> None:
     """Each scan pauses the transactions. If the two took turns one by one, the last scans would miss their deadline."""
     delays, count = InjectedDelays(tmp_path), ("SQL", "SELECT count(*) FROM t")
     with running(tmp_path, "four-workers", BUSY_MACHINE | delays.settings) as cluster:
-        cluster.set_up([("SQL", "CREATE TABLE t (v text) WITH (prefix = 't:')"), *[count] * 4])
+        cluster.set_up([("SQL", "CREATE TABLE t (v text) WITH (prefix = 't:')"), count])
         delays.set(SYNC_MS)
 
-        def write_and_scan(client: int) -> list[object]:
-            write = ("MSET", *itertools.chain(*((f"{client}:{n}", 1) for n in range(8))))
-            with Connection(cluster.port(1), 60) as link:
-                return [link.call(*command) for command in ([write, count] * 6)[client % 2 :]]
+        def repeat(client: int) -> list[object]:
+            rng, replies = random.Random(run_seed() + client), list[object]()
+            write = ("MSET", *itertools.chain(*((f"{client}:{n}", 1) for n in range(3))))
+            with Connection(cluster.port(1, 10 + client % 4) if client < SCANNERS else cluster.port(1), 60) as link:
+                while len(replies) < 4:
+                    time.sleep(rng.random())  # think time, so that scans and transactions arrive interleaved
+                    replies.append(link.call(*(count if client < SCANNERS else write)))
+            return replies
 
-        with ThreadPoolExecutor(48) as pool:
-            replies = [*itertools.chain(*pool.map(write_and_scan, range(48)))]
+        with ThreadPoolExecutor(2 * SCANNERS) as pool:
+            replies = [*itertools.chain(*pool.map(repeat, range(2 * SCANNERS)))]
         assert not Counter(str(reply) for reply in replies if isinstance(reply, ErrorReply))
