@@ -1,11 +1,12 @@
 """Snapshots count only if the sequencer stood still while they were taken."""
 
 import asyncio
-from unittest.mock import MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
 import pytest
 
+from workers.engines.sql import service as service_module
 from workers.engines.sql.run import isolation
 from workers.engines.sql.run.isolation import handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
@@ -89,7 +90,7 @@ class BusySidecar:
         self.unsent_changes = self.unsent_changes if self.full else max(0, self.unsent_changes - 256)
         self.full = bool(self.arrivals)  # the stream takes one piece, and more only after another wait
 
-    async def wait_caught_up(self, tables, vshards):
+    async def wait_caught_up(self, tables, vshards, since_us):
         self.unsent_changes += self.arrivals.pop(0)
         self.full = False
         return self
@@ -105,3 +106,15 @@ def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() 
     service.sidecar = BusySidecar()
     unsent = asyncio.run(service.answer(AskTables([1], b"", SHARES[0])))
     assert msgspec.msgpack.decode(unsent) == 0
+
+
+@pytest.mark.parametrize(("remote", "wanted"), [(b"remote", b"remote"), (ReplyError("DEADLINE"), b"local")])
+def test_other_nodes_answer_while_the_process_starts(monkeypatch, remote, wanted) -> None:
+    monkeypatch.setattr(service_module, "has_other_copies", lambda _: True)
+    monkeypatch.setattr(service_module, "other_nodes", lambda *_: SHARES)
+    host, reply = MagicMock(), msgspec.msgpack.encode(remote) if isinstance(remote, bytes) else remote
+    host.boot.config.clients.deadline_ms = 4_000
+    service = SqlService(host, Mock(), Mock(ask=AsyncMock(side_effect=[reply])))
+    link = Mock(call=AsyncMock(return_value=b"local"))
+    service.sidecar = Mock(is_starting_with_worker=True, ensure_started=AsyncMock(return_value=link))
+    assert asyncio.run(service.query(Mock())) == wanted

@@ -5,7 +5,9 @@ The router knows engines only through the Service protocol; workers/engines/regi
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 import msgspec
@@ -17,11 +19,12 @@ from nodedb_node.native.store import DAMAGED, FENCE_LOADING
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
-from workers.sidecar.manager import OwningWorker, Sidecar
+from workers.sidecar.manager import MOVED_S, OwningWorker, Sidecar
 from workers.sidecar.replicas import ReplicaBarrier
 from workers.sidecar.wire import Routed, Share
 
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
+HAND_OVER_S = 0.5  # how long a query waits for groups that are between two leaders
 
 C = TypeVar("C")
 C_contra = TypeVar("C_contra", contravariant=True)
@@ -35,6 +38,9 @@ class ClusterClient(Protocol):
 
     def shares(self) -> list[Share]:
         """The current leaders' shares, which cover each vShard exactly once. Raises Refused."""
+
+    async def recent_shares(self) -> list[Share]:
+        """Like `shares`, but the groups need not have their leaders at the same instant. Raises Refused."""
 
     def group_vshards_by_leader(self, vshards: Iterable[int]) -> list[Share]:
         """Groups these vShards by their current leader. Raises Refused if one has none."""
@@ -177,15 +183,17 @@ class Router(Generic[C]):
             self._shares, self._routes = self.group_vshards_by_leader(range(VSHARDS)), routes
         return self._shares
 
+    async def recent_shares(self) -> list[Share]:
+        with suppress(Refused):
+            return self.shares()
+        routes, until_s = self._host.page.routes(), self._host.loop.time() + HAND_OVER_S
+        while not all(route.serving for route in routes) and self._host.loop.time() < until_s:
+            await asyncio.sleep(MOVED_S)
+            routes = [new if new.serving else old for old, new in zip(routes, self._host.page.routes(), strict=True)]
+        return _shares_of(routes, range(VSHARDS))
+
     def group_vshards_by_leader(self, vshards: Iterable[int]) -> list[Share]:
-        routes, found = self._host.page.routes(), dict[tuple[int, int], int]()
-        for vshard in vshards:
-            route = routes[vshard]
-            if not route.serving:
-                raise Refused(NO_LEADER)
-            leader = route.node, int(route.worker)
-            found[leader] = found.get(leader, 0) | 1 << vshard
-        return [Share(*leader, bits.to_bytes(VSHARDS // 8, "little")) for leader, bits in found.items()]
+        return _shares_of(self._host.page.routes(), vshards)
 
     def require_loaded(self, share: Share) -> None:
         bits = int.from_bytes(share.vshards, "little")
@@ -209,3 +217,14 @@ class Router(Generic[C]):
 
     def publish(self, channel: bytes, message: bytes) -> None:
         self._calls.publish(channel, message)
+
+
+def _shares_of(routes: list[Route], vshards: Iterable[int]) -> list[Share]:
+    found = dict[tuple[int, int], int]()
+    for vshard in vshards:
+        route = routes[vshard]
+        if not route.serving:
+            raise Refused(NO_LEADER)
+        leader = route.node, int(route.worker)
+        found[leader] = found.get(leader, 0) | 1 << vshard
+    return [Share(*leader, bits.to_bytes(VSHARDS // 8, "little")) for leader, bits in found.items()]

@@ -13,6 +13,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node._native import lib
+from nodedb_node.clocks.system import now_us
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind
 from nodedb_node.native.feed import ChangeFeed
@@ -160,14 +161,21 @@ class SqlService:
             raise
 
     async def query(self, asked: RunCommand) -> bytes:
-        """Like `command`, for a short statement without effects. Another node answers it while the process hangs."""
+        """Like `command`, for a short statement without effects. Other nodes answer while the process starts or
+        hangs."""
         if not has_other_copies(self._host.boot):
             return await self.command(asked, may_write=False)
+        if self.sidecar.is_starting_with_worker:
+            with suppress(ReplyError):  # then the query waits for the local process
+                return await self._query_other_nodes(asked)
         try:
             return await self._query_unless_stalled(asked)
         except Refused:
             if not self.sidecar.is_stalled:  # a query that has ended one process must not end the others
                 raise
+        return await self._query_other_nodes(asked)
+
+    async def _query_other_nodes(self, asked: RunCommand) -> bytes:
         *first, last = other_nodes(self._host.boot, self._peers, next(self._turns))
         for share in first:
             try:
@@ -231,8 +239,11 @@ class SqlService:
 
         Tables that are still loading are refused at once, since distributed transactions wait meanwhile."""
         sidecar = self.sidecar
+        since_us = now_us() if has_other_copies(self._host.boot) else 0
         while sidecar.is_scanned(tables, vshards):
-            link = await sidecar.wait_caught_up(tables, vshards)
+            if since_us:  # a group that has got another leader since the query began is read from its replica here
+                await self._peers.replicas.wait(vshards, since_us)
+            link = await sidecar.wait_caught_up(tables, vshards, since_us)
             behind = -1
             while sidecar.unsent_changes not in (0, behind):  # no progress: the stream is full
                 behind = sidecar.unsent_changes
@@ -276,9 +287,7 @@ class SqlService:
             case Denied() as denied:
                 return self.note_denial(denied)
             case Gather(tables, question, []) if tables and self.sidecar.cluster_apply_level >= levels.SQL_PAUSES:
-                shares, deadline_ms = self._shares(), self._host.boot.config.clients.deadline_ms
-                snapshot = partial(self._gather_replies, tables, question, shares)
-                return run_between_transactions(self._ask, shares, deadline_ms, snapshot)
+                return self._take_snapshots(tables, question)
             case Gather(tables, question, shares):
                 return self._gather_replies(tables, question, shares or self._shares())
             case Series(vshard, words):
@@ -339,6 +348,11 @@ class SqlService:
         except SqlError as error:
             return [error.code, error.message, error.hint, *error.denied]
         return []
+
+    async def _take_snapshots(self, tables: list[int], question: bytes) -> list[PeerReply]:
+        shares, deadline_ms = await self._peers.recent_shares(), self._host.boot.config.clients.deadline_ms
+        snapshot = partial(self._gather_replies, tables, question, shares)
+        return await run_between_transactions(self._ask, shares, deadline_ms, snapshot)
 
     async def _gather_replies(self, tables: list[int], question: bytes, shares: list[Share]) -> list[PeerReply]:
         asked = (self._ask(share.worker, AskTables(tables, question, share)) for share in shares)
