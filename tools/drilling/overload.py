@@ -204,6 +204,7 @@ def run_cell(cluster: LimitedCluster, work: str, resource: str, options: argpars
         for _ in range(PAIRS):
             cluster.wait_until_idle()
             peaks.append(run(0, options.seconds).rate)
+            cluster.wait_until_idle()
             loaded.append(run(peak, options.seconds))
         peak, rate = median(peaks), median(one.rate for one in loaded)
         if rate < THROUGHPUT_MIN * peak:
