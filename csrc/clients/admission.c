@@ -124,6 +124,8 @@ void admission_update_limit(nd_engine *e)
         a->tick_us = e->now_us;
     }
     const bool applies = e->cfg.admit_bytes_min && (e->now_us >= a->lifted_until_us || e->cpu_lag_ms);
-    const uint64_t least = e->cfg.admit_bytes_min * HALVING_LAG_MS / (HALVING_LAG_MS + e->cpu_lag_ms);
+    uint64_t least = e->cfg.admit_bytes_min * HALVING_LAG_MS / (HALVING_LAG_MS + e->cpu_lag_ms);
+    if (e->shared_n) /* the same replicas also get what the other nodes admit */
+        least /= 2;
     a->limit = applies ? least + a->measured : UINT64_MAX;
 }
