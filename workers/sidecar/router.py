@@ -1,6 +1,7 @@
 """Connects one worker to its engines: passes on catalog changes and changed rows, and routes requests.
 
-The router knows engines only through the Service protocol; workers/engines/registry.py lists them.
+The router knows engines only through the Service protocol; workers/engines/registry.py lists them. Does I/O: it
+waits for leaders.
 """
 
 from __future__ import annotations
