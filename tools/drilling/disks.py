@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 WAIT_S = 300.0
 FLIPS = 5
+LOG_SHOWN = 4000  # characters
 SLOW_SYNC_MS = 800
 HEADER_BYTES = 128  # at the start of a store, without which it cannot be opened
 EXPOSED_S = 3.0  # the longest time for which clients can meet the damage before the scrub begins
@@ -33,14 +34,18 @@ def _wait(condition: Callable[[], bool], failure: str) -> None:
 
 def wait_healed(cluster: LocalCluster, node: int) -> None:
     """Scrubs the node until it finds no damage, and then waits until every group has all its voters again."""
+    finding = ""
 
     def is_intact() -> bool:
-        with contextlib.suppress(Failed):
+        nonlocal finding
+        try:
             run_verb("scrub", "--fast", "--data-dir", str(cluster.data_dir(node)))
-            return True
-        return False
+        except Failed as error:
+            finding = f"node {node} stays damaged: {error}\n{cluster.log_of(node)[-LOG_SHOWN:]}"
+            return False
+        return True
 
-    _wait(is_intact, f"node {node} stays damaged")
+    wait_for(is_intact, lambda: finding, time.monotonic() + WAIT_S, pause_s=0.5)
     _wait(cluster.leaders_are_balanced, f"the replicas of node {node} are not refilled")
     _wait(lambda: not set_aside.list_entries(str(cluster.data_dir(node))), f"node {node} keeps its damaged files")
 
