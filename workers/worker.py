@@ -53,7 +53,7 @@ from workers.runtime.housekeeping import Housekeeping
 from workers.runtime.memory_limits import MemoryLimits
 from workers.runtime.shutdown import Shutdown
 from workers.runtime.statistics import Statistics
-from workers.runtime.store_health import StoreHealth, exit_code_for_disk_failure
+from workers.runtime.store_health import StoreHealth, exit_code_for_disk_failure, is_file_marked
 from workers.runtime.ticker import PeriodicWork
 from workers.shard import recovery
 from workers.shard.check import IntegrityChecker
@@ -99,7 +99,7 @@ def run(boot: BootParams) -> int:
     except OSError as error:
         # The disk or store failed. Unacknowledged writes may be lost; the restarted worker recovers all others.
         log.exception("worker stops", error=error)
-        return exit_code_for_disk_failure(error, worker.boot)
+        return worker.exit_code_after(error)
     return worker.exit_code
 
 
@@ -121,6 +121,7 @@ class Worker:
         self.exit_code = 0
         self.http_clients: HttpClients | None = None
         self.sentinel: Sentinel | None = None
+        self._began_marked = is_file_marked(boot)
         self._again = False
         self._time = self._time_until_us = 0
         self._tasks = Tasks()
@@ -139,7 +140,7 @@ class Worker:
         boot = self.boot
         self.ledger[ROWS][boot.worker] = self.memory.rows  # so that the others make room for the log's replay
         self.store = recovery.open_or_rebuild_store(boot)
-        self._store_health = StoreHealth(lambda: self.boot, self.store, self.metrics)
+        self._store_health = StoreHealth(lambda: self.boot, self.store, self.metrics, self._began_marked)
         self.sidecar_memory = SidecarMemory(self.memory, self.ledger, boot.worker)
         self.engine = self._build_engine()
         self.events = EventLog(self.engine)
@@ -460,8 +461,11 @@ class Worker:
         acknowledged. The restarted worker recovers."""
         error = context.get("exception")
         log.error("worker stops", error=error or context.get("message"), trace=format_traceback(error))
-        self.exit_code = exit_code_for_disk_failure(error, self.boot) if isinstance(error, OSError) else 70
+        self.exit_code = self.exit_code_after(error) if isinstance(error, OSError) else 70
         self.loop.stop()
+
+    def exit_code_after(self, error: OSError) -> int:
+        return exit_code_for_disk_failure(error, self.boot, self._began_marked)
 
     # ---- periodic work ----
 

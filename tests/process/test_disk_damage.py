@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 import redis
 
+from nodedb_node.errors import EXIT_TO_HEAL
 from nodedb_node.native.kernels import slot_of_key
 from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named, verb
 from tests.process.test_check import flip as flip_value
 from tests.seeds import run_seed
-from tools.support.damage import flip, overwrite, store_directories, zero_page
+from tools.support.damage import flip, keys_by_page, overwrite, store_directories, zero_page
 from workers.shard.rebuild import rebuild_store
 
 pytestmark = pytest.mark.process
@@ -117,6 +118,19 @@ def test_a_node_keeps_starting_after_writes_to_a_zeroed_page(original: Path, tmp
         lost = sum(int(line.split()[0]) for line in named(check(node, "--repair"), "lost: ", 65))
         gone = differences(node.start())
         assert len(gone) == lost and gone.keys() <= failing and not any(gone.values())
+
+
+def test_a_node_starts_although_its_first_checkpoint_crashes_lmdb(original: Path, tmp_path: Path) -> None:
+    """LMDB merges a page that has become almost empty with the one before it, which nothing has read."""
+    with copy_of(original, tmp_path).start() as node:
+        node.wait_log("msg=checkpoint ")
+        (store,) = store_directories(node.data_dir)
+        (before, _), (_, keys) = list(keys_by_page(store).items())[10:12]
+        assert all(node.client().delete(key) for key in keys[1:])
+        node.kill()
+        overwrite(store / "data.mdb", before, bytes(4096))
+        node.start().wait_log("msg=checkpoint ")
+        assert node.find_log(f"code={EXIT_TO_HEAL}") and node.client().lrange("list", 0, -1) == ELEMENTS
 
 
 def test_a_repair_lists_the_intact_keys_of_a_logged_write_that_failed(original: Path, tmp_path: Path) -> None:

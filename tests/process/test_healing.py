@@ -96,6 +96,23 @@ def test_zeroed_pages_that_a_node_meets_before_it_is_ready(cluster):
     heals(cluster, 2)
 
 
+def test_deletions_beside_a_zeroed_page_while_a_node_catches_up(cluster):
+    """LMDB crashes when it merges a page with the zeroed one before it."""
+    wait_for(lambda: checkpoint_all(cluster), "every key to be stored", 120)
+    cluster.signal(2, signal.SIGKILL)
+    (before, _), (_, keys) = list(damage.keys_by_page(store_of(cluster, 2)).items())[10:12]
+    damage.overwrite(store_of(cluster, 2) / "data.mdb", before, bytes(mmap.PAGESIZE))
+    wait_for(lambda: run_on_all(cluster, 1, "GET") == list(VALUES.values()), "the failover")
+    with redis.Redis(port=cluster.port(1), socket_timeout=90) as client:
+        assert client.delete(*keys[1:])
+        for _ in range(20):
+            client.set(b"{%s}filler" % keys[-1], bytes(100_000))
+    cluster.spawn(2)
+    cluster.wait_until_serving(2, time.monotonic() + 120)
+    wait_healed(cluster, 2)
+    wait_for(lambda: all(reply is True for reply in run_on_all(cluster, 1, "SET", VALUES.get)), "the keys")
+
+
 def test_a_store_that_cannot_be_opened(cluster):
     cluster.signal(3, signal.SIGKILL)
     damage.overwrite(store_of(cluster, 3) / "data.mdb", 0, bytes(1 << 17))

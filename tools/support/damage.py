@@ -14,6 +14,7 @@ import lmdb
 from cffi import FFI
 
 PAGES_BIT = 1 << 31  # set in the slice number of an LMDB key if the row is a collection's page
+NAME = slice(14, -1)  # a short name in an LMDB key: docs/internals/formats/store.md
 VALUE_SUMS = 0xA8
 
 _ffi = FFI()
@@ -92,6 +93,16 @@ def flip_bit(store: str | Path, rng: random.Random, vshards: Container[int] | No
         row = rng.choice(live)
         flip(Path(store, "data.mdb"), rng.choice(row.value), rng.randrange(8))
         return row.vshard
+
+
+def keys_by_page(store: str | Path) -> dict[int, list[bytes]]:
+    """Maps the offset of each of LMDB's pages of rows, in key order, to the names of its rows."""
+    pages, size = dict[int, list[bytes]](), os.sysconf("SC_PAGE_SIZE")
+    with list_row_locations(store) as rows:
+        data = Path(store, "data.mdb").read_bytes()
+        for row in rows:
+            pages.setdefault(row.key.start // size * size, []).append(data[row.key.start : row.key.stop][NAME])
+    return pages
 
 
 def zero_page(store: str | Path, rng: random.Random, vshards: Container[int] | None = None) -> list[int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -11,21 +12,30 @@ from nodedb_node.errors import EXIT_TO_HEAL, ExitCode
 from nodedb_node.host.boot import BootParams
 from nodedb_node.native.scrub import lacks_checksums
 from nodedb_node.native.store import DAMAGED, Store
+from nodedb_node.storage.audit import FILE_MARK
 from workers.shard.recovery import enable_page_checksums
 from workers.shard.scrub import Scrubber
 
 
-def exit_code_for_disk_failure(error: OSError, boot: BootParams) -> int:
-    """Returns the exit code of a worker whose disk has failed. In a cluster, the next start can heal damage."""
-    return EXIT_TO_HEAL if boot.others and error.errno in (errno.EUCLEAN, DAMAGED) else ExitCode.IO.value
+def is_file_marked(boot: BootParams) -> bool:
+    """Whether the store's file is marked as damaged. The store need not be open."""
+    return os.path.exists(os.path.join(boot.worker_dir, "store", FILE_MARK))
+
+
+def exit_code_for_disk_failure(error: OSError, boot: BootParams, began_marked: bool) -> int:
+    """Returns the exit code of a worker whose disk has failed. In a cluster, the next start can heal damage. On any
+    node, it avoids the pages that ended this process, whatever the error was, if their mark is new."""
+    heals = boot.others and error.errno in (errno.EUCLEAN, DAMAGED)
+    return EXIT_TO_HEAL if heals or (is_file_marked(boot) and not began_marked) else ExitCode.IO.value
 
 
 class StoreHealth:
-    def __init__(self, boot: Callable[[], BootParams], store: Store, metrics: Any) -> None:
-        """Create it right after the store is opened."""
+    def __init__(self, boot: Callable[[], BootParams], store: Store, metrics: Any, began_marked: bool) -> None:
+        """Create it right after the store is opened. began_marked: `is_file_marked` before that, since the store's
+        thread may find damage at any moment."""
         self._boot, self._store, self._metrics = boot, store, metrics
         self._reported: set[int] = set()
-        self._rebuild_failed = store.file_damaged()  # still damaged at startup, so a restart would not help
+        self._rebuild_failed = began_marked and store.file_damaged()  # so a restart would not help
         config = boot().config.store
         rate = config.scrub_bytes_per_s / boot().workers
         self.scrubber = Scrubber(store, boot().worker_dir, config.scrub_interval_s, rate, metrics)
