@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,7 +12,7 @@ from nodedb_node.rpc.orders import SuccessReply, TransferLeadership
 from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
 from tests.sim.programs import names
-from tools.support.wire import Connection
+from tools.support.wire import Connection, ErrorReply
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -32,12 +33,13 @@ def test_no_request_waits_for_itself(cluster, group):
     script = [("EVAL", "return redis.call('incr', KEYS[1])", 1, f"{{{hot}}}near")]
     ways = [script, [("MGET", hot, far)], *[[("MULTI",), ("INCR", hot), ("INCR", far), ("EXEC",)]] * 3]
     clients, answered, done = [*itertools.product(cluster.numbers, ways)], set(), threading.Event()
+    errors = Counter()
 
     def repeat(number):
         node, commands = clients[number]
         with Connection(cluster.port(node), WAIT_S) as link:
             while not done.is_set():
-                link.pipeline(commands)
+                errors.update(str(reply) for reply in link.pipeline(commands) if isinstance(reply, ErrorReply))
                 answered.add(number)
 
     admin = AdminClient(data_dir=str(cluster.data_dir(1)))
@@ -52,3 +54,4 @@ def test_no_request_waits_for_itself(cluster, group):
         finally:
             done.set()
         list(running)
+    assert not errors
