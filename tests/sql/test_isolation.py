@@ -12,6 +12,7 @@ from workers.engines.sql.run.isolation import handle_sequencer_pause, run_betwee
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import AskTables
 from workers.resp import ReplyError
+from workers.sidecar.link import ENDED, Refused
 from workers.sidecar.wire import Share
 
 SHARES = [Share(1, 1, b"\xfe"), Share(2, 0, b"\x01")]
@@ -108,13 +109,14 @@ def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() 
     assert msgspec.msgpack.decode(unsent) == 0
 
 
-@pytest.mark.parametrize(("remote", "wanted"), [(b"remote", b"remote"), (ReplyError("DEADLINE"), b"local")])
-def test_other_nodes_answer_while_the_process_starts(monkeypatch, remote, wanted) -> None:
+@pytest.mark.parametrize(("error", "nodes_asked"), [("TRYAGAIN node 2 cannot be reached", 2), (ENDED, 1)])
+def test_a_query_that_is_passed_on_ends_at_most_one_process(monkeypatch, error, nodes_asked) -> None:
     monkeypatch.setattr(service_module, "has_other_copies", lambda _: True)
-    monkeypatch.setattr(service_module, "other_nodes", lambda *_: SHARES)
-    host, reply = MagicMock(), msgspec.msgpack.encode(remote) if isinstance(remote, bytes) else remote
+    monkeypatch.setattr(service_module, "other_nodes", lambda *_: SHARES[:1] * 2)
+    host, ask = MagicMock(), AsyncMock(side_effect=ReplyError(error))
     host.boot.config.clients.deadline_ms = 4_000
-    service = SqlService(host, Mock(), Mock(ask=AsyncMock(side_effect=[reply])))
-    link = Mock(call=AsyncMock(return_value=b"local"))
-    service.sidecar = Mock(is_starting_with_worker=True, ensure_started=AsyncMock(return_value=link))
-    assert asyncio.run(service.query(Mock())) == wanted
+    service = SqlService(host, Mock(), Mock(ask=ask))
+    service.sidecar = Mock(is_stalled=True, ensure_started=AsyncMock(side_effect=Refused("TRYAGAIN")))
+    with pytest.raises(ReplyError, match=error):
+        asyncio.run(service.query(Mock()))
+    assert ask.await_count == nodes_asked

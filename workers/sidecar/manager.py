@@ -176,11 +176,6 @@ class Sidecar(Generic[D]):
     def is_stalled(self) -> bool:
         return self._watchdog is not None and self._watchdog.is_stalled
 
-    @property
-    def is_starting_with_worker(self) -> bool:
-        """Whether the worker's first process cannot take requests yet. A later one may follow a fatal query."""
-        return self.state is EngineState.COLD and not self._opened and self.starts <= 1
-
     def require_responsive(self) -> None:
         """Raises Refused while the process is stalled."""
         if self.is_stalled:

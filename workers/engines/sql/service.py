@@ -65,7 +65,7 @@ from workers.engines.sql.wire import (
 from workers.resp import ReplyError
 from workers.sidecar.copies import checked_reply, has_other_copies, other_nodes
 from workers.sidecar.dependencies import SQL, missing_package_error
-from workers.sidecar.link import Link, ProcessExited, Refused, decode
+from workers.sidecar.link import ENDED, Link, ProcessExited, Refused, decode
 from workers.sidecar.manager import OwningWorker, Sidecar, SidecarSpec
 from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
 from workers.sidecar.router import ClusterClient
@@ -161,13 +161,9 @@ class SqlService:
             raise
 
     async def query(self, asked: RunCommand) -> bytes:
-        """Like `command`, for a short statement without effects. Other nodes answer while the process starts or
-        hangs."""
+        """Like `command`, for a short statement without effects. Another node answers it while the process hangs."""
         if not has_other_copies(self._host.boot):
             return await self.command(asked, may_write=False)
-        if self.sidecar.is_starting_with_worker:
-            with suppress(ReplyError):  # then the query waits for the local process
-                return await self._query_other_nodes(asked)
         try:
             return await self._query_unless_stalled(asked)
         except Refused:
@@ -181,7 +177,7 @@ class SqlService:
             try:
                 return await self._query_node(asked, share)
             except ReplyError as error:
-                if not str(error).startswith("TRYAGAIN"):
+                if str(error) == ENDED or not str(error).startswith("TRYAGAIN"):
                     raise
         return await self._query_node(asked, last)
 
