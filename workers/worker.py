@@ -140,6 +140,7 @@ class Worker:
         boot = self.boot
         self.ledger[ROWS][boot.worker] = self.memory.rows  # so that the others make room for the log's replay
         self.store = recovery.open_or_rebuild_store(boot)
+        self._began_marked &= self.store.file_damaged()  # a rebuilt file starts without a mark
         self._store_health = StoreHealth(lambda: self.boot, self.store, self.metrics, self._began_marked)
         self.sidecar_memory = SidecarMemory(self.memory, self.ledger, boot.worker)
         self.engine = self._build_engine()

@@ -8,11 +8,12 @@ and clocks are run.py's part.
 from dataclasses import dataclass, field
 
 from nodedb_node.config import SuperviseSection
-from nodedb_node.errors import PERMANENT, ExitCode
+from nodedb_node.errors import EXIT_TO_HEAL, PERMANENT, ExitCode
 
 # Exit codes of a child that has logged what to fix. Before the node's first readiness, a retry cannot help.
 EXPLAINED_EXIT_CODES = frozenset(code.value for code in (*PERMANENT, ExitCode.IO, ExitCode.TEMPORARY))
 FAILURES_BEFORE_READY_MAX = 3
+HEALING_EXITS_MAX = 10  # each start may find further damage
 
 
 @dataclass
@@ -86,7 +87,8 @@ class RestartPolicy:
         if self.stopping:
             return None
         child.failures = 1 if lived_us >= self.limits.stable_ms * 1000 else child.failures + 1
-        if not self.was_ready and (code in EXPLAINED_EXIT_CODES or child.failures >= FAILURES_BEFORE_READY_MAX):
+        failures_max = HEALING_EXITS_MAX if code == EXIT_TO_HEAL else FAILURES_BEFORE_READY_MAX
+        if not self.was_ready and (code in EXPLAINED_EXIT_CODES or child.failures >= failures_max):
             self.give_up = code if code in EXPLAINED_EXIT_CODES else ExitCode.SOFTWARE.value
             return None
         child.restarts += 1

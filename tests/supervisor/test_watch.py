@@ -3,6 +3,7 @@
 # Proves: M39
 
 from nodedb_node.config import SuperviseSection
+from nodedb_node.errors import EXIT_TO_HEAL
 from nodedb_node.supervisor.watch import RestartPolicy
 
 LIMITS = SuperviseSection(backoff_first_ms=100, backoff_max_ms=300, stable_ms=1000, stall_ms=2000, drain_ms=500)
@@ -74,6 +75,15 @@ def test_three_deaths_before_ready_are_enough() -> None:
     for expected in (0, 100 * MS, None):
         watch.on_start(0, 0)
         assert watch.on_exit(0, -11, 1) == expected
+    assert watch.give_up == 70
+
+
+def test_exits_that_heal_have_a_higher_limit() -> None:
+    watch = RestartPolicy(1, LIMITS)
+    for _ in range(10):
+        assert not watch.give_up
+        watch.on_start(0, 0)
+        watch.on_exit(0, EXIT_TO_HEAL, 1)
     assert watch.give_up == 70
 
 

@@ -31,11 +31,11 @@ def exit_code_for_disk_failure(error: OSError, boot: BootParams, began_marked: b
 
 class StoreHealth:
     def __init__(self, boot: Callable[[], BootParams], store: Store, metrics: Any, began_marked: bool) -> None:
-        """Create it right after the store is opened. began_marked: `is_file_marked` before that, since the store's
-        thread may find damage at any moment."""
+        """Create it right after the store is opened. began_marked: the file had its mark both before and after
+        that, so it could not be rebuilt. The store's thread may set a new mark at any moment."""
         self._boot, self._store, self._metrics = boot, store, metrics
         self._reported: set[int] = set()
-        self._rebuild_failed = began_marked and store.file_damaged()  # so a restart would not help
+        self._rebuild_failed = began_marked  # so a restart would not help
         config = boot().config.store
         rate = config.scrub_bytes_per_s / boot().workers
         self.scrubber = Scrubber(store, boot().worker_dir, config.scrub_interval_s, rate, metrics)
