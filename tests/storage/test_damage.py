@@ -17,11 +17,12 @@ from nodedb_node.multiraft.snapshot.spools import clear_group
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.move import VShardSnapshot, copy_vshard
 from nodedb_node.native.scrub import lacks_checksums, scrub_vshard
-from nodedb_node.native.store import DAMAGED, Store, StoreDamaged
+from nodedb_node.native.store import DAMAGED, GroupCut, Store, StoreDamaged
 from nodedb_node.rpc.orders import Scrub
 from tests.seeds import run_seed
-from tests.storage.rows import contents, fill, keys_of_group, open_store, vshards_of
+from tests.storage.rows import checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
 from tools.support.damage import flip, flip_bit, list_row_locations, overwrite, zero_page
+from tools.support.node import wait_for
 from workers.shard.rebuild import rebuild_store, store_path
 from workers.shard.scrub import Scrubber, ScrubPass
 
@@ -77,6 +78,20 @@ def test_a_mark_survives_a_restart_until_an_install_or_a_drop(path: Path, tmp_pa
         deque(clear_group(store, GROUP, VSHARDS))
     with open_store(path, [GROUP]) as store:
         assert not store.damaged() and not store.file_damaged()
+
+
+def test_a_replica_that_was_cleared_between_checkpoints_applies_the_whole_log_again(path: Path) -> None:
+    with open_store(path, [GROUP]) as store:
+        before = contents(store, GROUP)
+        store.checkpoint_begin([GroupCut(GROUP, 5, 2, b"")])
+        for step, _ in enumerate(clear_group(store, GROUP, VSHARDS)):  # the engine has the old index until the end
+            if step:
+                checkpoint_now(store, GROUP, 5)
+            else:
+                wait_for(store.checkpoint_end, "the first checkpoint")
+        assert store.group(GROUP).applied_index == 0 and contents(store, GROUP) != before
+        fill(store, GROUP, list(ROWS.items()), 5)
+        assert contents(store, GROUP) == before
 
 
 def test_no_flip_in_a_key_or_head_makes_a_row_absent(path: Path, tmp_path: Path) -> None:

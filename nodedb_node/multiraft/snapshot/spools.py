@@ -402,15 +402,16 @@ class _Installer:
 
 
 def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
-    """Resets each vShard, and finally the group's header, to its initial state, in steps. Empty vShards are reset too,
-    because their applied index would make them skip the entries of a later replica."""
+    """Resets each vShard, and finally the group's header, to its initial state. Empty vShards are reset too, because
+    their applied index would make them skip the entries of a later replica.
+
+    Only the last step changes anything, and the caller must then reset the group in the engine at once: a checkpoint in
+    between would give the empty vShards the old index again."""
     with GroupInstaller(store, group) as installs:
         for vshard in vshards:
             installs.begin(vshard, VShardSummary(0, 0, 0))
         yield from _until_no_checkpoint_runs(store)
         installs.commit(len(installs))
-    yield
-    yield from _until_no_checkpoint_runs(store)
     write_group_header(store, group, GroupHeader(0, 0, b""))
 
 
