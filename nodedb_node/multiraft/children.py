@@ -149,19 +149,18 @@ class ChildGroups:
         busy = group in self._multi.transfers.installing or group in self._clearing or self._owner.is_clearing(group)
         return not busy and not self._multi.raft(group).log.last_index
 
-    def fit(self, group: int, vshards: int) -> bool:
+    def fit(self, group: int, vshards: int) -> None:
         """Prepares the group for a snapshot that was taken after a split, and so has only `vshards` vShards: hands the
-        other vShards to the split's new groups. Returns False while the group has committed entries to apply, as the
-        split may be among them. Raises OSError if this worker has not heard of the split yet."""
+        other vShards to the split's new groups. Raises OSError if this worker has not heard of the split yet, or if
+        it may be among the committed entries: the install holds those back, so it cannot wait for them."""
         rows, raft = self.engine.stored_vshards(group), self._multi.raft(GroupId(group))
         beyond = {child: first for child, first in self.known.items() if first in rows[vshards:]}
         if len(rows) > vshards and rows[vshards] not in beyond.values():
             raise OSError(errno.EAGAIN, f"the snapshot of group {group} follows a split that is not known here")
         if beyond and raft.applied < raft.delivered:
-            return False
+            raise OSError(errno.EAGAIN, f"group {group} has entries to apply before a snapshot that follows a split")
         for child in beyond:
             self._move_vshards_to_child(GroupId(child))
-        return True
 
     def _move_vshards_to_child(self, child: GroupId) -> None:
         self.table.own[child] = self.known[child]

@@ -33,9 +33,9 @@ class GroupSplits(Protocol):
     def settled(self) -> bool:
         """Whether the last checkpoint includes every group split applied so far."""
 
-    def fit(self, group: int, vshards: int) -> bool:
+    def fit(self, group: int, vshards: int) -> None:
         """Shrinks the group to the vShard count of a snapshot that was taken after a split, if it has more vShards.
-        Returns False if that must wait."""
+        Raises OSError if that is not possible yet."""
 
 
 class SnapshotFiles:
@@ -123,8 +123,8 @@ class SnapshotFiles:
 
     def install(self, manifest: Manifest, state: bytes) -> Iterator[None]:
         incoming = self._find_incoming(manifest)
-        while self.splits is not None and not self.splits.fit(manifest.group, incoming.vshards()):
-            yield
+        if self.splits is not None:
+            self.splits.fit(manifest.group, incoming.vshards())
         wanted = self._vshards_to_install(manifest.group)
         yield from self._pause_during_splits(incoming.install(self._store, state, wanted))
 
