@@ -1,4 +1,4 @@
-"""Periodic maintenance of a worker's store file: checksums, the scrub, and damage reports."""
+"""Periodic maintenance of a worker's store file: checksums, the scrub, and damage reports. Does I/O."""
 
 from __future__ import annotations
 
