@@ -23,7 +23,7 @@ from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-RELEASE, RELEASE_LEVEL = "d95c81c3", 10
+RELEASE, RELEASE_LEVEL = "b012db45", 11
 WAIT_S = 120
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
 
