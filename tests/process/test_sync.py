@@ -7,7 +7,7 @@ import pytest
 import redis
 
 from tests.clients.reference import redis_server
-from tests.process.node import Node
+from tests.process.node import Node, wait_for
 
 pytestmark = pytest.mark.process
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 7 end)"
@@ -80,6 +80,12 @@ def test_who_may_not_read_all_keys_gets_no_copy(node: Node) -> None:
         app.execute_command("SYNC")
 
 
-def test_a_redis_is_no_replica(node: Node) -> None:
-    with pytest.raises(redis.ResponseError, match="redis-cli --rdb"):
-        node.client().execute_command("REPLCONF", "listening-port", "6379")
+def test_a_redis_is_no_replica(node: Node, tmp_path: Path) -> None:
+    log = tmp_path / "redis.log"
+    with redis_server("--dir", str(tmp_path), "--logfile", str(log), "--loglevel", "notice") as port:
+        theirs = redis.Redis(port=port)
+        theirs.set("own", 1)
+        theirs.replicaof("127.0.0.1", node.port)
+        wait_for(lambda: "aborted replication" in log.read_text() or not theirs.exists("own"), "the reply to SYNC")
+        assert theirs.info("replication")["master_link_status"] == "down" and theirs.keys() == [b"own"]
+        assert "export --follow" in log.read_text()

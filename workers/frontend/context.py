@@ -36,6 +36,7 @@ class Session:
     told: int = 0  # id of the client to which invalidations are redirected
     prefixes: list[bytes] = field(default_factory=list)  # the key prefixes that the client tracks
     functions_only: bool = False  # the next SYNC sends only functions
+    is_replica: bool = False  # the client has introduced itself as a Redis replica
     sql_begun: str = ""  # the client's SQL BEGIN statement, kept until COMMIT or ROLLBACK
 
 

@@ -25,7 +25,7 @@ PATIENCE_S = 30.0  # how long to wait while a group changes its leader
 PAUSE_S = 0.1
 FACT, END = b"\xfa", b"\xff"
 NOPERM = "NOPERM this user may not read all keys"
-REPLICA = "ERR Redis cannot replicate from this node: use redis-cli --rdb to take a copy"
+REPLICA = "ERR Redis cannot replicate from this node: use nodedb-node export --follow, or redis-cli --rdb"
 
 
 async def replconf(ctx: HandlerContext, argv: list[bytes]) -> bytes:
@@ -35,6 +35,7 @@ async def replconf(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     for word, value in zip(argv[1::2], argv[2::2], strict=True):
         match word.lower():
             case b"listening-port":
+                ctx.session.is_replica = True  # Redis ignores this error, and goes on to SYNC
                 return resp.error(REPLICA)
             case b"rdb-filter-only":
                 wanted = value.lower().split()
@@ -98,8 +99,11 @@ def _user_may_sync(ctx: HandlerContext) -> bool:
 
 async def sync(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """Streams the RDB file between two EOF marks. An error in mid-stream can only close the connection."""
+    if ctx.session.is_replica:
+        return resp.error(REPLICA)
     if not _user_may_sync(ctx):
         return resp.error(NOPERM)
+    ctx.closing = True  # an open connection would look like a replication stream without writes
     mark, crc = secrets.token_hex(20).encode(), 0
     if not await ctx.send_reply_part(b"$EOF:" + mark + b"\r\n"):
         return b""
@@ -112,7 +116,6 @@ async def sync(ctx: HandlerContext, argv: list[bytes]) -> bytes:
                 return b""
     except resp.ReplyError as error:
         log.warning("an RDB export was aborted", reason=str(error))
-        ctx.closing = True
         return b""
     return crc.to_bytes(8, "little") + mark
 
