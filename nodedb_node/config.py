@@ -69,6 +69,9 @@ class ClientsSection(Struct, frozen=True):
         Literal["forward", "moved"],
         describe_setting("choice", "Whether the shared port forwards commands or replies MOVED."),
     ] = "forward"
+    standalone: Annotated[
+        bool, describe_setting("flag", "The shared port answers as a single Redis, and refuses CLUSTER commands.")
+    ] = False
     pipeline_order: Annotated[
         Literal["default", "strict"],
         describe_setting(
@@ -717,6 +720,7 @@ def cross_setting_errors(config: Config) -> Iterator[str]:
             len(set(peers.founders)) == len(peers.founders) != 1,
             "[peers] founders must name at least two nodes, each once: a single one cannot tell that its disk was lost",
         ),
+        (not clients.standalone or clients.mode == "forward", '[clients] standalone needs mode = "forward"'),
         (clients.query_bytes_max >= ENTRY_BYTES_MAX, "[clients] query_bytes_max must hold the largest command, 17 MiB"),
         (clients.output_bytes_max >= ENTRY_BYTES_MAX, "[clients] output_bytes_max must hold the largest value, 17 MiB"),
         (

@@ -110,6 +110,29 @@ def read_rdb_version(data: bytes) -> int:
     return version
 
 
+def is_from_cluster(data: RdbReader) -> bool:
+    """Whether a valid dump has the sizes of slots, which cluster nodes write since Redis 7.4 and Valkey 8."""
+    at = HEAD_BYTES
+    while True:
+        kind, at = data.byte(at), at + 1
+        match kind:
+            case RdbOpcode.FACT:
+                name, at = data.read_string(at)
+                if name == b"slot-info":
+                    return True
+                at = data.skip_value(0, at)
+            case RdbOpcode.FUNCTIONS:
+                at = data.skip_value(0, at)
+            case RdbOpcode.MODULE:
+                at = _skip_module_value(data, at)[1]
+            case RdbOpcode.DATABASE:
+                at = data.read_length(at)[1]
+            case RdbOpcode.SIZES:
+                at = data.read_length(data.read_length(at)[1])[1]
+            case _:
+                return kind == RdbOpcode.SLOT
+
+
 def iter_dump_entries(data: RdbReader) -> Iterator[RdbKey | UnsupportedKey | ModuleData | bytes]:
     """Yields all keys in file order, and the source of each function library, up to the end marker."""
     db, expire_ms, at = 0, 0, HEAD_BYTES

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from functools import wraps
 from typing import Any
@@ -18,6 +19,10 @@ from nodedb_node.errors import ExitCode, StartError
 Verb = Callable[..., int]
 
 CONFIG_HELP = "The node's TOML configuration file (or set $NODEDB_CONFIG)."
+NOT_STANDALONE = (
+    "note: [clients] standalone is off, so programs that ask take the node for a Redis Cluster, and may not find the "
+    "data of a single Redis; set it on every node"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +91,13 @@ def connect(login: LoginOptions, option: str) -> Connection:
             connection.close()
         line = _explain_connect_error(error, f"{host}:{port}", option, tls, connection is not None)
         raise StartError(ExitCode.UNAVAILABLE, line) from error
+
+
+def warn_unless_standalone(connection: Connection) -> None:
+    """Tells a user who comes from a single Redis if the node's port shows a cluster."""
+    with suppress(OSError, Refused):  # the user may lack the right to INFO
+        if b"cluster_enabled:1" in connection.call(b"INFO", b"cluster"):
+            click.echo(NOT_STANDALONE, err=True)
 
 
 def _authenticate(connection: Connection, user: str, password: bytes | None) -> None:

@@ -11,9 +11,9 @@ from typing import Any
 
 import click
 
-from nodedb_node.backup.dumpfile import DumpError, DumpSummary, UnsupportedKey, validate_dump
+from nodedb_node.backup.dumpfile import DumpError, DumpSummary, UnsupportedKey, is_from_cluster, validate_dump
 from nodedb_node.backup.importing import DumpImporter, ImportProgress
-from nodedb_node.cli.connect import with_login_options
+from nodedb_node.cli.connect import warn_unless_standalone, with_login_options
 from nodedb_node.cli.import_rows import import_rows, parse_options
 from nodedb_node.client import Connection, Refused
 from nodedb_node.errors import ExitCode, StartError
@@ -142,6 +142,8 @@ def _import_dump(
         left_out.append(f"data outside of keys was left out ({modules}): create any search indexes again")
     libraries = f" and {contents.libraries} function libraries" if contents.libraries else ""
     click.echo("; ".join([f"{done.keys} keys{libraries} in {time.monotonic() - began:.1f} s", *left_out]), err=True)
+    if not is_from_cluster(data):
+        warn_unless_standalone(connection)
 
 
 def map_dump_file(path: str) -> RdbReader:

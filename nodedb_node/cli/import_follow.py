@@ -20,6 +20,7 @@ import click
 
 from nodedb_node.backup.dumpfile import DumpError, RdbKey, iter_dump_entries, validate_dump
 from nodedb_node.backup.importing import DumpImporter, ImportProgress
+from nodedb_node.cli.connect import warn_unless_standalone
 from nodedb_node.cli.format import format_bytes, replace_control_characters
 from nodedb_node.client import Connection, Refused
 from nodedb_node.errors import ExitCode, StartError
@@ -162,7 +163,7 @@ class RedisFollower:
             choices = "--replace overwrites those that Redis has too, and --discard deletes them all first"
             raise StartError(ExitCode.DATA, f"the node already has keys: {choices}")
         try:
-            shared |= fetch_redis_info(self._login).get("cluster_enabled") == "1"
+            is_cluster = fetch_redis_info(self._login).get("cluster_enabled") == "1"
             link = RedisConnection(self._login)
             history, start = link.psync(*((old.history, old.offset) if old else ("?", 0)))
         except OSError as error:
@@ -171,8 +172,11 @@ class RedisFollower:
         except Refused as error:
             line = f"Redis refused {replace_control_characters(str(error))}; {NEEDS_PSYNC}{self._finish_advice()}"
             raise StartError(ExitCode.UNAVAILABLE, line) from error
+        if not is_cluster:
+            with self._to_node() as connection:
+                warn_unless_standalone(connection)
         if old is None and start is not None:
-            return self._full_sync(link, ReplicationPosition("copying", history, start, 0, shared))
+            return self._full_sync(link, ReplicationPosition("copying", history, start, 0, shared or is_cluster))
         if old is None or start is not None:
             raise CannotFollow(NEW_HISTORY)
         _print_message(f"continuing from offset {old.offset}")

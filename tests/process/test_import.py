@@ -54,6 +54,7 @@ def run(node: Node, path: Path, *options: str) -> subprocess.CompletedProcess[st
 def test_all_that_was_saved_is_there(node: Node, redis_port: int, dump: Path) -> None:
     done = run(node, dump)
     assert done.returncode == 0 and " keys in " in done.stderr, done.stderr
+    assert "[clients] standalone is off" in done.stderr
     with RawConnection(node.port) as ours, RawConnection(redis_port) as theirs:
         for number in DATABASES:
             for one in (ours, theirs):
@@ -193,3 +194,17 @@ def test_a_long_stream_arrives_whole(node: Node, redis_port: int, dump: Path) ->
         assert done.returncode == 0, done.stderr
         asked = (b"XINFO", b"STREAM", b"s", b"FULL", b"COUNT", b"0")
         assert untimed(ours.run(*asked)) == untimed(theirs.run(*asked))
+
+
+def test_a_standalone_port_answers_as_the_single_redis_did(redis_port: int, dump: Path, tmp_path: Path) -> None:
+    lines = b"CLUSTER INFO,CLUSTER SLOTS,CLUSTER NODES,CLUSTER COUNTKEYSINSLOT 1,READONLY,READWRITE,INFO cluster"
+    lines += b",CONFIG GET cluster-enabled,MULTI,CLUSTER SHARDS,EXEC"
+    with Node(tmp_path, {"clients.standalone": "true"}) as node:
+        done = run(node.start(), dump)
+        assert done.returncode == 0 and "standalone" not in done.stderr, done.stderr
+        with RawConnection(node.port) as ours, RawConnection(redis_port) as theirs:
+            for line in lines.split(b","):
+                assert ours.run(*line.split()) == theirs.run(*line.split()), line
+            assert ours.run(b"READONLY", b"100") == ours.run(b"READWRITE") == b"+OK\r\n"
+        with RawConnection(node.worker_ports[0]) as worker:
+            assert b"cluster_state:ok" in worker.run(b"CLUSTER", b"INFO")

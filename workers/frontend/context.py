@@ -109,6 +109,10 @@ class HandlerContext(Login, Protocol):
     def shared_port(self) -> bool:
         """Whether the client connected to the port that all workers share."""
 
+    @property
+    def standalone(self) -> bool:
+        """Whether the client's port answers as a single Redis, because of [clients] standalone."""
+
     def workers_in_scope(self) -> range:
         """Workers that node-wide commands cover: all on the shared port, this one on its own port."""
 

@@ -95,6 +95,8 @@ OWED_BYTES = 1 << 23  # limit on the unsent part of a streamed reply
 LOOK_S = 0.01
 NEW_US = 5_000_000
 SYSTEM_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+NO_CLUSTER = resp.error("ERR This instance has cluster support disabled")
+FAMILY_COMMANDS = ("cluster|families", "cluster|keyfamily")  # Redis lacks them, so no client detects a cluster by them
 HANDLERS = {**connection.HANDLERS, **server.HANDLERS, **acl.HANDLERS}
 # A handler returns None to hand the command back to the engine, after supplying what the engine lacked.
 ASYNC_HANDLERS: dict[str, Callable[[HandlerContext, list[bytes]], Awaitable[bytes | None]]] = {
@@ -249,6 +251,19 @@ class CommandContext:
         return self._info.port_kind != native.PORT_WORKER
 
     @property
+    def standalone(self) -> bool:
+        return self._info.port_kind == native.PORT_SHARED and self._sessions.host.boot.config.clients.standalone
+
+    def hides_command(self) -> bool:
+        """Whether the command is one that Redis has only in cluster mode, and the port must not show that mode."""
+        name = self._command.name
+        if not self.standalone or name in FAMILY_COMMANDS:
+            return False
+        if name in ("readonly", "readwrite"):  # READONLY with a staleness is not Redis's, and READWRITE ends it
+            return len(self._command.argv) == 1 and not self._info.readonly
+        return name.startswith("cluster|")
+
+    @property
     def key_families(self) -> tuple[str, ...]:
         return self._sessions.host.boot.families
 
@@ -335,6 +350,8 @@ class CommandContext:
     def settings(self) -> Mapping[str, str]:
         changed = self._sessions.local_admin.live
         shown = {name: live_settings.format_value(name, value) for name, value in changed.items()}
+        if self.standalone:
+            shown["cluster-enabled"] = "no"
         return server_info.config_get_values(self._sessions.host.boot) | shown
 
     def worker_stats(self) -> list[WorkerStats]:
@@ -344,7 +361,8 @@ class CommandContext:
         self, figures: list[WorkerStats], databases: list[tuple[int, int, int]]
     ) -> Mapping[str, Mapping[str, object]]:
         boot, machine = self._sessions.host.boot, server_info.MachineInfo(SYSTEM_BYTES, int(time.time()))
-        return server_info.info(boot, figures, databases, self.role(), self.shared_port, machine)
+        sections = server_info.info(boot, figures, databases, self.role(), self.shared_port, machine)
+        return {**sections, "cluster": {"cluster_enabled": 0}} if self.standalone else sections
 
     def role(self) -> view.Role:
         if source := self._sessions.host.mirror_source():
@@ -487,7 +505,9 @@ class CommandDispatcher:
 
     def _dispatch_command(self, command: PythonCommand) -> None:
         ctx = CommandContext(self, command, self._session_for_client(command.conn, command.gen))
-        if command.name in ASYNC_HANDLERS:
+        if ctx.hides_command():
+            self._send_reply(command, ctx, NO_CLUSTER)
+        elif command.name in ASYNC_HANDLERS:
             self._tasks.start(self._run_and_reply(command, ctx))
         else:
             self._send_reply(command, ctx, self._call_handler(command, ctx))
@@ -495,6 +515,8 @@ class CommandDispatcher:
     async def run_nested(self, command: PythonCommand, db: int) -> bytes:
         """Runs a nested command, such as one within a transaction, in database `db`, and returns its reply."""
         ctx = CommandContext(self, command, self._session_for_client(command.conn, command.gen), db)
+        if ctx.hides_command():
+            return NO_CLUSTER
         if command.name in ASYNC_HANDLERS:
             return await self._call_async_handler(command, ctx) or resp.error(
                 Kind.INTERNAL.value.format(what=command.name)

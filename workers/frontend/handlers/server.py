@@ -176,7 +176,7 @@ def memory_purge(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 
 def swapdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    return resp.error("ERR SWAPDB is not allowed in cluster mode")
+    return resp.error("ERR SWAPDB is not supported" if ctx.standalone else "ERR SWAPDB is not allowed in cluster mode")
 
 
 def _slot_map_reply(ctx: HandlerContext, shown: Callable[[Sequence[view.Member]], view.Value]) -> bytes:
