@@ -300,6 +300,7 @@ class Worker:
             checkpoint_thread=self.checkpoint_thread,
             poll=self._poll_components,
             background=self._background_step,
+            append_age_us=self.log.inflight_us,
             stopping=lambda: self.shutdown.begun,
         )
 
@@ -482,6 +483,7 @@ class Worker:
         self.log.filling = self.engines.state is EngineState.FILLING or self.access.find_user(DEFAULT) is None
         self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
         self._memory_limits.update()
+        self.metrics.store_limit_bytes = self._memory_limits.rows_limit
         admin.record_sync_latency(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:
             self.documents.publish_changes()

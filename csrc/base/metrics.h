@@ -75,12 +75,37 @@ typedef struct nd_command_row {
     char name[32]; /* "" = the command was never used */
 } nd_command_row;
 
+/* What clients wait for. The names are in nodedb_node/native/metrics.py. */
+#define ND_WAIT_CPU 0
+#define ND_WAIT_LOG 1
+#define ND_WAIT_CHECKPOINT 2
+#define ND_WAIT_DISK_READS 3
+#define ND_WAIT_LOCKS 4
+#define ND_WAIT_REPLICAS 5
+#define ND_WAIT_ENGINE 6
+#define ND_WAIT_MEMORY 7
+#define ND_WAIT_REASONS 8
+typedef struct nd_wait_figures { /* turn/wait_report.h */
+    uint64_t connections[ND_WAIT_REASONS], waited_us[ND_WAIT_REASONS];
+    uint64_t read_reason, write_reason, engine_reason; /* what holds up each kind of command at this worker */
+    uint64_t is_saturated;                             /* the worker lacks CPU time */
+} nd_wait_figures;
+
+#define ND_ERROR_ROWS 128
+typedef struct nd_error_row {
+    uint64_t count; /* 0 = this row and all later ones are unused */
+    char code[32];
+} nd_error_row;
+
 /* The figures that only INFO shows. Any worker reads them, so they are current before a turn's replies leave. */
 typedef struct nd_info_figures {
     uint64_t memory_bytes, data_bytes, dirty_rows;
     uint64_t subscribed, watching; /* connections */
+    uint64_t topics[4];            /* by kind, the channels and patterns that have subscribers on this node */
     uint64_t tracking_clients, tracked_keys, tracked_items, tracked_prefixes;
     uint64_t at_reset[24]; /* the counters at the last CONFIG RESETSTAT (workers/runtime/statistics.py) */
+    uint64_t memory_peak_bytes, commands_per_second, bytes_in_per_second, bytes_out_per_second;
+    nd_error_row errors[ND_ERROR_ROWS];
 } nd_info_figures;
 
 typedef struct nd_metrics {
@@ -135,8 +160,11 @@ typedef struct nd_metrics {
     uint64_t transactions_damaged;
     uint64_t transactions_copied_bytes, transactions_page_requests;
     uint64_t snapshots_sending, rdma_bytes, rdma_fallbacks;
+    uint64_t loop_cpu_us, loop_run_queue_us; /* how long the event loop's thread has run, and waited for a core */
+    uint64_t store_limit_bytes, clients_limit_bytes;
+    nd_wait_figures waits;
     nd_info_figures info;
-    nd_hist command_us; /* from parsed to reply written, sampled once per turn and batch */
+    nd_hist command_us; /* from a command's arrival to its reply (clients/latency.h) */
     nd_hist wal_sync_us;
     nd_hist batch_commands;
     nd_hist loop_stall_us; /* lateness of a timer, see timer.h */
@@ -160,12 +188,14 @@ void nd_hist_add(nd_hist *h, uint64_t v);
 /* cffi:end */
 #endif
 
-static inline void nd_hist_add(nd_hist *h, uint64_t v)
+static inline void nd_hist_add_many(nd_hist *h, uint64_t v, uint64_t times)
 {
     unsigned high = v < 4 ? 1 : 63 - (unsigned)__builtin_clzll(v);
     uint64_t i = v < 4 ? v : 4 * (high - 1) + (v >> (high - 2) & 3);
-    h->count++;
-    h->sum += v;
-    h->bucket[i < ND_HIST_BUCKETS ? i : ND_HIST_BUCKETS - 1]++;
+    h->count += times;
+    h->sum += v * times;
+    h->bucket[i < ND_HIST_BUCKETS ? i : ND_HIST_BUCKETS - 1] += times;
 }
+
+static inline void nd_hist_add(nd_hist *h, uint64_t v) { nd_hist_add_many(h, v, 1); }
 #endif

@@ -7,7 +7,6 @@
 
 #define CHECK_BYTES 16384 /* a client is checked whenever it has published this much */
 #define BACKLOG_BYTES_MAX 1048576
-#define HELD_AS_PUBLISHER (ND_WORKERS_MAX + 1) /* a value of conn.held */
 
 /* The ring's overflow queue counts too: other clients' commands and replies wait behind the messages in it. */
 static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
@@ -31,37 +30,31 @@ static uint64_t largest_backlog(const nd_engine *e)
 static bool must_wait(nd_engine *e)
 {
     const uint64_t backlog = largest_backlog(e);
-    if (e->publishers.backlog <= BACKLOG_BYTES_MAX || backlog < e->publishers.backlog)
-        e->publishers.moved_ms = progress_now_ms(e);
-    e->publishers.backlog = backlog;
-    return backlog > BACKLOG_BYTES_MAX && progress_now_ms(e) < e->publishers.moved_ms + e->cfg.deadline_ms;
+    if (e->waits.publishers.backlog <= BACKLOG_BYTES_MAX || backlog < e->waits.publishers.backlog)
+        e->waits.publishers.moved_ms = progress_now_ms(e);
+    e->waits.publishers.backlog = backlog;
+    return backlog > BACKLOG_BYTES_MAX &&
+           progress_now_ms(e) < e->waits.publishers.moved_ms + e->waits.timeouts.command_ms;
 }
 
 bool publishers_pause_if_behind(nd_engine *e, conn *c, size_t size)
 {
     c->published += size;
-    if (c->published < CHECK_BYTES || c->held)
+    if (c->published < CHECK_BYTES || waits_downstream(&c->wait))
         return false;
     if (!must_wait(e)) {
         c->published = 0;
         return false;
     }
-    c->held = HELD_AS_PUBLISHER;
-    list_push(&e->publishers.paused, c->idx);
+    wait_begin(&e->waits, &c->wait, WAIT_SUBSCRIBERS);
     return true;
 }
 
 void publishers_resume(nd_engine *e)
 {
-    list *paused = &e->publishers.paused;
-    if (__builtin_expect(!paused->n, 1) || must_wait(e))
+    conn_waits *first = e->waits.queues[WAIT_SUBSCRIBERS].first;
+    if (__builtin_expect(!first, 1) || must_wait(e))
         return;
-    for (uint32_t i = 1; i <= paused->n; i++) { /* the first has just had the room, so it goes last */
-        conn *c = e->conns[paused->v[i % paused->n]];
-        if (c && c->held == HELD_AS_PUBLISHER) {
-            c->held = 0;
-            conn_resume(e, c);
-        }
-    }
-    paused->n = 0;
+    wait_begin(&e->waits, first, WAIT_SUBSCRIBERS); /* it has just had the room, so it goes last */
+    conn_resume_queue(e, WAIT_SUBSCRIBERS);
 }

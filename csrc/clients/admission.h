@@ -23,12 +23,13 @@
 
 static inline bool admission_is_contended(const nd_engine *e)
 {
-    return __builtin_expect(e->admission.bytes >= e->admission.limit || e->admission.waiting.n, 0);
+    return __builtin_expect(e->waits.admission.bytes >= e->waits.admission.limit || e->waits.queues[WAIT_ADMISSION].n,
+                            0);
 }
 
 /* Decides on the connection's next command, under contention. If it returns false, the connection is not served until
  * its turn comes. */
-bool admission_request(nd_engine *e, conn *c, size_t size);
+bool admission_request(wait_state *w, conn_waits *who, size_t cost);
 /* Charges c->uncharged to the connection's newest slot. */
 void admission_charge(nd_engine *e, conn *c);
 void admission_release(nd_engine *e, conn *c, slot *s);                      /* the unanswered slot no longer counts */

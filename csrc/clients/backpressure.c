@@ -12,12 +12,16 @@ bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
     return outstanding == 0 || outstanding + more <= e->cfg.forward_bytes_max;
 }
 
+static uint32_t queue_for(const nd_engine *e, uint32_t worker)
+{
+    return worker == e->cfg.self ? WAIT_BACKLOG : WAIT_WORKER + worker;
+}
+
 void peer_pause_client(nd_engine *e, uint32_t worker, conn *c)
 {
-    c->held = (uint16_t)(worker + 1);
-    list_push(&e->backpressure[worker].held, c->idx);
+    wait_begin(&e->waits, &c->wait, queue_for(e, worker));
     if (worker == e->cfg.self)
-        e->gather_max = e->cfg.gather_bytes_max / 2;
+        e->waits.backlog.gather_max = e->cfg.gather_bytes_max / 2;
 }
 
 bool peer_is_behind(const nd_engine *e, const dest *to)
@@ -25,19 +29,7 @@ bool peer_is_behind(const nd_engine *e, const dest *to)
     return to->src != SRC_LOCAL && !(to->src & SRC_REMOTE) && e->backpressure[to->src - 1].behind > BEHIND_MAX;
 }
 
-/* Resumes the held connections, in order of arrival. */
-void peer_resume_clients(nd_engine *e, uint32_t worker)
-{
-    backpressure *r = &e->backpressure[worker];
-    for (uint32_t i = 0; i < r->held.n; i++) {
-        conn *c = e->conns[r->held.v[i]];
-        if (!c || c->held != worker + 1)
-            continue;
-        c->held = 0;
-        conn_resume(e, c);
-    }
-    r->held.n = 0;
-}
+void peer_resume_clients(nd_engine *e, uint32_t worker) { conn_resume_queue(e, queue_for(e, worker)); }
 
 void peer_account_reply(nd_engine *e, slot *s)
 {
@@ -47,7 +39,7 @@ void peer_account_reply(nd_engine *e, slot *s)
     ND_ASSERT(r->outstanding >= s->forwarded);
     r->outstanding -= s->forwarded;
     s->forwarded = 0;
-    if (r->held.n && r->outstanding <= e->cfg.forward_bytes_max / 2)
+    if (e->waits.queues[WAIT_WORKER + s->peer - 1].n && r->outstanding <= e->cfg.forward_bytes_max / 2)
         peer_resume_clients(e, s->peer - 1u);
 }
 
@@ -55,43 +47,43 @@ void log_resume_writers(nd_engine *e)
 {
     const uint64_t max = e->cfg.gather_bytes_max;
     const bool rows_full = nd_store_is_full(e->store) != 0;
-    if (!e->store_full)
-        e->backlog.drained_ms = progress_now_ms(e);
-    e->store_full = rows_full;
-    e->backlog.store_overflows =
-        rows_full && e->refuse < 0 && (e->backlog.store_overflows || nd_store_overflows(e->store));
-    if (e->gather_max == max || e->gathered_bytes > max / 2 || e->store_full)
+    if (!e->waits.backlog.store_full)
+        e->waits.backlog.drained_ms = progress_now_ms(e);
+    e->waits.backlog.store_full = rows_full;
+    e->waits.backlog.store_overflows =
+        rows_full && e->refuse < 0 && (e->waits.backlog.store_overflows || nd_store_overflows(e->store));
+    if (e->waits.backlog.gather_max == max || e->gathered_bytes > max / 2 || e->waits.backlog.store_full)
         return;
-    e->gather_max = max;
-    e->late = false;
-    e->rounds++;
+    e->waits.backlog.gather_max = max;
+    e->waits.backlog.late = false;
+    e->waits.backlog.rounds++;
     peer_resume_clients(e, e->cfg.self);
 }
 
 void backlog_begin_tick(nd_engine *e)
 {
     const uint64_t writes = nd_store_write_count(e->store);
-    if (writes != e->backlog.store_writes && nd_store_is_full(e->store))
-        e->backlog.drained_ms = progress_now_ms(e);
-    e->backlog.store_writes = writes;
-    e->backlog.has_overdue = false;
+    if (writes != e->waits.backlog.store_writes && nd_store_is_full(e->store))
+        e->waits.backlog.drained_ms = progress_now_ms(e);
+    e->waits.backlog.store_writes = writes;
+    e->waits.backlog.has_overdue = false;
 }
 
 void backlog_end_tick(nd_engine *e)
 {
-    e->late = (e->gathered_bytes > e->gather_max && e->backlog.has_overdue) ||
-              (e->store_full && progress_now_ms(e) >= e->backlog.drained_ms + e->cfg.deadline_ms);
-    if (!e->late)
+    e->waits.backlog.late = (e->gathered_bytes > e->waits.backlog.gather_max && e->waits.backlog.has_overdue) ||
+                            (e->waits.backlog.store_full &&
+                             progress_now_ms(e) >= e->waits.backlog.drained_ms + e->waits.timeouts.command_ms);
+    if (!e->waits.backlog.late)
         return;
-    e->gather_max = e->cfg.gather_bytes_max / 2; /* until log_resume_writers finds room */
-    peer_resume_clients(e, e->cfg.self);         /* the held writes resume, and are refused */
+    e->waits.backlog.gather_max = e->cfg.gather_bytes_max / 2; /* until log_resume_writers finds room */
+    peer_resume_clients(e, e->cfg.self);                       /* the held writes resume, and are refused */
 }
 
 void backpressure_free(nd_engine *e)
 {
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         backpressure *r = &e->backpressure[w];
-        free(r->held.v);
         free(r->taken.p);
         free(r->reopened.v);
         free(r->spent.v);

@@ -22,7 +22,6 @@ enum {
 
 struct backpressure {     /* one for each worker */
     uint64_t outstanding; /* bytes of commands that the worker has not answered yet */
-    list held;            /* connections that wait until `outstanding` falls */
     bytes taken;          /* acknowledgements for the worker (window.c), not yet in the ring */
     list reopened;        /* the worker's connections whose parked commands may resume (window.c) */
     list spent;           /* the worker's connections that have spent their time in this turn (window.c) */
@@ -37,7 +36,7 @@ void peer_account_reply(nd_engine *e, slot *s);                  /* the slot's c
 bool peer_is_behind(const nd_engine *e, const dest *to);         /* whether too many replies wait for that worker */
 void peer_resume_clients(nd_engine *e, uint32_t worker);         /* resumes the held connections */
 void log_resume_writers(nd_engine *e); /* before each flush: clients that wait for log space resume when half is free */
-/* These enclose the queues' progress reports. If the backlog or the store is full and stuck, the second sets e->late. */
+/* These enclose the queues' progress reports. If the backlog or the store is full and stuck, the second sets e->waits.backlog.late. */
 void backlog_begin_tick(nd_engine *e);
 void backlog_end_tick(nd_engine *e);
 void backpressure_free(nd_engine *e);
@@ -53,15 +52,16 @@ static inline void peer_account_command(nd_engine *e, slot *s, uint32_t worker, 
 /* Whether a write must wait, because too many bytes wait for the log or for a checkpoint (peer.c). */
 static inline bool write_must_wait(const nd_engine *e, const nd_cmdrow *row)
 {
-    if (e->gathered_bytes > e->gather_max)
+    if (e->gathered_bytes > e->waits.backlog.gather_max)
         return true;
     /* A script may only read or delete, so it waits for a checkpoint but is never refused for lack of one. */
-    return e->store_full && (row->flags & ND_CMD_DENYOOM || (row->flags & ND_CMD_TXN && !e->late && e->refuse < 0));
+    return e->waits.backlog.store_full &&
+           (row->flags & ND_CMD_DENYOOM || (row->flags & ND_CMD_TXN && !e->waits.backlog.late && e->refuse < 0));
 }
 
 /* Whether a command that was admitted elsewhere must be refused a place of `size` bytes in a queue. */
 static inline bool backlog_refuses(const nd_engine *e, size_t size)
 {
-    return e->late && e->gathered_bytes + size > 2 * e->cfg.gather_bytes_max;
+    return e->waits.backlog.late && e->gathered_bytes + size > 2 * e->cfg.gather_bytes_max;
 }
 #endif

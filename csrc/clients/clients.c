@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "clients/costs.h"
+
 void clients_init(nd_engine *e) { e->clients->slow_us = -1; }
 
 void clients_free(nd_engine *e)
@@ -92,12 +94,13 @@ void nd_engine_set_slowlog_threshold(nd_engine *e, int64_t slow_us)
 {
     e->clients->slow_us = slow_us;
     e->clients->time_all = slow_us >= 0 && slow_us < SLOW_ALL_US;
+    costs_time_next_runs(e);
 }
 
 void slowlog_record(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_us)
 {
     clients *k = e->clients;
-    if (k->slow_us < 0 || took_us < (uint64_t)k->slow_us || (row->flags & ND_CMD_INTERNAL) || e->reply.discard)
+    if (!slowlog_wants(e, took_us) || (row->flags & ND_CMD_INTERNAL) || e->reply.discard)
         return;
     if (!k->slow)
         k->slow = malloc(SLOW_MAX * sizeof *k->slow);
@@ -107,6 +110,7 @@ void slowlog_record(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint
         k->slow_n--;
     }
     nd_slow *s = &k->slow[(k->slow_head + k->slow_n++) % SLOW_MAX];
+    k->slow_total++;
     s->conn = s->gen = s->worker = 0;
     if (k->served && !(k->served->src & SRC_REMOTE) && !(k->served->conn & CONN_CALL)) {
         s->conn = k->served->conn;

@@ -65,6 +65,7 @@ typedef struct clients { /* one per worker */
     const dest *served; /* the client whose command is running, or NULL */
     nd_slow *slow;      /* a ring of SLOW_MAX slow log records, allocated on first use */
     uint32_t slow_head, slow_n;
+    uint64_t slow_total;
     python_request *requests; /* queued requests for Python, from requests_at on */
     uint32_t requests_at, requests_n, requests_cap;
     dest *deferred; /* senders of deferred requests; an entry whose `src` is DEFERRED_NOBODY is free */
@@ -82,5 +83,10 @@ void clients_drop_replies(conn *c); /* drops the replies that CLIENT REPLY suppr
 /* Marks the output added since clients_drop_replies as a pushed message, which is never suppressed. */
 static inline void clients_mark_output_as_push(conn *c) { c->unsuppressed = c->out.len; }
 
+static inline bool slowlog_wants(const nd_engine *e, uint64_t took_us)
+{
+    return took_us >= (uint64_t)e->clients->slow_us;
+}
+/* Reads only the first ND_SLOW_ARGS_MAX of the arguments. */
 void slowlog_record(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_us);
 #endif

@@ -14,7 +14,9 @@
 #include "clients/backpressure.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
+#include "clients/error_stats.h"
 #include "clients/large_replies.h"
+#include "clients/latency.h"
 #include "clients/tls.h"
 #include "clients/progress.h"
 #include "clients/window.h"
@@ -120,6 +122,7 @@ static size_t write_to_socket(nd_engine *e, conn *c, const uint8_t *p, size_t le
     if (n <= 0)
         return 0;
     e->m->bytes_out += (uint64_t)n;
+    c->bytes_out += (uint64_t)n;
     return (size_t)n;
 }
 
@@ -158,6 +161,7 @@ static void enforce_output_limit(nd_engine *e, conn *c)
 
 void conn_close(nd_engine *e, conn *c)
 {
+    wait_end_all(&e->waits, &c->wait);
     budget_release_conn(e, c);
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
@@ -225,6 +229,18 @@ void conn_resume(nd_engine *e, conn *c)
         return;
     c->resuming = true;
     list_push(&e->resume, c->idx);
+}
+
+void conn_end_wait(nd_engine *e, conn_waits *who, enum wait_for kind)
+{
+    wait_end(&e->waits, who, kind);
+    conn_resume(e, waiting_conn(who));
+}
+
+void conn_resume_queue(nd_engine *e, uint32_t queue)
+{
+    while (e->waits.queues[queue].first)
+        conn_end_wait(e, e->waits.queues[queue].first, queue < WAIT_WORKER ? queue : WAIT_WORKER);
 }
 
 /* ---- slots ---- */
@@ -334,8 +350,10 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
     }
     if (s->cost)
         admission_complete(e, c, s, n);
+    c->timing.peer = (uint8_t)s->peer;
     if (s->write) {
         c->writing--;
+        c->timing.has_written = true;
         c->wrote_us = e->now_us;
     }
     if (__builtin_expect(s->room != ROOM_UNCHECKED, 0)) {
@@ -355,8 +373,11 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
         c->head++;
         return;
     }
-    if (__builtin_expect(s->write && n && p[0] == '-', 0) && is_outage_error(p, n))
-        enforce_order_after_lost_write(e, c);
+    if (__builtin_expect(n && p[0] == '-', 0)) {
+        error_stats_count(e, c, p + 1, n - 1);
+        if (s->write && is_outage_error(p, n))
+            enforce_order_after_lost_write(e, c);
+    }
     if (seq == c->head) {
         nd_reply_raw(&c->out, p, n);
         if (s->peer)
@@ -424,6 +445,7 @@ void conn_reply_text(nd_engine *e, conn *c, const char *error)
 {
     e->m->errors++;
     if (c->head == c->tail) {
+        error_stats_count(e, c, error, strlen(error));
         nd_reply_error(&c->out, error);
         conn_schedule_flush(e, c);
         return;
@@ -587,9 +609,9 @@ static void time_out_pending_replies(nd_engine *e, conn *c, uint32_t now_ms)
         if (s->peer && (unread || withholding & worker || (q != c->head && c->ready > e->window / 2)))
             s->start_ms = now_ms;
         /* This comes before the coordinator or a forwarding worker gives up. */
-        if (s->cost && timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms * 5 / 8))
+        if (s->cost && timeout_has_elapsed(s->start_ms, now_ms, e->waits.timeouts.lift_admission_ms))
             admission_lift_limit(e);
-        if (!timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms))
+        if (!timeout_has_elapsed(s->start_ms, now_ms, e->waits.timeouts.command_ms))
             continue;
         e->m->deadline_refusals++;
         nd_reply *r = &e->reply;
@@ -609,17 +631,21 @@ static bool has_stopped_reading(const nd_engine *e, conn *c)
     if (ioctl(c->fd, SIOCOUTQ, &left) == 0 && left != c->in_socket)
         c->took_us = e->now_us;
     c->in_socket = left;
-    return e->now_us - c->took_us > e->cfg.deadline_ms * 1000ull;
+    return e->now_us - c->took_us > e->waits.timeouts.command_ms * 1000ull;
 }
 
 static bool idle_timeout_elapsed(const nd_engine *e, const conn *c)
 {
-    return e->clients->idle_us && !c->waiting && !c->listens && e->now_us - c->last_us > e->clients->idle_us;
+    if (!e->clients->idle_us || c->waiting || c->listens || latency_is_waiting(c))
+        return false;
+    const uint64_t active_us = c->last_us > c->took_us ? c->last_us : c->took_us;
+    int unread = 0; /* input may have arrived during a long turn */
+    return e->now_us > active_us + e->clients->idle_us && (c->full || ioctl(c->fd, SIOCINQ, &unread) != 0 || !unread);
 }
 
 static bool linger_is_over(const nd_engine *e, const conn *c)
 {
-    return c->left_us && e->now_us - c->left_us > e->cfg.deadline_ms * 1000ull;
+    return c->left_us && e->now_us - c->left_us > e->waits.timeouts.command_ms * 1000ull;
 }
 
 void conn_check_deadlines(nd_engine *e, conn *c)

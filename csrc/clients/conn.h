@@ -56,6 +56,24 @@ typedef struct write_run { /* the command and the vShard that consecutive plain 
     uint32_t vshard;       /* ND_VSHARD_NONE if the vShards differ */
 } write_run;
 
+typedef struct conn_timing { /* latency.h; the times are those of nd_clock_us, and 0 means none */
+    uint64_t ready_us;       /* since when input is known to be in the socket */
+    uint64_t arrived_us;     /* when the input that was read last had arrived */
+    uint64_t counted;        /* conn.commands, as far as they are in the histogram */
+    struct {                 /* an earlier read whose commands are unanswered */
+        uint64_t arrived_us, commands;
+        uint32_t tail;
+    } earlier;
+    uint64_t since_us;      /* from when the present wait has yet to be added to `unreported_us` */
+    uint64_t unreported_us; /* waiting time that has no reason yet (turn/wait_report.h) */
+    uint64_t total_us;      /* all other waiting time */
+    uint8_t known_reason;   /* ND_WAIT_* + 1 if its latest commands are known to wait for that, or 0 */
+    uint8_t reason;         /* ND_WAIT_* at the last report */
+    uint8_t peer;           /* the worker + 1 that its last answered command went to, or 0 */
+    bool has_written;       /* a write was answered since the last report */
+    bool is_voluntary;      /* the client has caused the present wait, by a blocking command or by not reading */
+} conn_timing;
+
 struct conn {
     int fd;
     uint32_t idx;
@@ -71,18 +89,15 @@ struct conn {
     uint32_t writing;                 /* number of unanswered writes */
     uint64_t planned_ns;              /* estimated time of the commands that it waits for (turn_time.h) */
     uint64_t wrote_us;                /* when its last write was answered */
-    bool writes;             /* the client's last keyed command was a write, so prefetching rows would be too early */
-    uint16_t held;           /* the worker + 1 at which its next command waits for room, or 0 */
-    uint64_t admitted;       /* the cost of its commands in flight (admission.h) */
-    size_t uncharged;        /* the cost of the command or transaction that has no slot yet */
-    size_t unadmitted;       /* the cost of the command that waits for admission, or 0 */
-    uint64_t ticket;         /* its place in the order of waiting connections; 0 once it was admitted */
-    uint32_t reply_bytes;    /* the expected size of the reply to a read that is not answered at once */
-    size_t published;        /* bytes since the last check (channels/publishers.h) */
-    bool has_turn;           /* it has waited for admission, and may exceed its share */
-    bool full;               /* the output is at its limit, so commands wait until the client reads */
-    bool starved;            /* the connection waits for room in the memory budget of all clients (budget.h) */
-    uint64_t starved_us;     /* when the connection began to wait for memory, or 0 */
+    bool writes; /* the client's last keyed command was a write, so prefetching rows would be too early */
+    conn_waits wait;
+    conn_timing timing;
+    uint64_t commands, bytes_in, bytes_out; /* its totals */
+    size_t uncharged;                       /* the cost of the command or transaction that has no slot yet */
+    uint32_t reply_bytes;                   /* the expected size of the reply to a read that is not answered at once */
+    size_t published;                       /* bytes since the last check (channels/publishers.h) */
+    bool full;                              /* the output is at its limit, so commands wait until the client reads */
+    uint64_t starved_us;                    /* when the connection began to wait for memory, or 0 */
     size_t weight, wants;    /* bytes charged to the clients' memory budget, and bytes requested from it */
     size_t reserved;         /* bytes of that budget for its next reply (large_replies.h) */
     bool cut;                /* above its output limit: gets nothing more, closed at the next flush */
@@ -171,6 +186,15 @@ static inline size_t conn_unsent_bytes(const conn *c) { return c->out.len - c->s
 
 static inline slot *conn_slot_at(const conn *c, uint32_t seq) { return &c->slots[seq & (c->slots_cap - 1)]; }
 
+static inline conn *waiting_conn(conn_waits *who) { return (conn *)((char *)who - offsetof(conn, wait)); }
+
+/* Whether a command that was read from the socket has no reply yet. */
+static inline bool conn_has_unanswered_commands(const conn *c)
+{
+    return c->head != c->tail || c->python || c->solo ||
+           (c->in.len && (c->wait.kinds || c->resuming || c->origin.fetch.waits));
+}
+
 /* Returns NULL if the connection has been closed. */
 static inline conn *conn_find(const nd_engine *e, uint32_t idx, uint32_t gen)
 {
@@ -203,6 +227,8 @@ void conn_schedule_flush(nd_engine *e, conn *c);
 void conn_send_push_message(nd_engine *e, conn *c, const uint8_t *p, size_t n);
 void conn_send_delayed_pushes(conn *c); /* sends the pushed messages that a partial reply had delayed */
 void conn_resume(nd_engine *e, conn *c);
+void conn_end_wait(nd_engine *e, conn_waits *who, enum wait_for kind); /* takes it from that queue, and resumes it */
+void conn_resume_queue(nd_engine *e, uint32_t queue);                  /* does so for the whole queue, in order */
 void conn_update_epoll(nd_engine *e, conn *c);
 bool conn_has_output_room(const nd_engine *e, const conn *c);       /* whether another reply fits the output limit */
 bool dest_is_gone(const nd_engine *e, const dest *to);              /* whether nobody would get the reply */

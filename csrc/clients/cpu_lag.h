@@ -13,5 +13,5 @@
 void nd_engine_report_cpu_wait(nd_engine *e, uint64_t now_us, uint64_t waited_ms);
 /* cffi:end */
 
-void cpu_lag_update(nd_engine *e); /* sets e->cpu_lag_ms and e->cfg.deadline_ms; call before deadlines are checked */
+void cpu_lag_update(nd_engine *e); /* sets the lag and the timeouts; call before deadlines are checked */
 #endif

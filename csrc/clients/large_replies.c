@@ -7,9 +7,9 @@
 
 bool large_reply_fits(const nd_engine *e, uint32_t worker, size_t size)
 {
-    if (!e->budget.node)
+    if (!e->node)
         return true;
-    const uint64_t room = __atomic_load_n(&nd_shm_metrics(e->budget.node, worker + 1)->client_room, __ATOMIC_RELAXED);
+    const uint64_t room = __atomic_load_n(&nd_shm_metrics(e->node, worker + 1)->client_room, __ATOMIC_RELAXED);
     const uint64_t unsent = e->backpressure[worker].behind + nd_ringset_queued_bytes(e->rings, worker + 1);
     return unsent + size <= room / (e->cfg.workers - 1);
 }
@@ -29,7 +29,8 @@ void large_reply_on_withheld(nd_engine *e, conn *c, uint32_t worker, uint32_t se
 void large_reply_request_memory(nd_engine *e, conn *c)
 {
     slot *s = conn_slot_at(c, c->head);
-    const int answer = c->starved ? BUDGET_WAIT : budget_request_memory(e, c, s->u.withheld_bytes, true);
+    const int answer =
+        waits_for(&c->wait, WAIT_MEMORY) ? BUDGET_WAIT : budget_request_memory(e, c, s->u.withheld_bytes, true);
     if (answer == BUDGET_NO) {
         const dest to = {.conn = c->idx, .gen = c->origin.gen, .seq = c->head, .src = SRC_LOCAL};
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);

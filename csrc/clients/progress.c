@@ -4,19 +4,18 @@
 #include "clients/admission.h"
 #include "clients/window.h"
 
-#define NOTICES_PER_DEADLINE 16
 #define NOTICE_INTERVAL_MS_MAX 250 /* notices also keep the coordinator from repeating its requests */
 
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms)
 {
     const uint64_t now_ms = progress_now_ms(e);
-    const int64_t waited_ms = (int32_t)((uint32_t)now_ms - *start_ms), deadline_ms = e->cfg.deadline_ms;
-    const int64_t margin_ms = deadline_ms / NOTICES_PER_DEADLINE;
-    if (waited_ms < margin_ms && waited_ms < NOTICE_INTERVAL_MS_MAX)
+    const int64_t waited_ms = (int32_t)((uint32_t)now_ms - *start_ms);
+    const nd_timeouts *timeouts = &e->waits.timeouts;
+    if (waited_ms < timeouts->notice_ms && waited_ms < NOTICE_INTERVAL_MS_MAX)
         return false;
-    e->backlog.has_overdue |= waited_ms >= deadline_ms;
+    e->waits.backlog.has_overdue |= waited_ms >= timeouts->command_ms;
     /* Near the deadline, the notice might arrive after the client has had its error and gone on. */
-    if (moved_ms + (uint64_t)waited_ms <= now_ms || waited_ms >= deadline_ms - margin_ms)
+    if (moved_ms + (uint64_t)waited_ms <= now_ms || waited_ms >= timeouts->last_notice_ms)
         return false;
     *start_ms = (uint32_t)now_ms;
     return true;

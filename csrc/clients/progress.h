@@ -35,7 +35,7 @@ static inline bool timeout_has_elapsed(uint32_t start_ms, uint32_t now_ms, uint3
 }
 static inline uint64_t progress_now_ms(const nd_engine *e) { return e->now_us / 1000; }
 /* Restarts a wait that began at *start_ms, in a queue that last moved at moved_ms, if a notice is due. Returns true if
- * so, and the caller must send it. A wait beyond the deadline sets e->backlog.has_overdue. */
+ * so, and the caller must send it. A wait beyond the deadline sets e->waits.backlog.has_overdue. */
 bool progress_restart_wait(nd_engine *e, uint32_t *start_ms, uint64_t moved_ms);
 static inline void progress_renew(nd_engine *e, const dest *to, uint32_t *start_ms, uint64_t moved_ms)
 {

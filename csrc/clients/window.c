@@ -83,7 +83,7 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
         const slot *s = &c->slots[q & (c->slots_cap - 1)];
         if (s->state != SLOT_PENDING || s->peer == 0)
             continue;
-        if (e->backpressure[s->peer - 1].held.n)
+        if (e->waits.queues[WAIT_WORKER + s->peer - 1].n)
             return true;
         waits = true;
     }
@@ -122,7 +122,7 @@ static void drop_timed_out_commands(const nd_engine *e, origin *from)
             put32(p + at + 4, now_ms);
     const bool fetched = from->fetch.rounds > 0;
     while (fetched && from->parked_at < from->parked.len &&
-           now_ms - get32(p + from->parked_at + 4) >= e->cfg.deadline_ms) {
+           now_ms - get32(p + from->parked_at + 4) >= e->waits.timeouts.command_ms) {
         from->parked_at += QUEUED_HEADER + get32(p + from->parked_at);
         from->fetch = (fetch_progress){0};
     }

@@ -12,6 +12,7 @@
 #include "base/shm.h"
 #include "commands/cmd.h"
 #include "engine/dest.h"
+#include "engine/waits.h"
 #include "store/store.h"
 #include "wal/wal.h"
 
@@ -43,7 +44,7 @@ typedef struct nd_engine_cfg {
     /* With more workers than groups: the child that begins at each worker's first vShard; 0 = a founding group does. */
     uint16_t first_groups[ND_WORKERS_MAX];
     uint32_t connections_max;
-    uint32_t deadline_ms; /* a command without progress for so long is answered DEADLINE or UNKNOWN */
+    uint32_t deadline_ms; /* the base of the timeouts (timeouts.h) */
     /* A connection's output limit, at least 17 MiB. A pipeline pauses before its output reaches this. The connection is
      * closed beyond it, or after deadline_ms without progress. */
     uint64_t output_bytes_max;
@@ -93,6 +94,7 @@ void nd_engine_advertise_node(nd_engine *e, uint32_t node, const char *host, uin
 void nd_engine_attach_rings(nd_engine *e, nd_ringset *rings, nd_routing_table *page); /* borrowed, must outlive e */
 
 int nd_engine_epoll_fd(nd_engine *e);
+const nd_timeouts *nd_engine_timeouts(const nd_engine *e); /* stays current as long as e lives */
 
 void nd_engine_refuse_writes(nd_engine *e, int text); /* text kind for commands that need space, -1 = none */
 uint64_t nd_engine_pending_count(nd_engine *e);       /* commands accepted and not yet answered */
@@ -132,20 +134,6 @@ typedef struct call {
     uint32_t start_ms;
 } call;
 
-typedef struct admission { /* clients/admission.h */
-    uint64_t bytes, limit; /* the cost of the work in flight, and its limit */
-    uint64_t measured;     /* the part of the limit that follows the rate of completions */
-    uint64_t completed;    /* the cost of all completed work, of which the next two are earlier values */
-    uint64_t completed_at_tick, completed_at_turn;
-    uint64_t tick_us, tickets;
-    uint64_t lifted_until_us; /* the limit does not apply until then */
-    uint32_t latency_ms;      /* how long a write takes that waits for no other */
-    uint32_t active;          /* connections with work in flight */
-    uint32_t contenders;      /* connections that were active or waiting when some were last resumed */
-    list waiting;             /* connections, oldest first */
-    bool eased;               /* work has completed since they were last checked */
-} admission;
-
 struct nd_engine {
     nd_engine_cfg cfg;
     nd_store *store;
@@ -153,7 +141,6 @@ struct nd_engine {
     nd_metrics *m;
     nd_ringset *rings;
     nd_shm *pacing_shm; /* groups/engines/pacing.h */
-    list paced;
     nd_routing_table *page;
     int epoll_fd;
     struct turn_events *polled; /* NULL unless a turn/wake.h waits in that set */
@@ -178,40 +165,16 @@ struct nd_engine {
     bool owes;            /* series updates for other vShards may be pending (groups/txn/series_rules.h) */
     /* The last command needs archived data, and had no effect (groups/engines/cold_fetch.h). */
     uint8_t lacks;
-    bool late;           /* the backlog or the store is full and stuck, so writes are refused */
-    uint32_t rounds;     /* how often waiting writers were resumed; rotates who goes first */
-    uint64_t gather_max; /* writes wait above this: gather_bytes_max, or half of it while any wait */
-    uint64_t window;     /* unacknowledged reply bytes that a worker may send to another worker's client */
-    bool leaving;        /* set by nd_engine_begin_drain */
-    bool tells;          /* backpressure.taken has grown since the rings were last flushed */
-    uint32_t configured_deadline_ms, cpu_lag_ms; /* cfg.deadline_ms follows from these (clients/cpu_lag.h) */
-    bool store_full;                             /* writes that need space wait for a checkpoint */
-    bool probes;  /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
-    conn **conns; /* client connections, by index */
+    uint64_t window; /* unacknowledged reply bytes that a worker may send to another worker's client */
+    bool leaving;    /* set by nd_engine_begin_drain */
+    bool tells;      /* backpressure.taken has grown since the rings were last flushed */
+    bool probes;     /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
+    conn **conns;    /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
-    struct {
-        uint64_t bytes; /* memory used by all clients' buffers */
-        list starved;
-        bool eased;         /* memory was freed since the waiting clients were last checked */
-        uint64_t moved_us;  /* when a client last finished with a large buffer */
-        const conn *exempt; /* it may exceed the budget, because waiting clients hold all of it */
-        nd_shm *node;       /* has the other workers' numbers of connections; NULL = they do not count */
-        uint32_t node_connections_max;
-    } budget;
-    admission admission;
-    struct { /* channels/publishers.h */
-        list paused;
-        uint64_t moved_ms; /* when no receiver was last behind, or the backlog shrank */
-        uint64_t backlog;  /* the largest backlog at the last check */
-    } publishers;
-    struct {                   /* clients/backpressure.h */
-        uint64_t sealed_ms;    /* when the log was last ready for an append */
-        uint64_t drained_ms;   /* when the store last had room, or a checkpoint made progress towards it */
-        uint64_t store_writes; /* nd_store_write_count at the last tick */
-        bool has_overdue;      /* this tick has found a queued command that is past its deadline */
-        bool store_overflows;  /* the store went far beyond its limit, and is still full */
-    } backlog;
+    wait_state waits;
+    nd_shm *node; /* has the other workers' counters; NULL = they do not count */
+    uint32_t node_connections_max;
     uint32_t conns_open, next_gen, life; /* life: distinguishes this process from its predecessors */
     group *groups;                       /* by number */
     uint32_t groups_n;                   /* highest group number in use + 1 */
@@ -274,6 +237,7 @@ struct nd_engine {
     struct evictor *evictor;
     struct blocking *blocking;
     struct clients *clients;
+    struct command_costs *costs;
     struct databases *databases;
     uint8_t *noop_credits; /* noop_writes.h */
     struct tls_state *tls;

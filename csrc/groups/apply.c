@@ -8,7 +8,7 @@
 #include "channels/notify.h"
 #include "clients/backpressure.h"
 #include "clients/clients.h"
-#include "clients/turn_time.h"
+#include "clients/costs.h"
 #include "clients/window.h"
 #include "commands/cmd_check.h"
 #include "commands/cmd_staging.h"
@@ -27,7 +27,6 @@
 #include "groups/engines/vector_sets.h"
 #include "waiting/blocking.h"
 
-#define RUNS_TIMED 64 /* a fast command's duration is measured once in this many runs */
 #define LOOK_AHEAD 16 /* number of commands whose rows are prefetched together */
 
 static void set_group_range(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
@@ -50,17 +49,6 @@ size_t max_reply_size(const nd_engine *e)
 /* Returns the apply level (log format version) for a write: that of the log entry being applied. If no entry is being
  * applied, the write is a trial run for a future entry, and uses the cluster's level. */
 static uint32_t apply_level_for_write(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
-
-void record_command_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
-{
-    nd_command_row *seen = &e->m->by_command[row->number];
-    seen->timed++;
-    seen->timed_ns += took_ns;
-    if (row->flags & ND_CMD_TIMED)
-        turn_time_record(e, row, took_ns);
-    if (took_ns / 1000 >= (uint64_t)e->clients->slow_us)
-        slowlog_record(e, row, argv, argc, took_ns / 1000);
-}
 
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply)
@@ -101,9 +89,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
     if (__builtin_expect(e->evictor->uses != NULL, 0))
         evict_record_command_access(e, row, argv, argc);
     size_t before = reply->len;
-    nd_command_row *seen = &e->m->by_command[row->number];
-    bool timed =
-        __builtin_expect((row->flags & ND_CMD_TIMED) || e->clients->time_all || seen->runs % RUNS_TIMED == 0, 0);
+    const bool timed = costs_should_time(e, row);
     uint64_t began_ns = timed ? nd_clock_ns(CLOCK_MONOTONIC) : 0;
     row->fn(&c);
     if (__builtin_expect(disk_has_damage(e), 0) &&
@@ -120,8 +106,8 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
             series_reply_if_archived(&c, before);
     }
     if (timed && !c.fatal)
-        record_command_time(e, row, argv, argc, nd_clock_ns(CLOCK_MONOTONIC) - began_ns);
-    seen->runs++;
+        costs_record_command(e, &(timed_run){row, argv, argc, vshard, reply->len - before, began_ns});
+    e->m->by_command[row->number].runs++;
     if ((row->flags & (ND_CMD_READ | ND_CMD_INTERNAL)) == ND_CMD_READ) {
         e->m->keyspace_hits += c.found;
         e->m->keyspace_misses += c.missed;
@@ -282,7 +268,8 @@ static void finish_batch(nd_engine *e, batch *b)
         const bool applied = split_apply(e, &e->groups[b->group], b->entry.p, b->entry.len, b->index, b->term);
         ND_ASSERT(applied);
     }
-    nd_hist_add(&e->m->command_us, e->now_us - b->opened_us);
+    e->waits.backlog.commits++;
+    e->waits.backlog.commit_us += e->now_us - b->opened_us;
     batch_recycle(e, b);
 }
 

@@ -41,8 +41,6 @@ origin *find_client_origin(nd_engine *e, const dest *to);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
 void release_pending_op(nd_engine *e, const op *o);
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);
-/* Records a command's duration in its metrics and the slow log, and charges it to this loop iteration's time budget. */
-void record_command_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns);
 size_t max_reply_size(const nd_engine *e);
 uint64_t command_seed(uint64_t seed, uint32_t n); /* derives the random seed of a log entry's n-th command */
 

@@ -547,7 +547,7 @@ static void requeue_old_term_batches(nd_engine *e, group *g)
 int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us, uint32_t alone)
 {
     size_t total = 0;
-    e->backlog.sealed_ms = progress_now_ms(e);
+    e->waits.backlog.sealed_ms = progress_now_ms(e);
     uint32_t n = txns_are_queued(e) ? txns_add_to_log_append(e, stamp, seed, alone, &total) : 0, kept = 0;
     uint32_t first = e->open_groups.n ? e->open_groups.v[0] : 0;
     for (uint32_t i = 0; i < e->open_groups.n; i++) {

@@ -6,7 +6,7 @@
 
 uint64_t batches_moved_ms(const nd_engine *e, const group *g)
 {
-    return g->flying ? remotes_moved_ms(e, g->first, g->moved_ms) : e->backlog.sealed_ms;
+    return g->flying ? remotes_moved_ms(e, g->first, g->moved_ms) : e->waits.backlog.sealed_ms;
 }
 
 static void renew_batches(nd_engine *e, batch *b, uint64_t moved_ms)
@@ -32,9 +32,9 @@ void batches_report_progress(nd_engine *e)
 
 bool postpone_step_for_checkpoint(nd_engine *e, const dest *to)
 {
-    if (!e->backlog.store_overflows)
+    if (!e->waits.backlog.store_overflows)
         return false;
-    if (!e->late)
+    if (!e->waits.backlog.late)
         progress_send(e, to, PROGRESS_MADE);
     deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
     return true;

@@ -36,7 +36,7 @@ void deferred_drop(nd_engine *e, deferred_cmd *k)
 
 bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k)
 {
-    return timeout_has_elapsed(k->start_ms, (uint32_t)(e->now_us / 1000), e->cfg.deadline_ms);
+    return timeout_has_elapsed(k->start_ms, (uint32_t)(e->now_us / 1000), e->waits.timeouts.command_ms);
 }
 
 void deferred_resubmit_command(nd_engine *e, deferred_cmd *k)

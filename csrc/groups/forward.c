@@ -139,7 +139,7 @@ static void submit_dequeued(nd_engine *e, forward_cmd *k)
  * is full, and so go on admitting writes. */
 static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const dest *to)
 {
-    return e->backlog.store_overflows && (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
+    return e->waits.backlog.store_overflows && (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
 }
 
 /* Submits the queued commands locally, oldest first, now that this worker leads the group. */
@@ -147,7 +147,7 @@ static void submit_queued_locally(nd_engine *e, group *g)
 {
     while (g->away.first && holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
         if (waits_for_checkpoint(e, g->away.first->row, &g->away.first->to)) {
-            g->away.moved_ms = e->backlog.drained_ms;
+            g->away.moved_ms = e->waits.backlog.drained_ms;
             return;
         }
         g->away.moved_ms = progress_now_ms(e);
@@ -564,7 +564,7 @@ static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
 {
     /* Fail waiting commands a little before the client's own worker would time them out. */
-    uint32_t wait_ms = e->cfg.deadline_ms - e->cfg.deadline_ms / 8;
+    uint32_t wait_ms = e->waits.timeouts.forward_ms;
     for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
         group *g = &e->groups[i];
         report_progress(e, g, now_ms);

@@ -100,7 +100,10 @@ size_t peer_command_bytes(const nd_arg *argv, uint32_t argc)
 
 static bool has_reply_backlog(const peer *p) { return p->replies.len - p->replies_at > REPLIES_WAITING_MAX; }
 
-static bool is_write_backlog_full(const nd_engine *e) { return e->gathered_bytes > e->gather_max || e->store_full; }
+static bool is_write_backlog_full(const nd_engine *e)
+{
+    return e->gathered_bytes > e->waits.backlog.gather_max || e->waits.backlog.store_full;
+}
 
 void peers_report_progress(nd_engine *e)
 {
@@ -267,7 +270,7 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
 /* Whether the peer has waiting commands, and the first can now be run or refused. */
 static bool can_serve_waiting_command(const nd_engine *e, const peer *p)
 {
-    return p->waiting_n && !has_reply_backlog(p) && (e->late || !is_write_backlog_full(e));
+    return p->waiting_n && !has_reply_backlog(p) && (e->waits.backlog.late || !is_write_backlog_full(e));
 }
 
 bool peers_have_unsent_commands(const nd_engine *e)
@@ -319,7 +322,7 @@ static void queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, c
     if (from)
         from->waiting++;
     if (is_write_backlog_full(e))
-        e->gather_max = e->cfg.gather_bytes_max / 2;
+        e->waits.backlog.gather_max = e->cfg.gather_bytes_max / 2;
 }
 
 /* A read may overtake waiting writes, but not earlier commands of its own client. */
@@ -418,7 +421,7 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
     if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
         return true;
     const bool is_step = is_transaction_step(e, row, &to);
-    if (!is_step && e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row)) {
+    if (!is_step && e->waits.backlog.late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row)) {
         e->m->overload_refusals++;
         deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
         return true;
@@ -457,7 +460,7 @@ static void serve_waiting_commands(nd_engine *e, uint32_t worker)
         p->waiting_at += QUEUED_HEADER + n;
         p->waiting_n--;
         e->pending--;
-        if ((uint32_t)(e->now_us / 1000) - get32(q + 4) < e->cfg.deadline_ms)
+        if ((uint32_t)(e->now_us / 1000) - get32(q + 4) < e->waits.timeouts.command_ms)
             ND_ASSERT(handle_command(e, worker, q + QUEUED_HEADER, n, &at, WAITED));
         if (from)
             window_reopen(e, worker, get32(q + QUEUED_HEADER), from);
@@ -603,9 +606,9 @@ static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
 void peers_serve_queued_commands(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->cfg.workers; i++) {
-        serve_waiting_commands(e, (e->rounds / 2 + i) % e->cfg.workers);
-        window_reset_time_budgets(e, (e->rounds / 2 + i) % e->cfg.workers);
-        serve_parked_commands(e, (e->rounds / 2 + i) % e->cfg.workers);
+        serve_waiting_commands(e, (e->waits.backlog.rounds / 2 + i) % e->cfg.workers);
+        window_reset_time_budgets(e, (e->waits.backlog.rounds / 2 + i) % e->cfg.workers);
+        serve_parked_commands(e, (e->waits.backlog.rounds / 2 + i) % e->cfg.workers);
     }
 }
 

@@ -61,6 +61,7 @@ static bool end_probe(nd_engine *e, conn *c, const probe *p)
         probe_pipeline(p, c);
     if (!parking_end_disk_probe(p, &to))
         return false;
+    c->timing.known_reason = ND_WAIT_DISK_READS + 1;
     e->m->by_command[c->last->number].calls--; /* the command is counted when it is dispatched again */
     return true;
 }

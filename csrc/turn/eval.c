@@ -41,6 +41,8 @@ bool eval_order_after_pending_scripts(nd_engine *e, conn *c, const nd_cmdrow *ro
 
 static bool is_fcall(const nd_cmdrow *row) { return row->name[0] == 'f'; }
 
+static bool is_evalsha(const nd_cmdrow *row) { return strncmp(row->name, "evalsha", 7) == 0; }
+
 bool eval_needs_python(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call)
 {
     if (!call->script)
@@ -92,7 +94,7 @@ static nd_script *find_script(nd_engine *e, const nd_cmdrow *row, const nd_arg *
     nd_vm *vm = e->script->vm;
     if (is_fcall(row))
         return e->script->functions ? nd_functions_find(e->script->functions, vm, arg, error) : NULL;
-    if (strncmp(row->name, "evalsha", 7) != 0)
+    if (!is_evalsha(row))
         return compile(vm, arg, error);
     return nd_sha_parse(arg, sha) ? nd_vm_find_script_by_sha(vm, sha) : NULL;
 }
@@ -132,7 +134,7 @@ static bool forward_script(nd_engine *e, conn *c, const script_call *call, uint3
 static bool submit_local_script(nd_engine *e, conn *c, const script_call *call, bool alone)
 {
     bool log_is_full = write_must_wait(e, e->script->call_row);
-    if (log_is_full && (e->late || c->scan.want > 0))
+    if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     dest to = front_reply_destination(e, c);
     conn_reserve_reply_slot(e, c, true, 0);
@@ -165,7 +167,7 @@ static bool is_distributed(const nd_engine *e, const conn *c, const script_call 
 
 static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
 {
-    if (write_must_wait(e, e->script->call_row) && (e->late || c->scan.want > 0))
+    if (write_must_wait(e, e->script->call_row) && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     const dest to = front_reply_destination(e, c);
     conn_reserve_reply_slot(e, c, true, 0);
@@ -203,7 +205,8 @@ const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg
         return ND_NO_VM_TEXT;
     *call = (script_call){.user = c->unrestricted ? NULL : c->user,
                           .db = c->db,
-                          .flags = (reads_only ? CALL_READS_ONLY : 0) | (is_fcall(row) ? CALL_FUNCTION : 0),
+                          .flags = (reads_only ? CALL_READS_ONLY : 0) | (is_fcall(row) ? CALL_FUNCTION : 0) |
+                                   (is_evalsha(row) ? CALL_BY_HASH : 0),
                           .argc = argc - 3,
                           .argv = argv + 3};
     if (is_fcall(row) && !(call->script = find_script(e, row, &argv[1], &error)))
@@ -315,10 +318,10 @@ static void keep_alive_if_due(void *engine)
     if (same_turn && nd_clock_us() < s->keep_alive_us)
         return;
     if (same_turn && e->now_us) {
-        const uint64_t now_us = nd_clock_us(), deadline_us = e->cfg.deadline_ms * 1000ull;
+        const uint64_t now_us = nd_clock_us();
         s->keep_alive(s->keep_alive_ctx);
-        if (now_us > e->now_us + deadline_us / 2)
-            s->catch_up_us = now_us + deadline_us;
+        if (now_us > e->now_us + e->waits.timeouts.silence_ms * 1000ull)
+            s->catch_up_us = now_us + e->waits.timeouts.command_ms * 1000ull;
     }
     s->busy_turn_us = e->now_us;
     s->keep_alive_us = nd_clock_us() + ND_KEEP_ALIVE_US;

@@ -31,6 +31,8 @@ static inline bool front_may_forward(nd_engine *e, uint32_t worker, const nd_cmd
     return peer_has_room(e, worker, size + (row->flags & ND_CMD_WRITE ? e->cfg.forward_bytes_max / 4 : 0));
 }
 
+bool front_dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc);
+void front_protocol_error(nd_engine *e, conn *c); /* replies with c->scan.error, and closes the connection */
 /* Routes a command by its keys. */
 bool front_route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker, uint32_t vshard, const nd_arg *argv,

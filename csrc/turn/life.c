@@ -13,6 +13,7 @@
 #include "clients/access.h"
 #include "clients/admission.h"
 #include "clients/backpressure.h"
+#include "clients/costs.h"
 #include "clients/databases.h"
 #include "clients/tls.h"
 #include "engine/remotes.h"
@@ -33,6 +34,7 @@
 #include "turn/front.h"
 #include "turn/multi.h"
 #include "turn/pipeline.h"
+#include "turn/wait_report.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
@@ -60,6 +62,7 @@ static int check_cfg(const nd_engine_cfg *cfg)
 
 static void on_conn_closed(nd_engine *e, conn *c)
 {
+    wait_report_on_close(e, c);
     multi_end(e, c);
     pipeline_free(e, c);
     blocking_end(e, c);
@@ -146,6 +149,7 @@ static void alloc_components(nd_engine *e)
     e->blocking = alloc_zeroed(1, sizeof *e->blocking);
     e->blocking->peers = alloc_zeroed(e->cfg.workers, sizeof *e->blocking->peers);
     e->clients = alloc_zeroed(1, sizeof *e->clients);
+    e->costs = alloc_zeroed(1, sizeof *e->costs);
     e->databases = alloc_zeroed(1, sizeof *e->databases);
     e->tls = alloc_zeroed(1, sizeof *e->tls);
     e->feed = alloc_zeroed(ND_FEEDS, sizeof *e->feed);
@@ -253,13 +257,14 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     if (!e)
         return -ENOMEM;
     e->cfg = *cfg;
-    e->configured_deadline_ms = cfg->deadline_ms;
+    e->waits.timeouts = nd_timeouts_derive(cfg->deadline_ms, 0);
     e->store = store;
     e->tab = tab;
     e->m = metrics;
+    e->m->clients_limit_bytes = cfg->clients_bytes_max;
     e->refuse = -1;
     e->level = ND_APPLY_LEVEL;
-    e->gather_max = cfg->gather_bytes_max;
+    e->waits.backlog.gather_max = cfg->gather_bytes_max;
     admission_update_limit(e);
     e->window = cfg->output_bytes_max / 2 / (cfg->workers > 1 ? cfg->workers - 1 : 1);
     memset(e->listen_fd, -1, sizeof e->listen_fd);
@@ -317,6 +322,7 @@ void nd_engine_free(nd_engine *e)
     evict_free(e);
     blocking_free(e);
     clients_free(e);
+    costs_free(e);
     databases_free(e);
     peers_free(e);
     backpressure_free(e);
@@ -342,9 +348,6 @@ void nd_engine_free(nd_engine *e)
     free(e->free_conns.v);
     free(e->dirty.v);
     free(e->resume.v);
-    free(e->budget.starved.v);
-    free(e->admission.waiting.v);
-    free(e->publishers.paused.v);
     free(e->py_queue.v);
     free(e->open_groups.v);
     free(e->argv);

@@ -201,7 +201,7 @@ static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request
         return true;
     }
     bool log_is_full = writes && write_must_wait(e, e->txns->exec_row);
-    if (log_is_full && (e->late || c->scan.want > 0))
+    if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     dest to = front_reply_destination(e, c);
     conn_reserve_reply_slot(e, c, writes, 0);

@@ -352,7 +352,7 @@ static enum start admit_request(nd_engine *e, conn *c, operation *o, const outgo
     const bool is_full =
         is_here ? (out->traits & TRAIT_WRITES) && write_must_wait(e, out->cmd.row)
                 : !front_may_forward(e, out->worker, out->cmd.row, peer_command_bytes(out->cmd.argv, out->cmd.argc));
-    if (is_full && is_here && e->late) {
+    if (is_full && is_here && e->waits.backlog.late) {
         e->m->overload_refusals++;
         operation_refuse(e, c, o, e->texts[ND_TEXT_OVERLOAD]);
         return START_REFUSED;
@@ -418,7 +418,7 @@ bool parallel_step_add(const nd_engine *e, parallel_step *step, const operation 
 /* Whether the connection may start another operation in this turn, in which it began at `busy_ns`. */
 static bool may_start_another_operation(nd_engine *e, conn *c, const operation *o, uint64_t busy_ns)
 {
-    if (c->cut || c->held || c->origin.fetch.waits || e->fatal)
+    if (c->cut || waits_downstream(&c->wait) || c->origin.fetch.waits || e->fatal)
         return false;
     /* If only later replies take up the room, they wait for this one. */
     if (!conn_has_output_room(e, c) && (o->seq != c->head || c->out.len > c->sent)) {
@@ -438,7 +438,7 @@ static bool is_abandoned(const nd_engine *e, const conn *c, const operation *o)
     if (!c->interrupted)
         return false;
     const uint32_t waited_ms = (uint32_t)(e->now_us / 1000) - conn_slot_at(c, o->seq)->start_ms;
-    return e->cfg.strict_order || (o->kind == OPERATION_PLAIN && waited_ms >= e->cfg.deadline_ms);
+    return e->cfg.strict_order || (o->kind == OPERATION_PLAIN && waited_ms >= e->waits.timeouts.command_ms);
 }
 
 /* Starts the first operation, and those that may run in parallel with it. */

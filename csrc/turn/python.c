@@ -1,5 +1,6 @@
 /* python.c: commands that Python answers. The connection's later input waits meanwhile. */
 #include "turn/turn.h"
+#include "clients/error_stats.h"
 
 #include <string.h>
 
@@ -61,8 +62,10 @@ void nd_engine_python_reply(nd_engine *e, uint32_t idx, uint32_t gen, const uint
     c->py_argv = NULL;
     c->py_bytes = NULL;
     c->python = PY_NONE;
-    if (n && p[0] == '-')
+    if (n && p[0] == '-' && !c->reply_is_partial) {
         e->m->errors++;
+        error_stats_count(e, c, p + 1, n - 1);
+    }
     if (c->last && (c->last->flags & ND_CMD_WRITE))
         c->wrote_us = e->now_us;
     nd_reply_raw(&c->out, p, n);

@@ -6,6 +6,7 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/latency.h"
 #include "groups/txn/txn.h"
 #include "turn/multi.h"
 #include "waiting/blocking.h"
@@ -37,6 +38,11 @@ int nd_engine_client_info(nd_engine *e, uint32_t from, nd_client *out)
                        .output_room = c->out.cap,
                        .output = c->out.len - c->sent,
                        .reply_bytes = c->ready,
+                       .commands = c->commands,
+                       .bytes_in = c->bytes_in,
+                       .bytes_out = c->bytes_out,
+                       .waited_us = c->timing.total_us + c->timing.unreported_us,
+                       .wait_reason = latency_is_waiting(c) ? c->timing.reason : -1,
                        .owed = c->tail - c->head,
                        .writing = c->watch_out};
     pubsub_count_subscriptions(c, out->subscriptions);

@@ -12,9 +12,11 @@ typedef struct nd_client {
     uint64_t input, input_room, argument_bytes, queued_bytes;
     uint64_t output_room, output, replies, reply_bytes; /* replies: ready, but waiting for an earlier one */
     uint64_t memory;
-    uint32_t owed;    /* commands whose replies are not in the output buffer yet */
-    uint32_t writing; /* the socket's send buffer is full */
-    char command[32]; /* the last command's name */
+    uint64_t commands, bytes_in, bytes_out, waited_us; /* its totals */
+    int32_t wait_reason;                               /* ND_WAIT_*, or -1 if it does not wait */
+    uint32_t owed;                                     /* commands whose replies are not in the output buffer yet */
+    uint32_t writing;                                  /* the socket's send buffer is full */
+    char command[32];                                  /* the last command's name */
 } nd_client;
 /* Describes the first connection whose index is at least `from`. Returns 0 if there is none. */
 int nd_engine_client_info(nd_engine *e, uint32_t from, nd_client *out);

@@ -1,6 +1,7 @@
-/* turn.c: the end of a worker's turn, and what falls due between turns. front.c has its beginning. */
+/* turn.c: the beginning and the end of a worker's turn, and what falls due between turns. */
 #include "turn/turn.h"
 
+#include "base/clock.h"
 #include "channels/monitor.h"
 #include "channels/publishers.h"
 #include "channels/pubsub.h"
@@ -11,6 +12,7 @@
 #include "clients/budget.h"
 #include "clients/clients.h"
 #include "clients/cpu_lag.h"
+#include "clients/latency.h"
 #include "clients/turn_time.h"
 #include "engine/remotes.h"
 #include "clients/progress.h"
@@ -22,11 +24,41 @@
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/engines/vector_sets.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 #include "peers/peer.h"
+#include "turn/input.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
 #define REPLY_KEEP 4194304 /* a larger scratch reply buffer is freed */
+
+int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
+{
+    e->now_us = now_us;
+    set_read_stamp(e, stamp);
+    if (__builtin_expect(!e->locks->known, 0)) {
+        locks_load(e);
+        parking_tick(e);
+    }
+    e->m->turns++;
+    if (__builtin_expect(e->evictor->bytes_max != 0, 0)) /* other workers may have made room, or used it up */
+        evict_enforce_limit(e);
+    forward_reset_time_budget(e);
+    parking_resume_fetched(e);
+    if (e->waits.backlog.rounds % 2 == 0)
+        peers_serve_queued_commands(e);
+    if (e->rings)
+        peers_poll(e, rung);
+    input_poll_clients(e);
+    if (e->waits.backlog.rounds % 2 == 1)
+        peers_serve_queued_commands(e);
+    blocking_serve_ready(e);
+    coordinator_advance(e);
+    if (e->fatal)
+        return e->fatal;
+    return (e->open_groups.n || e->txns->first ? ND_TURN_PROPOSE : 0) | (has_python_work(e) ? ND_TURN_PYTHON : 0);
+}
 
 /* Queues the notifications of this turn's commands, and accounts for their memory. Both must precede their replies. */
 static void queue_change_notifications(nd_engine *e)
@@ -42,6 +74,8 @@ static void publish_info_figures(nd_engine *e)
 {
     nd_info_figures *info = &e->m->info;
     info->memory_bytes = nd_store_memory_bytes(e->store);
+    if (info->memory_bytes > info->memory_peak_bytes)
+        info->memory_peak_bytes = info->memory_bytes;
     info->data_bytes = nd_store_data_bytes(e->store);
     info->dirty_rows = nd_store_dirty_rows(e->store);
     info->tracking_clients = e->tracking->clients.n;
@@ -64,12 +98,14 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     log_resume_writers(e);
     queue_change_notifications(e);
     publish_info_figures(e);
-    bool more = e->rings && peers_flush(e); /* first, as a full ring produces error replies */
+    bool more = e->rings && peers_flush(e);                     /* first, as a full ring produces error replies */
+    const uint64_t replied_us = e->dirty.n ? nd_clock_us() : 0; /* now_us is from before the turn's commands */
     for (uint32_t i = 0; i < e->dirty.n; i++) {
         conn *c = e->conns[e->dirty.v[i]];
         if (!c || !c->dirty)
             continue;
         c->dirty = false;
+        latency_on_flush(e, c, replied_us);
         if (c->watch_out && !c->cut && conn_unsent_bytes(c) <= e->cfg.output_bytes_max)
             continue; /* epoll reports when the socket has room */
         if (!c->left_us && !(c->listens && pubsub_delays_output(e, c)) && !(c->tracker && tracking_delays_output(e, c)))
@@ -118,7 +154,7 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     }
     for (uint32_t i = 0; i < e->calls_n && !catches_up;) {
         call k = e->calls[i];
-        if (!timeout_has_elapsed(k.start_ms, now_ms, e->cfg.deadline_ms)) {
+        if (!timeout_has_elapsed(k.start_ms, now_ms, e->waits.timeouts.command_ms)) {
             i++;
             continue;
         }

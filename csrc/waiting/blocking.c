@@ -317,7 +317,7 @@ void blocking_on_timer(nd_engine *e)
             continue;
         }
         if (w->asked && !w->over) { /* the keys may have data: await their workers, for one deadline */
-            w->until_us = e->now_us + e->cfg.deadline_ms * 1000ull;
+            w->until_us = e->now_us + e->waits.timeouts.command_ms * 1000ull;
             heap_add(b, w);
         }
         w->over = true;
@@ -435,7 +435,7 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
     if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     const bool streams = waits.type == ND_TYPE_STREAM;
-    const int64_t lasts_ms = waits.once ? e->cfg.deadline_ms : waits.timeout_ms;
+    const int64_t lasts_ms = waits.once ? e->waits.timeouts.command_ms : waits.timeout_ms;
     waiting *w = calloc(1, sizeof *w + waits.end - waits.first);
     ND_ASSERT(w);
     *w = (waiting){.conn = c->idx,

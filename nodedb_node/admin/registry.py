@@ -60,6 +60,12 @@ def _define_gauge(name: str, source: str, unit: str, text: str) -> MetricDefinit
     return MetricDefinition(name=name, kind=MetricType.GAUGE, unit=unit, help=text, source=source, labels=CORE)
 
 
+def _define_time_counter(name: str, source: str, text: str, labels: tuple[str, ...] = CORE) -> MetricDefinition:
+    return MetricDefinition(
+        name=name, kind=MetricType.COUNTER, unit="seconds", help=text, source=source, labels=labels, scale=1e-6
+    )
+
+
 def _define_clock_gauge(side: str, text: str) -> MetricDefinition:
     return MetricDefinition(
         name=f"clock_{side}_seconds",
@@ -356,6 +362,10 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
         labels=CORE,
         scale=1e-6,
     ),
+    _define_time_counter("loop_cpu_seconds", "loop_cpu_us", "CPU time of the thread that serves clients."),
+    _define_time_counter("loop_run_queue_seconds", "loop_run_queue_us", "Time that this thread waited for a core."),
+    _define_gauge("store_limit_bytes", "store_limit_bytes", "bytes", "Present limit on the memory of cached rows."),
+    _define_gauge("clients_limit_bytes", "clients_limit_bytes", "bytes", "Present limit on all clients' buffers."),
     _define_clock_gauge("ahead", "How far this clock is ahead of the cluster's median."),
     _define_clock_gauge("behind", "How far this clock is behind the cluster's median."),
     _define_histogram(
@@ -364,7 +374,7 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
         "seconds",
         1e-6,
         range(4, 24),
-        "Time from parsing a command to writing its reply; one sample per turn and batch.",
+        "Time from a command's arrival in the socket to its reply, without blocking commands.",
         steps=4,
     ),
     _define_histogram(

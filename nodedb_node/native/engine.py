@@ -6,13 +6,14 @@ A negative return code is fatal for the worker and becomes an OSError.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.errors import Kind
 from nodedb_node.ids import NodeNumber
 from nodedb_node.native.shm import SharedMemory, check
 from nodedb_node.native.store import Store
+from nodedb_node.native.timeouts import Timeouts
 from nodedb_node.partition import worker_of_vshard
 
 PROPOSE: int = lib.ND_TURN_PROPOSE
@@ -210,6 +211,11 @@ class Engine:
     def share_connection_limit(self, shm: Any, connections_max: int) -> None:
         """Refuses clients while all workers together have this many connections."""
         lib.nd_engine_share_connection_limit(self.handle, shm, connections_max)
+
+    @property
+    def timeouts(self) -> Timeouts:
+        """The present timeouts. The object stays current until the engine is closed."""
+        return cast(Timeouts, lib.nd_engine_timeouts(self.handle))
 
     def report_cpu_wait(self, now_us: int, waited_us: int) -> None:
         lib.nd_engine_report_cpu_wait(self.handle, now_us, waited_us // 1000)

@@ -48,6 +48,8 @@ _PROBLEMS_AT: int = ffi.offsetof("nd_metrics", "sidecar_problems")
 _INDEX_WORDS = struct.Struct("=6Q64s160s")
 _INDEXES_MAX: int = lib.ND_INDEX_ROWS
 _GRAPHS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "largest_graphs")
+_WAITING_AT: int = ffi.offsetof("nd_metrics", "waits", "connections") // 8
+_WAITED_AT: int = ffi.offsetof("nd_metrics", "waits", "waited_us") // 8
 _GRAPH_WORDS = struct.Struct("=3Q64s")
 _GRAPHS_MAX: int = lib.ND_GRAPH_ROWS
 
@@ -140,6 +142,30 @@ class EngineState(IntEnum):
     COLD = 3  # a process is rebuilding all its data after a start, or does not answer
 
 
+class WaitReason(IntEnum):
+    """What clients wait for. The names, in lower case, are stable."""
+
+    CPU = lib.ND_WAIT_CPU
+    LOG = lib.ND_WAIT_LOG
+    CHECKPOINT = lib.ND_WAIT_CHECKPOINT
+    DISK_READS = lib.ND_WAIT_DISK_READS
+    LOCKS = lib.ND_WAIT_LOCKS
+    REPLICAS = lib.ND_WAIT_REPLICAS
+    ENGINE = lib.ND_WAIT_ENGINE
+    MEMORY = lib.ND_WAIT_MEMORY
+
+    @property
+    def label(self) -> str:
+        return self.name.lower()
+
+
+class WaitRow(Struct, frozen=True):
+    """How many connections wait for one reason now, and the total time that clients have waited for it."""
+
+    connections: int = 0
+    waited_us: int = 0
+
+
 class IndexRow(Struct, frozen=True):
     """The metrics of a search index or a table at one worker: its documents or rows, including replicas, and how many
     of its `parts` (vShards) remain to be scanned. `why` is the reason if it is down."""
@@ -204,6 +230,7 @@ class ProcessCounters(Struct, frozen=True):
     tables: tuple[IndexRow, ...] = ()
     graphs: tuple[GraphRow, ...] = ()  # only the largest graphs
     sidecar_problems: tuple[IndexRow, ...] = ()  # the names of processes that cannot serve, and why
+    waits: tuple[WaitRow, ...] = (WaitRow(),) * len(WaitReason)  # by WaitReason
 
 
 def decode(raw: bytes | memoryview) -> ProcessCounters:
@@ -227,18 +254,21 @@ def decode(raw: bytes | memoryview) -> ProcessCounters:
     members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in takewhile(words.__getitem__, starts))
     followed = tuple(_decode_index_rows(raw, _INDEXES_AT)), tuple(_decode_index_rows(raw, _TABLES_AT))
     problems = tuple(_decode_index_rows(raw, _PROBLEMS_AT))
-    return ProcessCounters(values, histograms, groups, members, *followed, tuple(_decode_graph_rows(raw)), problems)
+    waits = tuple(WaitRow(words[_WAITING_AT + reason], words[_WAITED_AT + reason]) for reason in WaitReason)
+    return ProcessCounters(
+        values, histograms, groups, members, *followed, tuple(_decode_graph_rows(raw)), problems, waits
+    )
 
 
 def read_command_counters(metrics: Any) -> dict[str, CommandRow]:
-    """Returns the counters of the commands that a process has received, by name, from its nd_metrics."""
+    """Returns the counters of the commands that a process has received or run, by name, from its nd_metrics."""
     return decode_commands(ffi.buffer(metrics, BLOCK_BYTES)[:])
 
 
 def decode_commands(raw: bytes | memoryview) -> dict[str, CommandRow]:
-    """Returns the counters of the commands that a process has received, by name, from its block's bytes."""
+    """Returns the counters of the commands that a process has received or run, by name, from its block's bytes."""
     rows = _COMMAND_WORDS.iter_unpack(raw[_COMMANDS_AT:])
-    return {row[4].partition(b"\0")[0].decode(): CommandRow(*row[:4]) for row in rows if row[0]}
+    return {row[4].partition(b"\0")[0].decode(): CommandRow(*row[:4]) for row in rows if row[4][0]}
 
 
 def _decode_index_rows(raw: bytes | memoryview, first: int) -> Iterator[IndexRow]:

@@ -190,7 +190,7 @@ static void connections_share_a_short_queue(void)
     ND_ASSERT(rounds_to_write(ws, keys[0][3]) <= 3);
     rounds_to_finish(ws);
     serve(ws, cs, 2, BULK);
-    ND_ASSERT(!memchr(cs[0].in, '-', cs[0].in_len) && ws[0].engine->admission.bytes == 0);
+    ND_ASSERT(!memchr(cs[0].in, '-', cs[0].in_len) && ws[0].engine->waits.admission.bytes == 0);
     end_all(ws, cs, 4);
 }
 
@@ -202,9 +202,9 @@ static void the_limit_follows_the_rate(void)
     pass_time(ws, 100);
     rounds_to_finish(ws);
     pass_time(ws, 100);
-    ND_ASSERT(ws[0].engine->admission.limit > 15000);
+    ND_ASSERT(ws[0].engine->waits.admission.limit > 15000);
     pass_time(ws, 2000);
-    ND_ASSERT(ws[0].engine->admission.limit == 10000);
+    ND_ASSERT(ws[0].engine->waits.admission.limit == 10000);
     end_all(ws, &c, 1);
 }
 
@@ -226,7 +226,7 @@ static void a_worker_that_waits_for_a_cpu_is_not_stuck(bool then_hangs)
     nd_engine_share_connection_limit(ws[0].engine, ws[0].shm, 10);
     nd_engine_report_cpu_wait(ws[1].engine, now_us, 1200);
     pass_time(ws, 7000);
-    ND_ASSERT(ws[0].engine->admission.limit < 5000);
+    ND_ASSERT(ws[0].engine->waits.admission.limit < 5000);
     if (then_hangs)
         pass_time(ws, 16000);
     else
@@ -248,7 +248,7 @@ static void a_publisher_waits_for_another_worker(void)
     expect(ws, &cs[1], "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     for (int i = 0; i < N; i++)
         say(&cs[0], "publish", "c", value, sizeof value);
-    while (!ws[0].engine->publishers.paused.n) {
+    while (!ws[0].engine->waits.queues[WAIT_SUBSCRIBERS].n) {
         client_io(&cs[0]);
         turn_if_called(&ws[0], 0);
         ND_ASSERT(replies(&cs[0]) < N);

@@ -27,7 +27,7 @@ class MemoryLimits:
     loop: asyncio.AbstractEventLoop
 
     def __post_init__(self) -> None:
-        self._rows_limit, self._compact_after_s = self.budget.rows, 0.0
+        self.rows_limit, self._compact_after_s = self.budget.rows, 0.0
         self._evicting = self._compacting = False
 
     def update(self) -> None:
@@ -36,7 +36,7 @@ class MemoryLimits:
         rows[worker], clients[worker] = self._held_bytes(), self.engine.client_memory()
         self.engine.limit_client_memory(self.budget.clients_limit(clients.tolist(), worker))
         limit = self.budget.rows_limit(rows.tolist(), worker, self.sidecars.enforce_budget())
-        has_fallen, self._rows_limit = limit < self._rows_limit, limit
+        has_fallen, self.rows_limit = limit < self.rows_limit, limit
         self.store.set_memory_limit(limit)
         if has_fallen and not self._evicting:
             self._evict()
@@ -54,8 +54,8 @@ class MemoryLimits:
     def _evict(self) -> None:
         """Gives back clean rows between turns, since another process is waiting for the memory."""
         cached = self.store.cached_bytes()
-        worked = cached > self._rows_limit and self.store.housekeep(STEP_ROWS) > 0
-        self._evicting = worked and self.store.cached_bytes() > self._rows_limit
+        worked = cached > self.rows_limit and self.store.housekeep(STEP_ROWS) > 0
+        self._evicting = worked and self.store.cached_bytes() > self.rows_limit
         if self._evicting:
             self.loop.call_later(0 if self.store.cached_bytes() < cached else PAUSE_S, self._evict)
 

@@ -1,8 +1,9 @@
-"""Runs a worker's periodic work, less often while the worker is idle. Does I/O: timers of the event loop."""
+"""Runs a worker's periodic work, less often while the worker is idle. Does I/O: timers, and CPU clocks."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +13,8 @@ from nodedb_node.clocks.system import now_us
 from nodedb_node.host.child import CpuAffinity, cpu_wait_us
 from nodedb_node.native import engine as native
 from nodedb_node.native.engine import Engine
+from nodedb_node.native.waits import read_queue_facts, report_waits
+from workers.runtime.bottleneck import WorkerSample, diagnose
 from workers.runtime.checkpoint_thread import CheckpointThread
 
 TICK_S = 0.1
@@ -30,9 +33,11 @@ class PeriodicWork:
     poll: Callable[[int, bool], None]  # runs on every tick, with the time and whether the tick is late
     background: Callable[[int], bool]  # runs on every CALM_TICKS-th tick while idle; returns whether work is left
     stopping: Callable[[], bool]
+    append_age_us: Callable[[], int]
 
     def __post_init__(self) -> None:
-        self._due_us, self._cpu_wait_us = now_us(), cpu_wait_us()
+        self._due_us = now_us()
+        self._sample = self._take_sample(self._due_us, cpu_wait_us())
         self._turns_seen = self._calm_ticks = self._refused_ticks = 0
         self._unfinished = False
 
@@ -53,9 +58,7 @@ class PeriodicWork:
             self._refused_ticks -= 1
             if self._refused_ticks == 0:
                 self.engine.refuse_writes(-1)
-        if metrics.turns != self._turns_seen:
-            before_us, self._cpu_wait_us = self._cpu_wait_us, cpu_wait_us()
-            self.engine.report_cpu_wait(now, min(late_us, max(0, self._cpu_wait_us - before_us)))
+        self._measure_waits(now, late_us)
         self.poll(now, late_us > TICK_S * 1e6)
         turns, self._turns_seen = self._turns_seen, metrics.turns
         calm = turns == self._turns_seen and not (self._unfinished or self.stopping() or self._refused_ticks)
@@ -68,3 +71,29 @@ class PeriodicWork:
         wait_s = CALM_TICK_S if calm else TICK_S
         self._due_us = now_us() + int(wait_s * 1e6)
         self.loop.call_later(wait_s, self.tick)
+
+    def _take_sample(self, now: int, run_queue_us: int) -> WorkerSample:
+        m = self.metrics
+        return WorkerSample(
+            at_us=now,
+            cpu_us=time.thread_time_ns() // 1000,
+            run_queue_us=run_queue_us,
+            turns=m.turns,
+            appends=m.wal_sync_us.count,
+            append_us=m.wal_sync_us.sum,
+            append_age_us=self.append_age_us(),
+            parked=m.commands_parked_now,
+            queues=read_queue_facts(self.engine),
+        )
+
+    def _measure_waits(self, now: int, late_us: int) -> None:
+        """Publishes the worker's use of the CPU, and what its clients have waited for since the last tick."""
+        m, before = self.metrics, self._sample
+        sample = self._sample = self._take_sample(now, max(before.run_queue_us, cpu_wait_us()))
+        queued_us = sample.run_queue_us - before.run_queue_us
+        m.loop_cpu_us += sample.cpu_us - before.cpu_us
+        m.loop_run_queue_us += queued_us
+        if m.turns != self._turns_seen:
+            self.engine.report_cpu_wait(now, min(late_us, queued_us))
+        m.waits.read_reason, m.waits.write_reason, m.waits.is_saturated = diagnose(before, sample)
+        report_waits(self.engine, now - before.at_us)

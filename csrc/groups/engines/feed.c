@@ -74,7 +74,6 @@ static void free_declaration(followed *f)
 
 void feed_free(nd_engine *e)
 {
-    free(e->paced.v);
     for (feed *d = e->feed; d < e->feed + ND_FEEDS; d++) {
         for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
             if (d->indexes[i])

@@ -4,22 +4,14 @@
 #include "base/slot.h"
 #include "groups/engines/feed.h"
 
-#define PACED UINT16_MAX        /* in conn.held */
 #define AHEAD_BYTES_MAX 4194304 /* writes on their way to the log are a backlog that no queue shows yet */
 
 void nd_engine_start_pacing(nd_engine *e, nd_shm *shm) { e->pacing_shm = shm; }
 
 bool nd_engine_resume_paced_clients(nd_engine *e)
 {
-    const uint32_t n = e->paced.n;
-    for (uint32_t i = 0; i < n; i++) {
-        conn *c = e->conns[e->paced.v[i]];
-        if (c && c->held == PACED) {
-            c->held = 0;
-            conn_resume(e, c);
-        }
-    }
-    e->paced.n = 0;
+    const uint32_t n = e->waits.queues[WAIT_SIDECAR].n;
+    conn_resume_queue(e, WAIT_SIDECAR);
     return n != 0;
 }
 
@@ -44,9 +36,10 @@ void pace_indexed_writes(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     if (!inner || !nd_cmdrow_arity_fits(inner, argc - at))
         return;
-    for (uint32_t n = 0, k; !c->held && (k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, n)) != 0; n++)
+    for (uint32_t n = 0, k;
+         !waits_downstream(&c->wait) && (k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, n)) != 0; n++)
         if (adds_to_backlog(e, &argv[at + k])) {
-            c->held = PACED;
-            list_push(&e->paced, c->idx);
+            c->timing.known_reason = e->gathered_bytes > AHEAD_BYTES_MAX ? 0 : ND_WAIT_ENGINE + 1;
+            wait_begin(&e->waits, &c->wait, WAIT_SIDECAR);
         }
 }

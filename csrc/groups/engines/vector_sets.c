@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "clients/clients.h"
+#include "clients/costs.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
 #include "groups/apply.h"
@@ -314,8 +315,7 @@ static void complete_oldest_query(nd_engine *e, const nd_arg *reply, uint64_t un
     nd_arg *argv = args_decode(k->args, k->argc);
     e->clients->served = &k->to;
     if (reply) {
-        record_command_time(e, k->row, argv, k->argc, nd_clock_ns(CLOCK_MONOTONIC) - asked->asked_ns);
-        e->m->by_command[k->row->number].runs++;
+        costs_record_sidecar_query(e, &(timed_run){k->row, argv, k->argc, k->vshard, reply->len, asked->asked_ns});
         e->m->keyspace_hits++;
         e->m->vector_set_queries++;
         deliver_reply(e, &k->to, reply->ptr, reply->len);

@@ -508,7 +508,7 @@ static bool fetch_pages(nd_engine *e, dist_txn *s)
         if (!copy->ticket)
             request_pages(e, s, copy);
         else if (dist_txn_now(e) - (copy->request_ms > s->heard_ms ? copy->request_ms : s->heard_ms) >
-                 (s->batch->slow_until_ms ? 3 * e->cfg.deadline_ms : e->cfg.deadline_ms / 2))
+                 (s->batch->slow_until_ms ? e->waits.timeouts.slow_silence_ms : e->waits.timeouts.silence_ms))
             s->parts[participant_index_table(e, s)[copy->vshard] - 1u].awaited = true;
     }
     const char *error = s->error[0] ? s->error : large_results_refusal(s->batch->first->large, fetched);

@@ -333,7 +333,7 @@ bool reconnaissance_advance(reconnaissance *r)
     const uint64_t passed_ms = dist_txn_now(e) - r->checked_ms;
     r->checked_ms += passed_ms;
     r->waited_ms += passed_ms < ND_HOLD_MS ? passed_ms : ND_HOLD_MS; /* this worker's own stalls do not count */
-    r->cancelled |= r->awaited && r->waited_ms > e->cfg.deadline_ms / 4;
+    r->cancelled |= r->awaited && r->waited_ms > e->waits.timeouts.optional_ms;
     while (!r->cancelled && !e->fatal && r->job != r->s->scripts->end) {
         if (r->awaited)
             return false;

@@ -22,6 +22,7 @@
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/wait.h"
 #include "groups/txn/locks.h"
+#include "groups/txn/timing.h"
 #include "groups/txn/txn.h"
 
 #define KEPT_BYTES_MAX (256u << 20) /* limit on the old rows kept to roll back speculative writes */
@@ -613,6 +614,13 @@ static void begin_run(nd_engine *e, const dest *to)
     t->began_us = e->shared_n ? nd_clock_us() : 0;
 }
 
+/* Whether the run that has just ended will not be repeated, as far as is known now. */
+static bool is_final_run(const speculation *t)
+{
+    return t->end == SPECULATE_RAN && !t->wanted_list && !is_reconnaissance(t) &&
+           !(t->key_cache && (t->key_cache->calls_after_miss || t->key_cache->dry_run));
+}
+
 /* Runs the script in the interpreter, and appends its reply to the speculation's `answer`. */
 static nd_ran run_script(nd_engine *e, const script_call *c)
 {
@@ -634,13 +642,13 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
     t->suspended_ns = 0;
     if (t->key_cache)
         t->key_cache->evals++;
-    const uint64_t busy_ns = e->busy_ns, began_ns = nd_clock_ns(CLOCK_MONOTONIC);
+    const uint64_t busy_ns = e->busy_ns;
+    const timing_start start = timing_begin(e);
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
     keyspace_end_script(t);
-    e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns - t->suspended_ns;
+    e->busy_ns = busy_ns + timing_end_script(e, &start, c, is_final_run(t));
     if (!is_reconnaissance(t) && monitor_is_active(e))
-        monitor_end_script(e, t->end == SPECULATE_RAN && !t->wanted_list &&
-                                  !(t->key_cache && (t->key_cache->calls_after_miss || t->key_cache->dry_run)));
+        monitor_end_script(e, is_final_run(t));
     return ran;
 }
 
@@ -835,6 +843,15 @@ static void run_all_queued(nd_engine *e, const txn_request *ask)
         speculate_abort_with_refusal(e, "ERR the replies exceed output_bytes_max");
 }
 
+static void run_transaction(nd_engine *e, const txn_request *ask)
+{
+    const speculation *t = &e->script->speculation;
+    const timing_start start = timing_begin(e);
+    run_all_queued(e, ask);
+    if (!is_reconnaissance(t)) /* which mostly waits */
+        timing_end_transaction(e, &start, ask, is_final_run(t));
+}
+
 /* ---- speculative runs that record writes for the log ---- */
 
 bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_request *ask, key_cache *key_cache,
@@ -852,7 +869,7 @@ bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_reques
     if (c)
         t->failed = run_script(e, c) == ND_RAN_TOO_FAR;
     else
-        run_all_queued(e, ask);
+        run_transaction(e, ask);
     t->on = false;
     e->clients->served = NULL;
     t->key_cache = NULL;
@@ -890,7 +907,7 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn
     if (txn->call)
         t->failed = run_script(e, txn->call) != ND_RAN;
     else
-        run_all_queued(e, &txn->ask);
+        run_transaction(e, &txn->ask);
     t->on = false;
     e->clients->served = NULL;
     if (t->failed || t->abort_error[0] || t->end != SPECULATE_RAN)

@@ -41,6 +41,7 @@
 #define CALL_FUNCTION 8  /* calls a library function (FCALL) */
 #define CALL_LISTS 16    /* prefetched KEYS, SCAN and DBSIZE results (keyspace.h) follow the arguments */
 #define CALL_UNLISTED 32 /* roll the script back if it needs a KEYS, SCAN or DBSIZE result that was not prefetched */
+#define CALL_BY_HASH 64  /* EVALSHA; only statistics depend on it */
 #define ND_NO_FUNCTION_TEXT "ERR Function not found"
 #define ND_NO_SCRIPT_TEXT "NOSCRIPT No matching script. Please use EVAL."
 #define ND_NO_VM_TEXT "ERR this worker has no memory for scripts"

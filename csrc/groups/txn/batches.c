@@ -72,7 +72,7 @@ void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
     for (batch_member *m = s->batch->first; m; m = m->next)
         if (renew_deadline(e, m, at_once)) {
             s->began_ms = m->began_ms;
-            s->batch->slow_until_ms = dist_txn_now(e) + e->cfg.deadline_ms;
+            s->batch->slow_until_ms = dist_txn_now(e) + e->waits.timeouts.command_ms;
         }
     nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_now(e), dist_txn_deadline(e, s->began_ms));
 }

@@ -893,7 +893,7 @@ void coordinator_tick(nd_engine *e)
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
         dist_txn *s = e->coordinator->v[i];
-        if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) > s->began_ms + 2ull * e->cfg.deadline_ms)
+        if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) > s->began_ms + e->waits.timeouts.forget_ms)
             dist_txn_forget(e, s); /* the client got its timeout error long ago */
     }
 }

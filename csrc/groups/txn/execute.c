@@ -10,6 +10,7 @@
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
+#include "groups/txn/timing.h"
 #include "groups/txn/txn.h"
 
 static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
@@ -146,6 +147,7 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
     r->len = 0;
     r->resp = to->resp;
     e->clients->served = to;
+    const timing_start start = timing_begin(e);
     if (!ask->single)
         nd_reply_array(r, ask->n);
     command c;
@@ -157,6 +159,7 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
             nd_reply_error(r, TXN_LEFT_OUT);
         }
     }
+    timing_end_transaction(e, &start, ask, true);
     e->clients->served = NULL;
 }
 

@@ -112,7 +112,7 @@ static inline uint64_t dist_txn_now(const nd_engine *e) { return e->now_us / 100
 /* Returns the time by which a transaction must hold its locks. */
 static inline uint64_t dist_txn_deadline(const nd_engine *e, uint64_t began_ms)
 {
-    return began_ms + e->cfg.deadline_ms * 3 / 4;
+    return began_ms + e->waits.timeouts.locks_ms;
 }
 
 /* Creates a transaction with a copy of `ask`. The transaction counts in e->pending until its client has a reply. */

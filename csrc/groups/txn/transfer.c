@@ -195,10 +195,10 @@ static void send_or_time_out(nd_engine *e, transfer *t)
     const uint64_t passed_ms = t->seen_ms ? now_ms - t->seen_ms : 0;
     t->waited_ms += passed_ms < ND_AGAIN_MS ? passed_ms : ND_AGAIN_MS; /* this worker's own stalls do not count */
     t->seen_ms = now_ms;
-    if (t->waited_ms >= e->cfg.deadline_ms) {
+    if (t->waited_ms >= e->waits.timeouts.command_ms) {
         fail_transfer(e, t, e->texts[ND_TEXT_TRYAGAIN], strlen(e->texts[ND_TEXT_TRYAGAIN]));
     } else if (t->send_ms <= now_ms) {
-        t->send_ms = now_ms + e->cfg.deadline_ms / 2;
+        t->send_ms = now_ms + e->waits.timeouts.silence_ms;
         send_request(e, t);
     }
 }
@@ -250,7 +250,7 @@ static void on_export_reply(nd_engine *e, transfer *t, const nd_arg *pages, uint
 static void on_stage_reply(nd_engine *e, transfer *t, uint64_t index)
 {
     e->m->transactions_staged_bytes += t->body.len;
-    if (dist_txn_now(e) - t->chunk_ms > e->cfg.deadline_ms / 8)
+    if (dist_txn_now(e) - t->chunk_ms > e->waits.timeouts.chunk_ms)
         t->chunk_bytes = (t->chunk_bytes + PAGE_BYTES) / 2;
     else
         t->chunk_bytes = 2 * t->chunk_bytes < STAGING_CHUNK_BYTES ? 2 * t->chunk_bytes : STAGING_CHUNK_BYTES;
@@ -271,7 +271,7 @@ void transfers_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n
         return;
     if (is_progress_notice(p, n)) {
         t->waited_ms = 0;
-        t->send_ms = dist_txn_now(e) + e->cfg.deadline_ms / 2;
+        t->send_ms = dist_txn_now(e) + e->waits.timeouts.silence_ms;
         return;
     }
     if (n < 9 || result_is_retryable(p, n))

@@ -158,7 +158,7 @@ static void enqueue_txn(nd_engine *e, txn *t)
 void txns_report_progress(nd_engine *e)
 {
     for (txn *t = e->txns->first; t; t = t->next) {
-        uint64_t moved_ms = e->backlog.sealed_ms;
+        uint64_t moved_ms = e->waits.backlog.sealed_ms;
         for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++)
             if (group_set_contains(&t->groups, i) && batches_moved_ms(e, &e->groups[i]) < moved_ms)
                 moved_ms = batches_moved_ms(e, &e->groups[i]);

@@ -123,7 +123,7 @@ static void renew_transaction(nd_engine *e, dist_txn *s, uint64_t moved_ms)
  * one of its requests unanswered for that long. */
 static void add_stuck_vshards(const nd_engine *e, const dist_txn *s, vshard_bits *stuck)
 {
-    const uint64_t now_ms = dist_txn_now(e), patience_ms = e->cfg.deadline_ms / 2;
+    const uint64_t now_ms = dist_txn_now(e), patience_ms = e->waits.timeouts.silence_ms;
     const bool is_stuck = !s->answered && now_ms > s->began_ms + patience_ms &&
                           !nd_sequencer_is_waiting(e->coordinator->sequencer, s->id);
     const group *silent = NULL;
@@ -252,7 +252,7 @@ static void restart_deadline(nd_engine *e, deferred_cmd *k, uint8_t notice)
 void txn_progress_start_grace(nd_engine *e, deferred_cmd *k)
 {
     /* Near the deadline, the notice might arrive after the client has had its error. */
-    const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)dist_txn_now(e), e->cfg.deadline_ms * 3 / 4);
+    const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)dist_txn_now(e), e->waits.timeouts.locks_ms);
     if (k->row != e->lock_row && !too_late)
         restart_deadline(e, k, PROGRESS_SLOW);
 }

@@ -1,0 +1,77 @@
+/* timing.c: see timing.h. */
+#include "groups/txn/timing.h"
+
+#include "base/clock.h"
+#include "base/slot.h"
+#include "clients/clients.h"
+#include "clients/costs.h"
+#include "engine/entry.h"
+#include "engine/group.h"
+
+static nd_arg text_arg(const char *text) { return (nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)}; }
+
+timing_start timing_begin(const nd_engine *e)
+{
+    return (timing_start){nd_clock_ns(CLOCK_MONOTONIC), e->costs->charged_ns, e->clients->slow_total};
+}
+
+static nd_arg script_command_name(const script_call *call)
+{
+    static const char *const names[][2] = {{"eval", "eval_ro"}, {"evalsha", "evalsha_ro"}, {"fcall", "fcall_ro"}};
+    const uint32_t form = call->flags & CALL_FUNCTION ? 2 : call->flags & CALL_BY_HASH ? 1 : 0;
+    return text_arg(names[form][(call->flags & CALL_READS_ONLY) != 0]);
+}
+
+static void log_slow_script(nd_engine *e, const nd_cmdrow *row, const script_call *call, uint64_t took_us)
+{
+    char sha[ND_SHA_HEX + 1] = {0}, keys_n[12];
+    nd_sha_text(call->script->sha, sha);
+    snprintf(keys_n, sizeof keys_n, "%u", call->keys_n);
+    nd_arg argv[ND_SLOW_ARGS_MAX] = {text_arg(row->name), call->script->text, text_arg(keys_n)};
+    if (call->flags & CALL_FUNCTION)
+        argv[1] = nd_function_name(&call->script->text);
+    else if (call->flags & CALL_BY_HASH)
+        argv[1] = text_arg(sha);
+    for (uint32_t i = 0; i < call->argc && 3 + i < ND_SLOW_ARGS_MAX; i++)
+        argv[3 + i] = call->argv[i];
+    slowlog_record(e, row, argv, 3 + call->argc, took_us);
+}
+
+uint64_t timing_end_script(nd_engine *e, const timing_start *start, const script_call *call, bool final)
+{
+    const speculation *t = &e->script->speculation;
+    const uint64_t took_ns = nd_clock_ns(CLOCK_MONOTONIC) - start->ns - t->suspended_ns;
+    const uint64_t commands_ns = e->costs->charged_ns - start->charged_ns;
+    const nd_arg name = script_command_name(call);
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, &name, 1);
+    /* A distributed script runs at the coordinator, wherever its keys are led. */
+    const uint32_t vshard = call->keys_n && !t->key_cache ? nd_vshard_of_key(&call->argv[0]) : ND_VSHARD_NONE;
+    const nd_cost cost = {.calls = 1, .ns = took_ns > commands_ns ? took_ns - commands_ns : 0, .db = call->db};
+    costs_charge(e, vshard, call->argv, call->keys_n, cost);
+    if (final && !t->n && vshard != ND_VSHARD_NONE) /* writes are counted when they are applied */
+        count_group_command(e, vshard);
+    if (row)
+        nd_engine_add_command_time(e, row->id, 0, 1, took_ns);
+    if (row && final && slowlog_wants(e, took_ns / 1000))
+        log_slow_script(e, row, call, took_ns / 1000);
+    return took_ns;
+}
+
+static bool is_merged_pipeline(const nd_engine *e, const txn_request *ask)
+{
+    return ask->commands.len &&
+           is_pipeline_separator(&(command){.row = nd_cmdtab_by_id(e->tab, get16(ask->commands.ptr))});
+}
+
+void timing_end_transaction(nd_engine *e, const timing_start *start, const txn_request *ask, bool final)
+{
+    if (ask->single || is_merged_pipeline(e, ask))
+        return;
+    const uint64_t took_ns = nd_clock_ns(CLOCK_MONOTONIC) - start->ns;
+    const nd_arg name = text_arg("exec");
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, &name, 1);
+    if (row)
+        nd_engine_add_command_time(e, row->id, 0, 1, took_ns);
+    if (row && final && e->clients->slow_total == start->slow_total)
+        slowlog_record(e, row, &name, 1, took_ns / 1000);
+}

@@ -1,0 +1,437 @@
+/* input.c: see input.h. */
+#include "turn/input.h"
+
+#include <errno.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/slot.h"
+#include "channels/monitor.h"
+#include "channels/tracking.h"
+#include "clients/admission.h"
+#include "clients/budget.h"
+#include "clients/clients.h"
+#include "clients/large_replies.h"
+#include "clients/latency.h"
+#include "clients/tls.h"
+#include "groups/engines/feed.h"
+#include "groups/engines/pacing.h"
+#include "groups/parking.h"
+#include "peers/peer.h"
+#include "turn/events.h"
+#include "turn/front.h"
+#include "turn/listener.h"
+#include "turn/multi.h"
+#include "turn/pipeline.h"
+#include "waiting/blocking.h"
+
+#define IN_KEEP 16384        /* an idle connection keeps no larger input buffer than this */
+#define LOOK_AHEAD 16        /* how many pipelined commands have their rows prefetched together */
+#define DISCARD_READS_MAX 16 /* most reads per turn from a client whose input is discarded */
+
+/* Whether the scanned command, of this size, must wait for admission. */
+static bool must_wait_for_admission(nd_engine *e, conn *c, size_t size)
+{
+    if (!c->wait.admitted && !c->queueing) {
+        const nd_cmdrow *row = nd_cmdtab_find(e->tab, c->scan.argv, c->scan.argc);
+        if (!row || !(row->flags & (ND_CMD_WRITE | ND_CMD_SCRIPT)))
+            return false;
+    }
+    return !admission_request(&e->waits, &c->wait, c->uncharged + size);
+}
+
+/* Call after a dispatch, with c->tail from before it. */
+static inline void charge_dispatched_command(nd_engine *e, conn *c, uint32_t tail, size_t size)
+{
+    c->uncharged += size + ADMISSION_COMMAND_BYTES;
+    if (c->queueing || c->solo == SOLO_WAITS)
+        return;
+    if (c->tail != tail && c->tail != c->head && (c->writing || e->shared_n))
+        admission_charge(e, c);
+    c->uncharged = 0;
+}
+
+/* Dispatches the command that was kept until the connection became idle. */
+static void dispatch_deferred(nd_engine *e, conn *c)
+{
+    nd_arg *argv = c->py_argv;
+    uint8_t *kept = c->py_bytes;
+    c->py_argv = NULL;
+    c->py_bytes = NULL;
+    c->solo = SOLO_NONE;
+    const uint32_t argc = c->py_argc, tail = c->tail;
+    bool taken = front_dispatch(e, c, argv, argc);
+    ND_ASSERT(taken); /* a kept command is always taken, like an inline one */
+    charge_dispatched_command(e, c, tail, 0);
+    if (monitor_is_active(e))
+        monitor_show_command(e, c, argv, argc);
+    if (c->tracker)
+        tracking_record_reads(e, c, c->last, argv, argc);
+    free(argv);
+    free(kept);
+}
+
+/* Dispatches the scanned command, or returns false. An inline command is always taken: the one after it waits. */
+static inline bool admit_and_dispatch(nd_engine *e, conn *c, size_t size)
+{
+    const uint32_t tail = c->tail;
+    const size_t uncharged = c->uncharged;
+    if (admission_is_contended(e) && must_wait_for_admission(e, c, size) && c->scan.want > 0)
+        return false;
+    if (!front_dispatch(e, c, c->scan.argv, c->scan.argc)) {
+        c->uncharged = uncharged;
+        return false;
+    }
+    charge_dispatched_command(e, c, tail, size);
+    return true;
+}
+
+/* ---- a connection's input ---- */
+
+/* Whether the connection's next command may be dispatched. A client that does not read its replies gets no more. */
+static bool may_dispatch(nd_engine *e, conn *c)
+{
+    if (c->closing || c->cut || c->wait.kinds || c->python != PY_NONE || c->solo || c->origin.fetch.waits ||
+        c->tail - c->head >= SLOTS_MAX || c->pipeline_bytes > PIPELINE_BYTES_MAX)
+        return false;
+    if (turn_time_exceeds_budget(e, c->planned_ns)) {
+        if (c->head != c->tail)
+            return false;
+        c->planned_ns = 0;
+    }
+    c->full = !conn_has_output_room(e, c);
+    return !c->full;
+}
+
+/* Invalidations that are known when a scan begins precede the replies to its commands. */
+static bool may_process_input(nd_engine *e, conn *c)
+{
+    return may_dispatch(e, c) && !(__builtin_expect(c->tracker != NULL, 0) && tracking_delays_input(e, c));
+}
+
+/* Parses a header such as "*12\r\n" or "$12\r\n" at *at, of at most 5 digits. Returns -1 for anything else. */
+static int64_t peek_number(const uint8_t *p, size_t n, size_t *at, uint8_t kind)
+{
+    size_t i = *at;
+    if (i >= n || p[i++] != kind)
+        return -1;
+    int64_t value = 0;
+    size_t first = i;
+    for (; i < n && i - first < 5 && p[i] >= '0' && p[i] <= '9'; i++)
+        value = value * 10 + (p[i] - '0');
+    if (i == first || i + 1 >= n || p[i] != '\r')
+        return -1;
+    *at = i + 2;
+    return value;
+}
+
+/* Finds the first argument of the command at *at, and advances *at. Returns false unless the command is short and
+ * complete. */
+static bool peek_key(uint8_t *p, size_t n, size_t *at, nd_arg *key)
+{
+    int64_t argc = peek_number(p, n, at, '*');
+    if (argc < 2 || argc > 8)
+        return false;
+    for (int64_t i = 0; i < argc; i++) {
+        int64_t len = peek_number(p, n, at, '$');
+        if (len < 0 || *at + (size_t)len + 2 > n)
+            return false;
+        if (i == 1)
+            *key = (nd_arg){p + *at, (uint32_t)len};
+        *at += (size_t)len + 2;
+    }
+    return true;
+}
+
+/* Prefetches the rows of the next pipelined commands into the CPU cache, as a miss is most of a GET's cost. It
+ * assumes that the first argument is the key. Returns the number of commands seen. */
+static uint32_t prefetch_rows(nd_engine *e, uint8_t *p, size_t n)
+{
+    uint64_t place[LOOK_AHEAD];
+    uint32_t vshard[LOOK_AHEAD], seen = 0;
+    nd_arg key[LOOK_AHEAD];
+    for (size_t at = 0; seen < LOOK_AHEAD && peek_key(p, n, &at, &key[seen]);)
+        seen++;
+    if (seen < 2)
+        return seen; /* a single command gains nothing from a prefetch */
+    for (uint32_t i = 0; i < seen; i++) {
+        vshard[i] = nd_vshard_of_slot(nd_slot_of(key[i].ptr, key[i].len));
+        if (nd_routing_table_lookup(e->page, vshard[i]).here != e->cfg.self + 1)
+            vshard[i] = ND_VSHARD_NONE;
+        else
+            place[i] = nd_store_prefetch(e->store, vshard[i], &key[i]);
+    }
+    for (uint32_t i = 0; i < seen; i++)
+        if (vshard[i] != ND_VSHARD_NONE)
+            nd_store_prefetch_row(e->store, vshard[i], place[i]);
+    return seen;
+}
+
+/* Parses and dispatches the commands in p[0..n). Returns the number of bytes consumed. */
+static size_t process_input(nd_engine *e, conn *c, uint8_t *p, size_t n)
+{
+    size_t at = 0;
+    const dest self = {.conn = c->idx, .gen = c->origin.gen, .src = SRC_LOCAL};
+    e->clients->served = &self;
+    uint32_t prefetched = 0; /* prefetched commands that are not dispatched yet */
+    const uint64_t busy_ns = e->busy_ns;
+    while (at < n && (at ? may_dispatch(e, c) : may_process_input(e, c))) {
+        if (front_turn_is_spent(e, busy_ns)) {
+            conn_resume(e, c);
+            break;
+        }
+        if (prefetched == 0 && !c->writes && !c->db &&
+            !nd_resp_has_partial_command(&c->scan)) /* keys of other databases are longer */
+            prefetched = prefetch_rows(e, p + at, n - at);
+        prefetched -= prefetched > 0;
+        int64_t used = nd_resp_scan(&c->scan, p + at, n - at);
+        if (used == 0)
+            break;
+        if (used < 0) {
+            front_protocol_error(e, c);
+            at = n;
+            break;
+        }
+        if (c->scan.argc) { /* an empty line or array is no command */
+            c->named = c->asked = false;
+            c->piped = at + (size_t)used < n;
+            e->rest = p + at + used;
+            e->rest_n = n - at - (size_t)used;
+            if (!admit_and_dispatch(e, c, (size_t)used)) {
+                nd_resp_next(&c->scan); /* to be scanned from its first byte again */
+                break;
+            }
+            if (__builtin_expect(c->tracker != NULL, 0))
+                tracking_record_reads(e, c, c->last, c->scan.argv, c->scan.argc);
+            if (__builtin_expect(feed_is_active(e), 0))
+                pace_indexed_writes(e, c, c->last, c->scan.argv, c->scan.argc);
+            e->m->commands++;
+            c->commands++;
+            if (monitor_is_active(e))
+                monitor_show_command(e, c, c->scan.argv, c->scan.argc);
+        } else if (__builtin_expect(c->scan.refused != NULL, 0)) {
+            if (c->queueing)
+                multi_queue_command(e, c, NULL, NULL, 0);
+            conn_reply_text(e, c, c->scan.refused);
+        }
+        at += (size_t)used;
+        nd_resp_next(&c->scan);
+    }
+    e->clients->served = NULL;
+    e->rest_n = 0;
+    return c->closing ? n : at;
+}
+
+static void buffer_input(conn *c, const uint8_t *p, size_t n)
+{
+    memcpy(bytes_reserve(&c->in, n), p, n);
+    c->in.len += n;
+}
+
+static void process_buffered_input(nd_engine *e, conn *c)
+{
+    size_t used = process_input(e, c, c->in.p, c->in.len);
+    if (used) {
+        c->in.len -= used;
+        memmove(c->in.p, c->in.p + used, c->in.len);
+    }
+    if (c->in.len == 0 && c->in.cap > IN_KEEP) {
+        free(c->in.p);
+        c->in = (bytes){0};
+    }
+    budget_update_conn_memory(e, c);
+}
+
+/* Handles the end of the client's input; it may still read its replies. Returns false if the connection was closed. */
+static bool on_input_end(nd_engine *e, conn *c)
+{
+    if (c->head == c->tail && c->python == PY_NONE && c->in.len == 0 && c->out.len == c->sent) {
+        conn_close(e, c);
+        return false;
+    }
+    c->ended = c->muted = true;
+    c->more = false;
+    conn_update_epoll(e, c);
+    conn_resume(e, c); /* for what is left of the input */
+    return true;
+}
+
+/* Returns how much to read next, so that the rest of a large value takes few reads. */
+static size_t next_read_size(const conn *c)
+{
+    const nd_resp *r = &c->scan;
+    return nd_resp_is_array(r) && r->bulk > READ_BYTES ? r->pos + (size_t)r->bulk + 2 - c->in.len : READ_BYTES;
+}
+
+/* Reads from the socket once, and dispatches the commands. Returns false if the connection was closed. */
+static bool read_and_dispatch(nd_engine *e, conn *c)
+{
+    bool fresh = c->in.len == 0;
+    size_t room = fresh ? READ_BYTES : next_read_size(c);
+    if (!fresh && c->in.cap - c->in.len < room && nd_resp_is_array(&c->scan)) {
+        int answer = budget_request_memory(e, c, nd_grown_capacity(c->in.cap, c->in.len + room) - c->in.cap, true);
+        if (answer == BUDGET_NO)
+            budget_discard_command(e, c);
+        if (answer != BUDGET_YES)
+            return true;
+    }
+    uint8_t *to = fresh ? e->rbuf : bytes_reserve(&c->in, room);
+    ssize_t n = __builtin_expect(!c->ssl, 1) ? recv(c->fd, to, room, 0) : tls_recv(c, to, room);
+    if (n <= 0) {
+        c->timing.ready_us = 0;
+        if (n < 0 && !c->gone && (errno == EAGAIN || errno == EINTR))
+            return true;
+        if (n < 0)
+            conn_mark_lost(e, c);
+        return on_input_end(e, c);
+    }
+    c->more |= c->gone;
+    e->m->bytes_in += (uint64_t)n;
+    c->bytes_in += (uint64_t)n;
+    c->last_us = e->now_us;
+    latency_on_read(e, c);
+    peers_read_preceding_messages(e);
+    if (fresh) {
+        size_t used = process_input(e, c, to, (size_t)n);
+        if (used < (size_t)n) {
+            buffer_input(c, to + used, (size_t)n - used);
+            budget_update_conn_memory(e, c);
+        }
+    } else {
+        c->in.len += (size_t)n;
+        process_buffered_input(e, c);
+    }
+    if (c->in.len > e->cfg.query_bytes_max) {
+        e->m->query_limit_closed++;
+        conn_log_event(e, c, ND_EVENT_QUERY_LIMIT, c->in.len, "");
+        conn_close(e, c);
+        return false;
+    }
+    if (c->pipeline)
+        pipeline_advance(e, c);
+    if (c->more) /* epoll will not report this input again */
+        conn_resume(e, c);
+    return true;
+}
+
+/* Discards the input of a client that is being disconnected, until it closes its side. */
+static void discard_input(nd_engine *e, conn *c)
+{
+    for (int i = 0; i < DISCARD_READS_MAX; i++) {
+        ssize_t n = recv(c->fd, e->rbuf, READ_BYTES, 0);
+        if (n < 0 && (errno == EAGAIN || errno == EINTR))
+            return;
+        if (n <= 0) {
+            conn_close(e, c);
+            return;
+        }
+    }
+}
+
+static void client_event(nd_engine *e, conn *c, uint32_t events)
+{
+    if (c->left_us) {
+        discard_input(e, c);
+        return;
+    }
+    if (c->in_handshake) {
+        int rc = tls_handshake(e, c);
+        if (rc < 0)
+            conn_close(e, c);
+        if (rc <= 0)
+            return;
+        events |= EPOLLIN; /* data may have come with the last of the handshake */
+    }
+    if (events & EPOLLOUT)
+        conn_schedule_flush(e, c), c->watch_out = false, conn_update_epoll(e, c);
+    if ((events & EPOLLRDHUP) && c->waiting) { /* a blocked client that has left must not take an element */
+        conn_close(e, c);
+        return;
+    }
+    if (events & (EPOLLHUP | EPOLLERR)) {
+        conn_mark_lost(e, c);
+        return;
+    }
+    if ((events & EPOLLRDHUP) && c->muted) {
+        c->watch_gone = false;
+        conn_update_epoll(e, c);
+    }
+    if (events & EPOLLIN) {
+        if (!c->resuming && may_process_input(e, c)) {
+            read_and_dispatch(e, c);
+        } else if (!c->muted) {
+            c->muted = true; /* epoll is level-triggered, and would report the unread input in every turn */
+            conn_update_epoll(e, c);
+        }
+    }
+}
+
+/* Whether this half of the turn, which began at `busy_ns`, has done enough. */
+static bool turn_is_over(const nd_engine *e, uint64_t busy_ns)
+{
+    return e->made > OUTPUT_PER_TURN || turn_time_exceeds_budget(e, (e->busy_ns - busy_ns) / TURN_BUDGETS);
+}
+
+static void resume_connections(nd_engine *e)
+{
+    const uint64_t busy_ns = e->busy_ns;
+    uint32_t n = e->resume.n, i = 0; /* connections that resume again meanwhile wait for the next turn */
+    for (; i < n && !turn_is_over(e, busy_ns); i++) {
+        conn *c = e->conns[e->resume.v[i]];
+        if (!c || !c->resuming)
+            continue;
+        c->resuming = false;
+        if (large_reply_is_next(c))
+            large_reply_request_memory(e, c);
+        if (c->solo == SOLO_WAITS && c->head == c->tail && !c->origin.fetch.waits)
+            dispatch_deferred(e, c);
+        if (c->in.len)
+            process_buffered_input(e, c);
+        if (c->pipeline)
+            pipeline_advance(e, c);
+        if (c->more && !c->resuming && may_process_input(e, c) && !read_and_dispatch(e, c))
+            continue;
+        if (c->ended && !c->resuming && may_process_input(e, c)) { /* no whole command is left */
+            c->closing = true;
+            conn_schedule_flush(e, c);
+        } else if (c->muted && !c->ended && !c->resuming && may_process_input(e, c)) {
+            c->muted = false;
+            conn_update_epoll(e, c);
+        }
+    }
+    memmove(e->resume.v, e->resume.v + i, (e->resume.n - i) * sizeof *e->resume.v);
+    e->resume.n -= i;
+}
+
+void input_poll_clients(nd_engine *e)
+{
+    struct epoll_event events[EVENTS_PER_POLL];
+    e->made = 0;
+    e->tls->left = HANDSHAKES_PER_TURN;
+    const bool resumes = e->resume.n != 0; /* which reads and mutes sockets */
+    if (resumes)
+        resume_connections(e);
+    e->made = 0; /* new input has its own budget, apart from resumed pipelines */
+    int n = events_take(e, !resumes, events);
+    latency_on_poll(e);
+    for (int i = 0; i < n; i++)
+        if (events[i].data.u32 < e->cfg.connections_max && e->conns[events[i].data.u32] && (events[i].events & EPOLLIN))
+            latency_on_readable(e, e->conns[events[i].data.u32]);
+    const uint64_t busy_ns = e->busy_ns;
+    for (int i = 0; i < n && !turn_is_over(e, busy_ns); i++) { /* epoll reports the rest again */
+        uint32_t id = events[i].data.u32;
+        if (id == BLOCKING_TIMER) {
+            blocking_on_timer(e);
+            continue;
+        }
+        if (id == PARKING_EVENT)
+            continue; /* the next turn begins by collecting the fetched rows */
+        if (id >= LISTENER) {
+            listener_accept_clients(e, id & 0xFF);
+            continue;
+        }
+        conn *c = e->conns[id];
+        if (c)
+            client_event(e, c, events[i].events);
+    }
+}

@@ -1,0 +1,82 @@
+/* listener.c: see listener.h. */
+#define _GNU_SOURCE 1 /* accept4 */
+#include "turn/listener.h"
+
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "clients/access.h"
+#include "clients/budget.h"
+#include "clients/tls.h"
+#include "turn/turn.h"
+
+#define ACCEPTS_PER_POLL 64
+
+static void refuse_client(nd_engine *e, int fd, bool tls)
+{
+    char line[176];
+    int n = snprintf(line, sizeof line, "-%s\r\n", e->texts[ND_TEXT_MAXCLIENTS]);
+    if (!tls && send(fd, line, (size_t)n, MSG_NOSIGNAL) < 0)
+        e->m->errors++;
+    close(fd);
+}
+
+void listener_accept_clients(nd_engine *e, uint32_t listener)
+{
+    bool tls = listener & ND_LISTEN_TLS;
+    for (int i = 0; i < ACCEPTS_PER_POLL; i++) {
+        if (tls && !tls_may_start_handshake(e)) {
+            tls_pause_listener(e, listener, LISTENER | listener);
+            return;
+        }
+        struct sockaddr_storage from = {0};
+        socklen_t from_len = sizeof from;
+        int fd = accept4(e->listen_fd[listener], (struct sockaddr *)&from, &from_len, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        if (fd < 0)
+            return; /* EAGAIN, a client that left, or no descriptors: the next poll tries again */
+        if (!access_accepts_client(e, fd, &from, tls))
+            continue;
+        int one = 1;
+        setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+        if (!budget_admits_client(e) || !conn_new(e, fd, listener & ~ND_LISTEN_TLS, tls))
+            refuse_client(e, fd, tls);
+    }
+}
+
+int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind)
+{
+    ND_ASSERT(port_kind <= (ND_PORT_WORKER | ND_LISTEN_TLS) && e->listen_fd[port_kind] < 0);
+    struct epoll_event ev = {.events = EPOLLIN, .data.u32 = LISTENER | port_kind};
+    if (epoll_ctl(e->epoll_fd, EPOLL_CTL_ADD, fd, &ev) < 0)
+        return -errno;
+    e->listen_fd[port_kind] = fd;
+    return 0;
+}
+
+int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *idx, uint32_t *gen)
+{
+    conn *c = kind != ND_ADOPT_CLIENT || budget_admits_client(e) ? conn_new(e, fd, ND_PORT_HTTP, false) : NULL;
+    if (!c)
+        return -EMFILE;
+    c->sidecar = kind != ND_ADOPT_CLIENT;
+    c->of_graphs = kind == ND_ADOPT_GRAPHS;
+    c->of_tables = kind == ND_ADOPT_TABLES;
+    if (c->sidecar)
+        nd_engine_set_conn_user(e, c->idx, c->origin.gen, NULL);
+    *idx = c->idx;
+    *gen = c->origin.gen;
+    return 0;
+}
+
+void nd_engine_unlisten(nd_engine *e)
+{
+    for (int i = 0; i < 4; i++) {
+        if (e->listen_fd[i] >= 0)
+            close(e->listen_fd[i]);
+        e->listen_fd[i] = -1;
+    }
+}
