@@ -58,6 +58,7 @@ topic *find_or_add_topic(nd_engine *e, uint8_t kind, const nd_arg *name)
     memcpy(t->name, name->ptr, name->len);
     *at = t;
     p->n++;
+    e->m->info.topics[kind]++;
     p->monitored |= kind == PUBSUB_MONITOR;
     if (kind == PUBSUB_PATTERN) {
         if (p->patterns_n == p->patterns_cap) {
@@ -88,6 +89,7 @@ void drop_topic_if_unused(nd_engine *e, topic *t)
     nd_arg name = topic_name(t);
     *find_topic_link(p, t->kind, &name, t->hash) = t->next;
     p->n--;
+    e->m->info.topics[t->kind]--;
     p->monitored &= t->kind != PUBSUB_MONITOR;
     if (t->kind == PUBSUB_PATTERN) {
         topic *last = p->patterns[--p->patterns_n];

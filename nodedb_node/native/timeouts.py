@@ -15,6 +15,7 @@ class Timeouts(Protocol):
     retry_ms: int
     command_ms: int
     forget_ms: int
+    slow_silence_ms: int
     drain_ms: int
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from nodedb_node.native.cold import NeededParts, ScanResult
+from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.cold import records, service, storage
 from workers.engines.cold.wire import Fetch, Put
 from workers.sidecar.link import Refused
@@ -51,13 +52,15 @@ def cold_of(
     monkeypatch.setattr(service, "FIRST_S", 0.0)
     monkeypatch.setattr(service, "RETRY_S", 0.01)
     series = SimpleNamespace(cold_url="file:///x", cold_after_s=30 * 86_400, cold_keep_s=0, cold_memory_bytes_max=0)
-    config = SimpleNamespace(series=series, clients=SimpleNamespace(deadline_ms=deadline_ms))
+    config = SimpleNamespace(series=series)
     boot = SimpleNamespace(config=config, worker=0, workers=1, vshards=range(1024), cluster=None, folders=("c",))
 
     async def call(*_: Any) -> bytes:
         return b":1\r\n"
 
-    return service.ColdStorage(SimpleNamespace(boot=boot, engine=None), call, lambda: None)
+    return service.ColdStorage(
+        SimpleNamespace(boot=boot, engine=SimpleNamespace(timeouts=derive_timeouts(deadline_ms))), call, lambda: None
+    )
 
 
 def moved(monkeypatch: pytest.MonkeyPatch, scans: int, objects: Objects) -> list[int]:

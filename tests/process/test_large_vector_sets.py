@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nodedb_node.native.timeouts import derive_timeouts
 from tests.process.node import Node, wait_for
 from tests.process.test_once import new_token
 from tests.seeds import run_seed
@@ -190,7 +191,7 @@ def test_the_worker_answers_for_a_process_that_dies(node: Node) -> None:
 def test_a_process_that_leaves_questions_open_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     engine, link, host = Mock(take_messages=lambda: (b"question", False)), Mock(full=False), Mock()
     monkeypatch.setattr(service, "VectorSetsEngine", lambda *_: engine)
-    host.boot.config.clients.deadline_ms = 4000
+    host.engine.timeouts = derive_timeouts(4000)
     sets = service.VectorSetService(host, Mock())
     sets._process.link = link
 

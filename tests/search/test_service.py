@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
 
 import pytest
@@ -17,6 +16,7 @@ from nodedb_node.config import MIB, StoreSection
 from nodedb_node.host.budget import compute_worker_limits
 from nodedb_node.host.ledger import Ledger, create_ledger
 from nodedb_node.native.feed import CURRENT, UNUSABLE
+from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.search.schema import IndexCatalog, parse_alter, parse_create
 from workers.engines.search.service import INDEXES, SearchService
 from workers.sidecar import health
@@ -36,10 +36,10 @@ def test_a_package_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> 
 def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
     feed = Mock(unsent=lambda: 0, noted=lambda place: 0, taken=lambda place: 0, take=lambda rows, now_ms: b"")
     feed.check_replicas.side_effect = [CURRENT, UNUSABLE]
-    config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=60_000))
+    engine = MagicMock(timeouts=derive_timeouts(60_000))
 
     async def ask() -> None:
-        host = MagicMock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
+        host = MagicMock(time_ms=lambda: 0, boot=Mock(), engine=engine, loop=asyncio.get_running_loop())
         beside = Sidecar(host, feed, INDEXES, Mock(), Mock())
         beside._places, beside._link, beside._opened = {1: 0}, Mock(full=False), True
         await beside.wait_caught_up([1], bytes(128))

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import msgspec
 import pytest
 
+from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
 from workers.engines.sql.run import isolation
 from workers.engines.sql.run.isolation import handle_sequencer_pause, run_between_transactions
@@ -102,7 +103,7 @@ class BusySidecar:
 
 def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() -> None:
     host = MagicMock()
-    host.boot.config.clients.deadline_ms = 4_000
+    host.engine.timeouts = derive_timeouts(4_000)
     service = SqlService(host, Mock(), Mock())
     service.sidecar = BusySidecar()
     unsent = asyncio.run(service.answer(AskTables([1], b"", SHARES[0])))
@@ -114,7 +115,7 @@ def test_a_query_that_is_passed_on_ends_at_most_one_process(monkeypatch, error, 
     monkeypatch.setattr(service_module, "has_other_copies", lambda _: True)
     monkeypatch.setattr(service_module, "other_nodes", lambda *_: SHARES[:1] * 2)
     host, ask = MagicMock(), AsyncMock(side_effect=ReplyError(error))
-    host.boot.config.clients.deadline_ms = 4_000
+    host.engine.timeouts = derive_timeouts(4_000)
     service = SqlService(host, Mock(), Mock(ask=ask))
     service.sidecar = Mock(is_stalled=True, ensure_started=AsyncMock(side_effect=Refused("TRYAGAIN")))
     with pytest.raises(ReplyError, match=error):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from nodedb_node.membership import documents, levels
 from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.native.timeouts import derive_timeouts
 from workers import resp
 from workers.engines.registry import EngineCatalog
 from workers.engines.search.wire import GetIndexProgress
@@ -74,9 +75,9 @@ class Worker:
 
     def __init__(self, version: int, leader: bytes = at_leader(5, b"")) -> None:
         self.version, self.leader, self.other = version, leader, self
-        config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=50))
-        self.boot = SimpleNamespace(cluster=CLUSTER, others=NODES[1:], config=config)
-        self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self, Mock(boot=self.boot), self)
+        engine = Mock(timeouts=derive_timeouts(50))
+        self.boot = SimpleNamespace(cluster=CLUSTER, others=NODES[1:])
+        self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self, Mock(boot=self.boot, engine=engine), self)
 
     def adopt(self, version, data):
         self.version = max(version, self.version)

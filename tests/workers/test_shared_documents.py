@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from nodedb_node.membership import levels
+from nodedb_node.native.timeouts import derive_timeouts
 from workers import resp
 from workers.engines.registry import EngineCatalog
 from workers.frontend.requests import GetSharedDocument
@@ -20,10 +21,9 @@ class Joiner:
     def __init__(self, deadline_ms: int) -> None:
         self.applied, self.stored, self.holder = 0, (0, b""), Mock()
         self.behind = asyncio.Event()
-        config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=deadline_ms))
         cluster = SimpleNamespace(level=levels.MANY_NODES - 1, nodes=(1, 2))
-        boot = SimpleNamespace(worker=0, others=[1], cluster=cluster, config=config)
-        host = Mock(boot=boot, engine=Mock(applied=lambda _: (self.applied, 1)))
+        boot = SimpleNamespace(worker=0, others=[1], cluster=cluster)
+        host = Mock(boot=boot, engine=Mock(applied=lambda _: (self.applied, 1), timeouts=derive_timeouts(deadline_ms)))
         host.documents.copies.document = lambda _: self.stored
         self.shared = SharedDocument(4, EngineCatalog, self.holder, host, self)
 

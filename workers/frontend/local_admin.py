@@ -342,7 +342,9 @@ class LocalAdmin:
             case requests.GetCommandStats():
                 rows = {name: row.since(self._commands_counted.get(name)) for name, row in self._commands().items()}
                 return {
-                    name: CommandStats(row.calls, int(row.seconds * 1e6)) for name, row in rows.items() if row.calls
+                    name: CommandStats(row.calls, int(row.seconds * 1e6))
+                    for name, row in rows.items()
+                    if row.calls or row.runs
                 }
             case requests.ResetStats():
                 self._reset_counters()

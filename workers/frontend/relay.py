@@ -14,6 +14,7 @@ import msgspec
 from nodedb_node.errors import Kind
 from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import documents
+from nodedb_node.native.engine import Engine
 from workers import resp
 from workers.engines.registry import EngineCatalog
 from workers.frontend.local_admin import LocalAdmin
@@ -45,6 +46,8 @@ class RemoteWorkers(Protocol):
 
 class OwningWorker(Protocol):
     """The part of the worker that the relay needs."""
+
+    engine: Engine
 
     @property
     def boot(self) -> BootParams: ...
@@ -110,7 +113,7 @@ class RequestRelay:
             raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
         from nodedb_node.rpc.messages import Type  # imported late: a single node never needs it
 
-        deadline_ms = self._host.boot.config.clients.deadline_ms
+        deadline_ms = self._host.engine.timeouts.command_ms
         body = await remote.ask(node, worker, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
         error, answer = msgspec.msgpack.decode(body, type=tuple[str, bytes])
         if error:

@@ -162,6 +162,7 @@ def command_stats(workers: list[dict[str, CommandStats]]) -> dict[str, str]:
     return {
         f"cmdstat_{name}": f"calls={count},usec={us},usec_per_call={us / count:.2f}"
         for name, (count, us) in sorted(sums.items())
+        if count
     }
 
 

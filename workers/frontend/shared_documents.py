@@ -25,7 +25,6 @@ from workers import resp
 from workers.frontend.requests import ApplySharedDocument, BroadcastSharedDocument, GetSharedDocument, Request
 from workers.shard.backup_barrier import barrier_indexes
 from workers.shard.cluster_documents import SharedDocumentSync, read_from_leader
-from workers.sidecar.manager import PATIENCE
 from workers.tasks import Tasks
 
 AGAIN_S = 0.1
@@ -145,7 +144,7 @@ class SharedDocument(Generic[T]):
 
     @property
     def _timeout_s(self) -> float:
-        return self._host.boot.config.clients.deadline_ms * PATIENCE / 1000
+        return self._host.engine.timeouts.retry_ms / 1000
 
     async def _catch_up_with_leader(self) -> bool:
         """Adopts a version that is at least as new as the leader's is now. Returns False if it cannot be asked."""

@@ -145,7 +145,7 @@ class ClusterLink:
             self.log, self.store, engine, self.eviction, self.metrics, send, way, lambda: search.vectors
         )
         idle, lost, loop = self.turns.when_idle, self._lost_nodes, self.loop
-        drain = TransactionDrain(SequencerEngine(engine, self.again), loop, idle, boot.config.clients.deadline_ms)
+        drain = TransactionDrain(SequencerEngine(engine, self.again), loop, idle, engine.timeouts)
         self.reconciler = PlacementReconciler(
             cluster, boot.node_number, self.log, idle, lost, loop, now_us, reporter, drain
         )

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from functools import partial
 
 from nodedb_node.native.sequencer import SequencerEngine
+from nodedb_node.native.timeouts import Timeouts
 
 TOKEN = (1 << 64) - 1  # identifies this pause of the sequencer; SQL queries use lower tokens
 POLL_S = 0.002
-DEADLINES_MAX = 4  # the longest wait, even for transactions that make progress
 RESUME_S = 0.5  # a coordinator that steps down ends the pause sooner
 
 
@@ -27,12 +27,11 @@ class TransactionDrain:
         sequencer: SequencerEngine,
         loop: asyncio.AbstractEventLoop,
         idle: Callable[[Callable[[], None]], None],
-        deadline_ms: int,
+        timeouts: Timeouts,
     ) -> None:
-        """idle: runs a callback when no append is in flight; deadline_ms: the deadline of client commands."""
+        """idle: runs a callback when no append is in flight."""
         self._sequencer, self._loop, self._idle = sequencer, loop, idle
-        self._pause_ms, self._patience_s = (DEADLINES_MAX + 1) * deadline_ms, deadline_ms / 2000
-        self._longest_s = DEADLINES_MAX * deadline_ms / 1000
+        self._timeouts = timeouts
         self._hand_over: Callable[[], object] | None = None
         self._until = self._latest = 0.0
         self._moved_ms = self._drains = 0
@@ -43,14 +42,18 @@ class TransactionDrain:
         waits, self._hand_over = self._hand_over is not None, hand_over
         if not waits:
             self._drains += 1
-            self._until = self._loop.time() + self._patience_s
-            self._latest = self._loop.time() + self._longest_s
+            self._until = self._loop.time() + self._timeouts.silence_ms / 1000
+            self._latest = self._loop.time() + self._timeouts.drain_ms / 1000
             self._poll_drained()
 
     def _poll_drained(self) -> None:
         if (moved_ms := self._sequencer.moved_ms()) != self._moved_ms:
-            self._moved_ms, self._until = moved_ms, min(self._loop.time() + self._patience_s, self._latest)
-        if self._sequencer.pause(TOKEN, self._pause_ms) is None and self._loop.time() < self._until:
+            self._moved_ms, self._until = (
+                moved_ms,
+                min(self._loop.time() + self._timeouts.silence_ms / 1000, self._latest),
+            )
+        pause_ms = self._timeouts.drain_ms + self._timeouts.command_ms
+        if self._sequencer.pause(TOKEN, pause_ms) is None and self._loop.time() < self._until:
             self._loop.call_later(POLL_S, self._poll_drained)
             return
         hand_over, self._hand_over = self._hand_over, None

@@ -40,7 +40,6 @@ from workers.sidecar.spawn import SpawnedProcess, spawn
 ROWS = 256  # rows sent per batch, which takes under a millisecond
 BURST_ROWS = 8192  # so many unsent changes slow no writer down while the stream has room
 OLD_DECLARATIONS_MAX = 50  # while the cluster may have nodes below levels.SEARCH_RULES
-PATIENCE = 0.8  # the share of the deadline for which a request waits out temporary failures
 MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
 AGAIN_S = 0.5  # delay before a dead sidecar is restarted
@@ -464,7 +463,7 @@ class Sidecar(Generic[D]):
         if self._link is None:
             raise Refused(self._why)
         try:
-            async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+            async with asyncio.timeout(self._host.engine.timeouts.retry_ms / 1000):
                 await self._up.wait()
         except TimeoutError:
             raise Refused(f"TRYAGAIN the {self._program.name} process is starting: try again in a moment") from None
@@ -519,16 +518,16 @@ class Sidecar(Generic[D]):
         return self._places[number]
 
     async def wait_caught_up(
-        self, numbers: Sequence[int], vshards: bytes, since_us: int = 0, patience: float = PATIENCE
+        self, numbers: Sequence[int], vshards: bytes, since_us: int = 0, is_optional: bool = False
     ) -> Link:
         """Waits until the process has been sent all earlier changes in these vShards, which must be led here, or be
-        current as of `since_us` (replicas.py). Raises Refused after `patience` of the deadline."""
+        current as of `since_us` (replicas.py). Raises Refused before the deadline, and early if `is_optional`."""
         places = [self.feed_slot(number) for number in numbers]
         if self._feed.check_replicas(vshards, since_us) != CURRENT:
             raise Refused(MOVED)
         self.require_responsive()
         if not self._opened or self.unsent_changes or self._feed.unscanned_vshards():
-            await self._wait_until_sent(places, vshards, patience)
+            await self._wait_until_sent(places, vshards, is_optional)
             if self._feed.check_replicas(vshards, since_us) != CURRENT:  # their rows may have left during the wait
                 raise Refused(MOVED)
         for vshard in self._host.store.damaged():  # the feed leaves out what it cannot read
@@ -536,13 +535,14 @@ class Sidecar(Generic[D]):
                 raise Refused(Kind.DAMAGED.value.format(vshard=vshard))
         return self.require_link()
 
-    async def _wait_until_sent(self, places: list[int], vshards: bytes, patience: float) -> None:
+    async def _wait_until_sent(self, places: list[int], vshards: bytes, is_optional: bool) -> None:
         ready = self._host.loop.create_future()
         self._waiting.append(WaitingRequest({place: self._feed.noted(place) for place in places}, vshards, ready))
         self.send_changes()
         try:
             if not ready.done():  # usually it is already done
-                async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * patience / 1000):
+                timeouts = self._host.engine.timeouts
+                async with asyncio.timeout((timeouts.optional_ms if is_optional else timeouts.retry_ms) / 1000):
                     await ready
         except TimeoutError:
             raise Refused(self._timeout_message(places)) from None

@@ -151,7 +151,7 @@ class Router(Generic[C]):
     def tick(self) -> bool:
         """Checks the sidecars, and updates `state`. Returns True if clients have been resumed, which need a turn."""
         host = self._host
-        host.sidecar_health.tick(host.loop.time(), host.boot.config.clients.deadline_ms / 1000, host.metrics)
+        host.sidecar_health.tick(host.loop.time(), host.engine.timeouts.command_ms / 1000, host.metrics)
         if self._has_catalog:
             for sidecar in self._sidecars:
                 sidecar.tick()

@@ -11,6 +11,7 @@ from nodedb_node.arrays import layout, writing
 from nodedb_node.arrays.dataset import NEWEST, Dataset, ReadView
 from nodedb_node.arrays.errors import ArrayError, TooOld
 from nodedb_node.arrays.layout import Blob
+from nodedb_node.native.timeouts import derive_timeouts
 from workers import resp
 from workers.engines.arrays import aggregate, changing, hierarchy, reading, selection
 from workers.engines.arrays.moments import REDUCERS
@@ -22,7 +23,6 @@ VERSIONS = ("ASOF", "VERSION")
 HISTORY_MAX = 100_000
 KEEP_S_MAX = 100 * 366 * 86_400
 NUMBER_MAX = 1 << 53  # the catalog's script counts in floating point
-PRUNE_SHARE = 0.5  # the fraction of the deadline for which ARRAY.DROP and ARRAY.KEEP wait for space to be freed
 
 
 class ArrayCommand(NamedTuple):
@@ -174,7 +174,7 @@ async def version_history(call: ArrayCommand) -> bytes:
 async def _prune_versions(call: ArrayCommand) -> None:
     """Starts to prune the dataset, and waits for the end for at most PRUNE_SHARE of the deadline."""
     pruning = call.process.tasks.start(call.process.prune_old_versions(call.dataset.name))
-    await asyncio.wait([pruning], timeout=PRUNE_SHARE * call.process.begin.deadline_ms / 1000)
+    await asyncio.wait([pruning], timeout=derive_timeouts(call.process.begin.deadline_ms).silence_ms / 1000)
 
 
 async def set_retention(call: ArrayCommand) -> bytes:

@@ -50,7 +50,7 @@ class ArrayService:
         """The reply to a client's command. Raises Refused."""
         self._require_installed_packages()
         try:
-            async with asyncio.timeout(START_S + self._host.boot.config.clients.deadline_ms / 1000):
+            async with asyncio.timeout(START_S + self._host.engine.timeouts.command_ms / 1000):
                 link = await self._process.ensure_started()
                 try:
                     return bytes(await link.call(Command(argv, protocol, writes), bytes))

@@ -34,7 +34,6 @@ ROUND_S_MAX = 86_400.0
 ROUNDS = 30  # the number of scans per [series] cold_after_s
 FIRST_S = 10.0
 RETRY_S, RETRY_S_MAX = 5.0, 300.0  # the first and the longest pause of the exponential backoff
-DEADLINE_SHARE = 0.8  # the fraction of its deadline for which a command waits for a fetch
 # Delay before the first cleanup of unreferenced objects, and between later ones.
 TIDY_FIRST_S, TIDY_S = 3600.0, 86_400.0
 OBJECT_BYTES = 8 << 20  # an object is full once its parts reach this size
@@ -60,7 +59,7 @@ class ColdStorage:
         self._tidy_at = time.monotonic() + TIDY_FIRST_S
         self._storage = ObjectStoreClient(host, self._url)
         self._needed = dict[bytes, float]()  # for each restored series, the time until which it stays local
-        self._wait_s = DEADLINE_SHARE * host.boot.config.clients.deadline_ms / 1000
+        self._timeouts = host.engine.timeouts
         self._tasks = Tasks()
         self._reads: dict[tuple[str, int], asyncio.Task[dict[int, bytes]]] = {}  # in flight, by object and offset
 
@@ -81,7 +80,7 @@ class ColdStorage:
         error = "" if self._url else OFF
         try:
             if self._url:
-                async with asyncio.timeout(self._wait_s):
+                async with asyncio.timeout(self._timeouts.retry_ms / 1000):
                     await self._fetch_archived_parts(wants)
         except TimeoutError:
             error = SLOW

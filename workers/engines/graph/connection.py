@@ -12,13 +12,13 @@ from typing import Any
 
 from nodedb_node.client import Connection, ErrorReply
 from nodedb_node.errors import NOT_APPLIED
+from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.graph.storage.layout import Command
 from workers.engines.graph.storage.store import CommitOutcome, StoreError
 
 PASSING = (*NOT_APPLIED, "MOVED")  # Error codes after which a command can be retried, because it had no effect.
 BROKEN = ErrorReply(b"-TRYAGAIN the graph process has lost its connection to the worker: try again in a moment")
 PAUSE_S = 0.05
-PATIENCE = 2  # A refused command is retried for this many command deadlines before the client gets the error.
 SILENCE = 10  # The connection is closed if the worker sends nothing for this many command deadlines.
 
 
@@ -28,7 +28,7 @@ def _first_error(replies: Sequence[Any]) -> StoreError | None:
 
 class WorkerStore:
     def __init__(self, connect: Callable[[], socket.socket], deadline_ms: int) -> None:
-        self._connect, self._deadline_s = connect, deadline_ms / 1000
+        self._connect, self._timeouts = connect, derive_timeouts(deadline_ms)
         self._open: Connection | None = None
         self._watching = False
 
@@ -37,7 +37,7 @@ class WorkerStore:
         if self._open is None:
             opened = self._connect()
             # Use the kernel's socket timeouts, because Python's own would cost a poll for each call.
-            seconds = max(1, int(SILENCE * self._deadline_s)).to_bytes(16, "little")
+            seconds = max(1, SILENCE * self._timeouts.command_ms // 1000).to_bytes(16, "little")
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, seconds)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, seconds)
             self._open = Connection(opened, timeout_s=None)
@@ -50,7 +50,7 @@ class WorkerStore:
             raise
 
     def execute(self, commands: Sequence[Command]) -> list[Any]:
-        give_up_at = time.monotonic() + PATIENCE * self._deadline_s
+        give_up_at = time.monotonic() + self._timeouts.forget_ms / 1000
         while True:
             try:
                 replies = self._round_trip(commands)

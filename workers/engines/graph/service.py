@@ -33,8 +33,6 @@ from workers.sidecar.wire import Share
 
 BASE_BYTES = 64 << 20
 PIECE_BYTES = 1 << 20
-WAIT_SHARE = 0.25  # A request between workers waits this share of the deadline for its reply, and is then repeated.
-KEPT_DEADLINES = 3  # Another worker's request is dropped if it is not polled for this many command deadlines.
 BUSY_S, PERIOD_S = 2.0, 10.0  # A worker that waits so long in one period for others' processes starts its own.
 UNREACHED = "cannot be reached"  # This text in an error means that the request was never sent to the other node.
 LIST_QUERIES = msgspec.msgpack.encode(wire.ListQueries())
@@ -63,7 +61,6 @@ class GraphService:
     def __init__(self, host: OwningWorker, peers: ClusterClient, maxmemory: Callable[[], int]) -> None:
         self._host, self._peers = host, peers
         self._own = host.boot.node_number, int(host.boot.worker)
-        self._deadline_s = host.boot.config.clients.deadline_ms / 1000
         graph, reply_bytes_max = host.boot.config.graph, host.boot.config.clients.output_bytes_max
         self.settings = wire.Configure(graph.timeout_ms, graph.rows_max, graph.cache_bytes_max, reply_bytes_max)
         self._process = OnDemandSidecar(
@@ -215,7 +212,7 @@ class GraphService:
             ticket.task = asyncio.ensure_future(self._run_forwarded(b"".join(ticket.pieces)))
         ticket.pieces = []
         if not ticket.task.done():
-            await asyncio.wait([ticket.task], timeout=self._deadline_s * WAIT_SHARE)
+            await asyncio.wait([ticket.task], timeout=self._host.engine.timeouts.optional_ms / 1000)
         if not ticket.task.done():
             return Piece()
         outcome, start = ticket.task.result(), ticket.sent
@@ -250,5 +247,5 @@ class GraphService:
         metrics.graph_starts = self._process.starts
         self._maintenance.start_if_due(metrics)
         if self._tickets:
-            oldest = self._host.loop.time() - KEPT_DEADLINES * self._deadline_s
+            oldest = self._host.loop.time() - self._host.engine.timeouts.slow_silence_ms / 1000
             self._tickets = {name: ticket for name, ticket in self._tickets.items() if ticket.asked_at > oldest}

@@ -21,7 +21,7 @@ from workers import resp
 from workers.engines.search.wire import RunQuery
 from workers.sidecar.copies import QUERY_BYTES_MAX, checked_reply, has_other_copies, other_nodes
 from workers.sidecar.link import Refused, decode
-from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker
+from workers.sidecar.manager import MOVED_S, OwningWorker
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.wire import Share
 
@@ -55,14 +55,14 @@ class QueryDispatcher:
 
     async def command(self, number: int, argv: list[bytes], version: int) -> bytes:
         """Returns a command's reply. It waits out temporary failures, such as a change of leader. Raises ReplyError."""
-        loop, deadline_s = self._host.loop, self._host.boot.config.clients.deadline_ms / 1000
-        until, pause_s = loop.time() + deadline_s * PATIENCE, MOVED_S / 8
+        loop, timeouts = self._host.loop, self._host.engine.timeouts
+        until, pause_s = loop.time() + timeouts.retry_ms / 1000, MOVED_S / 8
         while True:
             errors = list[str]()
             for index in self._local.numbers_to_try(number, argv):
                 for attempt in self._attempts(index, argv):
                     try:
-                        async with asyncio.timeout(deadline_s):
+                        async with asyncio.timeout(timeouts.command_ms / 1000):
                             return await attempt(index, argv, version)
                     except TimeoutError:
                         raise Refused(LATE) from None

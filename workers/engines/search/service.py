@@ -52,7 +52,7 @@ from workers.sidecar import hnsw_files
 from workers.sidecar.copies import has_other_copies
 from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Link, Refused, decode
-from workers.sidecar.manager import MOVED_S, PATIENCE, OwningWorker, Sidecar, SidecarSpec
+from workers.sidecar.manager import MOVED_S, OwningWorker, Sidecar, SidecarSpec
 from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.sharing import Sharing
@@ -64,7 +64,6 @@ INDEXES = SidecarSpec(
 )
 REPLY = bytes | Page
 LARGE_DOCUMENTS = 100_000  # with so many in a worker, a scan is worth the cores of other nodes
-REPLICA_PATIENCE = PATIENCE / 4  # the share of the deadline for which one of several copies may wait for its backlog
 
 
 class SearchService:
@@ -173,7 +172,7 @@ class SearchService:
             vshards, others = bits.to_bytes(len(vshards)), [share for share in others if share.node != place[0]]
         else:
             link = await self._catch_up(number, vshards, since_us)
-        deadline_ms, usual_ms = boot.config.clients.deadline_ms, int(self.schemas.settings.get("TIMEOUT", 0))
+        deadline_ms, usual_ms = self._host.engine.timeouts.command_ms, int(self.schemas.settings.get("TIMEOUT", 0))
         level = self.sidecar.cluster_apply_level
         asked = RunCommand(
             number, argv, version, deadline_ms, level, usual_ms, vshards, others, not others, since_us, bool(joined)
@@ -204,9 +203,7 @@ class SearchService:
             self.sidecar.require_ready(number, vshards)
         if since_us:
             await self._replicas.wait(vshards, since_us)
-        return await self.sidecar.wait_caught_up(
-            [number], vshards, since_us, REPLICA_PATIENCE if since_us else PATIENCE
-        )
+        return await self.sidecar.wait_caught_up([number], vshards, since_us, is_optional=bool(since_us))
 
     async def _wait_if_unshared(self, number: int) -> None:
         """Waits for this worker's own process if the shared one does not hold the index. Raises Refused."""
@@ -218,7 +215,7 @@ class SearchService:
     async def wait_until_built(self, number: int) -> None:
         """Waits a few seconds at most until all leaders have scanned their rows for the index."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+            async with asyncio.timeout(self._host.engine.timeouts.retry_ms / 1000):
                 while number in self._by_number and not await self._is_built(number):
                     await asyncio.sleep(MOVED_S)
 
@@ -298,7 +295,7 @@ class SearchService:
 
     async def indexing_progress(self, number: int) -> list[Progress]:
         """Returns the index's progress at every worker that leads vShards. It waits out temporary failures."""
-        until = self._host.loop.time() + self._host.boot.config.clients.deadline_ms * PATIENCE / 1000
+        until = self._host.loop.time() + self._host.engine.timeouts.retry_ms / 1000
         while True:
             try:
                 asked = (self._ask(share.worker, GetIndexProgress(number, share)) for share in self._shares())

@@ -120,7 +120,7 @@ class SqlService:
             lambda: self.sequencer.resume(0)[:TERM_BYTES],
             lambda: bool(host.boot.others),
             partial(peers.call, 0, 0),
-            min(1.0, host.boot.config.clients.deadline_ms / 4000),
+            min(1.0, host.engine.timeouts.optional_ms / 1000),
         )
         self.is_mirror: Callable[[], bool]
         # Returns the tables that a user may read.
@@ -219,7 +219,7 @@ class SqlService:
         if isinstance(request, CallLockTable):
             return await self._locks.handle_request(request.call)
         if isinstance(request, PauseTransactions):
-            return await handle_sequencer_pause(self.sequencer, request, self._host.boot.config.clients.deadline_ms)
+            return await handle_sequencer_pause(self.sequencer, request, self._host.engine.timeouts.command_ms)
         if isinstance(request, EndSqlClients):
             with suppress(Refused):  # without a process there are no connections
                 return await self.sidecar.require_link().call(request.wanted, int)
@@ -346,7 +346,7 @@ class SqlService:
         return []
 
     async def _take_snapshots(self, tables: list[int], question: bytes) -> list[PeerReply]:
-        shares, deadline_ms = await self._peers.recent_shares(), self._host.boot.config.clients.deadline_ms
+        shares, deadline_ms = await self._peers.recent_shares(), self._host.engine.timeouts.command_ms
         snapshot = partial(self._gather_replies, tables, question, shares)
         return await run_between_transactions(self._ask, shares, deadline_ms, snapshot)
 

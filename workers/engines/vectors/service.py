@@ -45,7 +45,6 @@ class VectorSetService:
         self._starting: asyncio.Task[None] | None = None
         self._again_s = self._started_at = 0.0
         self._pumping = self._watching = False
-        self._check_s = host.boot.config.clients.deadline_ms / 1000 / 2 / SILENCE_CHECKS
         self._silent = 0  # checks since the last answer
         self._copy_metrics(ProcessMetrics(0, 0))
         host.metrics.vector_sets = 0
@@ -86,6 +85,10 @@ class VectorSetService:
         self._silent = 0
         self._engine.deliver_replies(messages, now_us())
         self._flush()
+
+    @property
+    def _check_s(self) -> float:
+        return self._host.engine.timeouts.silence_ms / 1000 / SILENCE_CHECKS
 
     def _check_responsive(self) -> None:
         """Stops a process that leaves requests unanswered. It counts checks, so a stall of the worker counts once."""

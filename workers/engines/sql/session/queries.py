@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import pyarrow as pa
 
+from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT, NotInMemory
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.session_locks import UNREACHABLE
@@ -35,7 +36,7 @@ from workers.engines.sql.txn.transaction import ReadsInvalidated, StatementStep
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect, Visible
 from workers.engines.sql.write.writes import QueryScope, Select
-from workers.sidecar.manager import MOVED_S, PATIENCE
+from workers.sidecar.manager import MOVED_S
 
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
@@ -185,7 +186,7 @@ class Queries:
                     return await self.query_rows(text, parameters, scope._replace(local=local), begun)
                 if isinstance(error, TableRedefined) and scope.target is not None:
                     raise
-                is_late = loop.time() > begun + self._state.timeout_s * PATIENCE
+                is_late = loop.time() > begun + self._state.timeout_s * RETRY_SHARE
                 if error.code not in TRANSIENT or isinstance(error, ReadsInvalidated) or is_late:
                     raise
                 await asyncio.sleep(MOVED_S)

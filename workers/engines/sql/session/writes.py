@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
+from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.session_locks import DEADLOCK
@@ -22,7 +23,6 @@ from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transa
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 from workers.engines.sql.write.writes import PrefixTableWriter, Select
-from workers.sidecar.manager import PATIENCE
 
 CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
 NO_STATEMENT = postgres.Statement("")  # for writes that have no plan to keep
@@ -125,7 +125,7 @@ class Writes:
         """Retries after conflicts. An attempt keeps the locks of the earlier ones. Waits for locks do not count towards
         the time limit."""
         loop, locks = asyncio.get_running_loop(), self._state.locks
-        until, pause_s = loop.time() + self._state.timeout_s * PATIENCE - locks.waited_s, CONFLICT_S
+        until, pause_s = loop.time() + self._state.timeout_s * RETRY_SHARE - locks.waited_s, CONFLICT_S
         while True:
             waited_s = locks.waited_s
             try:
