@@ -125,7 +125,7 @@ typedef struct nd_metrics {
     uint64_t turns, batches, batch_bytes;
     uint64_t wal_appends, wal_bytes, wal_backend, wal_segments, wal_segment_bytes, journal_appends, journal_writes;
     uint64_t store_rows, store_answers, store_resident_rows, store_dirty_rows, store_dirty_bytes, store_memory_bytes;
-    uint64_t store_checkpoints;
+    uint64_t store_checkpoints, store_stalled_s;
     uint64_t store_damaged_vshards, store_file_damaged, store_lacks_checksums, scrub_bytes, scrubs, scrub_age_s;
     uint64_t commands_parked, commands_parked_now, store_fetches, store_fetches_outstanding, store_blocking_reads;
     uint64_t store_cold_reads, store_evictions, store_expired, store_data_bytes, keys_evicted;

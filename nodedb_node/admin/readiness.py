@@ -20,8 +20,8 @@ from nodedb_node.native.metrics import EngineState
 from nodedb_node.placement.planner import format_numbered
 
 HALTED_SHOWN_MAX = 4
-DIRTY_FACTOR = 4
-"""Checkpoints count as falling behind when dirty rows exceed their limit by this factor."""
+STORE_STALL_S = 60
+"""How long a due checkpoint may write nothing. A backlog alone fails no check, because all replicas have the same."""
 
 
 class ReadinessCheck(Struct, frozen=True):
@@ -152,10 +152,10 @@ def _check_replicas(facts: NodeFacts) -> ReadinessCheck:
     return ReadinessCheck("replicas", ok=False, detail=f"{text}: stop no other node meanwhile")
 
 
-def _describe_store_problem(facts: NodeFacts, worker: ProcessFacts) -> str:
-    dirty, limit = worker.counters.values["store_dirty_bytes"], DIRTY_FACTOR * facts.limits.dirty_bytes_max
-    if dirty > limit:
-        return f"{dirty >> 20} MiB of changed rows wait for a checkpoint, limit {limit >> 20}: is the disk slow?"
+def _describe_store_problem(_: NodeFacts, worker: ProcessFacts) -> str:
+    dirty, stalled_s = worker.counters.values["store_dirty_bytes"], worker.counters.values["store_stalled_s"]
+    if stalled_s > STORE_STALL_S:
+        return f"{dirty >> 20} MiB of changed rows wait, and none was written for {stalled_s} s: check the disk"
     return ""
 
 

@@ -240,6 +240,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
         "bytes",
         "Bytes of the rows changed since they were last checkpointed.",
     ),
+    _define_gauge(
+        "store_stalled_seconds", "store_stalled_s", "seconds", "Time for which a due checkpoint has written nothing."
+    ),
     _define_gauge("store_memory_bytes", "store_memory_bytes", "bytes", "Memory used by the store."),
     _define_gauge(
         "store_data_bytes", "store_data_bytes", "bytes", "Size of all keys and values, in memory and on disk."

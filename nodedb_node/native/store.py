@@ -300,6 +300,10 @@ class Store:
         """Whether writes must wait for a checkpoint."""
         return bool(lib.nd_store_is_full(self.handle))
 
+    def commit_count(self) -> int:
+        """Counts the transactions that were written to the store's file."""
+        return int(lib.nd_store_write_count(self.handle))
+
     def checkpoint_thread(self) -> int:
         """Returns the kernel's id of the checkpoint thread."""
         return int(lib.nd_store_checkpoint_thread(self.handle))

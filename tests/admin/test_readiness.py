@@ -26,7 +26,7 @@ FAILURES = [
         with_worker(1, counters=msgspec.structs.replace(block(), groups={5: HALTED})),
         "worker-1: group 5 is halted: an entry of a newer version",
     ),
-    ("store", with_worker(0, counters=block({"store_dirty_bytes": 257 * MIB})), "257 MiB of changed rows"),
+    ("store", with_worker(0, counters=block({"store_stalled_s": 61})), "none was written for 61 s"),
     ("disk", node(disk=DiskUsage(1 << 40, 127 * MIB)), "127 MiB free below /data, the floor is 128 MiB"),
     ("disk", node(disk=None), "the file system of /data does not answer"),
 ]
@@ -51,7 +51,7 @@ def test_one_thing_wrong_fails_one_check(name: str, facts: NodeFacts, detail: st
     "facts",
     [
         with_worker(0, heartbeat_age_ms=5_000),
-        with_worker(0, counters=block({"store_dirty_bytes": 256 * MIB})),
+        with_worker(0, counters=block({"store_dirty_bytes": 4096 * MIB, "store_stalled_s": 60})),
         node(disk=DiskUsage(1 << 40, 128 * MIB)),
     ],
 )

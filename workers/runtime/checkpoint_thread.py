@@ -23,6 +23,7 @@ class CheckpointThread:
         self._checkpointer, self._store, self._place, self._metrics = checkpointer, store, place, metrics
         self.timer = LatenessTimer(native.histogram_pointer(metrics, "loop_stall_us"))
         self._hurried = False
+        self._commits, self._progressed_us = store.commit_count(), now_us()
         priority.lower(store.checkpoint_thread())
 
     def on_begin(self) -> None:
@@ -48,6 +49,13 @@ class CheckpointThread:
         dirty_bytes = self._store.read_stats().dirty_bytes if self._checkpointer.running else 0
         self._set_boost(is_awaited or dirty_bytes > self._dirty_bytes_max)
         self._store.set_checkpoint_urgent(is_awaited or dirty_bytes > PILED_UP * self._dirty_bytes_max)
+
+    def publish_progress(self, at_us: int, dirty_bytes: int) -> None:
+        """Publishes for how long the store has committed nothing although a checkpoint is due."""
+        commits = self._store.commit_count()
+        if commits != self._commits or dirty_bytes <= self._dirty_bytes_max:
+            self._commits, self._progressed_us = commits, at_us
+        self._metrics.store_stalled_s = (at_us - self._progressed_us) // 1_000_000
 
     def close(self) -> None:
         """Call this before closing the store, which waits for the thread."""

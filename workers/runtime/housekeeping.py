@@ -22,6 +22,7 @@ class Housekeeping:
         stats = self.store.read_stats()
         expiring = stats.rows_with_expiry + stats.answers
         self.checkpoint_thread.update_boost()
+        self.checkpoint_thread.publish_progress(now_us, stats.dirty_bytes)
         if expiring:
             self.expiry.sweep()
         self.reclaimer.reclaim_if_due(now_us, stats.memory_bytes, self.store.data_bytes())
