@@ -3,6 +3,8 @@
  * The internal ones (their names begin with "nd.") are parts that Python composes: an expiry delete, a flush of one group, and
  * pieces of DBSIZE, RANDOMKEY, KEYS and SCAN over the vShards of one group. Each is bounded: no loop is stalled.
  */
+#include "commands/cmd_node.h"
+
 #include "base/database.h"
 #include "base/family.h"
 #include "base/slot.h"
@@ -11,6 +13,7 @@
 #include "commands/state.h"
 #include "store/coll.h"
 #include "store/damage.h"
+#include "store/expiry.h"
 
 #define SCAN_ROWS_MAX 8192u /* most rows examined per call; COUNT is only a hint */
 
@@ -141,7 +144,7 @@ static int drop_database(nd_cmd *c, uint32_t db)
     return rows < 0 ? rows : (int)f.n;
 }
 
-/* nd.dropdb db */
+/* nd.dropdb db: reads the whole vShard. It serves old logs, and clusters whose apply level lacks nd.dropkeys. */
 static void cmd_nd_dropdb(nd_cmd *c)
 {
     int rows = drop_database(c, database_arg(c, 1));
@@ -189,6 +192,63 @@ static uint64_t database_row_count(const nd_cmd *c, uint32_t vshard, uint32_t db
     return nd_store_db_key_count(c->store, vshard, db, &expiring);
 }
 
+#define DBKEYS_ROWS 512u
+#define DBKEYS_BYTES_MAX (64u << 10)
+
+static void collect_key_if_room(void *ctx, const nd_arg *key, const nd_row *row)
+{
+    if (((found_keys *)ctx)->len < DBKEYS_BYTES_MAX)
+        collect_database_key(ctx, key, row);
+}
+
+/* nd.dbkeys vshard db cursor: replies with the next cursor (nil at the end), followed by some of the database's keys as
+ * they are stored, including expired ones. The caller must delete them before it goes on, because the cursor stays in
+ * place if they were too long for one reply. Another store's cursor restarts the vShard. */
+void cmd_nd_dbkeys(nd_cmd *c)
+{
+    found_keys f = {.db = database_arg(c, 2)};
+    uint64_t vshard, from;
+    if (!nd_parse_u64(c->argv[1].ptr, c->argv[1].len, &vshard) || vshard < c->vshard_first || vshard > c->vshard_last ||
+        !nd_parse_u64(c->argv[3].ptr, c->argv[3].len, &from)) {
+        nd_reply_error(c->reply, ERR_SYNTAX);
+        return;
+    }
+    const uint64_t tag = nd_store_scan_cursor_tag(c->store), all = nd_store_count(c->store, (uint32_t)vshard);
+    uint64_t next = from = (from & ND_SCAN_FREE_BITS) == tag ? from : 0;
+    const uint32_t rows = all > 0 && all < DBKEYS_ROWS ? (uint32_t)all : DBKEYS_ROWS;
+    const int rc = nd_store_scan(c->store, (uint32_t)vshard, &next, rows, INT64_MIN, collect_key_if_room, &f);
+    if (rc < 0) {
+        free(f.bytes);
+        cmd_record_store_error(c, rc);
+        return;
+    }
+    const bool is_cut = f.len >= DBKEYS_BYTES_MAX;
+    char text[24];
+    const int text_len = snprintf(text, sizeof text, "%llu", (unsigned long long)((is_cut ? from : next) | tag));
+    nd_reply_array(c->reply, 1 + (uint64_t)f.n);
+    if ((next == 0 && !is_cut) || f.n == database_row_count(c, (uint32_t)vshard, f.db))
+        nd_reply_nil(c->reply);
+    else
+        nd_reply_bulk(c->reply, (const uint8_t *)text, (uint32_t)text_len);
+    for (uint32_t at = 0, len; at < f.len; at += 4 + len) {
+        memcpy(&len, f.bytes + at, 4);
+        nd_reply_bulk(c->reply, f.bytes + at + 4, len);
+    }
+    free(f.bytes);
+}
+
+/* nd.dropkeys key...: deletes what nd.dbkeys has found. Its row declares no keys, so observers see a flush. */
+void cmd_nd_dropkeys(nd_cmd *c)
+{
+    int rc = 0;
+    for (uint32_t i = 1; i < c->argc && rc >= 0; i++)
+        rc = c->argv[i].len <= ND_KEY_BYTES_MAX ? nd_store_del(c->store, c->vshard, &c->argv[i]) : 0;
+    if (rc < 0)
+        cmd_record_store_error(c, rc);
+    else
+        cmd_reply_ok(c);
+}
+
 static void cmd_nd_place(nd_cmd *c) { nd_reply_int(c->reply, (int64_t)c->place); }
 
 /* nd.dbsize: counts each database's keys and expiring keys in this group. As in Redis, expired keys count until they
@@ -224,24 +284,17 @@ static void sample_ttl(void *ctx, const nd_arg *key, const nd_row *row)
     t->rows[db]++;
 }
 
-/* nd.ttls: samples the group's keys, and replies with the sum and the number of their TTLs for each database. */
+/* nd.ttls: samples the group's keys in memory, and replies with the sum and the number of each database's TTLs. */
 static void cmd_nd_ttls(nd_cmd *c)
 {
     ttls t = {.now_ms = c->now_ms};
     uint32_t owned = c->vshard_last - c->vshard_first + 1, looked = 0;
     for (uint32_t i = 0; i < owned && looked < TTL_VSHARDS; i++) {
         uint32_t vshard = c->vshard_first + (uint32_t)((c->seed + i) % owned);
-        uint64_t cursor = 0, expiring = 0, expire;
+        uint64_t expiring = 0, expire;
         for (uint32_t db = 0; db < ND_DATABASES; db++, expiring += expire)
             nd_store_db_key_count(c->store, vshard, db, &expire);
-        if (expiring == 0)
-            continue;
-        looked++;
-        int rc = nd_store_scan(c->store, vshard, &cursor, TTL_ROWS, c->now_ms, sample_ttl, &t);
-        if (rc < 0 && rc != ND_STORE_DAMAGED) { /* a sample may skip damaged rows */
-            cmd_record_store_error(c, rc);
-            return;
-        }
+        looked += expiring && nd_store_sample_expiring(c->store, vshard, TTL_ROWS, c->now_ms, sample_ttl, &t);
     }
     nd_reply_array(c->reply, 2 * ND_DATABASES);
     for (uint32_t db = 0; db < ND_DATABASES; db++) {
@@ -558,6 +611,8 @@ const nd_cmd_reg nd_cmds_node[] = {
     {"nd_free", cmd_nd_free},
     {"nd_flushdb", cmd_nd_flushdb},
     {"nd_dropdb", cmd_nd_dropdb},
+    {"nd_dbkeys", cmd_nd_dbkeys},
+    {"nd_dropkeys", cmd_nd_dropkeys},
     {"nd_empty", cmd_nd_empty},
     {"nd_dbrows", cmd_nd_dbrows},
     {"nd_dbsize", cmd_nd_dbsize},

@@ -28,4 +28,9 @@ int nd_store_expiry_check(nd_store *s, uint32_t vshard, nd_expiry_cursor *at);
 /* Schedules a background rebuild of the vShard's expiry index, which survives a restart. Waits for the running write
  * transaction. */
 int nd_store_expiry_rebuild(nd_store *s, uint32_t vshard);
+
+/* Calls fn for up to rows_max unexpired rows in memory, and reads nothing from disk. Returns false, without a call, if
+ * none of the vShard's rows in memory has an expiry. */
+bool nd_store_sample_expiring(nd_store *s, uint32_t vshard, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,
+                              void *ctx);
 #endif

@@ -5,6 +5,7 @@
  */
 #include <errno.h>
 
+#include "store/expiry.h"
 #include "store/store_impl.h"
 
 #define RANDOM_TRIES 100
@@ -162,6 +163,19 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
         return rc;
     *cursor = rc == 0 ? 0 : (step + 1) * CURSOR_STEP;
     return (int)rows;
+}
+
+bool nd_store_sample_expiring(nd_store *s, uint32_t vshard, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn, void *ctx)
+{
+    nd_vs *v = nd_vshard_state(s, vshard);
+    if (v->resident_expiring == 0)
+        return false;
+    merge m = {.s = s, .v = v, .mem_more = true};
+    merged next;
+    for (uint32_t rows = 0; rows < rows_max && merge_next(&m, &next) == 1; rows++)
+        if (!is_expired_or_internal(&next.row, now_ms))
+            fn(ctx, &next.key, &next.row);
+    return true;
 }
 
 /* ---- random ---- */

@@ -79,7 +79,7 @@ def test_writes_name_their_keys() -> None:
         if Flag.WRITE in row.flags and Flag.TXN not in row.flags:
             keyless = row.flags & (Flag.GROUP_ALL | Flag.ONCE) or row.name in (
                 *("nd.free", "nd.repair", "nd.resume", "nd.state.set", "nd.dropdb", "nd.time", "nd.split"),
-                *("nd.mirror.rows", "nd.purge", "nd.stage"),
+                *("nd.mirror.rows", "nd.purge", "nd.stage", "nd.dropkeys"),
             )
             assert row.specs or keyless, row.name
 

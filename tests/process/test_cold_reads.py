@@ -169,6 +169,25 @@ def test_scan(client):
     assert sorted(client.scan_iter("inline:*", count=1000)) == sorted(name.encode() for name in names("inline"))
 
 
+def test_info_and_flushdb_do_not_block_the_worker(tmp_path):
+    """One vShard needs several steps, and another has more long names than fit in one."""
+    keys = [*names("short"), *(f"{{a}}{i}" for i in range(700)), *(f"{{b}}{i:1000}" for i in range(150))]
+    with Node(tmp_path, COMMON | {"store.fetch_delay_us": 200}, workers=2) as one:
+        with one.start().client() as client, one.client(db=1) as other:
+            for database in (client, other):
+                piped(database, [("SET", key, 1, "EX", 9000) for key in keys])
+            restart_cold(one, client)
+        with one.client() as client, one.client(db=1) as other:
+            before = settled(one, "store_blocking_reads_total")
+            for _ in range(20):
+                assert client.info("keyspace")["db1"]["expires"] == len(keys)
+            assert other.flushdb() and other.dbsize() == 0
+            assert settled(one, "store_blocking_reads_total") - before < 20
+        one.stop(60)
+        with one.start().client() as client, one.client(db=1) as other:
+            assert (client.exists(*keys), other.dbsize()) == (len(keys), 0)
+
+
 def test_others_are_served_while_the_disk_does_not_answer(tmp_path):
     waiting = [
         [(b"GET", b"{a}1")],

@@ -151,6 +151,8 @@ def test_restarts_and_checkpoints_keep_databases_apart(node: Node) -> None:
     node.stop()
     node.start()
     zero, five = node.client(db=0), node.client(db=5)
+    for client in (zero, five):  # avg_ttl samples only keys in memory
+        client.mget(f"k{i}" for i in range(200))
     found = zero.info("keyspace")
     assert all(4_000_000 < found[db].pop("avg_ttl") <= 5_000_000 for db in ("db0", "db5"))
     assert found["db0"] == {"keys": 200, "expires": 100} and found["db5"] == {"keys": 200, "expires": 50}

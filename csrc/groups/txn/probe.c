@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/database.h"
 #include "base/slot.h"
+#include "commands/cmd_node.h"
 #include "engine/group.h"
 #include "groups/apply.h"
 #include "groups/scripts/speculate.h"
@@ -316,7 +317,10 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
             nd_coll_read_ahead_orphan(p->e->store, vshard, ORPHAN_PAGES);
     } else if (row == p->e->coordinator->export_row) {
         probe_numbered_pages(p, &argv[1], &argv[2]);
-    } else if (row == p->e->scan_row) {
+    } else if (row->fn == cmd_nd_dropkeys) {
+        for (uint32_t i = 1; i < argc; i++)
+            (void)prefetch_row(p, vshard, &argv[i]);
+    } else if (row == p->e->scan_row || row->fn == cmd_nd_dbkeys) {
         if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
             dry_run(p, row, vshard, argv, argc);
     } else if (at == 0 && (row == p->e->locks->copy_row || row == p->e->locks->borrow_row)) {

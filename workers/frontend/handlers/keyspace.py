@@ -9,12 +9,13 @@ import asyncio
 import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, cast
 
 from nodedb_node.errors import Kind
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
+from workers.commands.table import BY_NAME
 from workers.engines.registry import EngineCatalog
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
@@ -23,7 +24,7 @@ T = TypeVar("T")
 KEYS_STEP = b"1024"
 DATABASES = 16
 DIGITS_MAX = 20  # enough for any 64-bit number; int() raises for thousands of digits
-DROPPED_ROWS = 10_000  # rows deleted per step, which takes a few milliseconds
+FLUSHED_TOGETHER = 16  # vShards in which FLUSHDB deletes keys at the same time
 TOO_MANY = "ERR these keys exceed output_bytes_max: ask for fewer at a time, as with SCAN"
 CURSOR_VSHARD_MASK = VSHARDS - 1
 CURSORS = 1 << 53  # the exclusive upper bound of SCAN cursors: csrc/commands/cmd_node.c
@@ -65,10 +66,6 @@ async def call_leaders(
         return await call_leaders(ctx, [range(group.start, int(end)), range(int(end), group.stop)], command)
 
     return [row for rows in await _gather_or_raise(map(ask, groups)) for row in rows]
-
-
-async def _call_each_vshard(ctx: HandlerContext, vshards: Iterable[int], argv: list[bytes]) -> None:
-    await _gather_or_raise(_call_leader(ctx, vshard, argv) for vshard in vshards)
 
 
 async def _gather_or_raise(requests: Iterable[Awaitable[T]]) -> list[T]:
@@ -170,19 +167,28 @@ async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         return groups
     database = b"%d" % ctx.db
     await call_each_group(ctx, groups, [b"nd.flushdb", database])
-    some, rows = list[int](), 0
+    shared = list[int]()
     for left in await call_each_group(ctx, groups, [b"nd.dbrows", database]):
         assert isinstance(left, list)
-        for vshard, count in zip(left[::2], left[1::2], strict=True):
-            assert isinstance(vshard, int) and isinstance(count, int)
-            some, rows = [*some, vshard], rows + count
-            if rows >= DROPPED_ROWS:
-                await _call_each_vshard(ctx, some, [b"nd.dropdb", database])
-                some, rows = [], 0
-    await _call_each_vshard(ctx, some, [b"nd.dropdb", database])
+        shared += cast(list[int], left[::2])
+    for at in range(0, len(shared), FLUSHED_TOGETHER):
+        await _gather_or_raise(_drop_database(ctx, vshard, database) for vshard in shared[at : at + FLUSHED_TOGETHER])
     if ctx.db == 0:
         await _drop_search_indexes(ctx)
     return resp.OK
+
+
+async def _drop_database(ctx: HandlerContext, vshard: int, database: bytes) -> None:
+    """Deletes a database's keys from a vShard that holds others too. Only the leader searches for them, in steps."""
+    if ctx.search.sidecar.cluster_apply_level < BY_NAME["nd.dropkeys"].level:
+        await _call_leader(ctx, vshard, [b"nd.dropdb", database])
+        return
+    cursor = b"0"
+    while cursor:
+        found = await _call_leader(ctx, vshard, [b"nd.dbkeys", b"%d" % vshard, database, cursor])
+        cursor, *names = cast(list[bytes], resp.decode(found))
+        if names:
+            await _call_leader(ctx, vshard, [b"nd.dropkeys", *names])
 
 
 def _parse_scan_count(argv: list[bytes]) -> int:
