@@ -390,6 +390,8 @@ static void advance_txn(const run *r, txn *t, const uint64_t busy[WORDS])
         r->o->more |= t->restarts;
         t->restarts = false;
     }
+    if (t->stage == FREES && r->now_ms >= t->until_ms)
+        refuse_txn(r, t);
 }
 
 /* Whether the transaction can be forgotten. In ENDS, also sends the requests that release its locks. */
@@ -491,6 +493,12 @@ bool nd_sequencer_is_waiting(const nd_sequencer *o, uint32_t id)
 {
     const txn *t = find_txn(o, id);
     return t && t->stage == WAITS && t->again_ms <= o->ran_ms;
+}
+
+bool nd_sequencer_is_releasing(const nd_sequencer *o, uint32_t id)
+{
+    const txn *t = find_txn(o, id);
+    return t && (t->stage == FREES || t->stage == ENDS);
 }
 
 bool nd_sequencer_try_abort_txn(nd_sequencer *o, uint32_t id)

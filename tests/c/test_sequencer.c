@@ -323,10 +323,34 @@ static void test_queued_pauses_share_a_turn(void)
     nd_sequencer_free(w.o);
 }
 
+static void answer_all_but_part_1(void *ctx, const nd_due_step *step)
+{
+    willing *w = ctx;
+    if (step->what == ND_DUE_REFUSE)
+        w->results++;
+    else if (step->part != 1)
+        nd_sequencer_report_step_result(w->o, step, ND_DONE, 0);
+}
+
+static void test_the_deadline_holds_while_locks_are_released(bool at_once)
+{
+    willing w = {nd_sequencer_new(), false, 0};
+    nd_sequencer_lead(w.o, 1);
+    nd_sequencer_add(w.o, 1, (uint16_t[]){0, 1}, 2, 4000, at_once);
+    for (uint64_t now_ms = 0; now_ms < 5000; now_ms += 500) {
+        while (nd_sequencer_run(w.o, now_ms, answer_all_but_part_1, &w))
+            ;
+        ND_ASSERT(nd_sequencer_is_releasing(w.o, 1) == (now_ms > 0) && w.results == (now_ms >= 4000));
+    }
+    nd_sequencer_free(w.o);
+}
+
 int main(int argc, char **argv)
 {
     uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
     test_pauses();
+    test_the_deadline_holds_while_locks_are_released(false);
+    test_the_deadline_holds_while_locks_are_released(true);
     test_queued_pauses_share_a_turn();
     for (uint32_t seed = 0; seed < seeds; seed++)
         done += history(seed);

@@ -289,6 +289,15 @@ static bool waits_for_slow_work(nd_engine *e, batch_uses *slow, batch_member *m)
     return true;
 }
 
+/* Whether the member needs a vShard that is away. If so, its pipeline is blocked too. */
+static bool waits_for_outage(const nd_engine *e, batch_uses *blocked, const batch_member *m)
+{
+    const bool waits = vshards_intersect(&e->coordinator->queue.away, &m->vshards);
+    if (waits && m->pipeline)
+        key_filter_add(&blocked->pipelines, (uint32_t)m->pipeline);
+    return waits;
+}
+
 /* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at
  * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
 static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
@@ -308,7 +317,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
     size_t total = 0;
     for (batch_member **link = &q->first, *m; (m = *link);) {
         m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
-        if (waits_for_slow_work(e, &slow, m)) {
+        if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
             q->last = m;
             link = &m->next;
             continue;
@@ -601,6 +610,26 @@ static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
         vshards_join(troubled, &slow);
 }
 
+/* Collects the vShards that have not answered an attempt which was given up. The sequencer repeats the release of their
+ * locks until they do, so their return is noticed. */
+static void find_vshards_away(nd_engine *e, vshard_bits *away)
+{
+    const coordinator *all = e->coordinator;
+    const uint64_t now_ms = dist_txn_now(e), timeout_ms = nd_sequencer_lock_timeout_ms(all->sequencer);
+    *away = (vshard_bits){0};
+    for (uint32_t i = 0; i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        if (!s || !s->batch)
+            continue;
+        s->batch->stranded = false;
+        for (const participant *p = s->parts; p < s->parts + s->n; p++)
+            if (p->asked_ms && p->asked_ms + timeout_ms <= now_ms && nd_sequencer_is_releasing(all->sequencer, s->id)) {
+                bit_set(away->bits, p->vshard);
+                s->batch->stranded = true;
+            }
+    }
+}
+
 /* Gives up a batch in which some members wait only because others need a group that does not answer. */
 static void dissolve_batch_if_partly_blocked(nd_engine *e, dist_txn *s)
 {
@@ -624,6 +653,7 @@ static void check_stalled_batches(nd_engine *e)
     coordinator *all = e->coordinator;
     list batches = {0}; /* their ids, as replies may start transactions and so rebuild the table */
     find_unresponsive_groups(e, &all->queue.troubled);
+    find_vshards_away(e, &all->queue.away);
     for (uint32_t i = 0; i < all->cap; i++)
         if (all->v[i] && all->v[i]->batch && !all->v[i]->answered)
             list_push(&batches, all->v[i]->id);
@@ -658,7 +688,10 @@ void txn_batches_start(nd_engine *e)
     for (uint32_t i = 0; all->queue.first && i < all->cap; i++) {
         const dist_txn *s = all->v[i];
         /* A committed batch blocks others only if some of its scripts ran out of time, and so must go first. */
-        if (s && s->batch && (is_acquiring_locks(s) || s->batch->left))
+        const bool blocks = s && s->batch && (is_acquiring_locks(s) || s->batch->left);
+        if (blocks && s->batch->stranded && nd_sequencer_is_releasing(all->sequencer, s->id))
+            key_filter_join(&busy.pipelines, &s->batch->uses.pipelines);
+        else if (blocks)
             conflict_set_merge(dist_txn_now(e) < s->batch->slow_until_ms ? &slow : &busy, &s->batch->uses);
         takes_commands &= !(s && s->batch && should_delay_unrelated_commands(e, s));
     }

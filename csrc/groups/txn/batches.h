@@ -17,6 +17,7 @@
  * A member's failure is its own:
  * - If a lock is refused, as by a full disk, the members start again, each in a batch of its own.
  * - If a group does not answer, the batch is dissolved, and the members that need that group are kept apart.
+ * - A member that needs a vShard which is known to be away takes no locks, and holds back only its own connection.
  * - After the commit, a member is answered within a tick once its own vShards have applied their slices.
  * - Deadlines and output_bytes_max count for each member.
  */
@@ -78,6 +79,7 @@ typedef struct txn_batch {
     bool checks_each_watch; /* its lock requests have TERMS_EACH_WATCH */
     bool dissolved;         /* the batch was aborted, though no member is at fault */
     bool troubled;          /* all its members wait for a group that does not answer, so dissolving it would not help */
+    bool stranded;          /* it only waits for the release of a lock whose vShard is away, as of the last tick */
 } txn_batch;
 
 /* Queues a transaction at the coordinator. Returns false if it cannot be in a batch: it has no key, needs several

@@ -630,6 +630,7 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
     if (became == ND_LATER && what == ND_DUE_LOCK && n && !result_is_retryable(answer, n)) {
         const uint8_t *end = memchr(answer, '\r', n);
         snprintf(s->error, sizeof s->error, "%.*s", end ? (int)(end - answer - 1) : 0, answer + 1);
+        p->asked_ms = 0;
         if (nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id) && !s->answered) {
             deliver_reply(e, &s->to, answer, n);
             dist_txn_mark_answered(e, s);
@@ -887,7 +888,7 @@ void coordinator_tick(nd_engine *e)
     if (!e->rings)
         return;
     e->coordinator->due |= e->coordinator->sequencer && nd_sequencer_txn_count(e->coordinator->sequencer);
-    e->coordinator->due |= e->coordinator->transfers != NULL;
+    e->coordinator->due |= e->coordinator->transfers != NULL || e->coordinator->queue.first != NULL;
     e->coordinator->queue.ticked = true;
     txn_progress_report(e);
     locks_tick(e);

@@ -77,6 +77,7 @@ struct dist_txn;
 typedef struct batch_queue { /* the transactions that wait for a batch (batches.h) */
     struct batch_member *first, *last;
     vshard_bits troubled; /* vShards that wait for a group that does not answer, as of the last tick */
+    vshard_bits away;     /* those of them that have left a lock request and its release unanswered */
     bool ticked;          /* a tick has yet to be handled */
     uint64_t moved_ms;    /* when any transaction last made progress */
     vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
