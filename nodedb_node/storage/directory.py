@@ -21,7 +21,7 @@ from nodedb_node import log
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import wal
 from nodedb_node.native.walio import IoConfig, JournalLink, WalDisk, WalWriter
-from nodedb_node.storage import journal
+from nodedb_node.storage import journal, unreadable
 from nodedb_node.storage.sectors import device_sector_sizes
 from nodedb_node.system import read_text
 
@@ -66,6 +66,7 @@ class LogDirectory:
     def __init__(self, path: str, fault: Any = None, patience_s: float = ENDING_S) -> None:
         """Takes the lock. Raises StartError if another process still holds it after `patience_s`."""
         self.path = path
+        self.bad_sectors: dict[int, int | None] = {}  # the first unreadable offset of each segment that was read
         self._fault = fault
         self._writer: WalWriter | None = None
         self._journal_fd: int | None = None
@@ -100,16 +101,13 @@ class LogDirectory:
         return os.path.join(self.path, f"wal-{number:016d}")
 
     def read(self, number: int) -> memoryview:
-        """Reads a whole segment. It does not map the file, so a bad sector raises OSError instead of SIGBUS."""
+        """Reads a whole segment, without mapping it. A bad sector reads as zeros and is noted in `bad_sectors`. It
+        raises OSError if the segment was readable before, since recovery may have accepted it."""
         with open(self.name(number), "rb", buffering=0) as file:
-            size = os.fstat(file.fileno()).st_size
-            view = self._read_buffer(size)
-            done = 0
-            while done < size:
-                n = file.readinto(view[done:])
-                if not n:
-                    raise OSError(errno.EIO, "file ends early", self.name(number))
-                done += n
+            view = self._read_buffer(os.fstat(file.fileno()).st_size)
+            first_bad = unreadable.read_into(file.fileno(), view)
+        if self.bad_sectors.setdefault(number, first_bad) is None and first_bad is not None:
+            raise OSError(errno.EIO, f"the disk cannot read offset {first_bad}", self.name(number))
         self.journaled.restore(number, view)
         return view
 

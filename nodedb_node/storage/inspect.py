@@ -6,14 +6,13 @@ Truncation saves all that it removes in files named cut-*, which nothing else re
 """
 
 import os
-import shutil
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from nodedb_node.files import unused_path
 from nodedb_node.native import wal
 from nodedb_node.native.wal import AppendHeader, Record, SegmentHeader
-from nodedb_node.storage import recovery
+from nodedb_node.storage import recovery, unreadable
 from nodedb_node.storage.directory import SEGMENT_NAME, LogDirectory
 from nodedb_node.storage.recovery import LogDamaged, RecoveredLog
 
@@ -92,8 +91,9 @@ def truncate_log_at_damage(directory: LogDirectory, damage: LogDamaged) -> list[
             done.append(f"{directory.name(later)} moved to {aside}")
     if inside:
         aside = unused_path(os.path.join(directory.path, f"cut-{os.path.basename(damage.file)}"))
-        shutil.copyfile(damage.file, aside)
-        _zero_file_tail(damage.file, damage.offset)
+        data, _ = unreadable.read_file(damage.file)
+        unreadable.replace_file(aside, data)
+        unreadable.replace_file(damage.file, data[: damage.offset].ljust(len(data), b"\0"))
         done.append(f"{damage.file} copied to {aside}, zeros from offset {damage.offset} on")
     fd = os.open(directory.path, os.O_RDONLY)
     try:
@@ -101,12 +101,3 @@ def truncate_log_at_damage(directory: LogDirectory, damage: LogDamaged) -> list[
     finally:
         os.close(fd)
     return done
-
-
-def _zero_file_tail(path: str, offset: int) -> None:
-    with open(path, "r+b") as file:
-        size = os.fstat(file.fileno()).st_size
-        file.seek(offset)
-        file.write(bytes(size - offset))
-        file.flush()
-        os.fsync(file.fileno())

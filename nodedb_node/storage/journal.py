@@ -16,6 +16,7 @@ from contextlib import suppress
 from nodedb_node.native import wal
 from nodedb_node.native.kernels import crc32c
 from nodedb_node.native.walio import journal_file_bytes
+from nodedb_node.storage import unreadable
 
 NAME = "journal"
 SESSION_FILE = f"wal-{0:016d}"  # versions without a journal take it for a segment of a newer format, and refuse the log
@@ -25,7 +26,6 @@ HEADER = struct.Struct("<8sIIQQ")  # of both files: magic, version, CRC, the jou
 RECORD = struct.Struct("<IHHQQQ")  # `record` in csrc/wal/journal.c
 SESSION_OFFSET = 8  # within a record
 SEGMENT_SPAN = 1 << 32  # a position is segment * SEGMENT_SPAN + offset
-ZEROS_BYTES = 1 << 20
 
 
 def path_for_log(log_dir: str) -> str:
@@ -46,10 +46,11 @@ def _decode_header(magic: bytes, version: int, raw: bytes) -> tuple[int, int]:
     return (journal_id, value) if raw.startswith(_encode_header(magic, version, journal_id, value)) else (0, 0)
 
 
-def _read(path: str, size: int = -1) -> bytes | None:
-    with suppress(FileNotFoundError), open(path, "rb") as file:
-        return file.read(size)
-    return None
+def _read(path: str, size: int | None = None) -> tuple[bytes, int | None]:
+    """As unreadable.read_file, but a missing file counts as empty."""
+    with suppress(FileNotFoundError):
+        return unreadable.read_file(path, size)
+    return b"", None
 
 
 def random_id() -> int:
@@ -58,26 +59,19 @@ def random_id() -> int:
 
 def read_id(path: str) -> int:
     """Returns the journal's id, or 0 if the file is missing, has a damaged header or has another size than it says."""
-    journal_id, size = _decode_header(JOURNAL_MAGIC, JOURNAL_VERSION, _read(path, wal.HEADER_BYTES) or b"")
+    journal_id, size = _decode_header(JOURNAL_MAGIC, JOURNAL_VERSION, _read(path, wal.HEADER_BYTES)[0])
     return journal_id if journal_id and size == os.path.getsize(path) else 0
 
 
 def prepare(path: str, workers: int) -> None:
     """Makes the journal whole, before any worker starts. A damaged one keeps its records but gets a new id, by which
     the logs that depend on it notice the damage. The caller syncs the directory."""
-    if read_id(path):
+    old, first_bad = _read(path)
+    if first_bad is None and read_id(path):
         return
-    with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640), "r+b") as file:
-        file.write(bytes(wal.HEADER_BYTES))  # first, or a crash could leave the old id on a file of the right size
-        file.flush()
-        os.fsync(file.fileno())
-        size = max(journal_file_bytes(workers), file.seek(0, os.SEEK_END))
-        while missing := size - file.tell():
-            file.write(bytes(min(missing, ZEROS_BYTES)))
-        file.seek(0)
-        file.write(_encode_header(JOURNAL_MAGIC, JOURNAL_VERSION, random_id(), size))
-        file.flush()
-        os.fsync(file.fileno())
+    size = max(journal_file_bytes(workers), len(old))
+    header = _encode_header(JOURNAL_MAGIC, JOURNAL_VERSION, random_id(), size)
+    unreadable.replace_file(path, (header + old[len(header) :]).ljust(size, b"\0"))
 
 
 def open_for_writing(path: str, worker: int) -> int:
@@ -98,7 +92,9 @@ def encode_session(journal_id: int, session: int) -> bytes:
 
 
 def read_session_file(log_dir: str) -> bytes | None:
-    return _read(os.path.join(log_dir, SESSION_FILE))
+    with suppress(FileNotFoundError):
+        return unreadable.read_file(os.path.join(log_dir, SESSION_FILE))[0]
+    return None
 
 
 def _session_records(data: bytes, session: int) -> Iterator[tuple[int, int, bytes]]:
@@ -130,8 +126,11 @@ class JournaledAppends:
             self.damage = f"the log's session file {SESSION_FILE} is damaged"
             return
         if read_id(self.path) != journal_id:
-            self.damage = "the journal was removed, truncated or overwritten while the log depended on it"
-        records = list(_session_records(_read(self.path) or b"", session))
+            self.damage = "the journal was removed, truncated, overwritten or unreadable while the log depended on it"
+        data, first_bad = _read(self.path)
+        if first_bad is not None:  # nothing shows whether the last acknowledged batch was there
+            self.damage = f"the disk cannot read the journal at offset {first_bad}"
+        records = list(_session_records(data, session))
         self._acknowledged = max((acknowledged for _, acknowledged, _ in records), default=0)
         self.segment = max((max(record[:2]) for record in records), default=0) // SEGMENT_SPAN
         self.appends = {at % SEGMENT_SPAN: data for at, _, data in records if at // SEGMENT_SPAN == self.segment}

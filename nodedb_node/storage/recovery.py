@@ -174,6 +174,8 @@ def _index_segment(recovered: RecoveredLog, number: int) -> None:
     code, end, last = recovered.wal_index.take(header, view)
     if code != 0:
         _raise_segment_error(recovered, number, code, end, before)
+    if isinstance(source, LogDirectory) and (first_bad := source.bad_sectors[number]) is not None:
+        raise LogDamaged(source.name(number), end.stop_off, f"the disk cannot read offset {first_bad}")
     if end.torn:
         log.warning("torn append cut", file=source.name(number), offset=end.stop_off, sequence=end.sequence + 1)
     recovered.end = end

@@ -3,6 +3,7 @@
 The clock stands still unless a test moves it. A power cut is a copy of the files without their unsynced sectors.
 """
 
+import errno
 import mmap
 import os
 import random
@@ -284,6 +285,28 @@ def test_a_truncated_or_zeroed_file_stays_damaged(host: Host, name: str, size: i
         journal.prepare(str(copy / journal.NAME), WORKERS)
         with closing(LogDirectory(str(copy / "worker-0/wal"))) as directory:
             directory.replay_journal()
+
+
+@pytest.mark.parametrize("name", [journal.NAME, f"worker-0/wal/wal-{1:016d}"])
+def test_an_unreadable_sector_is_damage_that_a_cut_ends(host: Host, name: str, monkeypatch) -> None:
+    host.workers[0].append()
+    copy, preadv = host.cut_power(), os.preadv
+    os.link(copy / name, copy / "keeps-the-inode")
+    bad = (copy / name).stat()
+
+    def fail_near_the_end(fd, views, offset):
+        if os.path.samestat(os.fstat(fd), bad) and offset <= bad.st_size - 8000 < offset + len(views[0]):
+            raise OSError(errno.EIO, "bad sector")
+        return preadv(fd, views, offset)
+
+    monkeypatch.setattr(os, "preadv", fail_near_the_end)
+    with pytest.raises(LogDamaged, match="cannot read"):
+        last_append(copy / "worker-0/wal")
+    journal.prepare(str(copy / journal.NAME), WORKERS)
+    with closing(LogDirectory(str(copy / "worker-0/wal"))) as directory:
+        inspect.truncate_log_at_damage(directory, inspect.summarize_log(directory).damage)
+    assert last_append(copy / "worker-0/wal") == host.workers[0].acknowledged
+    assert not os.path.samestat((copy / name).stat(), bad)
 
 
 def test_a_log_is_refused_by_older_versions_until_it_is_independent(host: Host) -> None:
