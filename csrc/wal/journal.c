@@ -43,6 +43,17 @@ _Static_assert(sizeof(record) == 32, "file format");
 
 enum { EMPTY, POSTED, TAKEN, DURABLE, DECLINED, FAILED, STATES };
 
+/* Who may take a slot from one state to another: its owner, or the leader of the batch that has its append. */
+enum { OWNER = 1, LEADER = 2 };
+static const uint8_t TRANSITIONS[STATES][STATES] = {
+    [EMPTY] = {[EMPTY] = OWNER, [POSTED] = OWNER},
+    [POSTED] = {[EMPTY] = OWNER, [TAKEN] = LEADER, [DECLINED] = OWNER},
+    [TAKEN] = {[EMPTY] = OWNER, [DURABLE] = LEADER, [DECLINED] = OWNER | LEADER, [FAILED] = LEADER},
+    [DURABLE] = {[EMPTY] = OWNER, [POSTED] = OWNER},
+    [DECLINED] = {[EMPTY] = OWNER, [POSTED] = OWNER},
+    [FAILED] = {[EMPTY] = OWNER}, /* the journal stays unused */
+};
+
 typedef struct slot {
     _Alignas(64) _Atomic uint64_t word; /* ticket * STATES + state; the ticket rises with each post */
     _Atomic uint64_t synced, asked;     /* tickets up to which the segments are synced, and should be */
@@ -107,8 +118,16 @@ static uint32_t state_of(const slot *s) { return (uint32_t)(s->word % STATES); }
 static uint64_t lone_write_us(const nd_journal *j) { return j->node->congestion.lone_ns / 1000; }
 static void wake(const nd_journal *j, uint32_t worker) { nd_eventfd_signal(j->cfg.bells[worker]); }
 
-static bool change_state(slot *s, uint64_t ticket, uint32_t from, uint32_t to)
+/* Only the owner sets a state unconditionally, since a leader's ticket may be outdated. */
+static void set_own_state(slot *s, uint64_t ticket, uint32_t to)
 {
+    const uint64_t before = atomic_exchange(&s->word, ticket * STATES + to);
+    ND_ASSERT(TRANSITIONS[before % STATES][to] & OWNER);
+}
+
+static bool change_state(slot *s, uint64_t ticket, uint32_t from, uint32_t to, uint32_t by)
+{
+    ND_ASSERT(TRANSITIONS[from][to] & by);
     uint64_t word = ticket * STATES + from;
     return atomic_compare_exchange_strong(&s->word, &word, ticket * STATES + to);
 }
@@ -216,7 +235,7 @@ static uint32_t take_append(nd_journal *j, uint32_t worker, uint32_t at)
         wake(j, worker); /* to lead the next batch */
         return 0;
     }
-    if (!change_state(s, ticket, POSTED, TAKEN))
+    if (!change_state(s, ticket, POSTED, TAKEN, LEADER))
         return 0;
     const uint32_t stored = __atomic_load_n(&s->head.stored, __ATOMIC_RELAXED);
     memcpy(j->batch + at, &s->head, sizeof(record));
@@ -255,7 +274,7 @@ static uint32_t collect_batch(nd_journal *j)
 static void answer_batch(nd_journal *j, uint32_t state)
 {
     for (uint32_t w = 0; w < j->cfg.workers; w++)
-        if (j->taken[w] && change_state(&j->node->slots[w], j->taken[w], TAKEN, state) && w != j->cfg.worker)
+        if (j->taken[w] && change_state(&j->node->slots[w], j->taken[w], TAKEN, state, LEADER) && w != j->cfg.worker)
             wake(j, w);
 }
 
@@ -321,7 +340,7 @@ void nd_journal_post(nd_journal *j, uint64_t segment, uint64_t off, const uint8_
     s->head.acknowledged = s->acknowledged;
     set_checksum(&s->head, append);
     memcpy(s->append, append, stored);
-    s->word = (ticket_of(s) + 1) * STATES + POSTED;
+    set_own_state(s, ticket_of(s) + 1, POSTED);
     const uint64_t us = PATIENCE_US_MIN + (PATIENCE_WRITES + j->cfg.workers) * lone_write_us(j);
     j->posted_us = nd_clock_us();
     j->deadline_us = j->posted_us + (us < PATIENCE_US_MAX ? us : PATIENCE_US_MAX);
@@ -331,7 +350,7 @@ static void give_up_waiting(nd_journal *j)
 {
     const uint64_t ticket = ticket_of(j->own);
     j->deadline_us = 0;
-    if (!change_state(j->own, ticket, POSTED, DECLINED) && !change_state(j->own, ticket, TAKEN, DECLINED))
+    if (!change_state(j->own, ticket, POSTED, DECLINED, OWNER) && !change_state(j->own, ticket, TAKEN, DECLINED, OWNER))
         return;
     j->node->writing = 0;
     j->node->leader = j->cfg.worker + 1; /* for those who posted later */
@@ -412,7 +431,7 @@ void nd_journal_on_synced(nd_journal *j)
 static void withdraw(nd_journal *j)
 {
     shared *node = j->node;
-    j->own->word = ticket_of(j->own) * STATES + EMPTY;
+    set_own_state(j->own, ticket_of(j->own), EMPTY);
     node->writing &= ~(1ull << j->cfg.worker);
     replace(&node->leader, j->cfg.worker + 1, 0);
     for (uint32_t i = 0; i < CHUNKS_PER_WORKER * j->cfg.workers; i++)
