@@ -27,6 +27,7 @@ from nodedb_node.host.datadir import read_cluster_file, read_current_layout, rea
 from nodedb_node.ids import Group, NodeNumber
 from nodedb_node.membership import documents
 from nodedb_node.multiraft import wal_records
+from nodedb_node.multiraft.history import begin_history
 from nodedb_node.multiraft.splits import encode
 from nodedb_node.native.move import copy_vshard, write_group_header
 from nodedb_node.native.salvage import salvage
@@ -57,6 +58,7 @@ class GroupCopy(NamedTuple):
     vshards: range
     header: GroupHeader
     halt: str = ""  # why the group is halted there
+    reach: int = 0  # the highest index among its vShards
 
 
 def main() -> int:
@@ -124,7 +126,7 @@ def _complete_vshard_0(boot: BootParams, targets: list[Store]) -> None:
         store.put_document(number, copies[number].version, copies[number].data)
     store.raise_coordinator_epoch(locked)
     header = store.group(0)  # advanced by an entry that no log holds, so new members start from a snapshot
-    state = _header_with_sole_voter(header, _raft_member_number(boot, 0), least_term=1).state
+    state = wal_records.encode_checkpoint_state(_state_with_sole_voter(header, _raft_member_number(boot, 0), 1))
     if not write_checkpoint(store, [GroupCut(0, header.applied_index + 1, max(1, header.applied_term), state)]):
         raise OSError(errno.ENOSPC, "no disk space for the shared documents")
 
@@ -162,22 +164,26 @@ def _recover_old_worker(boot: BootParams) -> tuple[dict[int, int], list[GroupCop
                 raise StartError(ExitCode.DATA, line)
             checkpoint_now(build_checkpointer(boot, source, old, engine), source)
             old.close(mark=True)
+            reaches = {int(group): engine.reach(group) for group in old.groups}
         splits = read_checkpointed_splits(source).own
         groups = worker_groups_after_splits(boot, splits).items()
         return splits, [
-            GroupCopy(boot, vshards, source.group(group), halts.get(group, "")) for group, vshards in groups
+            GroupCopy(boot, vshards, source.group(group), halts.get(group, ""), reaches[group])
+            for group, vshards in groups
         ]
 
 
 def best_copy_per_group(
     groups: Mapping[Group, range], copies: Sequence[GroupCopy], accepts_loss: bool = False
 ) -> dict[Group, GroupCopy]:
-    """Chooses for each group the copy that would win an election, and so has every committed entry that any has. The
-    first of equal ones wins. A copy from before a split stands for both halves. A halted one is passed over, and
-    StartError is raised if no other has any entry. With `accepts_loss`, a quarantined one is used then."""
+    """Chooses for each group the copy that would win an election, and so has every committed entry that any has. Among
+    equal ones, the first whose vShards are all from one moment wins. A copy from before a split stands for both halves.
+    A halted one is passed over, and StartError is raised if no other has any entry. With `accepts_loss`, a quarantined
+    one is used then."""
 
-    def rank(copy: GroupCopy) -> tuple[bool, int, int]:
-        return not copy.halt and copy.header.applied_index > 0, copy.header.applied_term, copy.header.applied_index
+    def rank(copy: GroupCopy) -> tuple[bool, int, int, bool]:
+        index, term, _ = copy.header
+        return not copy.halt and index > 0, term, index, 0 < index >= copy.reach
 
     best = {}
     for group, vshards in groups.items():
@@ -207,12 +213,16 @@ def _copy_groups_to_new_layout(
     """Copies the chosen groups from a recovered worker into the new layout. A damaged vShard is taken from another of
     `copies` that has applied the same entries, or else salvaged."""
     pending: dict[int, Group] = {}
-    for group, (_, vshards, header, _) in chosen.items():
+    for group, (_, vshards, header, _, reach) in chosen.items():
         member = _raft_member_number(new, vshards.start)
         if new.others and not new.forsakes_others and checkpoint_names_sole_voter(header, member):
             continue
         target = targets[worker_of_vshard(vshards.start, new.groups, new.workers)]
-        write_group_header(target, group, _header_with_sole_voter(header, member) if new.forsakes_others else header)
+        if new.forsakes_others:
+            header, warning = begin_history(group, header[:2], reach, _state_with_sole_voter(header, member))
+            if warning:
+                click.echo(f"may be wrong or outdated: {warning}")
+        write_group_header(target, group, header)
         pending |= dict.fromkeys(vshards, group)
 
     def copy_intact(worker: BootParams, wanted: list[int]) -> int:
@@ -245,7 +255,7 @@ def _copy_groups_to_new_layout(
 
 def _can_replace_damaged_copy(other: GroupCopy, chosen: GroupCopy) -> bool:
     positions = {(copy.header.applied_term, copy.header.applied_index) for copy in (other, chosen)}
-    return other.source is not chosen.source and not other.halt and len(positions) == 1
+    return other.source is not chosen.source and not other.halt and len(positions) == 1 and other.reach <= chosen.reach
 
 
 def _salvage_into_store(directory: str, source: BootParams, vshards: list[int]) -> BootParams:
@@ -272,14 +282,11 @@ def _raft_member_number(boot: BootParams, vshard: int) -> int:
     return boot.member if boot.cluster is None else boot.cluster.member(boot.cluster.node(boot.node_number), vshard)
 
 
-def _header_with_sole_voter(header: GroupHeader, member: int, least_term: int = 0) -> GroupHeader:
-    """Returns the group's header with `member` as the only voter."""
+def _state_with_sole_voter(header: GroupHeader, member: int, least_term: int = 0) -> wal_records.CheckpointState:
+    """Returns the Raft state of the group's header, with `member` as the only voter."""
     founders = initial_configuration([NodeNumber(member)])
     before = wal_records.decode_checkpoint_state(header.state, founders)
-    carried = wal_records.CheckpointState(
-        term=max(least_term, before.term), configuration=configurations.encode(founders)
-    )
-    return header._replace(state=wal_records.encode_checkpoint_state(carried))
+    return wal_records.CheckpointState(term=max(least_term, before.term), configuration=configurations.encode(founders))
 
 
 if __name__ == "__main__":

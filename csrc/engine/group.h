@@ -9,7 +9,7 @@
 
 /* cffi:begin */
 #define ND_HASH_EVERY 1024
-#define ND_HASH_MARKS 8
+#define ND_HASH_MARKS 16
 typedef struct nd_state_hash {
     uint64_t index, hash;
 } nd_state_hash;

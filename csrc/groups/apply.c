@@ -213,6 +213,13 @@ uint64_t command_seed(uint64_t seed, uint32_t n)
     return z ^ (z >> 31);
 }
 
+void refuse_skipped_proposal(nd_engine *e, group *g, const batch *b, nd_reply *reply)
+{
+    nd_reply_error(reply, e->texts[ND_TEXT_UNKNOWN]);
+    if (g->leads && g->term == b->term)
+        g->stopped_at = b->index;
+}
+
 /* Applies a write to its vShard (key partition), or to all vShards of the group. A nonzero replay_index is the write's
  * log index: vShards that have already applied it, or whose replay must stop before it (e->ends), are skipped. */
 static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vshard, uint32_t argc,
@@ -224,11 +231,13 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
         last = g->rows_end - 1;
     }
     for (uint32_t v = first; v <= last && v < g->rows_end; v++) {
-        if (replay_index &&
-            (replay_index <= nd_store_applied_index(e->store, v) || (e->ends && replay_index > e->ends[v])))
+        if (e->ends && replay_index > e->ends[v])
             continue;
         reply->len = 0; /* a command for a whole group returns only the last vShard's reply */
-        txn_apply_write(e, row, v, e->argv, argc, when, reply);
+        if (!replay_index || replay_index > nd_store_applied_index(e->store, v))
+            txn_apply_write(e, row, v, e->argv, argc, when, reply);
+        else if (!reply->discard)
+            refuse_skipped_proposal(e, g, g->flying, reply);
     }
     if (__builtin_expect(row->fn == cmd_nd_resume, 0))
         damage_resume_halted_group(e, first);
@@ -337,6 +346,7 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
         retry_overwritten_batch(e, b);
     }
     uint64_t term = x->term;
+    const int64_t before_ms = g->now_ms;
     batch *b = g->flying;
     if (b && b->index == index && b->term == term) {
         apply_batch(e, g, b);
@@ -355,7 +365,7 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
     }
     g->applied = index;
     g->applied_term = term;
-    state_hash_record_if_due(e, g);
+    state_hash_record_if_due(e, g, before_ms);
     return e->fatal;
 }
 
@@ -540,6 +550,16 @@ uint64_t nd_engine_newest_timestamp(nd_engine *e) { return e->newest; }
 uint64_t nd_engine_applied_index(nd_engine *e, uint32_t number) { return e->groups[number].applied; }
 
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t number) { return e->groups[number].applied_term; }
+
+uint64_t nd_engine_reach(nd_engine *e, uint32_t number)
+{
+    uint64_t reach = 0;
+    for (uint32_t v = e->groups[number].first; v < e->groups[number].rows_end; v++) {
+        const uint64_t index = nd_store_applied_index(e->store, v);
+        reach = index > reach ? index : reach;
+    }
+    return reach;
+}
 
 void nd_engine_applied_set(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
 {

@@ -27,6 +27,9 @@ uint64_t nd_engine_newest_timestamp(nd_engine *e);
 uint64_t nd_engine_applied_index(nd_engine *e, uint32_t group);
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t group);
 void nd_engine_applied_set(nd_engine *e, uint32_t group, uint64_t index, uint64_t term);
+/* Returns the highest stored index among the group's vShards. A replica that has applied less is incomplete: a
+ * checkpoint or an install has stored only some of its vShards. */
+uint64_t nd_engine_reach(nd_engine *e, uint32_t group);
 /* cffi:end */
 
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
@@ -41,6 +44,9 @@ origin *find_client_origin(nd_engine *e, const dest *to);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
 void release_pending_op(nd_engine *e, const op *o);
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);
+/* Replies to a write of this process whose vShard has passed its entry. A former leader may have got the entry by a
+ * snapshot. In the current leader, the rows must come from another history than the log, so the group halts. */
+void refuse_skipped_proposal(nd_engine *e, group *g, const batch *b, nd_reply *reply);
 size_t max_reply_size(const nd_engine *e);
 uint64_t command_seed(uint64_t seed, uint32_t n); /* derives the random seed of a log entry's n-th command */
 

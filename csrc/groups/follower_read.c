@@ -30,7 +30,10 @@ void follower_read_free(nd_engine *e)
     free(e->follower_reads->clears);
 }
 
-void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t number) { e->follower_reads->clears[number] = true; }
+void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t number, bool suspended)
+{
+    e->follower_reads->clears[number] = suspended;
+}
 
 /* ---- the leader ---- */
 

@@ -16,9 +16,8 @@
 /* Sets the maximum staleness of the connection's reads; 0 disables follower reads. Returns 1, or 0 if the connection is
  * gone. */
 int nd_engine_set_conn_staleness(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t ms);
-/* Stops follower reads on the group until a snapshot is installed, because the replica's rows are about to be
- * deleted. */
-void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t group);
+/* Stops or resumes follower reads on the group, as the state of its replica demands. */
+void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t group, bool suspended);
 
 #define ND_REPLICAS_CURRENT 0
 #define ND_REPLICAS_BEHIND 1 /* a leader's reply or its entries are awaited */

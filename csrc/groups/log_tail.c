@@ -207,6 +207,7 @@ void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index,
     g->applied = index;
     g->applied_term = term;
     e->follower_reads->clears[number] = false;
+    memset(g->hashes, 0, sizeof g->hashes);
     for (uint32_t v = g->first; v < g->rows_end; v++)
         vshard_changed(e, v, CHANGE_INSTALLED);
 }

@@ -1,7 +1,10 @@
 /* state_hash.h: the hash of all rows of a group at a given log index, which replicas compare to detect divergence.
  *
  * Replicas apply entries at different times, so hashes are recorded at indexes that all of them pass: the latest few
- * multiples of ND_HASH_EVERY. The store maintains the row hashes (store/rowhash.h), so a group's hash is only a sum
+ * multiples of ND_HASH_EVERY, and the entries with which the log's time enters a new period of four seconds. An
+ * incomplete or stopped replica has no hash.
+ *
+ * The store maintains the row hashes (store/rowhash.h), so a group's hash is only a sum
  * over its vShards.
  */
 #ifndef ND_STATE_HASH_H
@@ -14,6 +17,6 @@
 uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t group, nd_state_hash *out);
 /* cffi:end */
 
-/* Saves the hash of the group's rows every ND_HASH_EVERY entries. Called after each applied entry. */
-void state_hash_record_if_due(nd_engine *e, group *g);
+/* Saves the hash of the group's rows if that is due after an entry. before_ms: the time of the previous entry. */
+void state_hash_record_if_due(nd_engine *e, group *g, int64_t before_ms);
 #endif

@@ -32,8 +32,9 @@ int nd_install_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out);
 int nd_install_run_write(nd_run *run);
 void nd_install_run_close(nd_run *run);
 
-/* nd_install_commit for n >= 1 installs in one transaction: all switch, or none. Frees them in every case. */
-int nd_installs_commit(const nd_install_seal *seals, uint32_t n);
+/* nd_install_commit for n >= 1 installs in one transaction: all switch, or none. Frees them in every case.
+ * The group's `header`, unless it is NULL, shares the transaction. No vShard of that group may remain below its index. */
+int nd_installs_commit(const nd_install_seal *seals, uint32_t n, const nd_store_group *header);
 /* nd_install_abort for n >= 1 installs in one transaction; the rest of each seal is ignored. */
 void nd_installs_abort(const nd_install_seal *seals, uint32_t n);
 /* cffi:end */

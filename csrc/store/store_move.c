@@ -438,7 +438,7 @@ static int switch_to_installed_slice(nd_wtx *w, const nd_install *in, uint64_t a
     return rc < 0 ? rc : nd_lmdb_pending_install_del(&s->io, w, in->slice);
 }
 
-static int switch_to_installed_slices(nd_store *s, const nd_install_seal *seals, uint32_t n)
+static int switch_to_installed_slices(nd_store *s, const nd_install_seal *seals, uint32_t n, const nd_store_group *g)
 {
     int rc = -EOVERFLOW;
     for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
@@ -449,6 +449,9 @@ static int switch_to_installed_slices(nd_store *s, const nd_install_seal *seals,
         rc = nd_lmdb_save_next_slice_number(&s->io, &w, s->slice_next);
         for (uint32_t i = 0; rc == 0 && i < n; i++)
             rc = switch_to_installed_slice(&w, seals[i].install, seals[i].applied_index);
+        if (rc == 0 && g)
+            rc = nd_lmdb_group_put(&s->io, &w, g->group, g->applied_index, g->applied_term,
+                                   &(nd_arg){g->state, g->state_len});
         rc = nd_lmdb_write_end(&s->io, &w, rc);
     }
     return rc;
@@ -491,7 +494,7 @@ static bool install_matches_count_and_hash(const nd_install_seal *seal)
     return in->unwritten == 0 && in->head.count == seal->count && in->head.hash == seal->hash;
 }
 
-int nd_installs_commit(const nd_install_seal *seals, uint32_t n)
+int nd_installs_commit(const nd_install_seal *seals, uint32_t n, const nd_store_group *header)
 {
     nd_store *s = seals[0].install->s;
     int rc = 0;
@@ -504,7 +507,7 @@ int nd_installs_commit(const nd_install_seal *seals, uint32_t n)
     for (uint32_t i = 0; rc == 0 && i < n; i++)
         rc = s->vs[seals[i].install->vshard].job ? -EBUSY : 0;
     if (rc == 0)
-        rc = switch_to_installed_slices(s, seals, n);
+        rc = switch_to_installed_slices(s, seals, n, header);
     if (rc < 0) {
         nd_installs_abort(seals, n);
         return rc;
@@ -520,7 +523,7 @@ int nd_installs_commit(const nd_install_seal *seals, uint32_t n)
 
 int nd_install_commit(nd_install *in, uint64_t applied_index, uint64_t count, uint64_t hash)
 {
-    return nd_installs_commit(&(nd_install_seal){in, applied_index, count, hash}, 1);
+    return nd_installs_commit(&(nd_install_seal){in, applied_index, count, hash}, 1, NULL);
 }
 
 static int install_drop(nd_wtx *w, const nd_install *in)

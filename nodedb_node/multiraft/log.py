@@ -82,7 +82,7 @@ class RaftLog:
             parts.wal_index,
             parts.segments,
         )
-        self._multi, self._groups = parts.multi, parts.groups
+        self._multi, self._groups, self._machine = parts.multi, parts.groups, parts.machine
         self.clock = parts.multi.clock  # cluster time, which takes the members' clocks into account
         self.reaches, self.declines = parts.multi.is_member_connected, parts.multi.is_declining
         self._apply, self._now_us = apply, now_us
@@ -617,6 +617,8 @@ class RaftLog:
         self.take_log_from_fast_path()
         if not self.damaged.handle_stopped_group(group):
             why = f"entry {index} of its log cannot be applied by this version: start the version that wrote it"
+            if self._machine is not None and self._machine.applied(group)[0] == index:
+                why = f"its rows are ahead of entry {index} of its log: see docs/runbook.md, A group mixes two moments"
             self._multi.halt(group, why)
 
     def halt_stopped_groups(self, stopped_at: Callable[[int], int]) -> None:

@@ -10,17 +10,19 @@ import errno
 import os
 import random
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from nodedb_node import log
 from nodedb_node._native import ffi
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import splits, wal_records
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.exchange import StateMachine
+from nodedb_node.multiraft.history import begin_history
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.names import MemberMap
 from nodedb_node.multiraft.older import Apply
@@ -29,6 +31,7 @@ from nodedb_node.multiraft.snapshot.work import SnapshotDisk
 from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native import wal
 from nodedb_node.native.splits import SplitEngine, group_created_by_entry
+from nodedb_node.native.store import GroupHeader
 from nodedb_node.native.wal import Record, WalIndex
 from nodedb_node.native.walio import IoConfig, WalDisk
 from nodedb_node.raft import configuration as configurations
@@ -49,6 +52,9 @@ EVERYTHING = 1 << 63
 # (MultiConfig.silence_us).
 HEARTBEAT_US = 200_000
 GROUP_WINDOW_BYTES_MIN, GROUP_WINDOW_BYTES_MAX = MIB // 4, 16 * MIB
+
+Checkpoint = Callable[[Mapping[int, GroupHeader]], None]
+"""Moves some groups to new positions in the engine, and durably stores all rows with those headers."""
 
 
 class LogConfig(NamedTuple):
@@ -96,6 +102,7 @@ def open_log(
     snapshots: SnapshotDisk | None = None,
     machine: StateMachine | None = None,
     table: SplitTable | None = None,
+    checkpoint: Checkpoint | None = None,
 ) -> RaftLog:
     """Recovers and opens the log of the groups in `held`, and leads those that have no other members.
 
@@ -106,7 +113,9 @@ def open_log(
     try:
         recovered = recovery.recover(source)
         try:
-            opened = _build_raft_log(recovered, config, held, apply, now_us, sync_us, snapshots, machine, table)
+            opened = _build_raft_log(
+                recovered, config, held, apply, now_us, sync_us, snapshots, machine, table, checkpoint
+            )
         except BaseException:
             recovered.close()
             raise
@@ -129,6 +138,7 @@ def _build_raft_log(
     snapshots: SnapshotDisk | None,
     machine: StateMachine | None,
     table: SplitTable | None,
+    checkpoint: Checkpoint | None,
 ) -> RaftLog:
     """Builds the RaftLog from a recovered directory. The log takes ownership of the WAL index."""
     gone = {group for group in held if recovered.wal_index.group(group).removed}
@@ -136,10 +146,7 @@ def _build_raft_log(
     for group, row in held.items():
         _check_log_matches_checkpoint(recovered, group, row)
     recovered.drop_unused()
-    segments, last = SegmentUsage(), dict[int, int]()
-    for known in recovered.segments:
-        segments.close_segment(known.header.number, known.last, known.header.bytes)
-        last |= {group: max(index, last.get(group, 0)) for group, index in known.last.items()}
+    segments, last = _closed_segments(recovered)
     again = recovered.last_append_records()
     io = _open_for_writing(recovered, config, again, sync_us)
     try:
@@ -166,6 +173,9 @@ def _build_raft_log(
             children.start_child_groups(held, alone, born)
             promised |= born.keys()
         replayed = sum(_count_data_entries(wal_index, group, row.index) for group, row in alone.items())
+        if machine is not None and checkpoint is not None and not config.forsakes_others:
+            moved = _begin_histories_at_reach(wal_index, alone, machine, halts, checkpoint)
+            _finish_interrupted_snapshot_installs(wal_index, io, moved, recovered.source.path)
         restored = _restore_sole_voters(wal_index, alone, config, halts)
         for group in held.keys() - alone.keys():
             replica = ReplicaId(wal_index.group(group).replica or 0)
@@ -188,6 +198,31 @@ def _build_raft_log(
     except BaseException:
         io.close()
         raise
+
+
+def _closed_segments(recovered: RecoveredLog) -> tuple[SegmentUsage, dict[int, int]]:
+    """Returns the segments' usage, and the highest index that they hold of each group."""
+    segments, last = SegmentUsage(), dict[int, int]()
+    for known in recovered.segments:
+        segments.close_segment(known.header.number, known.last, known.header.bytes)
+        last |= {group: max(index, last.get(group, 0)) for group, index in known.last.items()}
+    return segments, last
+
+
+def _begin_histories_at_reach(
+    wal_index: WalIndex, alone: Iterable[int], machine: StateMachine, halts: Mapping[int, int], checkpoint: Checkpoint
+) -> dict[int, CheckpointedGroup]:
+    """Stores and returns new headers for the sole voters whose log ends below their reach: nobody has the rest."""
+    headers = {}
+    for group in alone:
+        indexed, reach = wal_index.group(group), machine.reach(group)
+        if indexed.last < reach and not wal_records.sole_voter_halt_reason(group, wal_index, halts.get(group, 0)):
+            state = wal_records.raft_state_for_checkpoint(indexed, indexed.last)
+            headers[group], warning = begin_history(group, (indexed.last, indexed.last_term), reach, state)
+            log.warning(f"{warning}; see docs/runbook.md, A group mixes two moments")
+    if headers:
+        checkpoint(headers)
+    return {group: CheckpointedGroup(*header) for group, header in headers.items()}
 
 
 def _groups_split_since_checkpoint(wal_index: WalIndex, held: Mapping[int, CheckpointedGroup]) -> dict[int, int]:

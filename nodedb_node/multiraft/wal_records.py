@@ -160,7 +160,10 @@ def missing_install_records(
     keep = indexed.first <= applied <= indexed.last and log.entry(group, applied).term == applied_term
     if keep:
         return []  # the log has the entries, so the snapshot is like an ordinary checkpoint
-    return to_wal_records(group, Reset(applied, applied_term, False, row.config_index, row.configuration))
+    records = to_wal_records(group, Reset(applied, applied_term, False, row.config_index, row.configuration))
+    if indexed.hard_state and indexed.hard_state[0] < applied_term:
+        records.append(_hard_state_record(group, applied_term, NOBODY, 0))
+    return records
 
 
 def replica_tombstone_record(group: int, replica: ReplicaId) -> wal.Record:

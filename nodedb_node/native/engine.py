@@ -337,7 +337,7 @@ class Engine:
 
     def clears(self, group: int) -> None:
         """Stops reads of the group's rows, which are about to be deleted."""
-        lib.nd_engine_suspend_follower_reads(self.handle, group)
+        lib.nd_engine_suspend_follower_reads(self.handle, group, True)
 
     def forget(self, group: int) -> None:
         """Resets a group whose replica and rows have been removed from this worker."""
@@ -419,6 +419,10 @@ class Engine:
             int(lib.nd_engine_applied_index(self.handle, group)),
             int(lib.nd_engine_applied_term(self.handle, group)),
         )
+
+    def reach(self, group: int) -> int:
+        """Returns the highest stored index among the group's vShards."""
+        return int(lib.nd_engine_reach(self.handle, group))
 
     def set_applied(self, group: int, index: int, term: int) -> None:
         lib.nd_engine_applied_set(self.handle, group, index, term)

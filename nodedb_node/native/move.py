@@ -171,11 +171,15 @@ class GroupInstaller:
         self._stop_writer()
         check(writer.result, f"install of group {self._group}")
 
-    def commit(self, count: int) -> None:
-        """Makes the first `count` vShards visible, after their rows are written. Raises OSError (EBADMSG), changing
-        nothing, if any of them does not match its seal."""
+    def commit(self, count: int, header: GroupHeader | None = None) -> None:
+        """Makes the first `count` vShards visible, after their rows are written, in one transaction with the group's
+        `header`. Raises OSError (EBADMSG), changing nothing, if any of them does not match its seal."""
         assert self._writer is None, "wait for it first"
-        check(lib.nd_installs_commit(*self._take_seals(count)), f"install of group {self._group}")
+        if count:
+            row = ffi.NULL if header is None else _header_row(self._group, header)
+            check(lib.nd_installs_commit(*self._take_seals(count), row), f"install of group {self._group}")
+        elif header is not None:
+            write_group_header(self._store, self._group, header)
 
     def _stop_writer(self) -> None:
         if self._writer is not None:
@@ -190,10 +194,11 @@ class GroupInstaller:
 
 
 def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
-    """Copies a vShard and returns its number of keys. An empty vShard is skipped, since the group's header records the
-    applied index. One without keys may still hold pages, such as those of an unfinished transaction."""
+    """Copies a vShard with its index, and returns its number of keys. An empty one is skipped if the group's header in
+    the target covers that index. One without keys may still hold pages, such as those of an unfinished transaction."""
     with VShardSnapshot(source, vshard) as cut:
-        if cut.seal.rows or cut.seal.digest:
+        is_ahead = cut.seal.applied_index > lib.nd_store_applied_index(target.handle, vshard)
+        if cut.seal.rows or cut.seal.digest or is_ahead:
             with VShardInstaller(target, vshard, group) as install:
                 size_bytes = MOVE_BYTES_MIN
                 while rows := cut.read(size_bytes):
@@ -205,8 +210,12 @@ def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
 
 def write_group_header(target: Store, group: int, header: GroupHeader) -> None:
     """Writes the group's header in a synced transaction of its own."""
-    state = ffi.from_buffer(header.state)
+    check(lib.nd_store_group_put(target.handle, _header_row(group, header)), f"header of group {group}")
+
+
+def _header_row(group: int, header: GroupHeader) -> Any:
+    """Returns an nd_store_group, which borrows the header's state."""
     row = ffi.new("nd_store_group *")
     row.group, row.applied_index, row.applied_term = group, header.applied_index, header.applied_term
-    row.state, row.state_len = ffi.cast("const uint8_t *", state), len(header.state)
-    check(lib.nd_store_group_put(target.handle, row), f"header of group {group}")
+    row.state, row.state_len = ffi.cast("const uint8_t *", ffi.from_buffer(header.state)), len(header.state)
+    return row

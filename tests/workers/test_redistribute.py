@@ -45,3 +45,10 @@ def test_a_copy_that_lost_its_log_is_the_last_resort_of_a_repair(capsys) -> None
         best_copy_per_group({0: rows}, copies)
     assert best_copy_per_group({0: rows}, copies, accepts_loss=True) == {0: copies[1]}
     assert "in b, ends at entry 90" in capsys.readouterr().out
+
+
+def test_a_complete_copy_beats_an_incomplete_one_unless_it_lacks_entries() -> None:
+    rows = range(8)
+    mixed = copy("mixed", rows, 3, 50)._replace(reach=90)
+    assert chosen({0: rows}, mixed, copy("complete", rows, 3, 50)) == [("complete", rows)]
+    assert chosen({0: rows}, copy("older", rows, 3, 40), mixed) == [("mixed", rows)]

@@ -14,7 +14,7 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.config import GIB, MIB
-from nodedb_node.errors import StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import cgroup, child, reserve, set_aside
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.budget import WorkerMemoryBudget, compute_worker_limits
@@ -30,7 +30,7 @@ from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.splits import SplitEngine
-from nodedb_node.native.store import SPLITS_HEADER, GroupCut, Store, StoreConfig, StoreDamaged
+from nodedb_node.native.store import SPLITS_HEADER, GroupCut, GroupHeader, Store, StoreConfig, StoreDamaged
 from nodedb_node.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
 from nodedb_node.system import process_data_limit_bytes, read_text
@@ -146,16 +146,27 @@ def log_segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
     return min(wanted, max(SEGMENT_BYTES_MIN, disk_bytes // (SEGMENT_DISK_SHARE * workers) // 4096 * 4096))
 
 
-def checkpoint_during_replay(groups: list[Group], store: Store, engine: Engine, table: SplitTable) -> bool:
+def checkpoint_during_replay(
+    groups: list[Group], store: Store, engine: Engine, table: SplitTable, headers: Mapping[int, GroupHeader] = {}
+) -> bool:
     """Writes a checkpoint during replay, so that a log can be larger than memory. Returns False if the disk is full.
 
-    The groups' Raft state is copied from the last checkpoint. The log keeps the newer state.
+    The groups' Raft state is copied from `headers`, or else from the last checkpoint. The log keeps the newer state.
     """
-    cuts = [GroupCut(group, *engine.applied(group), store.group(group).state) for group in groups]
+    cuts = [GroupCut(group, *engine.applied(group), headers.get(group, store.group(group)).state) for group in groups]
     done = write_checkpoint(store, cuts + table.checkpoint_headers())
     if done:
         table.on_checkpoint_durable()
     return done
+
+
+def _checkpoint_new_histories(
+    boot: BootParams, store: Store, engine: Engine, table: SplitTable, headers: Mapping[int, GroupHeader]
+) -> None:
+    for group, header in headers.items():
+        engine.set_applied(group, header.applied_index, header.applied_term)
+    if not checkpoint_during_replay(list(worker_groups_after_splits(boot, table.own)), store, engine, table, headers):
+        raise StartError(ExitCode.TEMPORARY, f"{boot.worker_dir}: no disk space for a checkpoint; free some")
 
 
 def write_checkpoint(store: Store, cuts: list[GroupCut]) -> bool:
@@ -217,8 +228,8 @@ def open_log(
     def apply(records: Any, n: int) -> dict[int, int]:
         return engine.replay(records, n, make_room if starting else None)
 
-    directory = LogDirectory(path)
-    opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table)
+    directory, checkpoint = LogDirectory(path), partial(_checkpoint_new_histories, boot, store, engine, table)
+    opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table, checkpoint)
     snapshots.splits = opened.children
     if shared is not None:
         shared.attach_log(directory, opened)

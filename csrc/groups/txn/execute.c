@@ -75,7 +75,7 @@ static void run_write(nd_engine *e, const command *c, group *g, nd_reply *reply)
     e->command = b->done++;
     const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
     if (g->shared && b->index <= nd_store_applied_index(e->store, c->vshard))
-        nd_reply_error(reply, e->texts[ND_TEXT_UNKNOWN]); /* applied through a snapshot, so the result is lost */
+        refuse_skipped_proposal(e, g, b, reply);
     else
         txn_apply_write(e, c->row, c->vshard, c->argv, c->argc, &when, reply);
 }

@@ -5,7 +5,7 @@ read again as long as a peer needs it. An incoming file stores a checksum with e
 the valid prefix. Neither file is synced, since a restart trusts neither. Long operations are generators of small steps,
 which the caller spreads over loop iterations.
 
-Invariant: whole vShards become visible in synced transactions, and the group's header comes last. A crash in between
+Invariant: whole vShards become visible in synced transactions, the last ones with the group's header. A crash before
 leaves vShards that are ahead of the group's index; replay skips the entries that each vShard already has.
 """
 
@@ -21,7 +21,7 @@ from nodedb_node.multiraft.snapshot.messages import DIGEST_BYTES, Manifest
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
 from nodedb_node.multiraft.snapshot.write_back import PacedWriteBack
 from nodedb_node.native import kernels
-from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary, write_group_header
+from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
 
 # The two formats differ only in the manifest's digest, which covers all bytes or only the checksum of each chunk.
@@ -209,12 +209,9 @@ class IncomingSnapshotFile:
         if self._staging is not None and self._staging.wanted != wanted:  # the group has split meanwhile
             self._stop_staging()
         installer = self._staging or _Installer(self, store, wanted)
-        self._staging, self._may_stage, installer.verified = None, False, True
+        self._staging, self._may_stage = None, False
+        installer.header = GroupHeader(self.manifest.index, self.manifest.entry_term, state)
         yield from installer.steps
-        yield from _until_no_checkpoint_runs(store)
-        write_group_header(
-            store, self.manifest.group, GroupHeader(self.manifest.index, self.manifest.entry_term, state)
-        )
 
     def close(self, remove: bool) -> None:
         self._stop_staging()
@@ -318,7 +315,7 @@ def _try_open_vshard(store: Store, vshard: int) -> VShardSnapshot | None:
 
 
 class _Installer:
-    """Writes a snapshot's rows into the store as its chunks arrive. No vShard is committed until `verified` is set.
+    """Writes a snapshot's rows into the store as its chunks arrive. No vShard is committed until `header` is set.
 
     Rows are written in batches ("runs"), one by a thread while the next is read. Small vShards share a run and its
     transactions. A vShard is divided only if it exceeds a run by itself, because each further run rewrites the same
@@ -326,7 +323,8 @@ class _Installer:
     """
 
     def __init__(self, incoming: IncomingSnapshotFile, store: Store, wanted: Container[int] | None) -> None:
-        self.wanted, self.verified = wanted, False
+        self.wanted = wanted
+        self.header: GroupHeader | None = None  # the group's new header, once the digest is verified
         self._reader, self._manifest, self._store = _ChunkReader(incoming), incoming.manifest, store
         self._installs = GroupInstaller(store, incoming.manifest.group)
         self._whole = 0  # number of leading open vShards whose rows have all been passed to the writer thread
@@ -361,15 +359,17 @@ class _Installer:
                     yield from self._read_section()
                 yield from self._write_waiting_rows(is_last_whole=True)
                 self._is_written = True
-                while not self.verified:
+                while self.header is None:
                     yield
-                yield from self._finish_run()
+                if not self._reader.at_end():
+                    raise SnapshotDamaged("bytes follow its end")
+                yield from self._installs.wait()
+                yield from _until_no_checkpoint_runs(self._store)
+                self._installs.commit(self._whole, self.header)
         except OSError as error:
             if error.errno == errno.EBADMSG:
                 raise SnapshotDamaged("the rows of a vShard are not what its section says") from error
             raise
-        if not self._reader.at_end():
-            raise SnapshotDamaged("bytes follow its end")
 
     def _read_section(self) -> Iterator[None]:
         vshard, *seal = SECTION.unpack((yield from self._read_when_received(SECTION.size)))
@@ -395,14 +395,14 @@ class _Installer:
 
     def _finish_run(self) -> Iterator[None]:
         yield from self._installs.wait()
-        if self.verified and self._whole:
+        if self.header is not None and self._whole:
             yield from _until_no_checkpoint_runs(self._store)
             self._installs.commit(self._whole)
             self._whole = 0
 
 
 def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
-    """Resets each vShard, and finally the group's header, to its initial state. Empty vShards are reset too, because
+    """Resets the vShards and the group's header in one transaction. Empty vShards are reset too, because
     their applied index would make them skip the entries of a later replica.
 
     Only the last step changes anything, and the caller must then reset the group in the engine at once: a checkpoint in
@@ -411,8 +411,7 @@ def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[No
         for vshard in vshards:
             installs.begin(vshard, VShardSummary(0, 0, 0))
         yield from _until_no_checkpoint_runs(store)
-        installs.commit(len(installs))
-    write_group_header(store, group, GroupHeader(0, 0, b""))
+        installs.commit(len(installs), GroupHeader(0, 0, b""))
 
 
 def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
