@@ -42,17 +42,9 @@ class Shard:
 
     def __init__(self, shards: "Shards", number: int, alone: bool) -> None:
         self.shards, self.number, self.member = shards, number, NODES[number - 1].member(0)
-        self.checkpoints = True
+        self.checkpoints = self.snapshots = self.connected = True
         self.answers: dict[int, bytes] = {}
-        shards.lives += 1
-        directory = str(shards.path / str(number))
-        boot = BootParams(
-            role="worker", process=1, generation=shards.lives, workers=1, supervisor_pid=0, started_us=0,
-            node_id=NODES[number - 1].node_id, cluster_id=CLUSTER.cluster_id, node_generation=1, groups=GROUPS,
-            data_dir=directory, layout_dir=directory, ports=NodePorts("", 0, [], "", 0), pins=[[], []], spares=[[], []],
-            memory_nodes=[-1, -1], shm_fd=-1, bell_fds=[], status_fd=-1, cluster=None if alone else CLUSTER,
-            config=Config(wal=WalSection(segment_bytes=20 * MIB, floor_bytes=MIB)),
-        )  # fmt: skip
+        boot = shards.boot(number, alone)
         self.life = boot.life
         self.descriptors = [shm.create(2, lib.ND_RING_BYTES_MIN), *(os.eventfd(0, os.EFD_NONBLOCK) for _ in range(2))]
         self.shm = shm.SharedMemory(self.descriptors[0])
@@ -61,7 +53,7 @@ class Shard:
             NativeRingSet(self.shm, 1, self.descriptors[1:], 1 << 24),
             page.RoutingTableReader(self.shm),
         )
-        self.store = recovery.open_store(boot)
+        self.store = recovery.open_or_rebuild_store(boot)
         sizes = dict.fromkeys(("output_bytes_max", "query_bytes_max", "forward_bytes_max", "gather_bytes_max"), 1 << 26)
         config = EngineConfig(0, 1, GROUPS, boot.life, 64, 60_000, **sizes, moved=False)
         self.engine = Engine(config, self.store, table(), self.shm.metrics(1))
@@ -74,7 +66,7 @@ class Shard:
         self.log.connect(self)
         self.children = self.log.children
         self.turns = TurnRunner(
-            self.engine, self.log, HybridLogicalClock(), self, shards.now, lambda: shards.now() // 1000, lambda: 1
+            self.engine, self.log, HybridLogicalClock(), self, shards.now, shards.wall_ms, lambda: 1
         )
         self.checkpointer = recovery.build_checkpointer(boot, self.store, self.log, self.engine)
 
@@ -92,19 +84,23 @@ class Shard:
             select.select([self.log.fd], [], [], 30)
             self.turns.on_log()
 
+    def finish_checkpoint(self) -> None:
+        while self.checkpointer.running:
+            select.select([self.store.checkpoint_fd()], [], [], 30)
+            self.checkpointer.on_thread_wakeup(self.shards.now())
+
     def tick(self) -> None:
         self.log.tick()
         self.turns.on_deadlines(False)
-        self.log.do_snapshots()
+        if self.snapshots:
+            self.log.do_snapshots()
         while self.store.writer is not None and self.store.writer.running:  # virtual time does not wait for a thread
             time.sleep(0.001)
         self.turns.on_members()
         self.turns.on_clients()
         self.finish_appends()
         if self.checkpoints and self.checkpointer.maybe_begin(self.shards.now()):
-            while self.checkpointer.running:
-                select.select([self.store.checkpoint_fd()], [], [], 30)
-                self.checkpointer.on_thread_wakeup(self.shards.now())
+            self.finish_checkpoint()
         while self.store.housekeep(1000):
             pass
         splits, led = sorted(self.children.known.items()), self.log.led_replicated_groups()
@@ -128,7 +124,7 @@ class Shard:
     # ---- lanes ----
 
     def _post(self, member: int, take: Any) -> None:
-        if member != self.member:
+        if member != self.member and self.connected:
             self.shards.mail.append((member, take))
 
     def send(self, member: int, kind: Any, body: bytes) -> None:
@@ -168,12 +164,16 @@ class Shard:
 class Shards:
     """A cluster of in-process workers. Node 1 begins alone with both groups."""
 
-    def __init__(self, path: Path) -> None:
+    shard_type = Shard
+    config = Config(wal=WalSection(segment_bytes=20 * MIB, floor_bytes=MIB))
+    wall_ahead_ms = 0
+
+    def __init__(self, path: Path, alone: bool = True) -> None:
         self.path, self.now_us, self.lives, self.tokens = path, 1 << 40, 0, 0
         self.mail: deque[tuple[int, Any]] = deque()
         self.running: dict[int, Shard] = {}
         self.tells_splits = True
-        self.start(1, alone=True)
+        self.start(1, alone)
 
     def __getitem__(self, number: int) -> Shard:
         return self.running[number]
@@ -183,8 +183,22 @@ class Shards:
         lib.nd_clock_set(self.now_us)
         return self.now_us
 
+    def wall_ms(self) -> int:
+        return self.now() // 1000 + self.wall_ahead_ms
+
+    def boot(self, number: int, alone: bool) -> BootParams:
+        self.lives += 1
+        directory = str(self.path / str(number))
+        return BootParams(
+            role="worker", process=1, generation=self.lives, workers=1, supervisor_pid=0, started_us=0,
+            node_id=NODES[number - 1].node_id, cluster_id=CLUSTER.cluster_id, node_generation=1, groups=GROUPS,
+            data_dir=directory, layout_dir=directory, ports=NodePorts("", 0, [], "", 0), pins=[[]] * 3, spares=[[]] * 3,
+            memory_nodes=[-1, -1], shm_fd=-1, bell_fds=[], status_fd=-1, cluster=None if alone else CLUSTER,
+            config=self.config,
+        )  # fmt: skip
+
     def start(self, number: int, alone: bool = False) -> Shard:
-        new = Shard(self, number, alone)
+        new = self.shard_type(self, number, alone)
         for other in self.running.values():
             for one, peer in ((new, other), (other, new)):
                 one.log.lane_up(peer.member, peer.life)
@@ -212,7 +226,7 @@ class Shards:
         while self.mail:
             member, take = self.mail.popleft()
             for shard in self.running.values():
-                if shard.member == member:
+                if shard.member == member and shard.connected:
                     take(shard)
                     shard.turns.on_members()
                     shard.finish_appends()
