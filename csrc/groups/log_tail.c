@@ -5,7 +5,6 @@
 
 #include "channels/tracking.h"
 #include "groups/changes.h"
-#include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/parking.h"
 #include "groups/txn_hooks.h"
@@ -206,7 +205,6 @@ void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index,
     g->stopped_at = 0;
     g->applied = index;
     g->applied_term = term;
-    e->follower_reads->clears[number] = false;
     memset(g->hashes, 0, sizeof g->hashes);
     for (uint32_t v = g->first; v < g->rows_end; v++)
         vshard_changed(e, v, CHANGE_INSTALLED);

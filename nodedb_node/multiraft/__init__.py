@@ -10,6 +10,7 @@ payloads stay in C (csrc/groups/batch.h).
     service.py    tells the C engine of leaders and leases; commits.py: queues committed entries for it
     wal_records.py  converts between Raft's records and WAL records; recovers raft.Restored
     snapshot/     snapshots of groups, in chunks: transfers.py decides who sends and who receives
+    replica.py    the states of a replica and their transitions; replicas.py takes each replica through them
     log.py        runs the groups on the worker's write-ahead log (Does I/O)
     start.py      recovers a log directory and returns the running log (Does I/O)
 """

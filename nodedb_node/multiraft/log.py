@@ -3,7 +3,7 @@
 propose(records) gives each batch of writes (one log entry) its term and index, and writes the records of one loop
 iteration in one append, or a few. reap() returns what is committed. Payloads stay in the C engine: Raft sees only an
 entry's size and the position of its record in the engine's array. start.py opens the log. Its parts are appends.py,
-compaction.py, and alone.py for groups without other members.
+compaction.py, replicas.py, and alone.py for groups without other members.
 
 A group is "shared" if it has members on other nodes. Then, after every event (a frame, a tick, a finished append), the
 worker calls commits() until it returns nothing, and then send(). The engine applies committed entries from its
@@ -23,20 +23,19 @@ from nodedb_node.multiraft import wal_records
 from nodedb_node.multiraft.alone import SingleMemberGroups
 from nodedb_node.multiraft.appends import AppendQueue
 from nodedb_node.multiraft.bundle import MessageBundler
-from nodedb_node.multiraft.children import ChildGroups, LogAccess
+from nodedb_node.multiraft.children import ChildGroups
 from nodedb_node.multiraft.commits import CommitQueue
 from nodedb_node.multiraft.compaction import LogCompactor
-from nodedb_node.multiraft.damaged import DamagedReplicas
-from nodedb_node.multiraft.departed import RemovedReplicas
 from nodedb_node.multiraft.exchange import MemberConnections, RaftOutbox
 from nodedb_node.multiraft.figures import LogMetrics
-from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
+from nodedb_node.multiraft.messages import LaneMessage
 from nodedb_node.multiraft.older import Apply, DiskEntryReader
 from nodedb_node.multiraft.parts import END_WAIT_MS, LogComponents, append_and_wait
+from nodedb_node.multiraft.replica import HANDS_OVER, TAKES_MESSAGES, Event
+from nodedb_node.multiraft.replicas import LogAccess, Replicas
 from nodedb_node.multiraft.rows import RecordArray, prepend_records, raft_output_to_log_records, select_records
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.executor import SnapshotExecutor
-from nodedb_node.multiraft.snapshot.work import DeleteReplicaRows
 from nodedb_node.multiraft.splits import Pairs
 from nodedb_node.native import wal
 from nodedb_node.native.engine import TEXT_CLUSTERDOWN, TEXT_DEPOSED, TEXT_HALTED, TEXT_OVERLOAD
@@ -47,17 +46,14 @@ from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
     LEADER,
     NOBODY,
-    AppendEntries,
     Busy,
     ConfigChange,
-    Configuration,
     Halted,
     LogIndex,
     NotLeader,
     QuarantineChanged,
     Refusal,
     Removed,
-    ReplicaId,
     RoleChanged,
     Transferring,
 )
@@ -82,7 +78,7 @@ class RaftLog:
             parts.wal_index,
             parts.segments,
         )
-        self._multi, self._groups, self._machine = parts.multi, parts.groups, parts.machine
+        self._multi, self._groups = parts.multi, parts.groups
         self.clock = parts.multi.clock  # cluster time, which takes the members' clocks into account
         self.reaches, self.declines = parts.multi.is_member_connected, parts.multi.is_declining
         self._apply, self._now_us = apply, now_us
@@ -106,35 +102,29 @@ class RaftLog:
         self._exchange = RaftOutbox(
             parts.multi, parts.machine, self._older.read_for_sending, self._older.is_backlog_full
         )
-        self.damaged = DamagedReplicas(parts.multi, parts.machine, self._exchange.service)
-        self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service)
         self._bundles = (
             None
             if parts.machine is None
             else MessageBundler(parts.multi, parts.machine.handle, self._exchange.copy_entries)
         )
         self._members: MemberConnections | None = None
-        self._wants_checkpoint = False
-        # By group: (sender, AppendEntries), saved until the new local replica that it addresses can start.
-        self._early: dict[GroupId, tuple[NodeNumber, AppendEntries]] = {}
-        self._departed = RemovedReplicas(parts.multi, parts.machine, self._delete_group_rows, parts.gone)
-        self.children = self._create_child_groups(parts)
+        self.replicas = self._create_replicas(parts)
+        self.children = (
+            None
+            if parts.machine is None or parts.splits is None
+            else ChildGroups(parts, self.replicas, self._exchange, now_us)
+        )
+        self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service)
         # The C event loop's driver for the log, used while Python has handed the log over (`lent`).
         self.wake = self._create_c_driver(parts)
         self.lent = False
 
-    def _create_child_groups(self, parts: LogComponents) -> ChildGroups | None:
-        if parts.machine is None or parts.splits is None:
-            return None
-        lent = (
-            parts.multi,
-            parts.wal_index,
-            self._exchange,
-            parts.groups,
-            self._queue_initial_records,
-            self._delete_group_rows,
-        )
-        return ChildGroups(LogAccess(*lent, self._departed.is_deleting_rows, self._now_us), parts.machine, parts.splits)
+    def _create_replicas(self, parts: LogComponents) -> Replicas:
+        def process_output() -> None:
+            self._process_raft_output(self._now_us(), None)
+
+        queues = self._appends, self._commits, self._compaction, self._exchange, self._older, self._executor
+        return Replicas(parts, LogAccess(*queues, process_output, self._now_us))
 
     def _create_c_driver(self, parts: LogComponents) -> NativeEventLoop | None:
         if parts.machine is None or not isinstance(parts.io, WalWriter):
@@ -361,18 +351,14 @@ class RaftLog:
         while self.children is not None and (split := self.children.engine.next()):
             self.take_log_from_fast_path()
             self._alone.sync_raft_state()
-            for member, message in self.children.start_child_group(split):
+            self.children.start_child_group(split)
+            for member, message in self.replicas.take_deferred(split.child):
                 self.step(member, [message])
             self._process_raft_output(self._now_us(), None)
             # Commands for a single-member group cannot wait for a leader, so finish the new group's election now.
             while split.child not in self._exchange.shared and (self.busy or self._appends.pending):
                 self._wait_for_appends()
                 self._submit_waiting_records()
-
-    def _queue_initial_records(self, records: list[Record]) -> None:
-        self._process_raft_output(self._now_us(), None)
-        self._appends.add_records(records)
-        self._appends.turn = self._exchange.reset_turn = self._multi.open_turn()
 
     # ---- members on other nodes ----
 
@@ -410,18 +396,8 @@ class RaftLog:
     def step(self, member: NodeNumber, messages: Sequence[LaneMessage]) -> None:
         """Processes a frame of Raft messages received from the member."""
         self.take_log_from_fast_path()
+        messages = [message for message in messages if self.replicas.accepts(member, message)]
         now_us = self._now_us()
-        known = self._multi.groups()
-        if self.children is not None:
-            messages = [row for row in messages if self.children.accept_or_defer_message(member, row)]
-        for message in messages:
-            if type(message) is not AppendEntries or message.group not in known:
-                continue
-            newer = message.receiver_replica > self._multi.peek(message.group).replica
-            if newer and not self._replace_replica(now_us, message.group, message.receiver_replica):
-                self._early[message.group] = member, message
-        if places := self._departed.places:
-            messages = [row for row in messages if isinstance(row, LaneHeartbeat | LaneAck) or row.group not in places]
         self._multi.step(now_us, member, messages)
         self._exchange.service.refresh_leases_on_ack(messages)
         self._process_raft_output(now_us, None)
@@ -443,8 +419,7 @@ class RaftLog:
     def step_bulk(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None:
         self.take_log_from_fast_path()
         now_us = self._now_us()
-        absent = self._departed.places.keys() | (self.children.dormant if self.children else set())
-        messages = [message for message in messages if message.group not in absent]
+        messages = [message for message in messages if self.replicas.state(message.group) in TAKES_MESSAGES]
         self._multi.step_bulk(now_us, member, messages)
         self._process_raft_output(now_us, None)
 
@@ -533,67 +508,6 @@ class RaftLog:
         """Returns the group's up-to-date Raft state, for reading only."""
         return self._multi.raft(group)
 
-    def _replace_replica(self, now_us: int, group: GroupId, replica: ReplicaId) -> bool:
-        """Replaces the replica here because a leader used a newer replica id: the node was added, or added again.
-
-        Returns False if that must wait: an append is in flight, the engine still has entries to apply, the old rows are
-        being deleted, or no checkpoint covers what the old replica applied.
-        """
-        raft = self._multi.raft(group)
-        applied = raft.applied
-        if self._departed.is_deleting_rows(group):
-            return False
-        if group in self.damaged.groups:  # the new replica must not inherit the rows
-            self._multi.mark_replica_removed(now_us, group)
-            self._departed.discard(group)
-            return False
-        if self.busy or self._commits.has_queued(group) or applied > self._compaction.covered.get(group, 0):
-            self._wants_checkpoint = self._wants_checkpoint or applied > self._compaction.covered.get(group, 0)
-            return False
-        base = raft.configuration_at(applied) if applied else (0, Configuration())
-        term = raft.log.term(applied) if applied else 0
-        records, start = wal_records.replacement_replica_state(group, replica, applied, term, base)
-        self._process_raft_output(now_us, None)  # the old replica's pending records must be written first
-        self._appends.add_records(records)
-        self._multi.remove_group(now_us, group)
-        self._multi.add_group(group, replica, start, now_us)
-        self._departed.on_replica_replaced(group)
-        self._forget_replica_log(group)
-        log.info("group has a new replica here", group=group, replica=replica, applied=applied)
-        return True
-
-    def _forget_replica_log(self, group: GroupId) -> None:
-        """Forgets the log of a replica that is gone."""
-        self._older.forget_group(group)
-        self._compaction.forget_group(group)
-
-    def _delete_group_rows(self, group: GroupId, ended: Callable[[bool], None]) -> None:
-        assert self._executor is not None, "a group with other members needs a store"
-        self._executor.enqueue([DeleteReplicaRows(group, ended)])
-
-    def _clean_up_removed_replicas(self, now_us: int) -> None:
-        """Logs the removal (a tombstone) of replicas that have left their groups, and deletes their rows."""
-        for group in self._departed.groups_due_for_tombstone(now_us):
-            if not self._commits.has_queued(group) and self._are_splits_checkpointed:
-                self._process_raft_output(
-                    now_us, None
-                )  # the replica's pending records must be written before its tombstone
-                self._appends.add_records(
-                    [wal_records.replica_tombstone_record(group, self._multi.raft(group).replica)]
-                )
-                self._appends.turn = self._departed.on_tombstone_queued(now_us, group)
-                self._forget_replica_log(group)
-        for group in self._departed.advance_cleanup(now_us, self._appends.durable):
-            self._forget_replica_log(group)
-            log.info("a group's replica left this node, and its rows are deleted", group=group)
-
-    def _deliver_deferred_messages(self) -> None:
-        """Delivers the messages kept for replicas that could not start when they arrived. Otherwise these would wait
-        for the leader's retries, which back off."""
-        early, self._early = self._early, {}
-        for member, message in early.values():
-            self.step(member, [message])
-
     def lane_up(self, member: NodeNumber, generation: int) -> None:
         self.take_log_from_fast_path()
         self._multi.lane_up(self._now_us(), member, generation)
@@ -601,7 +515,7 @@ class RaftLog:
 
     def lane_down(self, member: NodeNumber) -> None:
         self.take_log_from_fast_path()
-        self.damaged.on_peer_report(member, ())
+        self.replicas.on_damage_report(member, ())
         self._multi.lane_down(self._now_us(), member)
         self._process_raft_output(self._now_us(), None)
 
@@ -615,11 +529,7 @@ class RaftLog:
     def stop(self, group: GroupId, index: LogIndex) -> None:
         """Handles a committed entry that cannot be applied, because of damaged rows or because it is too new."""
         self.take_log_from_fast_path()
-        if not self.damaged.handle_stopped_group(group):
-            why = f"entry {index} of its log cannot be applied by this version: start the version that wrote it"
-            if self._machine is not None and self._machine.applied(group)[0] == index:
-                why = f"its rows are ahead of entry {index} of its log: see docs/runbook.md, A group mixes two moments"
-            self._multi.halt(group, why)
+        self.replicas.on_engine_stopped(group, index)
 
     def halt_stopped_groups(self, stopped_at: Callable[[int], int]) -> None:
         """Halts each group for which stopped_at(group) returns the index of an entry that cannot be applied."""
@@ -634,25 +544,20 @@ class RaftLog:
         self.take_log_from_fast_path()
         now_us, inflight_us = self._now_us(), self._io.inflight_us()
         self._multi.disk_age(now_us, inflight_us)
-        self.damaged.refresh()
-        for group in self.damaged.groups & self._departed.places.keys():
-            self._departed.discard(group)
+        self.replicas.examine_unsettled()
         if self._alone.proposed is None:
             self._alone.sync_raft_state()
             self._multi.tick(now_us)
             gives = self.shared and (self._leaving or self.slow or self.cold or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
-            self._multi.declines = gives or bool(self._older) or self.filling or bool(self.damaged.groups)
+            is_damaged = bool(self.replicas.in_states(*HANDS_OVER))
+            self._multi.declines = gives or bool(self._older) or self.filling or is_damaged
             if gives:
                 self._multi.hand_over(now_us)
             self._exchange.service.mark_all_stale()
             self._process_raft_output(now_us, None)
-            if self._early and not self.busy:
-                self._deliver_deferred_messages()
-            if self._departed and not self.busy:
-                self._clean_up_removed_replicas(now_us)
-            if self.children is not None and not self.busy:
-                self.children.resume_pending_splits()
+            if not self.busy:
+                self._advance_replicas()
         self._compaction.repeat_if_disk_full()
         if not self.busy:
             self._submit_waiting_records()
@@ -660,11 +565,21 @@ class RaftLog:
             log.warning("append to the log is slow", ms=inflight_us // 1000, path=self._source.path)
         self._slow_told = inflight_us > SLOW_APPEND_US
 
+    def _advance_replicas(self) -> None:
+        for member, message in self.replicas.take_deferred():
+            self.step(member, [message])
+        if self.children is not None:
+            self.children.route_reported_splits()
+        self.replicas.advance()
+
     def do_snapshots(self) -> float | None:
         """Does a bounded amount of snapshot I/O. Returns the seconds until the next call is due, or None if idle."""
         self.take_log_from_fast_path()
         if self._executor is None:
             return None
+        self._process_raft_output(self._now_us(), None)
+        if not self._commits.is_idle and not self._executor.idle:
+            return 0.0  # the engine applies them first, since an install would move it past them
         again_s = self._executor.run_slice(self._now_us, self._io.inflight_us)
         self._process_raft_output(self._now_us(), None)
         return again_s
@@ -676,8 +591,7 @@ class RaftLog:
             self._appends.turn = turn.number
             self._exchange.queue_output(turn)
             if turn.work:
-                assert self._executor is not None, "snapshots need a store"
-                self._executor.enqueue(turn.work)
+                self.replicas.enqueue(turn.work)
             if turn.records:
                 self._appends.add(raft_output_to_log_records(turn, own))
             for group, first, last in turn.committed:
@@ -690,6 +604,8 @@ class RaftLog:
     def _on_committed(self, group: int, first: int, last: int) -> None:
         """Handles the newly committed entries first..last. Those in the engine's memory are queued for it; the others
         are applied from the log."""
+        if self.replicas.state(group) not in TAKES_MESSAGES:
+            return  # its tombstone is written, and its log is gone
         if group in self._exchange.shared:
             self._exchange.keep()
             self._older.queue_committed(group, first, last)
@@ -726,12 +642,11 @@ class RaftLog:
                 log.warning("group in quarantine", group=group, why=event.why)
             else:  # every new replica starts in quarantine, so this is part of an ordinary join
                 log.info("replica caught up", group=group, why=event.why)
-            if self.children is not None and not event.on:
-                self.children.left_quarantine(GroupId(group))
+                self.replicas[GroupId(group)].whole_at = self._multi.raft(GroupId(group)).log.last_index
         elif isinstance(event, QuarantineChanged) and event.on:
             self._halt(GroupId(group), f"{event.why}; there is no other replica to refill it")
         elif isinstance(event, Removed):
-            self._departed.schedule_cleanup(self._now_us(), GroupId(group))
+            self.replicas.handle(GroupId(group), Event.REMOVE)
         elif isinstance(event, RoleChanged):
             log.debug("group", group=group, role=event.role.name.lower(), term=event.term, leader=event.leader)
 
@@ -744,7 +659,7 @@ class RaftLog:
     def compact(self, applied: Mapping[int, int]) -> None:
         """Requests compaction of each group's log up to applied[group], which a synced checkpoint now covers."""
         self.take_log_from_fast_path()
-        self._wants_checkpoint = False
+        self.replicas.wants_checkpoint = False
         self._compaction.request(applied)
 
     def _submit_waiting_records(self) -> None:
@@ -806,12 +721,8 @@ class RaftLog:
     def wants_checkpoint(self) -> bool:
         """Whether a checkpoint is needed: a new replica or a split waits for one, or a member needs a snapshot and the
         last checkpoint is too old for that, as the log entries right after it are gone."""
-        waits = self._wants_checkpoint or not self._are_splits_checkpointed
+        waits = self.replicas.wants_checkpoint or (self.children is not None and not self.children.settled)
         return waits or (self._executor is not None and self._executor.wants_checkpoint())
-
-    @property
-    def _are_splits_checkpointed(self) -> bool:
-        return self.children is None or self.children.settled
 
     def inflight_us(self) -> int:
         return self._io.inflight_us()
@@ -836,7 +747,7 @@ class RaftLog:
         self.take_log_from_fast_path()
         if self._alone.proposed is None:
             self._alone.sync_raft_state()
-        metrics.replicas_discarded = self.damaged.discarded
+        metrics.replicas_discarded = self.replicas.discarded
         self._metrics.publish(metrics, self._io.stats(), self._segments.bytes, {**(damaged or {}), **self.halted})
 
     def close(self, mark: bool) -> None:

@@ -37,6 +37,7 @@ class DiskEntryReader:
     ) -> None:
         """stop: called with the group and index of an entry that cannot be applied."""
         self._stop = stop
+        self.may_apply: Callable[[int], bool] = lambda group: True  # whether the replica's state allows it
         self._source, self._wal_index, self._machine = source, wal_index, machine
         self._multi, self._commits, self._apply = multi, commits, apply
         self._left: dict[int, tuple[int, int]] = {}  # group → (first, last) committed entries still to be applied
@@ -49,7 +50,7 @@ class DiskEntryReader:
     @property
     def can_apply(self) -> bool:
         """Whether some of them need wait neither for a checkpoint nor for a snapshot's installation."""
-        return bool(self._left and self._left.keys() - self._multi.transfers.installing) and not self._is_store_full()
+        return any(map(self.may_apply, self._left)) and not self._is_store_full()
 
     def _is_store_full(self) -> bool:
         return self._machine is not None and self._machine.is_store_full()
@@ -109,7 +110,7 @@ class DiskEntryReader:
         """Reads from the log files, and applies, the next few committed entries of each group that is behind. Entries
         that the engine still has in memory are queued for it instead."""
         for group in map(GroupId, list(self._turns)):
-            if group in self._left and group not in self._multi.transfers.installing and not self._is_store_full():
+            if group in self._left and self.may_apply(group) and not self._is_store_full():
                 first, last = self._left[group]
                 self._apply_piece(group, max(first, self._multi.peek(group).applied + 1), last)  # after a snapshot
 

@@ -29,7 +29,7 @@ class LogComponents(NamedTuple):
     last: dict[int, int]  # highest index that the log ever held, by group
     snapshots: SnapshotDisk | None  # None: this process keeps no store (a tool, a test)
     machine: StateMachine | None  # the C engine; None if no group has members on other nodes
-    gone: Sequence[GroupId] = ()  # groups whose local replica was removed and whose rows are deleted
+    gone: Sequence[GroupId] = ()  # groups that have a tombstone in the log
     splits: SplitTable | None = None  # None: this process has no rows to split
 
 

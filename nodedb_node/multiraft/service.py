@@ -23,7 +23,7 @@ class LeaderTracker:
         self.groups: set[GroupId] = set()
         self.absent: set[GroupId] = set()  # the groups without a replica here: most of them, in a large cluster
         self.absent_changed: set[GroupId] = set()  # groups without a local replica whose metrics need updating
-        self.stopped: set[GroupId] = set()  # groups whose rows are out of date because of damage (damaged.py)
+        self.may_serve: Callable[[GroupId], bool] = lambda group: True  # whether the replica's state allows it
         self._multi, self._serve = multi, serve
         self._stale: set[GroupId] = set()  # groups whose leader or lease in the engine may be out of date
         self._leaseless: set[GroupId] = set()  # groups led here that have no read lease yet, so clients wait
@@ -57,6 +57,10 @@ class LeaderTracker:
         """Schedules all read leases to be recomputed if the messages include a heartbeat ack, which may extend them."""
         if any(type(message) is LaneAck for message in messages):
             self.mark_all_stale()
+
+    def mark_stale(self, group: GroupId) -> None:
+        if group in self.groups:
+            self._stale.add(group)
 
     def mark_all_stale(self) -> None:
         """Makes the next update_engine() recompute the leader and read lease of every local replica."""
@@ -99,7 +103,7 @@ class LeaderTracker:
             else:
                 self.absent.add(group)
                 self.absent_changed.add(group)
-            leads = raft.role is LEADER and raft.transfer_to == NOBODY and group not in self.stopped
+            leads = raft.role is LEADER and raft.transfer_to == NOBODY and self.may_serve(group)
             row = (leads, raft.lease_until_us(now_us) if leads else 0, *self.leader_of(group))
             if leads and not row[1]:
                 self._leaseless.add(group)

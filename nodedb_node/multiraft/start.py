@@ -9,7 +9,6 @@ that cannot continue, because of an unreadable entry or a recorded data loss, is
 import errno
 import os
 import random
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -27,6 +26,7 @@ from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.names import MemberMap
 from nodedb_node.multiraft.older import Apply
 from nodedb_node.multiraft.parts import LogComponents, append_and_wait
+from nodedb_node.multiraft.replica import State
 from nodedb_node.multiraft.snapshot.work import SnapshotDisk
 from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native import wal
@@ -124,7 +124,8 @@ def open_log(
         source.close()
         raise
     # Drop old segments that the checkpoint already covers.
-    opened.compact({group: row.index for group, row in held.items()})
+    gone = opened.replicas.in_states(State.ABSENT)
+    opened.compact({group: row.index for group, row in held.items() if group not in gone})
     return opened
 
 
@@ -142,7 +143,7 @@ def _build_raft_log(
 ) -> RaftLog:
     """Builds the RaftLog from a recovered directory. The log takes ownership of the WAL index."""
     gone = {group for group in held if recovered.wal_index.group(group).removed}
-    held = _delete_removed_groups(held, gone, snapshots, machine)
+    held = {group: row for group, row in held.items() if group not in gone}
     for group, row in held.items():
         _check_log_matches_checkpoint(recovered, group, row)
     recovered.drop_unused()
@@ -299,18 +300,6 @@ class _SplitRecovery(NamedTuple):
             )
             self.apply(array, n)
             index += n
-
-
-def _delete_removed_groups(
-    held: Mapping[int, CheckpointedGroup], gone: set[int], snapshots: SnapshotDisk | None, machine: StateMachine | None
-) -> dict[int, CheckpointedGroup]:
-    """Returns `held` without the groups in `gone`, whose local replica was removed. Deletes any rows of those groups
-    that the previous process left behind."""
-    for group in gone:
-        if held[group].index and snapshots is not None and machine is not None:
-            deque(snapshots.clear(group), maxlen=0)
-            machine.forget(group)
-    return {group: row for group, row in held.items() if group not in gone}
 
 
 def _check_log_matches_checkpoint(recovered: RecoveredLog, group: int, held: CheckpointedGroup) -> None:

@@ -335,9 +335,8 @@ class Engine:
         """Sets the last log index that replay applies to each vShard."""
         lib.nd_engine_set_replay_limits(self.handle, ffi.new("uint64_t[]", places))
 
-    def clears(self, group: int) -> None:
-        """Stops reads of the group's rows, which are about to be deleted."""
-        lib.nd_engine_suspend_follower_reads(self.handle, group, True)
+    def suspend_follower_reads(self, group: int, suspended: bool) -> None:
+        lib.nd_engine_suspend_follower_reads(self.handle, group, suspended)
 
     def forget(self, group: int) -> None:
         """Resets a group whose replica and rows have been removed from this worker."""

@@ -27,15 +27,24 @@ class Rows:
 
     def __init__(self) -> None:
         self.tail: dict[int, bytes] = {}
-        self.applied = self.lease_us = 0
+        self.index = self.lease_us = 0
         self.read_at: list[int] = []  # what was applied when reads could begin, for each lease after none
 
     def share(self, group: int, shared: bool) -> None:
         pass
 
+    def suspend_follower_reads(self, group: int, suspended: bool) -> None:
+        pass
+
+    def applied(self, group: int) -> tuple[int, int]:
+        return self.index, 0
+
+    def reach(self, group: int) -> int:
+        return 0
+
     def serve(self, group: int, leads: bool, lease_us: int, term: int, leader: int) -> None:
         if lease_us and not self.lease_us:
-            self.read_at.append(self.applied)
+            self.read_at.append(self.index)
         self.lease_us = lease_us
 
     def keep(self, group: int, index: int, term: int, kind: int, data: bytes) -> None:
@@ -56,8 +65,8 @@ class Rows:
 
     def commit(self, rows: Any, n: int) -> None:
         for row in rows[0:n]:
-            assert row.first == self.applied + 1
-            self.applied = row.last
+            assert row.first == self.index + 1
+            self.index = row.last
 
 
 class Pair:
@@ -104,7 +113,7 @@ class Pair:
             elif not log.busy:
                 break
         log.send()
-        assert rows.applied == log.raft(GROUP).applied
+        assert rows.index == log.raft(GROUP).applied
 
     def apply(self, node: int, commits: Any, n: int) -> None:
         if n:

@@ -96,8 +96,9 @@ def test_a_first_copy_may_be_lost_and_what_stood_before_it_may_not(subset: int) 
 class Rows:
     """The store and the engine, as far as a start tells them of groups that left."""
 
-    def __init__(self) -> None:
+    def __init__(self, index: int) -> None:
         self.told: list[tuple[str, int]] = []
+        self.reach, self.applied = lambda group: index, lambda group: (index, 1)
 
     def clear(self, group: int) -> Iterator[None]:
         yield
@@ -122,7 +123,7 @@ def test_a_replica_that_left_before_its_rows_were_deleted_loses_them_at_the_star
     log.close(mark=False)
     for index, told in ((2, [("cleared", 1), ("forgotten", 1)]), (0, [])):
         got: Entries = {}
-        rows: Any = Rows()
+        rows: Any = Rows(index)
         log = open_log(disk, CONFIG, held([0, 1], {0: 1, 1: index}), collect(got), lambda: 1, None, rows, rows)
         assert (rows.told, got, log.has_member_replica(GroupId(1))) == (told, {0: [(2, b"a")]}, False)
         log.close(mark=False)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from nodedb_node.multiraft.replica import NOT_STARTED
 from nodedb_node.raft.messages import ConfigChange
 from tests.workers.shards import NODES, Shard, Shards, vshard_of
 
@@ -198,7 +199,7 @@ def test_a_later_member_of_the_parent_gets_no_child(three: Shards, told: bool) -
     new = three.start(4)
     three.add_voters(0, 4)
     wait_equal(three, 0, 4)
-    three.until(lambda: not new.children.dormant, "the child has an empty replica")
+    three.until(lambda: not new.log.replicas.in_states(*NOT_STARTED), "the child has an empty replica")
     assert not new.children.engine.has_rows(CHILD)
     increment(three, new, 3)
     three.add_voters(CHILD, 4)

@@ -434,7 +434,7 @@ class MemberLanes:
             elif arrival.type == Type.LEADERS:
                 self._log.on_leader_report(member, _decode_by_group(arrival.body))
             elif arrival.type == Type.DAMAGED:
-                self._log.damaged.on_peer_report(member, _decode_by_group(arrival.body))
+                self._log.replicas.on_damage_report(member, _decode_by_group(arrival.body))
             elif arrival.type == Type.SPLITS:
                 self._log.on_reported_splits(
                     [row for row in splits.decode(arrival.body) if row[1] in self._vshards[1:]]
@@ -494,7 +494,7 @@ class MemberLanes:
         news: dict[Type, object] = {Type.SPLITS: known} if (known := self._committed_splits()) else {}
         news |= {Type.LEADERS: self._log.led_replicated_groups(), Type.NOTIFY: self._notifications.wanted}
         if self._cluster.level >= levels.HEALING:
-            news[Type.DAMAGED] = self._log.damaged.report()
+            news[Type.DAMAGED] = self._log.replicas.damage_report()
         if any(self._notifications.memory[::2]):  # older versions do not know this message
             news[Type.MAXMEMORY] = self._notifications.memory
         if (

@@ -16,6 +16,7 @@ from nodedb_node.membership import placement
 from nodedb_node.membership.cluster import Cluster, node_of
 from nodedb_node.membership.placement import GroupView, LeaderHandover, MembershipChange
 from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.replica import HANDS_OVER
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import LEADER, ConfigChange
 from nodedb_node.raft.progress import Progress
@@ -55,7 +56,7 @@ class PlacementReconciler:
         self._leaving = False
         self._led: dict[GroupId, float] = {}  # when this worker became each group's leader
         self._next = loop.call_soon(self._schedule_step)
-        raft_log.damaged.on_change = lambda: self.update_cluster(self.cluster)
+        raft_log.replicas.on_damage = lambda: self.update_cluster(self.cluster)
 
     def update_cluster(self, cluster: Cluster) -> None:
         """Sets the cluster description to reconcile with, and schedules a check."""
@@ -148,8 +149,8 @@ class PlacementReconciler:
 
     def _is_replica_damaged(self, raft: Raft, member: NodeNumber) -> bool:
         if member == raft.node:
-            return raft.group in self._log.damaged.groups
-        return self._log.damaged.is_reported(raft.group, member, raft.members[member])
+            return self._log.replicas.state(raft.group) in HANDS_OVER
+        return self._log.replicas.is_reported_damaged(raft.group, member, raft.members[member])
 
     def _awaits_split(self, view: GroupView) -> bool:
         """Whether a membership change must wait for the group's pending split, so that the child is not moved along.

@@ -6,7 +6,6 @@ its vShard's rows already include (csrc/groups/apply.h). Does I/O: it opens the 
 
 import os
 import select
-from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from functools import partial
@@ -213,9 +212,6 @@ def open_log(
         names=ClusterMemberMap(NodeNumber(boot.member), boot.cluster, split.first_vshard),
     )
     snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.stored_vshards, wal.floor_bytes)
-    for number in table.own:  # the last process may have ended before it had deleted the rows of an empty child
-        if not held[number].index and split.has_rows(number):
-            deque(snapshots.clear(number), maxlen=0)
     starting = may_write = True  # the replay writes its own checkpoints during startup, until the disk is full
 
     def make_room() -> None:
@@ -240,6 +236,6 @@ def open_log(
             [group for group in opened.groups if not vshards.isdisjoint(split.stored_vshards(group))] if vshards else []
         )
 
-    opened.damaged.marked = damaged_groups
+    opened.replicas.marked = damaged_groups
     starting = False
     return opened

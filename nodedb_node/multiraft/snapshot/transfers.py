@@ -31,7 +31,7 @@ from nodedb_node.multiraft.snapshot.work import (
 )
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.core import Raft
-from nodedb_node.raft.messages import InstallSnapshot, LogIndex, Micros, Role
+from nodedb_node.raft.messages import InstallSnapshot, LogIndex, Micros, Position, Role
 from nodedb_node.raft.progress import SNAPSHOT
 
 COUNT_BITS = 24  # a transfer's id is (process generation << COUNT_BITS) + a counter
@@ -66,6 +66,8 @@ class TransferManager:
         self._member = names.member  # maps (group, remote worker process) to that replica's Raft member number
         self.changed = False  # there may be new disk work, messages or commits for take() to return
         self.installing: dict[GroupId, PendingInstall] = {}
+        # Called right after Raft has learnt of an install's end, with the store's new position, or None if it failed.
+        self.on_install_ended: Callable[[GroupId, Position | None], None] = lambda group, position: None
         self.limits, self._rafts, self._touch, self._applied = limits, rafts, touch, applied
         self._sender = SnapshotSender(limits, _first_transfer_id(generation), now_us)
         self._receiver = SnapshotReceiver(limits)
@@ -327,6 +329,7 @@ class TransferManager:
         if row is not None and row.manifest == manifest:
             self._end_install(now_us, manifest)
             self._applied(group, manifest.index)
+            self.on_install_ended(group, (manifest.index, manifest.entry_term))
 
     def _end_install(self, now_us: Micros, manifest: Manifest) -> None:
         """Tells Raft that the snapshot is installed, and releases the later commits that were held back meanwhile."""
@@ -358,6 +361,7 @@ class TransferManager:
         held = self._held.pop(group, None)
         if held:
             self._late.append(held)
+        self.on_install_ended(group, None)
 
     def defer_commits(self, committed: Committed) -> bool:
         """Holds back the commits, and returns True, if their group is installing a snapshot."""
