@@ -215,11 +215,11 @@ groups:
           summary: 'the event loop of {{ $labels.process }} is blocked'
           runbook: docs/runbook.md#nodedbheartbeatold
       - alert: NodedbOverload
-        expr: 'rate(nodedb_overload_refusals_total[5m]) > 0'
+        expr: 'rate(nodedb_overload_refusals_total[5m]) > 0 or (rate(nodedb_client_wait_seconds_total[5m]) > 1 and ignoring (reason) rate(nodedb_command_seconds_sum[5m]) > 0.25 * rate(nodedb_command_seconds_count[5m]))'
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'worker {{ $labels.core }} refuses commands because a queue is full'
+          summary: 'worker {{ $labels.core }} refuses commands, or its clients wait long{{ with $labels.reason }} for {{ . }}{{ end }}'
           runbook: docs/runbook.md#nodedboverload
       - alert: NodedbDeadlines
         expr: 'rate(nodedb_deadline_refusals_total[5m]) > 0'

@@ -484,6 +484,8 @@ class Worker:
         self.log.cold, self.log.slow = self.engines.state > EngineState.FILLING, self.link.is_slow
         self._memory_limits.update()
         self.metrics.store_limit_bytes = self._memory_limits.rows_limit
+        self.sessions.timer.tick()
+        admin.profiler.tick()
         admin.record_sync_latency(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:
             self.documents.publish_changes()
@@ -502,6 +504,7 @@ class Worker:
         self.statistics.publish()
         self.link.log_clock_offset()
         self.link.pace_snapshots()
+        self.link.report_load_if_alone()
         self.turns.enable_fast_path()
         return unfinished or self.log.busy
 

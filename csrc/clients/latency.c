@@ -73,7 +73,7 @@ void latency_on_flush(nd_engine *e, conn *c, uint64_t now_us)
         t->earlier.arrived_us = 0;
         t->arrived_us = t->since_us = now_us;
         t->ready_us = t->ready_us ? now_us : 0;
-        t->is_voluntary = c->waiting || is_unread;
+        t->is_voluntary = c->waiting || c->python == PY_RUNS || is_unread;
     }
     if (conn_has_unanswered_commands(c) || c->commands == t->counted)
         return;

@@ -261,6 +261,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->store = store;
     e->tab = tab;
     e->m = metrics;
+    memset(e->m->info.topics, 0, sizeof e->m->info.topics); /* the predecessor's */
     e->m->clients_limit_bytes = cfg->clients_bytes_max;
     e->refuse = -1;
     e->level = ND_APPLY_LEVEL;

@@ -31,6 +31,13 @@ void nd_engine_note_engine_wait(nd_engine *e, uint32_t idx, uint32_t gen)
         c->timing.known_reason = ND_WAIT_ENGINE + 1;
 }
 
+void nd_engine_note_voluntary_wait(nd_engine *e, uint32_t idx, uint32_t gen)
+{
+    conn *c = conn_find(e, idx, gen);
+    if (c)
+        c->timing.is_voluntary = true;
+}
+
 /* Returns what holds up the reads or writes of worker `peer` - 1, or of this one if `peer` is 0. */
 static uint8_t reason_at(const nd_engine *e, uint32_t peer, bool writes)
 {
@@ -83,7 +90,7 @@ void nd_engine_report_waits(nd_engine *e, uint64_t elapsed_us)
             continue;
         seen++;
         conn_timing *t = &c->timing;
-        const bool is_waiting = latency_is_waiting(c);
+        const bool is_waiting = latency_is_waiting(c) && !t->is_voluntary;
         t->is_voluntary |= c->full && c->watch_out;
         t->unreported_us += is_waiting && t->since_us && now_us > t->since_us ? now_us - t->since_us : 0;
         t->since_us = is_waiting ? now_us : 0;

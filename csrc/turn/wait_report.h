@@ -19,6 +19,8 @@ nd_queue_facts nd_engine_queue_facts(const nd_engine *e);
 void nd_engine_report_waits(nd_engine *e, uint64_t elapsed_us);
 /* Notes that the command that Python runs for the connection waits for an engine. */
 void nd_engine_note_engine_wait(nd_engine *e, uint32_t conn, uint32_t gen);
+/* Notes that the client has asked that command to take time, which is then no latency. */
+void nd_engine_note_voluntary_wait(nd_engine *e, uint32_t conn, uint32_t gen);
 /* cffi:end */
 
 void wait_report_on_close(nd_engine *e, conn *c);

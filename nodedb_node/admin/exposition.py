@@ -22,7 +22,14 @@ from nodedb_node.membership.cluster import REPLICAS, node_of
 from nodedb_node.membership.swim.datagrams import DropReason
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import StallReason
-from nodedb_node.native.metrics import GroupRow, Histogram, IndexRow, bucket_lower_bound, histogram_bucket_index
+from nodedb_node.native.metrics import (
+    GroupRow,
+    Histogram,
+    IndexRow,
+    WaitReason,
+    bucket_lower_bound,
+    histogram_bucket_index,
+)
 from nodedb_node.placement.tracker import PHASES
 from nodedb_node.raft.messages import Role
 
@@ -77,6 +84,7 @@ def metric_families(facts: NodeFacts, loops: tuple[LoopMetrics, ...]) -> Iterato
             metric, _index_or_table_samples(metric, ((w.worker, w.counters.tables) for w in facts.workers))
         )
     yield from _group_metrics(facts)
+    yield from _wait_metrics(facts)
     for metric in registry.COMMAND_METRICS:
         yield _counter_or_gauge(
             metric,
@@ -92,6 +100,12 @@ def metric_families(facts: NodeFacts, loops: tuple[LoopMetrics, ...]) -> Iterato
         registry.LOOP_ERRORS,
         (([loop.name, kind], count) for loop in loops for kind, count in sorted(loop.errors.items())),
     )
+
+
+def _wait_metrics(facts: NodeFacts) -> Iterator[Metric]:
+    rows = [([str(one.worker), why.label], one.counters.waits[why]) for one in facts.workers for why in WaitReason]
+    yield _counter_or_gauge(registry.WAITING, ((labels, row.connections) for labels, row in rows))
+    yield _counter_or_gauge(registry.WAITED, ((labels, row.waited_us / 1e6) for labels, row in rows))
 
 
 def _node_metrics(facts: NodeFacts) -> Iterator[Metric]:

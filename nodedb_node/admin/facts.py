@@ -73,7 +73,7 @@ class ProcessFacts(Struct, frozen=True, kw_only=True):
     usage: ResourceUsage | None
     cores: tuple[int, ...] = ()
     port: int | None = None
-    commands: Mapping[str, CommandRow] = {}  # read only together with `usage`
+    commands: Mapping[str, CommandRow] = {}  # read only on request
     groups: int = 0
     vshards: int = 0
 

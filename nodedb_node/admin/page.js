@@ -7,6 +7,7 @@
   const POINTS_MAX = 90; // of the line in a tile: three minutes
   const POINTS_MIN = 10; // with fewer it begins further to the right
   const MANY_GROUPS = 64;
+  const BUSIEST_SHOWN = 5;
   const EVENTS_SHOWN = 12;
   const HEAT_FROM = [0.05, 10, 100, 1000, 10000]; // per second; below the first a group is idle
 
@@ -406,6 +407,59 @@
     table(byId("jobs"), ["job", "runs", "time each", "now"], rows);
   }
 
+  const percent = (part, digits = 0) => `${(100 * part).toFixed(digits)} %`;
+
+  function waits(now) {
+    const rows = now.workers.map((worker) => {
+      const recent = worker.recent || { load: 0, waiting: {} };
+      const cores = now.processes.find((one) => one.name === `worker-${worker.worker}`).cores;
+      const waiting = Object.entries(recent.waiting).map(([reason, mean]) => `${reason} ${mean}`).join(", ");
+      const row = [`worker ${worker.worker}`, cores.length > 1 ? `any of ${cores.length}` : count(cores[0]), percent(recent.load)];
+      row.push(time(recent.command_us_p99), [waiting || "–", waiting && now.limited_by.name !== "none"]);
+      return [...row, bytes(worker.rows_limit_bytes), bytes(worker.clients_limit_bytes), recent.uses_journal ? "in use" : "–"];
+    });
+    table(byId("top-workers"), ["worker", "core", "load", "p99", "waiting clients", "limit for rows", "limit for clients", "journal"], rows);
+  }
+
+  // ---- the busiest commands, clients and keys: they need a user's login, which stays in this script's memory ----
+
+  let watcher = null; // the login, while the lists are shown
+
+  function setWatcher(login, note) {
+    watcher = login;
+    say(byId("top-watch"), login ? "Stop" : "Show the busiest");
+    say(byId("top-note"), note);
+    byId("top-lists").hidden = true;
+  }
+
+  async function sample(login) {
+    const body = JSON.stringify({ commands: [["LATENCY", "TOP", String(POLL_MS / 2)]], ...login });
+    const answer = await fetch("/query", { method: "POST", headers: { "content-type": "application/json" }, body });
+    if (answer.status === 429) return; // the console's queries go first
+    if (!answer.ok) throw new Error((await answer.text()).trim());
+    const [reply] = await answer.json();
+    if (reply.error) throw new Error(reply.error);
+    if (watcher !== login) return;
+    const report = JSON.parse(reply);
+    for (const kind of ["command", "client", "key"]) {
+      const row = (one) => [one.name, percent(one.time, 1), count(one.calls_per_second), bytes(one.bytes_per_second), one.detail];
+      table(byId(`top-${kind}s`), [kind, "time", "calls/s", "bytes/s", "details"], report[`${kind}s`].slice(0, BUSIEST_SHOWN).map(row));
+    }
+    say(byId("top-note"), report.notes.join("; "));
+    byId("top-lists").hidden = false;
+  }
+
+  byId("top-login").addEventListener("submit", async (event) => {
+    event.preventDefault();
+    if (watcher) return setWatcher(null, "");
+    const login = { user: byId("user").value || "default", password: byId("password").value || null };
+    setWatcher(login, "measuring…");
+    while (watcher === login) {
+      if (!document.hidden) await sample(login).catch((error) => watcher === login && setWatcher(null, error.message));
+      await new Promise((resolve) => setTimeout(resolve, POLL_MS / 2));
+    }
+  });
+
   // ---- asking ----
 
   async function look() {
@@ -417,7 +471,7 @@
       if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
       const now = await answer.json();
       answeredAt = performance.now();
-      for (const part of [heading, notes, tiles, map, processes, cluster, events, moves, zones, busiest, indexes, jobs]) part(now);
+      for (const part of [heading, notes, tiles, waits, map, processes, cluster, events, moves, zones, busiest, indexes, jobs]) part(now);
       earlier = now;
       earlier.answeredAt = answeredAt;
       name(document.body, "");

@@ -656,6 +656,20 @@ COMMAND_SECONDS = MetricDefinition(
 )
 COMMAND_METRICS: tuple[MetricDefinition, ...] = (COMMAND_CALLS, COMMAND_SECONDS)
 
+WAITING = _define_node_gauge(
+    "waiting_clients",
+    "connections",
+    "Clients that wait for a reply now, by what they wait for.",
+    ("core", "reason"),
+)
+WAITED = _define_time_counter(
+    "client_wait_seconds",
+    "waited_us",
+    "Time that clients have waited for replies. Its rate is the mean number of waiting clients.",
+    ("core", "reason"),
+)
+WAIT_METRICS: tuple[MetricDefinition, ...] = (WAITING, WAITED)
+
 GROUPS_LED = _define_gauge("groups_led", "led", "groups", "Raft groups that this worker leads.")
 GROUPS_STUCK = _define_gauge(
     "groups_stuck", "stuck", "groups", "Raft groups that are stuck: leaderless, halted, quarantined or stalled."
@@ -740,5 +754,5 @@ LOOP_METRICS: tuple[MetricDefinition, ...] = (LOOP_RUNS, LOOP_SECONDS, LOOP_ERRO
 
 ALL: tuple[MetricDefinition, ...] = (
     *(*NODE_METRICS, *PEER_METRICS, *PROCESS_METRICS, *LANE_METRICS, *WORKER_METRICS, *INDEX_METRICS, *TABLE_METRICS),
-    *(*GROUP_SUMS, *GROUP_METRICS, MEMBER_BEHIND, *COMMAND_METRICS, *LOOP_METRICS),
+    *(*GROUP_SUMS, *GROUP_METRICS, MEMBER_BEHIND, *WAIT_METRICS, *COMMAND_METRICS, *LOOP_METRICS),
 )

@@ -64,14 +64,15 @@ class FactsCollector:
         self.peers = PeerFacts()
         self.admin_refusals = 0
 
-    def facts(self, *, usage: bool) -> NodeFacts:
-        """Reads the node's current facts, including the processes' resource usage only if `usage` is set."""
+    def facts(self, *, usage: bool, commands: bool = False) -> NodeFacts:
+        """Reads the node's current facts, including the processes' resource usage only if `usage` is set.
+        The commands' counters are read with either flag."""
         boot, read_at_us = self._boot, now_us()
         config = boot.config
         mirroring, kept_log_bytes = self.mirroring()
         moves, busiest = self.placement() if usage else ((), ())
         workers = tuple(
-            self._read_process_facts(Process(worker + 1), read_at_us, usage) for worker in range(boot.workers)
+            self._read_process_facts(Process(worker + 1), read_at_us, usage, commands) for worker in range(boot.workers)
         )
         splits = {group: row.start for one in workers for group, row in one.counters.groups.items() if row.start}
         splits |= self.cluster.children if self.cluster else {}
@@ -92,7 +93,7 @@ class FactsCollector:
             http_port=boot.ports.http,
             draining=self.draining,
             disk=_read_disk_usage(boot.data_dir),
-            control=self._read_process_facts(CONTROL, read_at_us, usage),
+            control=self._read_process_facts(CONTROL, read_at_us, usage, commands),
             workers=workers,
             limits=HealthThresholds(
                 floor_bytes=config.wal.floor_bytes,
@@ -147,7 +148,7 @@ class FactsCollector:
                 found.append((process_name(process), shown))
         return tuple(found)
 
-    def _read_process_facts(self, process: Process, now_us: int, usage: bool) -> ProcessFacts:
+    def _read_process_facts(self, process: Process, now_us: int, usage: bool, commands: bool) -> ProcessFacts:
         boot, block = self._boot, self._lives.block(process)
         state, pid, generation = self._lives.life(process)
         alive = state is not ProcessState.DOWN and pid > 0
@@ -164,7 +165,7 @@ class FactsCollector:
             counters=block,
             usage=self._cached_usage(pid, now_us) if alive and usage else None,
             cores=_allowed_cores(pid) if alive and usage else (),
-            commands=self._lives.commands(process) if usage else {},
+            commands=self._lives.commands(process) if usage or commands else {},
             port=None if worker is None else boot.ports.workers[worker],
             groups=len(groups) + sum(bool(row.start) for row in block.groups.values()),
             vshards=sum(map(len, groups.values())),

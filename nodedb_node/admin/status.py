@@ -15,6 +15,14 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from nodedb_node.admin.activity import (
+    NO_BOTTLENECK,
+    Bottleneck,
+    WorkerActivity,
+    busiest_commands,
+    find_wait_bottleneck,
+    worker_activity,
+)
 from nodedb_node.admin.events import StatusEvent
 from nodedb_node.admin.facts import (
     MemberLiveness,
@@ -35,7 +43,7 @@ from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus
 from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
-from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
+from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow, WaitReason
 from nodedb_node.partition import ranges
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import MoveProgress
@@ -65,7 +73,7 @@ class ProcessStatus(Struct, frozen=True, kw_only=True):
 
 class RecentActivity(Struct, frozen=True, kw_only=True):
     """One worker's activity during the document's interval. Quantiles are upper bounds. A command's latency runs from
-    parsing it to writing its reply."""
+    its arrival in the socket to its reply."""
 
     reads_per_second: float
     writes_per_second: float
@@ -75,6 +83,9 @@ class RecentActivity(Struct, frozen=True, kw_only=True):
     command_us_p99: int
     wal_sync_us_p99: int
     loop_stall_us_p99: int
+    load: float = 0.0  # the part of the time for which its event loop ran
+    waiting: dict[str, float] = {}  # the mean number of waiting clients, by reason
+    uses_journal: bool = False
 
 
 class WorkerStatus(Struct, frozen=True, kw_only=True):
@@ -103,6 +114,9 @@ class WorkerStatus(Struct, frozen=True, kw_only=True):
     ring_depth_bytes_p99: int
     ring_full: int
     recent: RecentActivity | None = None
+    waited_seconds: dict[str, float] = {}  # its clients' total waiting time, by reason
+    rows_limit_bytes: int = 0  # this limit and the next move with what the other processes use
+    clients_limit_bytes: int = 0
 
 
 class SearchIndexStatus(Struct, frozen=True, kw_only=True):
@@ -216,13 +230,6 @@ class PeriodicJobStatus(Struct, frozen=True, kw_only=True):
     last_error: str
 
 
-class Bottleneck(Struct, frozen=True):
-    """The node's current bottleneck. `name` is stable, and `detail` is for people."""
-
-    name: str
-    detail: str
-
-
 class StatusDocument(Struct, frozen=True, kw_only=True):
     """The complete status document."""
 
@@ -305,7 +312,7 @@ def build_status_document(
         checks=checks,
         uptime_seconds=now.uptime_seconds,
         interval_seconds=interval,
-        limited_by=worst_bottleneck(now, pairs),
+        limited_by=worst_bottleneck(now, pairs, interval),
         clients_host=now.clients_host,
         clients_port=now.clients_port,
         http_host=now.http_host,
@@ -604,12 +611,24 @@ def _worker_status(worker: ProcessFacts, earlier: ProcessFacts | None, interval:
         ring_depth_bytes_p99=histograms["ring_depth_bytes"].quantile(0.99),
         ring_full=values["ring_tx_full"],
         recent=_recent_activity(worker, earlier, interval) if earlier and interval else None,
+        waited_seconds={reason.label: worker.counters.waits[reason].waited_us / 1e6 for reason in WaitReason},
+        rows_limit_bytes=values["store_limit_bytes"],
+        clients_limit_bytes=values["clients_limit_bytes"],
     )
+
+
+def _activity(worker: ProcessFacts, earlier: ProcessFacts, interval: float) -> WorkerActivity:
+    assert worker.worker is not None
+    return worker_activity(worker.worker, worker.cores, earlier.counters, worker.counters, interval)
 
 
 def _recent_activity(worker: ProcessFacts, earlier: ProcessFacts, interval: float) -> RecentActivity:
     commands = histogram_since("command_us", worker, earlier)
+    activity = _activity(worker, earlier, interval)
     return RecentActivity(
+        load=activity.load,
+        waiting=activity.waiting,
+        uses_journal=counter_increase("journal_appends", worker, earlier) > 0,
         reads_per_second=round(counter_increase("commands_read", worker, earlier) / interval, 1),
         writes_per_second=round(
             (counter_increase("commands_write", worker, earlier) + counter_increase("commands_noop", worker, earlier))
@@ -656,33 +675,30 @@ STALL_US_SLOW = 50_000
 DISK_NEAR = 2
 
 
-def worst_bottleneck(now: NodeFacts, pairs: Pairs) -> Bottleneck:
+def worst_bottleneck(now: NodeFacts, pairs: Pairs, interval: float | None) -> Bottleneck:
     """Returns the node's most severe bottleneck, or `none`."""
-    return next(_find_bottlenecks(now, pairs), Bottleneck("none", "no known bottleneck"))
+    return next(_find_bottlenecks(now, pairs, interval), NO_BOTTLENECK)
 
 
-def _find_bottlenecks(now: NodeFacts, pairs: Pairs) -> Iterator[Bottleneck]:
+def _find_bottlenecks(now: NodeFacts, pairs: Pairs, interval: float | None) -> Iterator[Bottleneck]:
     nospace = [worker.name for worker, _ in pairs if worker.counters.values["nospace"]]
     if nospace:
         yield Bottleneck("disk_space", f"{', '.join(nospace)} refuse writes: free disk space below {now.data_dir}")
     down = [worker.name for worker, _ in pairs if worker.state is ProcessState.DOWN]
     if down:
         yield Bottleneck("process_down", f"{', '.join(down)} not running: its keys are not served")
-    for name, words, text in (
-        (
-            "overload",
-            "overload_refusals",
-            "commands were refused because a queue was full: add workers or reduce the load",
-        ),
-        (
-            "ring_full",
-            "ring_tx_full",
-            "messages between workers found a full ring: use the workers' own ports, or raise [ring] bytes",
-        ),
-    ):
-        count = sum(counter_increase(words, worker, earlier) for worker, earlier in pairs if earlier is not None)
-        if count:
-            yield Bottleneck(name, f"{count} {text}")
+    known = [(worker, earlier) for worker, earlier in pairs if earlier is not None]
+    if count := sum(counter_increase("overload_refusals", *pair) for pair in known):
+        yield Bottleneck(
+            "overload", f"{count} commands were refused because a queue was full: add workers or reduce the load"
+        )
+    if interval:
+        commands = busiest_commands([(earlier.commands, worker.commands) for worker, earlier in known], interval)
+        if found := find_wait_bottleneck([_activity(*pair, interval) for pair in known], commands):
+            yield found
+    if count := sum(counter_increase("ring_tx_full", *pair) for pair in known):
+        advice = "use the workers' own ports, or raise [ring] bytes"
+        yield Bottleneck("ring_full", f"{count} messages between workers found a full ring: {advice}")
     for name, source, limit, text in (
         ("disk_latency", "wal_sync_us", SYNC_US_SLOW, "log syncs take up to {ms} ms (p99): the disk is slow or shared"),
         (

@@ -151,7 +151,10 @@ def _balanced_split_point(of: AdminClient, group: int, by: str) -> int | None:
     if not 0 <= group < len(found.groups) or len(set(found.groups[group].vshards)) == 1:
         return None
     rows = [row for row in found.vshards if row.group == group]
-    weights = [{"load": row.commands_per_second, "bytes": row.bytes, "vectors": row.vectors}[by] for row in rows]
+    weights = [
+        {"load": round(row.cores * 1e6) + row.commands_per_second, "bytes": row.bytes, "vectors": row.vectors}[by]
+        for row in rows
+    ]
     if len(weights) < 2 or not any(weights):
         raise StartError(ExitCode.UNAVAILABLE, f"no {by} measured for group {group}: give --at, or neither option")
     return rows[best_split_point(weights)[0]].vshard

@@ -14,6 +14,7 @@ from nodedb_node.errors import ExitCode, StartError
 VERBS = {
     "start": "Start a node in the foreground.",
     "status": "Show what a running node is doing.",
+    "top": "Show what clients wait for, and who causes it.",
     "doctor": "Check this machine and data directory.",
     "check": "Find and repair damaged keys.",
     "scrub": "Verify the stored rows of a running node.",

@@ -105,8 +105,10 @@ def format_status(raw: bytes, who: str, groups: bool) -> list[str]:
     ]
 
 
-def watch_status(look: Callable[[], list[str]], found: list[str], screen: bool) -> NoReturn:
-    """Prints the status every two seconds until Ctrl-C, also while the node is down. On a terminal, each output
+def watch_status(
+    look: Callable[[], list[str]], found: list[str], screen: bool, pause_s: float = WATCH_SECONDS
+) -> NoReturn:
+    """Prints the status after each pause until Ctrl-C, also while the node is down. On a terminal, each output
     replaces the previous one and is cut to the window's size."""
     # KeyboardInterrupt is lost where an exception cannot be raised, as in a destructor. All output is flushed.
     signal.signal(signal.SIGINT, lambda *_: os._exit(130))
@@ -118,7 +120,7 @@ def watch_status(look: Callable[[], list[str]], found: list[str], screen: bool) 
             )
         elif found:
             click.echo("\n".join(found))
-        time.sleep(WATCH_SECONDS)
+        time.sleep(pause_s)
         try:
             found = look()
         except StartError as error:

@@ -7,7 +7,7 @@ import click
 from nodedb_node.cli.ask import AdminClient, with_node_options
 from nodedb_node.cli.format import format_bytes, format_table
 from nodedb_node.cli.progress import wait_for_group, wait_for_move
-from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.errors import ExitCode
 from nodedb_node.partition import VSHARDS
 from nodedb_node.placement.overview import VShardRow, busiest_vshards
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
@@ -27,10 +27,6 @@ def command() -> None:
 def list_vshards(top: int | None, **asked: str | None) -> int:
     """Show each vShard's group, size and load during the last few seconds. Size and cores are estimates."""
     found = AdminClient(**asked).fetch_placement()
-    if not found.copies:
-        raise StartError(
-            ExitCode.UNAVAILABLE, "this node is alone and measures no vShards: nodedb-node status --groups"
-        )
     for line in format_table(COLUMNS, map(_format_row, busiest_vshards(found.vshards, top) if top else found.vshards)):
         click.echo(line)
     if missing := VSHARDS - len(found.vshards):

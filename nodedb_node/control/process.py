@@ -327,7 +327,7 @@ class ControlProcess:
         if self._balancer:
             return await self._balancer.overview()
         self._splitting.resend_pending()
-        return single_node_overview(self._membership.members.cluster, self._leaders.splits)
+        return single_node_overview(self._membership.members.cluster, self._leaders.splits, self._replica_states())
 
     def _own_report(self) -> NodeReport:
         own = local_node_report(self._sources.facts(usage=False), self._samples[0] if self._samples else None)
@@ -527,7 +527,7 @@ class ControlProcess:
     def _sample_metrics(self) -> None:
         began = time.perf_counter()
         try:
-            self._samples = [*self._samples[-1:], self._sources.facts(usage=False)]
+            self._samples = [*self._samples[-1:], self._sources.facts(usage=False, commands=True)]
             self._events = events.with_new_events(self._events, self._samples[0], self._samples[-1])
         except Exception as error:  # noqa: BLE001 - counted and shown; a report that fails must not end control
             self._sampling.record_error(error)

@@ -12,7 +12,7 @@ from html import escape
 from nodedb_node.loadtest.charts import Axis, Line, format_duration, format_number, logarithmic_axis, render_chart
 from nodedb_node.loadtest.latency import decode_histogram
 from nodedb_node.loadtest.result import RateStepResult, Result
-from nodedb_node.loadtest.text import step_warnings
+from nodedb_node.loadtest.text import format_waits, step_warnings
 
 CURVE = (0, 25, 50, 75, 90, 95, 99, 99.5, 99.9, 99.95, 99.99, 99.999)
 CURVE_TICKS = (0, 90, 99, 99.9, 99.99, 99.999)
@@ -71,6 +71,8 @@ def summary_sentences(result: Result) -> Iterator[str]:
     """The test's conclusions, in a sentence each."""
     if result.knee is not None:
         yield f"It keeps up with {result.knee:,.0f} requests a second: this is the knee."
+    if (fastest := max(result.steps, key=lambda step: step.per_second, default=None)) and fastest.waits:
+        yield f"At {fastest.per_second:,.0f} requests/s, {format_waits(fastest)}."
     if result.verified is not None:
         found = result.verified
         if found.wrong:

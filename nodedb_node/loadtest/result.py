@@ -58,6 +58,7 @@ class RateStepResult(Struct, frozen=True, kw_only=True):
     broken: int
     late_ms_max: float
     cpu_us_per_request: float
+    waits: dict[str, float] = {}  # each reason's part of the time that the node's clients waited, largest first
 
 
 class TimelinePoint(Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
@@ -121,7 +122,9 @@ class _LoadTest:
         plan, verified, steps = self._plan, None, list[RateStepResult]()
         facts, around = server.fetch_info(self._link), machine.describe_machine()
         http = facts.get("nodedb_http_port", "")
-        watch = ServerMonitor(self._fetch_server_info, (plan.door.host, int(http)) if http.isdecimal() else None)
+        watch = self._watch = ServerMonitor(
+            self._fetch_server_info, (plan.door.host, int(http)) if http.isdecimal() else None
+        )
         crew = self._start_generators(plan.clients, plan.pipeline)
         try:
             with stop_on_interrupt(crew):
@@ -213,10 +216,12 @@ class _LoadTest:
                 return
             at, stage = self._at, f"{rate:,.0f}/s" if rate else "load"
             seconds = 0.0 if plan.requests else plan.seconds
+            waited = self._watch.waited_seconds()
             done = self._run_phase(
                 crew, stage, self._ops, self._phase_template(requests=plan.requests, seconds=seconds, rate=rate)
             )
-            yield step_from_phase_result(done, self._ops, at, rate or None)
+            step = step_from_phase_result(done, self._ops, at, rate or None)
+            yield msgspec.structs.replace(step, waits=self._watch.wait_shares_since(waited))
 
     def _find_saturation_rate(self, crew: GeneratorPool) -> Iterator[RateStepResult]:
         """Measures rising fractions of the closed-loop throughput, until the server falls behind."""

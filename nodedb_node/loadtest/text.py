@@ -45,8 +45,14 @@ def _format_step_measurements(step: RateStepResult) -> Iterator[str]:
         )
         hits = f"  {1 - op.totals.missed / op.totals.done:.1%} hits" if op.reads and op.totals.done else ""
         yield f"  {op.name:<{width}} {op.totals.done:>10,}  {shown}{hits}"
+    if step.waits:
+        yield f"  {format_waits(step)}"
     yield from (f"  {count:,} x {error}" for error, count in step.errors.items())
     yield from (f"  {warning}" for warning in step_warnings(step))
+
+
+def format_waits(step: RateStepResult) -> str:
+    return "the node's clients waited for: " + ", ".join(f"{why} {share:.0%}" for why, share in step.waits.items())
 
 
 def step_warnings(step: RateStepResult) -> Iterator[str]:

@@ -39,6 +39,20 @@ class ServerMonitor:
         self._thread.join(PERIOD_SECONDS * 3)
         return self._found
 
+    def waited_seconds(self) -> dict[str, float]:
+        """Returns how long the node's clients have waited so far, by reason. It is empty for other servers."""
+        document, total = self._fetch_status() if self.document else None, dict[str, float]()
+        for worker in document.workers if document else ():
+            total = {reason: total.get(reason, 0) + seconds for reason, seconds in worker.waited_seconds.items()}
+        return total
+
+    def wait_shares_since(self, before: Mapping[str, float]) -> dict[str, float]:
+        """Returns each reason's part of the waiting time since `waited_seconds` gave `before`, largest first."""
+        now = self.waited_seconds()
+        grown = sorted(((now[why] - was, why) for why, was in before.items() if now.get(why, 0) > was), reverse=True)
+        whole = sum(seconds for seconds, _ in grown)
+        return {why: share for seconds, why in grown if (share := round(seconds / whole, 2))}
+
     def _run(self) -> None:
         document, info = self.document, {} if self.document else self._fetch_info()
         while not self._stop.wait(PERIOD_SECONDS):

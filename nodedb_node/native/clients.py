@@ -7,12 +7,15 @@ from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import ConnectionInfo, Engine
+from nodedb_node.native.metrics import WaitReason
 
 PAUSE_NONE: int = lib.ND_PAUSE_NONE
 PAUSE_WRITES: int = lib.ND_PAUSE_WRITES
 PAUSE_ALL: int = lib.ND_PAUSE_ALL
 QUIET_OFF: int = lib.ND_QUIET_OFF
 QUIET_NEXT: int = lib.ND_QUIET_NEXT
+SLOW_ARGUMENTS_MAX: int = lib.ND_SLOW_ARGS_MAX
+SLOW_ARGUMENT_BYTES: int = lib.ND_SLOW_ARG_BYTES
 
 
 class Connection(NamedTuple):
@@ -38,6 +41,11 @@ class Connection(NamedTuple):
     monitors: bool
     owed: int  # replies, ready or not, that have not reached the output buffer
     watched: int = 0  # number of distinct watched keys
+    commands: int = 0  # this and the next three are totals
+    bytes_in: int = 0
+    bytes_out: int = 0
+    waited_us: int = 0
+    waits_for: str = ""  # the label of a WaitReason
 
 
 class SlowCommand(NamedTuple):
@@ -50,6 +58,8 @@ class SlowCommand(NamedTuple):
     argc: int
     arguments: list[tuple[int, bytes]]  # the length and a prefix of each of the first arguments
     took_us: int
+    address: str = ""  # of a client of the PostgreSQL port
+    name: bytes = b""
 
 
 class ClientConnections:
@@ -73,7 +83,8 @@ class ClientConnections:
             c.conn, c.gen, bool(c.blocked), bool(c.closing), tuple(c.subscriptions)[:3], c.queued, c.input,
             c.input_room, c.argument_bytes, c.queued_bytes, c.output_room, c.output, c.replies, c.reply_bytes, c.memory,
             bool(c.writing), ffi.string(c.command).decode(), bool(c.subscriptions[3]), c.owed,
-            self._count_watched_keys(c.conn),
+            self._count_watched_keys(c.conn), c.commands, c.bytes_in, c.bytes_out, c.waited_us,
+            WaitReason(c.wait_reason).label if c.wait_reason >= 0 else "",
         )  # fmt: skip
 
     def _count_watched_keys(self, conn: int) -> int:

@@ -265,6 +265,15 @@ def read_command_counters(metrics: Any) -> dict[str, CommandRow]:
     return decode_commands(ffi.buffer(metrics, BLOCK_BYTES)[:])
 
 
+def read_counters(metrics: Any) -> ProcessCounters:
+    return decode(memoryview(ffi.buffer(metrics, BLOCK_BYTES)))
+
+
+def read_error_counts(metrics: Any) -> dict[str, int]:
+    """Returns how many errors a worker's clients have got, by code."""
+    return {ffi.string(row.code).decode(): row.count for row in takewhile(lambda row: row.count, metrics.info.errors)}
+
+
 def decode_commands(raw: bytes | memoryview) -> dict[str, CommandRow]:
     """Returns the counters of the commands that a process has received or run, by name, from its block's bytes."""
     rows = _COMMAND_WORDS.iter_unpack(raw[_COMMANDS_AT:])

@@ -31,3 +31,7 @@ def report_waits(engine: Engine, elapsed_us: int) -> None:
 
 def note_engine_wait(engine: Engine, conn: int, gen: int) -> None:
     lib.nd_engine_note_engine_wait(engine.handle, conn, gen)
+
+
+def note_voluntary_wait(engine: Engine, conn: int, gen: int) -> None:
+    lib.nd_engine_note_voluntary_wait(engine.handle, conn, gen)

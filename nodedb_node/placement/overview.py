@@ -14,9 +14,9 @@ from nodedb_node.placement import load
 from nodedb_node.placement.planner import Plan, format_numbered
 from nodedb_node.placement.shares import GroupCpuCost
 from nodedb_node.placement.steps import MoveReplica, Split, Step
-from nodedb_node.placement.survey import ClusterView, GroupView
+from nodedb_node.placement.survey import ClusterView, GroupView, build_cluster_view
 from nodedb_node.placement.tracker import MoveProgress
-from nodedb_node.rpc.reports import NodeReport
+from nodedb_node.rpc.reports import NodeReport, PlacementReport
 
 
 class GroupRow(Struct, frozen=True):
@@ -144,10 +144,10 @@ def vshard_rows(survey: ClusterView, idle: bool = True) -> list[VShardRow]:
         if group.leader and group.state is not None:
             price = prices.get(group.number, GroupCpuCost()).lead
             vectors = group.state.vectors or [0] * len(group.state.bytes)
-            measured = zip(group.state.bytes, group.state.commands_per_second, vectors, strict=True)
-            for vshard, (size, rate, count) in zip(range(group.first, group.last + 1), measured, strict=False):
-                if rate or idle:
-                    cores = round(rate * price, 3)
+            measured = zip(group.state.bytes, group.rates, group.cpu_us, vectors, strict=True)
+            for vshard, (size, rate, us, count) in zip(range(group.first, group.last + 1), measured, strict=False):
+                if rate or us or idle:
+                    cores = round(us / 1e6 + rate * price, 6)
                     rows.append(VShardRow(vshard, group.number, group.leader, size, rate, cores, count))
     return sorted(rows, key=lambda row: row.vshard)
 
@@ -157,10 +157,15 @@ def busiest_vshards(rows: Iterable[VShardRow], count: int) -> list[VShardRow]:
     return sorted(rows, key=lambda row: (-row.cores, -row.commands_per_second, -row.bytes))[:count]
 
 
-def single_node_overview(cluster: Cluster, applied: Container[int] = ()) -> Overview:
+def single_node_overview(
+    cluster: Cluster, applied: Container[int] = (), own: PlacementReport | None = None
+) -> Overview:
     """Returns the overview of a single-node cluster. `applied` has the child groups whose splits are complete."""
     number = cluster.nodes[0].number
     leaders = [number if group < cluster.groups or group in applied else 0 for group in range(cluster.count)]
     rows = tuple(GroupRow(at, run, leaders[at], (number,), (), False) for at, run in enumerate(cluster.ranges()))
     notes = ("this node is alone and leads every group",)
-    return Overview(epoch=cluster.epoch, groups=rows, status=PlacementStatus(False, True, ()), notes=notes)
+    vshards = tuple(vshard_rows(build_cluster_view(cluster, {number: own}))) if own else ()
+    return Overview(
+        epoch=cluster.epoch, groups=rows, status=PlacementStatus(False, True, ()), notes=notes, vshards=vshards
+    )

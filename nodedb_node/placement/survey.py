@@ -60,6 +60,16 @@ class GroupView(NamedTuple):
     def commands_per_second(self) -> int:
         return sum(self.rates)
 
+    @property
+    def cpu_us(self) -> tuple[int, ...]:
+        """The time in commands per second, for the same vShards as `rates`. An older leader measures none."""
+        return (self.state.cpu_us if self.state else ()) or (0,) * len(self.rates)
+
+    @property
+    def weights(self) -> list[int]:
+        """The relative loads of these vShards: their time, and a microsecond for handling each command."""
+        return [us + rate for us, rate in zip(self.cpu_us, self.rates, strict=True)]
+
 
 class ClusterView(NamedTuple):
     """The cluster's observed state. `hosts` is keyed by node number, and `groups` is indexed by group number."""

@@ -49,19 +49,21 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
     outgoing: tuple[int, ...] = ()  # the former voters, during a joint change
+    follow_us: int = 0  # a follower's time in the group's commands, per second
     changing: bool = False  # a change of members is not complete
     catching_up: tuple[LearnerProgress, ...] = ()
     refusal: str = ""  # why Raft refuses the next change of members
     bytes: tuple[int, ...] = ()  # each vShard's size, starting with the group's first vShard
     commands_per_second: tuple[int, ...] = ()  # each vShard's command rate
     vectors: tuple[int, ...] = ()  # each vShard's vectors in search indexes; empty if there are none
+    cpu_us: tuple[int, ...] = ()  # each vShard's time in commands per second; empty if none, or from an older node
 
 
 class WorkerState(Struct, frozen=True, omit_defaults=True):
     """A worker's groups, and its load during the last few seconds."""
 
     groups: tuple[GroupState, ...] = ()
-    cores: float = 0.0
+    cores: float = 0.0  # with the work of its sidecars that moves with a group's leader
     write_share: float = 0.0  # the fraction of the worker's commands that were writes
     forwarded_per_second: float = 0.0
     maxmemory: int = 0  # the whole node's limit; 0 = no limit

@@ -55,7 +55,10 @@ def test_every_metric_is_in_a_part_of_the_document() -> None:
 def test_an_alert_is_sound(alert: alerts.Alert) -> None:
     exposed = {metric.exposed_name for metric in registry.ALL}
     histograms = {
-        metric.exposed_name + "_bucket" for metric in registry.ALL if metric.kind is registry.MetricType.HISTOGRAM
+        metric.exposed_name + part
+        for metric in registry.ALL
+        if metric.kind is registry.MetricType.HISTOGRAM
+        for part in ("_bucket", "_sum", "_count")
     }
     used = set(re.findall(r"nodedb_\w+", alert.expr))
     assert used <= exposed | histograms

@@ -10,7 +10,7 @@ from nodedb_node.admin.status import StatusDocument, build_status_document, loca
 from nodedb_node.cli.status import status_lines
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import StallReason
-from nodedb_node.native.metrics import GroupRow, Histogram, IndexRow, IndexState
+from nodedb_node.native.metrics import CommandRow, GroupRow, Histogram, IndexRow, IndexState, WaitReason, WaitRow
 from nodedb_node.raft.messages import Role
 from tests.admin.example import CLUSTER, MIB, block, histogram, node, with_worker
 
@@ -137,3 +137,22 @@ def test_quantile_is_an_upper_bound(values: tuple[int, ...], share: float, bound
 def test_histogram_difference() -> None:
     assert histogram(1, 5, 9).minus(histogram(5)) == Histogram(2, 10, histogram(1, 9).buckets)
     assert histogram(1).minus(histogram(5, 6)) == histogram(1)
+
+
+@pytest.mark.parametrize(
+    ("reason", "latency_us", "cpu_us", "name", "detail"),
+    [
+        (WaitReason.CPU, 3_900_000, 9_900_000, "cpu", "60 clients wait for CPU time, and a command takes 3.9 s"),
+        (WaitReason.CPU, 500, 9_900_000, "cpu", "worker-0 runs 99% of the time; EVALSHA takes 960 ms of each second"),
+        (WaitReason.LOG, 40_000, 0, "disk_latency", "the log's disk"),
+        (WaitReason.MEMORY, 40_000, 0, "memory", "memory for their buffers"),
+        (WaitReason.LOG, 2_000, 0, "none", ""),
+    ],
+)
+def test_long_waits_name_the_bottleneck(reason, latency_us, cpu_us, name, detail) -> None:
+    waits = tuple(WaitRow(60, 600_000_000) if one is reason else WaitRow() for one in WaitReason)
+    counters = msgspec.structs.replace(block({"loop_cpu_us": cpu_us}, command_us=histogram(latency_us)), waits=waits)
+    facts = with_worker(0, counters=counters, commands={"evalsha": CommandRow(9, 9, 9, 9_600_000_000)})
+    made = build_status_document(facts, EARLIER)
+    assert made.limited_by.name == name and detail in made.limited_by.detail
+    assert made.workers[0].recent.waiting == {reason.label: 60}

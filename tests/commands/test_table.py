@@ -19,6 +19,7 @@ from workers.frontend.handlers import (
     functions,
     graphs,
     keyspace,
+    profiles,
     scripts,
     search,
     search_config,
@@ -64,7 +65,7 @@ def test_who_runs_a_command() -> None:
     handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **admin.HANDLERS}
     handlers |= scripts.HANDLERS | functions.HANDLERS | search.HANDLERS | series.HANDLERS | tracking.HANDLERS
     handlers |= graphs.HANDLERS | sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS
-    handlers |= arrays.HANDLERS
+    handlers |= arrays.HANDLERS | profiles.HANDLERS
     for row in table.ROWS:
         runs_in_python = row.name in handlers
         by_engine = bool(row.flags & (Flag.SESSION | Flag.TXN | Flag.PUBSUB | Flag.SCRIPT)) or row.name == "nd.ask"

@@ -127,7 +127,8 @@ MORE = {b"readonly"} | set(b"set xadd xreadgroup xtrim zrank zrevrank".split()) 
 OURS = {row.name.encode() for row in table.ROWS if row.name.startswith(("once", "sql", "fence."))}  # the node's own
 OURS |= {row.name.encode() for row in table.ROWS if row.name.startswith(("json.", "ts.", "ft.", "graph."))}  # modules
 OURS |= {row.name.encode() for row in table.ROWS if row.family in ("array", "bf")}
-OURS |= {b"cluster|families", b"cluster|keyfamily"}
+OURS |= {b"cluster|families", b"cluster|keyfamily", b"latency|top"}
+LATER_CLIENT_FIELDS = [b"lib-name", b"lib-ver", b"tot-net-in", b"tot-net-out", b"tot-cmds", b"tot-wait-ms", b"wait"]
 OURS |= {row.name.encode() for row in table.ROWS if row.since.startswith(("7.2.", "7.4.", "8.", "9."))}
 
 
@@ -195,13 +196,13 @@ def test_a_pattern_without_end_is_refused(node: Node) -> None:
 def test_client_info_has_the_fields_of_redis(pair: tuple[RawConnection, RawConnection]) -> None:
     """Client libraries look for each by its name; also in what ACL LOG says about a client."""
     ours, theirs = (fields(one.run(b"CLIENT", b"INFO")) for one in pair)
-    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, b"lib-name", b"lib-ver"]
+    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, *LATER_CLIENT_FIELDS]
     same = (b"name", b"flags", b"db", b"multi", b"argv-mem", b"events", b"cmd", b"user", b"redir", b"resp")
     assert [ours[name] for name in same] == [theirs[name] for name in same]
     for one in pair:
         one.run(b"AUTH", b"nosuch", b"x")
     ours, theirs = (fields(one.run(b"ACL", b"LOG", b"1")) for one in pair)
-    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, b"lib-name", b"lib-ver"]
+    assert ours.pop(b"watch") == b"0" and list(ours) == [*theirs, *LATER_CLIENT_FIELDS]
     assert ours[b"cmd"] == theirs[b"cmd"] == b"auth"
 
 

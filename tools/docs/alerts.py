@@ -133,8 +133,11 @@ ALERTS = (
         "the event loop of {{ $labels.process }} is blocked",
     ),
     Alert(
-        "NodedbOverload", "rate({overload_refusals}[5m]) > 0", 5, "warning",
-        "worker {{ $labels.core }} refuses commands because a queue is full",
+        "NodedbOverload",
+        "rate({overload_refusals}[5m]) > 0 or (rate({client_wait_seconds}[5m]) > 1 and ignoring (reason) "
+        "rate({command_seconds}_sum[5m]) > 0.25 * rate({command_seconds}_count[5m]))", 5, "warning",
+        "worker {{ $labels.core }} refuses commands, or its clients wait long"
+        "{{ with $labels.reason }} for {{ . }}{{ end }}",
     ),
     Alert(
         "NodedbDeadlines", "rate({deadline_refusals}[5m]) > 0", 5, "warning",

@@ -50,8 +50,7 @@ MISSING_NEWER = {
     "[`ARRAY.*`](arrays.md) is for numeric arrays.",
     "xcfgset xidmprecord": "Use [`ONCE`](transactions.md#retry-a-write-safely) instead of idempotent producers.",
     "cluster|migration cluster|syncslots trimslots": "The cluster [moves slots itself](scaling.md).",
-    "cluster|slot-stats hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop": "Use the "
-    "[metrics](metrics.md).",
+    "cluster|slot-stats": "Use [`nodedb-node vshard list`](scaling.md#find-busy-keys).",
     "cf.add cf.addnx cf.compact cf.count cf.debug cf.del cf.exists cf.info cf.insert cf.insertnx cf.loadchunk "
     "cf.mexists cf.reserve cf.scandump": "Cuckoo filters are not implemented. [Bloom filters](bloom.md) are.",
     "cms.incrby cms.info cms.initbydim cms.initbyprob cms.merge cms.query": "Count-min sketches are not implemented. "

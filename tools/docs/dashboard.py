@@ -50,6 +50,8 @@ PANELS = (
     _rate_panel("Writes", "ops", "write_commands"),
     _rate_panel("Errors sent to clients", "ops", "error_replies"),
     _p99_panel("Commands, p99", "command_seconds"),
+    _rate_panel("Waiting clients", "short", "client_wait_seconds", "instance, reason", "{{instance}} {{reason}}"),
+    _rate_panel("Load of workers", "percentunit", "loop_cpu_seconds"),
     _p99_panel("Log syncs, p99", "wal_sync_seconds"),
     _p99_panel("Event loop delay, p99", "loop_stall_seconds"),
     Panel("Clients", "short", "{client_connections}", CORE),

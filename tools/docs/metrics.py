@@ -13,7 +13,8 @@ worker or of control, but those of the log and the store restart with their work
 process that is down keeps its counters and reports no resource usage.
 
 Names that end in `_total` are counters, and the others are gauges unless marked as histograms. Histogram bounds double,
-so quantiles are accurate to a factor of two. The label `core` is a worker's number, `process` is `control` or
+so quantiles are accurate to a factor of two; those of commands, syncs and stalls are accurate to 25%.
+The label `core` is a worker's number, `process` is `control` or
 `worker-N`, and `loop` is a background task of the control process.
 
 See also the [alert rules](alerts.yml) and the [runbook](runbook.md#alerts).
@@ -28,6 +29,7 @@ PARTS = (
     ("Search indexes", registry.INDEX_METRICS),
     ("SQL tables", registry.TABLE_METRICS),
     ("Raft groups", (*registry.GROUP_SUMS, *registry.GROUP_METRICS, registry.MEMBER_BEHIND)),
+    ("Waits", registry.WAIT_METRICS),
     ("Commands", registry.COMMAND_METRICS),
     ("Loops of the control process", registry.LOOP_METRICS),
 )

@@ -441,6 +441,13 @@ latency|latest O(1):
 latency|history O(1): event
 latency|reset O(1): [event*]
 latency|help O(1):
+latency|top O(N): [milliseconds:i]
+hotkeys|start O(1): METRICS={count:i [CPU] [NET]} [COUNT=k:i] [DURATION=seconds:i] [SAMPLE=ratio:i]
+    [SLOTS={count:i slot:i*}]
+hotkeys|stop O(1):
+hotkeys|get O(K):
+hotkeys|reset O(1):
+hotkeys|help O(1):
 memory|usage O(N): key:k [SAMPLES=count:i]
 memory|purge :
 memory|stats :

@@ -169,6 +169,15 @@ class HandlerContext(Login, Protocol):
         """Returns the reply to ROLE. The shared port is a master, since it accepts every write, and a worker's port
         has its own role. All ports of a mirror are replicas."""
 
+    def metrics_of(self, worker: int) -> Any:
+        """Any worker's nd_metrics, in shared memory."""
+
+    def cores_of(self, worker: int) -> tuple[int, ...]:
+        """The cores on which a worker may run."""
+
+    def note_voluntary_wait(self) -> None:
+        """Keeps the command's time out of the latency metrics, because the client has asked for it."""
+
     def client_line(self) -> str:
         """CLIENT INFO's line."""
 

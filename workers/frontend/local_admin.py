@@ -16,7 +16,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
-from nodedb_node.native.clients import ClientConnections, Connection, SlowCommand
+from nodedb_node.native.clients import SLOW_ARGUMENTS_MAX, ClientConnections, Connection, SlowCommand
 from nodedb_node.native.engine import PORT_SHARED
 from nodedb_node.native.metrics import CommandRow, bucket_lower_bound
 from nodedb_node.native.scripts import ScriptCache
@@ -26,12 +26,12 @@ from workers import resp
 from workers.acl.access import AccessControl
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
+from workers.frontend.profiler import Profiler
 from workers.frontend.server_info import CommandStats
 from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.wire import Routed
 
 SAMPLES_MAX = 160  # samples kept per LATENCY event, as in Redis
-ARGUMENTS_MAX = 32  # arguments kept per SLOWLOG entry, as in Redis
 SECOND_US = 1_000_000
 LISTED_MAX = 200  # connections listed per request, which takes a few milliseconds
 
@@ -104,6 +104,7 @@ class LocalAdmin:
         self.shared = dict[int, SharedDocument[Any]]()  # by the document's number
         self.defer: Callable[[requests.Request | Routed, int], None] = lambda question, number: None  # replies later
         self.check: Callable[[CheckCollections], CheckReply]  # set by the worker
+        self.profiler: Profiler  # set by the dispatcher
         self.scrub: Callable[[Scrub], ScrubState]  # set by the worker
         self._apply_settings()
 
@@ -153,6 +154,11 @@ class LocalAdmin:
             "resp": info.resp,
             "lib-name": session.lib_name.decode("latin-1"),
             "lib-ver": session.lib_ver.decode("latin-1"),
+            "tot-net-in": client.bytes_in,
+            "tot-net-out": client.bytes_out,
+            "tot-cmds": client.commands,
+            "tot-wait-ms": client.waited_us // 1000,
+            "wait": client.waits_for,
         }
         return " ".join(f"{name}={value}" for name, value in fields.items())
 
@@ -239,7 +245,8 @@ class LocalAdmin:
         self.engine.set_query_max(self.live["client-query-buffer-limit"])
         slow_us, latency_ms = self.live["slowlog-log-slower-than"], self.live["latency-monitor-threshold"]
         bounds = [slow_us] * (slow_us >= 0) + [latency_ms * 1000] * (latency_ms > 0)
-        self.engine.set_slowlog_threshold(min(bounds, default=-1))
+        self.slow_us = min(bounds, default=-1)
+        self.engine.set_slowlog_threshold(self.slow_us)
         self.engine.set_notify(self.live[live_settings.EVENTS])
         self.tracking.set_max_keys(self.live["tracking-table-max-keys"])
         self._trim_slowlog()
@@ -249,13 +256,16 @@ class LocalAdmin:
     def collect_slow_commands(self) -> None:
         """Moves the slow commands that C has recorded into the slow log and the LATENCY samples."""
         while slow := self.engine.next_slow_command():
-            at_s = int(time.time())
-            if 0 <= self.live["slowlog-log-slower-than"] <= slow.took_us:
-                self._slow.appendleft(self._slowlog_entry(slow, at_s))
-                self._slow_count += 1
-                self._trim_slowlog()
-            if 0 < self.live["latency-monitor-threshold"] * 1000 <= slow.took_us:
-                self._record_latency("fast-command" if slow.fast else "command", at_s, slow.took_us // 1000)
+            self.record_slow_command(slow)
+
+    def record_slow_command(self, slow: SlowCommand) -> None:
+        at_s = int(time.time())
+        if 0 <= self.live["slowlog-log-slower-than"] <= slow.took_us:
+            self._slow.appendleft(self._slowlog_entry(slow, at_s))
+            self._slow_count += 1
+            self._trim_slowlog()
+        if 0 < self.live["latency-monitor-threshold"] * 1000 <= slow.took_us:
+            self._record_latency("fast-command" if slow.fast else "command", at_s, slow.took_us // 1000)
 
     def record_sync_latency(self, histogram: Any) -> None:
         """Records the slowest log sync since the last call, accurate to 25%, as a LATENCY event. `histogram` is an
@@ -275,9 +285,9 @@ class LocalAdmin:
             part if length == len(part) else b"%s... (%d more bytes)" % (part, length - len(part))
             for length, part in slow.arguments
         ]
-        if slow.argc > ARGUMENTS_MAX:
-            arguments[-1] = b"... (%d more arguments)" % (slow.argc - ARGUMENTS_MAX + 1)
-        where, name = "", b""
+        if slow.argc > SLOW_ARGUMENTS_MAX:
+            arguments[-1] = b"... (%d more arguments)" % (slow.argc - SLOW_ARGUMENTS_MAX + 1)
+        where, name = slow.address, slow.name
         if slow.gen and slow.worker == self._worker and (info := self.engine.connection_info(slow.conn, slow.gen)):
             where, name = format_address(info.fd, local=False), self._session(slow.conn, slow.gen).name
         client = client_id(slow.worker, slow.gen) if slow.gen else 0
@@ -350,6 +360,8 @@ class LocalAdmin:
                 self._reset_counters()
                 self._commands_counted = self._commands()
                 return None
+            case requests.StartProfile() | requests.ReadProfile():
+                return self.profiler.handle_request(question)
             case requests.ScriptText(sha):
                 return self.scripts.text(sha)
             case requests.ScriptsExist(hashes):

@@ -8,6 +8,7 @@ from typing import Union
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 
+from nodedb_node.native.costs import Cost
 from nodedb_node.rpc.orders import CheckCollections, Scrub
 from workers.engines import registry as engines
 from workers.sidecar.wire import Routed, Share
@@ -112,6 +113,38 @@ class ResetStats(Struct, frozen=True, tag="anew"):
     """Resets the worker's statistics in INFO. Reply: null."""
 
 
+class StartProfile(Struct, frozen=True, tag="profile"):
+    """Begins to record the costs of keys and clients. Reply: false if that profile is running already."""
+
+    id: int  # 0 for HOTKEYS; otherwise a client's id, and the profile is dropped when its time is up
+    ratio: int  # at least one in so many commands is timed
+    duration_ms: int = 0  # 0 = until it is stopped
+    count: int = 10  # how many keys and clients are wanted
+    metrics: list[str] = []  # those that HOTKEYS shows
+    slots: frozenset[int] = frozenset()  # empty = all
+
+
+class ReadProfile(Struct, frozen=True, tag="profiled"):
+    """Reads a profile, with the keys that `user` may read by `command`. Reply: Profile, or null if there is none."""
+
+    id: int
+    user: bytes
+    command: str
+    stops: bool = False
+    drops: bool = False  # only a profile that has stopped is dropped
+
+
+class Profile(Struct, frozen=True):
+    """One worker's part of a profile."""
+
+    options: StartProfile
+    was_running: bool
+    began_ms: int
+    totals: dict[str, int]  # how much workers/frontend/profiler.py's totals have grown
+    keys: list[tuple[tuple[int, bytes], Cost]]  # by database and name
+    clients: list[tuple[int | str, Cost]]  # by id, or by description on the PostgreSQL port
+
+
 class ScriptText(Struct, frozen=True, tag="script"):
     """Looks up a cached script by its hash. Reply: its source, or null."""
 
@@ -172,6 +205,8 @@ Request = (
     | GetLatencyEvents
     | GetCommandStats
     | ResetStats
+    | StartProfile
+    | ReadProfile
     | ScriptText
     | ScriptsExist
     | FlushScripts

@@ -11,6 +11,7 @@ from nodedb_node.routing.view import Role
 REDIS_VERSION = "7.4.0"  # client libraries require this version for client-side caching
 # The Redis modules whose commands are built in, with the names and versions that clients check (20800 is 2.8.0).
 MODULES = {"ReJSON": 20800, "search": 20810, "timeseries": 11200, "graph": 41800, "bf": 20800}
+NOT_SUMMED = ("connections_max", "channels", "patterns", "shard_channels")
 
 
 class WorkerStats(NamedTuple):
@@ -55,6 +56,14 @@ class WorkerStats(NamedTuple):
     denied_commands: int
     denied_keys: int
     denied_channels: int
+    memory_peak_bytes: int = 0
+    commands_per_second: int = 0
+    bytes_in_per_second: int = 0
+    bytes_out_per_second: int = 0
+    waiting: int = 0
+    channels: int = 0  # this and the next two are not summed, since every worker knows all subscriptions
+    patterns: int = 0
+    shard_channels: int = 0
 
 
 class MachineInfo(NamedTuple):
@@ -68,7 +77,7 @@ def sum_stats(figures: list[WorkerStats]) -> WorkerStats:
     """Sums several workers' statistics. The process and version fields come from the first."""
     first = figures[0]
     total = WorkerStats(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
-    return total._replace(connections_max=first.connections_max)
+    return total._replace(**{name: max(getattr(one, name) for one in figures) for name in NOT_SUMMED})
 
 
 def human_size(size: int) -> str:
@@ -115,6 +124,25 @@ def _clients_section(f: WorkerStats) -> dict[str, object]:
         "tracking_clients": f.tracking_clients,
         "pubsub_clients": f.subscribed,
         "watching_clients": f.watching,
+        "nodedb_waiting_clients": f.waiting,
+    }
+
+
+def _memory_section(f: WorkerStats, workers: int, machine: MachineInfo) -> dict[str, object]:
+    return {
+        "used_memory": f.memory_bytes,
+        "used_memory_human": human_size(f.memory_bytes),
+        "used_memory_rss": f.resident_bytes,
+        "used_memory_rss_human": human_size(f.resident_bytes),
+        "used_memory_peak": f.memory_peak_bytes,
+        "used_memory_peak_human": human_size(f.memory_peak_bytes),
+        "mem_fragmentation_ratio": f"{f.resident_bytes / max(1, f.memory_bytes):.2f}",
+        "used_memory_dataset": f.data_bytes,
+        "total_system_memory": machine.memory_bytes,
+        "total_system_memory_human": human_size(machine.memory_bytes),
+        "maxmemory": f.maxmemory // workers,
+        "maxmemory_human": human_size(f.maxmemory // workers),
+        "maxmemory_policy": f.maxmemory_policy,
     }
 
 
@@ -124,11 +152,17 @@ def _stats_section(f: WorkerStats) -> dict[str, object]:
         "total_commands_processed": f.commands,
         "total_net_input_bytes": f.bytes_in,
         "total_net_output_bytes": f.bytes_out,
+        "instantaneous_ops_per_sec": f.commands_per_second,
+        "instantaneous_input_kbps": f"{f.bytes_in_per_second / 1024:.2f}",
+        "instantaneous_output_kbps": f"{f.bytes_out_per_second / 1024:.2f}",
         "rejected_connections": f.connections_refused,
         "expired_keys": f.expired,
         "evicted_keys": f.evicted,
         "keyspace_hits": f.hits,
         "keyspace_misses": f.misses,
+        "pubsub_channels": f.channels,
+        "pubsub_patterns": f.patterns,
+        "pubsubshard_channels": f.shard_channels,
         "transactions_copied_bytes": f.copied_bytes,
         "transactions_page_requests": f.page_requests,
         "tracking_total_keys": f.tracked_keys,
@@ -166,6 +200,12 @@ def command_stats(workers: list[dict[str, CommandStats]]) -> dict[str, str]:
     }
 
 
+def error_stats(workers: list[dict[str, int]]) -> dict[str, str]:
+    """Returns INFO's errorstats section, summed over these workers."""
+    codes = sorted({code for counts in workers for code in counts})
+    return {f"errorstat_{code}": f"count={sum(counts.get(code, 0) for counts in workers)}" for code in codes}
+
+
 def redis_mode(shared_port: bool) -> str:
     """How the server presents itself: on the shared port any client reaches every key, as on a single Redis."""
     return "standalone" if shared_port else "cluster"
@@ -199,18 +239,7 @@ def info(
             "nodedb_http_port": boot.ports.http,
         },
         "clients": _clients_section(f),
-        "memory": {
-            "used_memory": f.memory_bytes,
-            "used_memory_human": human_size(f.memory_bytes),
-            "used_memory_rss": f.resident_bytes,
-            "used_memory_rss_human": human_size(f.resident_bytes),
-            "used_memory_dataset": f.data_bytes,
-            "total_system_memory": machine.memory_bytes,
-            "total_system_memory_human": human_size(machine.memory_bytes),
-            "maxmemory": f.maxmemory // len(workers),
-            "maxmemory_human": human_size(f.maxmemory // len(workers)),
-            "maxmemory_policy": f.maxmemory_policy,
-        },
+        "memory": _memory_section(f, len(workers), machine),
         "persistence": {
             "loading": 0,
             "rdb_changes_since_last_save": f.changed_rows,

@@ -28,6 +28,7 @@ from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.native import engine as native
 from nodedb_node.native import shm as native_shm
 from nodedb_node.native.clients import ClientConnections
+from nodedb_node.native.costs import CommandCosts
 from nodedb_node.native.engine import PythonCommand
 from nodedb_node.native.metrics import CommandRow
 from nodedb_node.native.page import RoutingTableReader
@@ -36,6 +37,7 @@ from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.native.tracking import ClientTracking, InvalidationReceiver, TrackingMode
+from nodedb_node.native.waits import note_engine_wait, note_voluntary_wait
 from nodedb_node.partition import bounds
 from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
@@ -64,6 +66,7 @@ from workers.frontend.handlers import (
     keyspace,
     latest,
     multikey,
+    profiles,
     scripts,
     search,
     search_config,
@@ -76,10 +79,12 @@ from workers.frontend.handlers import (
     transactions,
 )
 from workers.frontend.local_admin import LocalAdmin, socket_address
+from workers.frontend.profiler import Profiler
 from workers.frontend.relay import RemoteWorkers, RequestRelay
 from workers.frontend.requests import ChangeSettings, GetChangedSettings, Request
 from workers.frontend.server_info import WorkerStats
 from workers.frontend.shared_documents import SharedDocument
+from workers.frontend.timing import CommandTimer
 from workers.frontend.versioned_requests import VersionedCalls
 from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.series_outbox import OutboxSender
@@ -121,7 +126,11 @@ ASYNC_HANDLERS: dict[str, Callable[[HandlerContext, list[bytes]], Awaitable[byte
     **arrays.HANDLERS,
     **sql.HANDLERS,
     **graphs.HANDLERS,
+    **profiles.HANDLERS,
 }
+ENGINE_COMMANDS = frozenset({*search.HANDLERS, *arrays.HANDLERS, *sql.HANDLERS, *graphs.HANDLERS})
+# Administrative commands are not timed: the slow log must not get their passwords.
+TIMED_COMMANDS = ENGINE_COMMANDS | {*keyspace.HANDLERS, *series.HANDLERS}
 
 
 @dataclass(kw_only=True)
@@ -354,6 +363,17 @@ class CommandContext:
             shown["cluster-enabled"] = "no"
         return server_info.config_get_values(self._sessions.host.boot) | shown
 
+    def metrics_of(self, worker: int) -> Any:
+        return self._sessions.host.shm.metrics(worker + 1)
+
+    def cores_of(self, worker: int) -> tuple[int, ...]:
+        with contextlib.suppress(OSError):  # the worker has died
+            return tuple(sorted(os.sched_getaffinity(self._sessions.host.shm.info(worker + 1).pid or -1)))
+        return ()
+
+    def note_voluntary_wait(self) -> None:
+        note_voluntary_wait(self._sessions.host.engine, self._command.conn, self._command.gen)
+
     def worker_stats(self) -> list[WorkerStats]:
         return [self._sessions.worker_stats(worker) for worker in self.workers_in_scope()]
 
@@ -405,6 +425,9 @@ class CommandDispatcher:
                 live_settings.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
             },
         )
+        costs = CommandCosts(host.engine)
+        self.local_admin.profiler = Profiler(costs, host.metrics, host.access)
+        self.timer = CommandTimer(costs, host.metrics, self.local_admin, int(host.boot.worker))
         self.router = Router(host, VersionedCalls(host, self), ENGINES, EngineCatalog)
         self.relay = RequestRelay(host, self, self.router)
         self.search, self.sql = self.router.service(SearchService), self.router.service(SqlService)
@@ -423,6 +446,7 @@ class CommandDispatcher:
         tables = sql.AuthorizedCatalog(host.access, self.sql, self.indexes)
         self.sql.visible, self.sql.change, self.sql.may_write = tables.visible_tables, tables.change, tables.may_write
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
+        self.sql.note_activity = self.timer.record_port_activity
         self.sql.is_mirror = lambda: host.mirror_source() is not None
         host.access.on_deleted.append(self.sql.user_deleted)
         host.access.on_changed.append(self.sql.user_changed)
@@ -534,6 +558,15 @@ class CommandDispatcher:
             return _internal_error(command, error)
 
     async def _call_async_handler(self, command: PythonCommand, ctx: CommandContext) -> bytes | None:
+        if command.name in ENGINE_COMMANDS:
+            note_engine_wait(self.host.engine, command.conn, command.gen)
+        began_ns = time.monotonic_ns()
+        reply = await self._reply_or_error(command, ctx)
+        if reply is not None and command.name in TIMED_COMMANDS:
+            self.timer.record_command(command, ctx.db, len(reply), time.monotonic_ns() - began_ns)
+        return reply
+
+    async def _reply_or_error(self, command: PythonCommand, ctx: CommandContext) -> bytes | None:
         try:
             return await ASYNC_HANDLERS[command.name](ctx, command.argv)
         except (resp.ReplyError, NodeError) as error:

@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from nodedb_node import log
+from nodedb_node.acl.messages import encode
 from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Kind
 from nodedb_node.host.boot import BootParams
 from nodedb_node.ids import GroupId
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.documents import WORKER_STATE
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot.limits import worker_bandwidth_share
 from nodedb_node.native import engine as native
@@ -21,10 +26,12 @@ from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.rpc import hashes
+from nodedb_node.rpc.reports import GroupState
 from nodedb_node.transport.nodelane import ProcessTransport
 from workers.frontend.sessions import CommandDispatcher
 from workers.shard.cluster_documents import SharedDocumentSync
 from workers.shard.eviction import Eviction
+from workers.shard.load_sampler import LoadSampler
 from workers.shard.transaction_drain import TransactionDrain
 from workers.shard.turn import TurnRunner
 from workers.tasks import Tasks
@@ -106,6 +113,24 @@ class ClusterLink:
             rate = worker_bandwidth_share(boot.config.placement.copy_bytes_per_s, sending, boot.worker)
             self.metrics.snapshots_sending = self.log.pace_snapshots(rate)
 
+    @cached_property
+    def _sampler(self) -> LoadSampler:
+        return LoadSampler(self.store, self.engine, self.metrics, lambda: self.sessions.search.vectors)
+
+    def report_load_if_alone(self) -> None:
+        """Tells control the loads of the vShards, which in a cluster the reconciler does."""
+        boot, sampler = self.boot(), self._sampler
+        if self.reconciler is not None or boot.others or not sampler.is_due:
+            return
+        runs = self.sessions.host.page.ranges()
+        routes = self.sessions.host.page.routes()
+        vshards = {routes[run.start].group: run for run in runs if run.start in boot.vshards}
+        sampler.update(vshards)
+        states = (GroupState(group=group, leads=True, votes=True, voters=(boot.node_number,)) for group in vshards)
+        self.tell_control(
+            WORKER_STATE, 0, encode(replace(sampler.worker, groups=tuple(map(sampler.with_load, states))))
+        )
+
     def _tick(self) -> None:
         assert self.lane is not None
         self.lane.tick()
@@ -140,10 +165,8 @@ class ClusterLink:
             members.documents = shared
             shared.ask = lambda node, body: members.ask(node, 0, Type.DOCUMENTS, body, FETCH_MS)
             lane.answers[Type.DOCUMENTS] = lambda arrival: shared.handle_fetch_request(arrival.body)
-        way, send, search = members.carrier.transport_in_use, self.tell_control, self.sessions.search
-        reporter = StatusReporter(
-            self.log, self.store, engine, self.eviction, self.metrics, send, way, lambda: search.vectors
-        )
+        way = members.carrier.transport_in_use
+        reporter = StatusReporter(self.log, self._sampler, self.eviction, self.metrics, self.tell_control, way)
         idle, lost, loop = self.turns.when_idle, self._lost_nodes, self.loop
         drain = TransactionDrain(SequencerEngine(engine, self.again), loop, idle, engine.timeouts)
         self.reconciler = PlacementReconciler(

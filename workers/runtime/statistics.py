@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
@@ -42,6 +43,7 @@ COUNTERS = {  # the fields of WorkerStats that CONFIG RESETSTAT resets, with tho
     "denied_keys": "acl_denied_keys",
     "denied_channels": "acl_denied_channels",
 }
+RATE_US = 1_500_000  # INFO's rates cover about this time, as in Redis
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
 
 
@@ -68,6 +70,7 @@ class Statistics:
         self._sequencer_load = SequencerLoad(self.metrics)
         m = self.metrics
         m.connections = m.info.subscribed = m.info.watching = m.info.tracked_prefixes = 0  # the predecessor's clients
+        self._totals = deque[tuple[int, int, int, int]]()  # the time, the commands, and the bytes in and out
 
     def worker_stats(self, worker: int) -> WorkerStats:
         """Returns any worker's statistics for INFO, from shared memory."""
@@ -95,6 +98,14 @@ class Statistics:
             tracked_prefixes=info.tracked_prefixes,
             subscribed=info.subscribed,
             watching=info.watching,
+            memory_peak_bytes=max(info.memory_peak_bytes, info.memory_bytes),
+            commands_per_second=info.commands_per_second,
+            bytes_in_per_second=info.bytes_in_per_second,
+            bytes_out_per_second=info.bytes_out_per_second,
+            waiting=sum(m.waits.connections),
+            channels=info.topics[0],
+            patterns=info.topics[1],
+            shard_channels=info.topics[2],
             **{name: getattr(m, field) - at_reset[at] for at, (name, field) in enumerate(COUNTERS.items())},
         )
 
@@ -102,6 +113,17 @@ class Statistics:
         """Makes this worker's counters in INFO begin at 0."""
         for at, field in enumerate(COUNTERS.values()):
             self.metrics.info.at_reset[at] = getattr(self.metrics, field)
+        for row in self.metrics.info.errors:
+            row.count = 0
+
+    def _publish_rates(self) -> None:
+        m, totals = self.metrics, self._totals
+        totals.append((now_us(), m.commands, m.bytes_in, m.bytes_out))
+        while len(totals) > 2 and totals[-1][0] - totals[0][0] > RATE_US:
+            totals.popleft()
+        elapsed_us, *counts = (new - old for new, old in zip(totals[-1], totals[0], strict=True))
+        rates = (count * 1_000_000 // max(1, elapsed_us) for count in counts)
+        m.info.commands_per_second, m.info.bytes_in_per_second, m.info.bytes_out_per_second = rates
 
     def command_stats(self) -> dict[str, CommandRow]:
         """How often clients sent each command to this worker, and how long its runs took."""
@@ -118,6 +140,7 @@ class Statistics:
         m.clock_ahead_ms, m.clock_behind_ms = max(0, ahead_ms), max(0, -ahead_ms)
         m.wal_append_age_us, m.write_copies = self.log.inflight_us(), self.log.guaranteed_follower_copies()
         self._sequencer_load.sample_if_due()
+        self._publish_rates()
         self.log.copy_metrics(m, self.checks.damaged_groups())
         self.engines.copy_metrics(m)
         m.store_cold_reads, m.store_evictions = stats.cold_reads, stats.evictions

@@ -52,6 +52,7 @@ from workers.engines.sql.wire import (
     PauseTransactions,
     PeerReply,
     PeerRequest,
+    PortActivity,
     PortConfig,
     Redefine,
     Reload,
@@ -128,6 +129,7 @@ class SqlService:
         self.change: Callable[[CatalogChange], Awaitable[None]]  # raises SqlError
         self.catch_up: Callable[[], Awaitable[None]]  # fetches the leader's catalog; raises ReplyError
         self.may_write: Callable[[MayWrite], Awaitable[Visible]]
+        self.note_activity: Callable[[PortActivity], None]
         self.note_denial: Callable[[Denied], None]
         # Authenticates a client of the PostgreSQL protocol; raises SqlError.
         self.enter: Callable[[Authenticate], Awaitable[str]]
@@ -280,6 +282,8 @@ class SqlService:
                 return self._list_uncommitted_ddl(block)
             case MayWrite() as asked:
                 return self.may_write(asked)
+            case PortActivity() as report:
+                return self.note_activity(report)
             case Denied() as denied:
                 return self.note_denial(denied)
             case Gather(tables, question, []) if tables and self.sidecar.cluster_apply_level >= levels.SQL_PAUSES:

@@ -177,6 +177,26 @@ class Denied(Struct, frozen=True, tag="denied"):
     denied: tuple[str, ...]  # as in SqlError
 
 
+class TimedStatement(Struct, frozen=True, array_like=True):
+    """A statement that a client of the PostgreSQL port has run, without its parameters."""
+
+    beginning: bytes
+    size: int  # of its whole text
+    took_us: int
+    address: str
+    application: str
+
+
+class PortActivity(Struct, tag="activity"):
+    """What the clients of the PostgreSQL port have done since the last such message. Reply: null."""
+
+    statements: list[TimedStatement] = []
+    locked: int = 0  # clients that wait for a lock now
+    running: int = 0  # the other clients that wait for a statement
+    locked_us: int = 0
+    running_us: int = 0
+
+
 class Gather(Struct, frozen=True, tag="gather"):
     """Send a request to the SQL processes of `shares`, or of all vShards if it is empty. Reply: a list of PeerReply."""
 
@@ -237,6 +257,7 @@ ToWorker = (
     | LockCall
     | MayWrite
     | Denied
+    | PortActivity
     | Gather
     | Series
     | GetPortConfig

@@ -4,13 +4,17 @@ They cover all workers of the node, except that INFO on a worker's own port cove
 """
 
 from nodedb_node.errors import Kind
+from nodedb_node.native.clients import SLOW_ARGUMENT_BYTES, SLOW_ARGUMENTS_MAX
+from nodedb_node.native.metrics import read_error_counts
 from nodedb_node.routing.table import groups_of_slots
 from workers import resp
+from workers.acl.user import READ
 from workers.frontend import live_settings
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.clients import client_list_lines
 from workers.frontend.handlers.keyspace import keyspace_stats
+from workers.frontend.handlers.server import extract_keys
 from workers.frontend.requests import (
     ChangeSettings,
     ClientFilter,
@@ -20,7 +24,7 @@ from workers.frontend.requests import (
     ResetStats,
     SlowCommand,
 )
-from workers.frontend.server_info import CommandStats, command_stats, sum_stats
+from workers.frontend.server_info import CommandStats, command_stats, error_stats, sum_stats
 
 SLOW_COUNT = 10
 SHUTDOWN_WORDS = {b"nosave", b"save", b"now", b"force"}
@@ -31,6 +35,8 @@ async def info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     everything = not wanted or wanted & {"default", "all", "everything"}
     databases = await keyspace_stats(ctx, ctx.served_groups()) if everything or "keyspace" in wanted else []
     sections = dict(ctx.info(ctx.worker_stats(), databases))
+    sections["errorstats"] = error_stats([read_error_counts(ctx.metrics_of(one)) for one in ctx.workers_in_scope()])
+    sections["keyspace"] = sections.pop("keyspace")  # it stays the last of the default sections
     if wanted & {"commandstats", "all", "everything"}:
         sections["commandstats"] = command_stats(
             await ctx.query_workers_in_scope(GetCommandStats(), dict[str, CommandStats])
@@ -103,6 +109,22 @@ async def _collect_slowlog(ctx: HandlerContext, reset: bool) -> list[SlowCommand
     )
 
 
+def _readable_arguments(ctx: HandlerContext, argv: list[bytes]) -> list[bytes]:
+    """Hides the arguments unless the user may read the command's keys. If those are unknown, it must read all."""
+    known = ctx.access.find_user(ctx.user)
+    if len(argv) == 1 or (known and known.user.may_access_prefix(b"", READ, "slowlog|get")):
+        return argv
+    found = extract_keys(argv) if len(argv) < SLOW_ARGUMENTS_MAX else []
+    keys = [key for key, _ in found] if isinstance(found, list) else []
+    if (
+        known
+        and keys
+        and all(len(key) <= SLOW_ARGUMENT_BYTES and known.user.may_read(key, "slowlog|get") for key in keys)
+    ):
+        return argv
+    return [argv[0], b"(redacted)"]
+
+
 async def slowlog_get(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     count = resp.integer(argv[2]) if len(argv) > 2 else SLOW_COUNT
     if len(argv) > 3:
@@ -117,7 +139,7 @@ async def slowlog_get(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     entries: list[resp.Value] = []
     for slow in found:
         client = clients.get(slow.client, {"addr": slow.address, "name": slow.name.decode("latin-1")})
-        arguments: list[resp.Value] = [*slow.arguments]
+        arguments: list[resp.Value] = [*_readable_arguments(ctx, slow.arguments)]
         entries.append([slow.id, slow.at_s, slow.took_us, arguments, client["addr"], client["name"]])
     return resp.encode(entries, ctx.resp)
 

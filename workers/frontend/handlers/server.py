@@ -92,12 +92,12 @@ def _docs_entry(row: CommandSpec) -> dict[resp.Value, resp.Value]:
 
 
 def command_getkeys(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    found = _extract_keys(argv[2:])
+    found = extract_keys(argv[2:])
     return found if isinstance(found, bytes) else resp.encode([key for key, _ in found], ctx.resp)
 
 
 def command_getkeysandflags(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    found = _extract_keys(argv[2:])
+    found = extract_keys(argv[2:])
     if isinstance(found, bytes):
         return found
     parts = [b"*2\r\n" + resp.bulk(key) + resp.encode_status_set(access.split(), ctx.resp) for key, access in found]
@@ -311,7 +311,7 @@ def _encode_key_spec(spec: KeySpec, version: int) -> bytes:
     )
 
 
-def _extract_keys(argv: list[bytes]) -> list[tuple[bytes, str]] | bytes:
+def extract_keys(argv: list[bytes]) -> list[tuple[bytes, str]] | bytes:
     row = table.find_command(argv)
     if row is None:
         return resp.error("ERR Invalid command specified")
@@ -356,7 +356,7 @@ def help_(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.encode([first, *children], ctx.resp)
 
 
-HELPERS = "acl client cluster command config function latency memory pubsub script slowlog"
+HELPERS = "acl client cluster command config function hotkeys latency memory pubsub script slowlog"
 HANDLERS: dict[str, Handler] = {
     **{f"{name}|help": help_ for name in HELPERS.split()},
     "command": command,

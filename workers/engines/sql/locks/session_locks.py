@@ -54,6 +54,10 @@ class SessionLocks:
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
 
+    @property
+    def is_waiting(self) -> bool:
+        return self._cancelled is not None
+
     def begin_statement(self, timeout_ms: int) -> None:
         self.waited_s = 0.0
         self._statement_ends_s = asyncio.get_running_loop().time() + (timeout_ms / 1000 or math.inf)

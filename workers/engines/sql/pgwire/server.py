@@ -19,6 +19,7 @@ from cryptography import x509
 
 from nodedb_node import log
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.activity import ActivityMeter
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
@@ -74,6 +75,7 @@ class Server:
         or raises SqlError. `tls` returns the current TLS context."""
         self.enter, self.login_s, self.tls, self.only_tls = enter, login_s, tls, only_tls
         self._connections_max = connections_max
+        self.activity = ActivityMeter()
         self.clients: dict[bytes, Client] = {}
         self._server: asyncio.Server | None = None
 
@@ -151,6 +153,7 @@ class Client(asyncio.Protocol):
         address = str(transport.get_extra_info("peername")[0])
         local = address in ("::1", "::ffff:127.0.0.1") or address.startswith("127.")
         self._address, self._local = address, local
+        self._peer = _format_address(transport.get_extra_info("peername"))
         peer = ConnectionSecurity(local, self._server.tls() is not None, self._server.only_tls)
         self._protocol = Protocol(peer, self._key)
         self._task = asyncio.get_running_loop().create_task(self._serve_connection())
@@ -271,9 +274,20 @@ class Client(asyncio.Protocol):
                 self._user = self._dispatcher.user
                 self._dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
                 return self._dispatcher.user
+            case RunStatement(text):
+                return await self._call_timed(question, text)
+            case LoadRows(table):
+                return await self._call_timed(question, f"COPY {table}")
+            case Commit() | CommitEarly():
+                return await self._call_timed(question, "COMMIT")
             case _:
                 return await self._call_session(question)
         return None
+
+    async def _call_timed(self, question: Request, text: str) -> Any:
+        locks, application = self._require_dispatcher.session.locks, self._protocol.settings.get("application_name")
+        with self._server.activity.timing(text, locks, self._peer, application or ""):
+            return await self._call_session(question)
 
     async def _await_input(self) -> None:
         limit_ms = self._protocol.idle_limit_ms

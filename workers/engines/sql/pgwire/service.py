@@ -44,8 +44,10 @@ async def serve_port(node: SessionBackend, link: Link, door: PortConfig) -> Asyn
     await server.start(listening)
     log.info("PostgreSQL's clients are served", port=door.port)
     watching = asyncio.create_task(server.watch_revocations(certificate.revoked))
+    reporting = asyncio.create_task(server.activity.report_to(link))
     try:
         yield server
     finally:
         watching.cancel()
+        reporting.cancel()
         server.stop()
