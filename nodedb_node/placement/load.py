@@ -30,8 +30,9 @@ FOLLOW = 0.5  # the cost of following a write or forwarding a command, as a frac
 
 
 def cost_per_command(survey: ClusterView) -> dict[int, GroupCpuCost]:
-    """Returns the CPU seconds per command, by group. Workers do not time single commands, so each worker's CPU time is
-    divided among the commands that it leads, follows and forwards. The sequencer's time is left out."""
+    """Returns the CPU seconds that each command costs beyond its measured time, by group: for the network, the log and
+    so on. The rest of a worker's time is divided among the commands that it leads, follows and forwards. The
+    sequencer's time is left out."""
     workers = [(n, worker) for n, host in survey.hosts.items() if host.holdings for worker in host.holdings.workers]
     groups = dict(enumerate(survey.groups))
     led = [(worker, s.group) for n, worker in workers for s in worker.groups if _leader_of(groups, s.group) == n]
@@ -41,8 +42,18 @@ def cost_per_command(survey: ClusterView) -> dict[int, GroupCpuCost]:
         own = [groups[state.group] for state in worker.groups if state.group in writes]
         work = sum(g.commands_per_second * (1 if g.leader == node else FOLLOW * writes[g.number]) for g in own)
         work += FOLLOW * worker.forwarded_per_second
-        price = max(0.0, worker.cores - worker.sequencer_cores) / work if work else 0.0
+        measured = sum(sum(state.cpu_us) + state.follow_us for state in worker.groups) / 1e6
+        price = max(0.0, worker.cores - worker.sequencer_cores - measured) / work if work else 0.0
         found |= {g.number: GroupCpuCost(price, price * FOLLOW * worker.write_share) for g in own if g.leader == node}
+    return found
+
+
+def _measured_follower_cores(survey: ClusterView) -> dict[int, float]:
+    """Returns the time that following each group takes. The least counts, since a former leader reports more."""
+    found: dict[int, float] = {}
+    for state in (state for host in survey.hosts.values() if host.holdings for state in host.holdings.groups):
+        if not state.leads and state.votes:
+            found[state.group] = min(found.get(state.group, 1.0), state.follow_us / 1e6)
     return found
 
 
@@ -62,7 +73,7 @@ class LoadMeter:
     def __init__(self) -> None:
         self.costs: dict[int, GroupCpuCost] = {}
         self._busy_windows = Counter[Worker]()
-        self._rates = [0.0] * VSHARDS  # smoothed commands per second, by vShard
+        self._weights = [0.0] * VSHARDS  # smoothed GroupView.weights, by vShard
         self._ranges: list[tuple[int, int]] = []  # the vShard ranges of the groups in `costs`
 
     @property
@@ -74,40 +85,42 @@ class LoadMeter:
         return LoadMeasurements(
             costs={group: cost for group, cost in self.costs.items() if any(cost)},
             busy=tuple((*worker, windows) for worker, windows in self._busy_windows.items()),
-            rates={vshard: rate for vshard, rate in enumerate(self._rates) if rate},
+            rates={vshard: rate for vshard, rate in enumerate(self._weights) if rate},
             ranges=tuple(self._ranges),
         )
 
     def import_state(self, measured: LoadMeasurements) -> None:
         self.costs = {group: GroupCpuCost(*cost) for group, cost in measured.costs.items()}
         self._busy_windows = Counter({(node, worker): windows for node, worker, windows in measured.busy})
-        self._rates = [measured.rates.get(vshard, 0.0) for vshard in range(VSHARDS)]
+        self._weights = [measured.rates.get(vshard, 0.0) for vshard in range(VSHARDS)]
         self._ranges = list(measured.ranges)
 
     def apply_splits(self, cluster: Cluster) -> None:
-        """Divides the cost of each group that has split among its parts, by their commands."""
+        """Divides the cost of each group that has split among its parts, by their weights."""
         if cluster.count == len(self._ranges):
             return
         before, self._ranges = self._ranges, cluster.ranges()
         for parent, (first, last) in enumerate(before):
-            cost, whole = self.costs.get(parent, GroupCpuCost()), sum(self._rates[first : last + 1])
+            cost, whole = self.costs.get(parent, GroupCpuCost()), sum(self._weights[first : last + 1])
             for number, (start, end) in enumerate(self._ranges):
                 if whole and first <= start <= last:
-                    share = sum(self._rates[start : end + 1]) / whole
+                    share = sum(self._weights[start : end + 1]) / whole
                     self.costs[number] = GroupCpuCost(share * cost.lead, share * cost.follow)
 
     def record_window(self, survey: ClusterView, limits: PlacementSection, now_s: int) -> None:
         """Updates the smoothed costs from the reports at the end of a window. A group without a leader keeps its
         cost."""
         self.apply_splits(survey.cluster)
+        following = _measured_follower_cores(survey)
         for number, price in cost_per_command(survey).items():
             group, old = survey.groups[number], self.costs.get(number, GroupCpuCost())
             if len(group.rates) != group.size:
                 continue  # the rates were measured before a split
-            for vshard, rate in enumerate(group.rates, group.first):
-                self._rates[vshard] += SMOOTH * (rate - self._rates[vshard])
+            for vshard, weight in enumerate(group.weights, group.first):
+                self._weights[vshard] += SMOOTH * (weight - self._weights[vshard])
             rate = group.commands_per_second
-            cost = GroupCpuCost(rate * price.lead + _sequencer_cpu_load(survey, group), rate * price.follow)
+            lead = sum(group.cpu_us) / 1e6 + rate * price.lead + _sequencer_cpu_load(survey, group)
+            cost = GroupCpuCost(lead, following.get(number, 0.0) + rate * price.follow)
             self.costs[number] = GroupCpuCost(*(was + SMOOTH * (now - was) for was, now in zip(old, cost, strict=True)))
         self.count_busy_windows(survey, limits, now_s)
 
@@ -166,8 +179,8 @@ def _plan_split(shares: PlanState, source: Worker, detail: str) -> bool:
     """Plans to split the costliest group whose lighter half could relieve the worker. Returns whether there is one."""
     free = [group for group in shares.groups_of[source] if shares.is_movable(group)]
     for group in sorted(free, key=lambda group: -shares.replica_cost(group, source[0])):
-        if len(group.rates) == group.size > 1 and group.commands_per_second:
-            at, share = best_split_point(group.rates)
+        if len(group.rates) == group.size > 1 and any(group.weights):
+            at, share = best_split_point(group.weights)
             if any(
                 _move_reduces_source_load(shares, source, target, share * cost)
                 for _, target, cost in _ways_to_shift_load(shares, source, group)

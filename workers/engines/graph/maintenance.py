@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from nodedb_node import log
+from nodedb_node.native.costs import CommandCosts
 from nodedb_node.native.metrics import GraphRow, publish_graph_metrics
 from workers import resp
 from workers.engines.graph import registry, wire
@@ -89,6 +90,8 @@ class GraphMaintenance:
         metrics.graph_commits += figures.commits
         metrics.graph_conflicts += figures.conflicts
         metrics.graph_cache_bytes = figures.cache_bytes
+        for vshard, ns in figures.write_ns.items():
+            CommandCosts(self._host.engine).charge_sidecar_time(vshard, ns)
 
     async def _call_vshard(self, vshard: int, *argv: bytes) -> Any:
         self._calls += 1

@@ -13,7 +13,7 @@ import socket
 import sys
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -77,6 +77,7 @@ class Process:
         self._tasks = Tasks()
         self._shares = SuperstepServer()
         self._commits = self._conflicts = 0
+        self._write_ns = Counter[int]()
         self.level = self.journal_bytes_max = 0
         self._settings: wire.Configure
         self._caches: CacheManager
@@ -117,7 +118,8 @@ class Process:
             case wire.Sweep():
                 return self._run_in_pool(self._sweeps, partial(self._sweep_deleted_graph, request.name, request.uid))
             case wire.Measure():
-                figures = wire.ProcessMetrics(self._commits, self._conflicts, self._caches.size)
+                figures = wire.ProcessMetrics(self._commits, self._conflicts, self._caches.size, dict(self._write_ns))
+                self._write_ns.clear()
                 self._commits = self._conflicts = 0
                 return figures
             case wire.Conditions():
@@ -200,7 +202,8 @@ class Process:
             if isinstance(writer, bytes):
                 answers = [b"-UNKNOWN the write may have been applied; " + writer[1:]] * len(batch)
             else:
-                answers, commits, conflicts = writer
+                answers, commits, conflicts, cpu_ns = writer
+                self._write_ns[layout.home_vshard(name)] += cpu_ns
                 self._commits, self._conflicts = self._commits + commits, self._conflicts + conflicts
             for (job, future), answer in zip(batch, answers, strict=False):
                 future.set_result(answer)
@@ -264,11 +267,12 @@ class Process:
                     raise
         return None
 
-    def _commit_batch(self, name: bytes, batch: list[Job]) -> tuple[list[bytes], int, int]:
-        """Runs and commits a prefix of the batch. Returns its replies, and the numbers of commits and conflicts."""
+    def _commit_batch(self, name: bytes, batch: list[Job]) -> tuple[list[bytes], int, int, int]:
+        """Runs and commits a prefix of the batch. Returns its replies, commits, conflicts and CPU time in ns."""
+        began_ns = time.thread_time_ns()
         writer = Writer(self._thread_connection(), self._caches, self)
         answers = [one if isinstance(one, bytes) else replies.error(str(one)) for one in writer.run(name, batch)]
-        return answers, writer.commits, writer.conflicts
+        return answers, writer.commits, writer.conflicts, time.thread_time_ns() - began_ns
 
     def _run_superstep(self, step: wire.Step) -> bytes:
         host, anchor = QueryHost(step.timeout_ms, self._settings.rows_max), layout.decode_anchor(step.anchor)

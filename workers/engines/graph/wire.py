@@ -130,6 +130,7 @@ class ProcessMetrics(Struct, frozen=True, array_like=True):
     commits: int
     conflicts: int
     cache_bytes: int
+    write_ns: dict[int, int] = {}  # The CPU time of writes since that request, by the graph's home vShard.
 
 
 Work = RunQuery | ChangeConstraint | Load | Delete | Copy | MeasureMemory | Step
