@@ -426,6 +426,19 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
     nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
 }
 
+/* As nd_list_commit_records, but it fails unless all records can be read. */
+static int list_readable_commit_records(nd_engine *e, uint64_t *epoch, nd_tx **out)
+{
+    uint64_t len;
+    int failed = 0;
+    const int found = nd_list_commit_records(e->store, epoch, out);
+    for (int i = 0; i < found && !failed; i++)
+        free(nd_read_commit_record(e->store, &(*out)[i], &len, &failed));
+    if (found < 0 || failed)
+        free(*out);
+    return failed ? failed : found;
+}
+
 static void on_new_epoch_reply(nd_engine *e, uint32_t leader_generation, const uint8_t *answer, size_t n)
 {
     uint64_t epoch;
@@ -435,7 +448,7 @@ static void on_new_epoch_reply(nd_engine *e, uint32_t leader_generation, const u
     e->coordinator->begins = false;
     if (n == 0 || answer[0] != ':')
         return; /* the log refused the epoch entry; coordinator_tick will retry */
-    int found = nd_list_commit_records(e->store, &epoch, &kept);
+    int found = list_readable_commit_records(e, &epoch, &kept);
     store_failed(e, found);
     if (found < 0)
         return; /* without its commit records, no transaction can be decided */
