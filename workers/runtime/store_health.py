@@ -13,8 +13,11 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.native.scrub import lacks_checksums
 from nodedb_node.native.store import DAMAGED, Store
 from nodedb_node.storage.audit import FILE_MARK
+from workers.shard.rebuild import has_space_to_rebuild
 from workers.shard.recovery import enable_page_checksums
 from workers.shard.scrub import Scrubber
+
+SPACE_MARGIN = 1.25  # a rebuild is tried again with this much more space, so that the worker does not restart in a loop
 
 
 def is_file_marked(boot: BootParams) -> bool:
@@ -36,6 +39,7 @@ class StoreHealth:
         self._boot, self._store, self._metrics = boot, store, metrics
         self._reported: set[int] = set()
         self._rebuild_failed = began_marked  # so a restart would not help
+        self._lacked_space = began_marked and not has_space_to_rebuild(boot().worker_dir)
         config = boot().config.store
         rate = config.scrub_bytes_per_s / boot().workers
         self.scrubber = Scrubber(store, boot().worker_dir, config.scrub_interval_s, rate, metrics)
@@ -51,5 +55,7 @@ class StoreHealth:
             log.error("vShards are damaged on disk", vshards=",".join(map(str, new)), directory=boot.worker_dir)
         self._reported = damaged
         metrics.store_damaged_vshards, metrics.store_file_damaged = len(damaged), store.file_damaged()
+        if self._lacked_space and has_space_to_rebuild(boot.worker_dir, SPACE_MARGIN):
+            self._rebuild_failed = False
         if store.file_damaged() and boot.others and not self._rebuild_failed:
             raise OSError(errno.EUCLEAN, "the store's file is damaged; the next start copies what is readable")

@@ -27,6 +27,12 @@ def store_path(worker_dir: str) -> str:
     return path
 
 
+def has_space_to_rebuild(worker_dir: str, margin: float = 1) -> bool:
+    """Whether the disk has room for a copy of the store, which may be somewhat larger than the original."""
+    used = os.stat(os.path.join(worker_dir, "store", "data.mdb")).st_blocks * 512
+    return shutil.disk_usage(worker_dir).free > margin * (used + used // 4)
+
+
 def rebuild_store(
     worker_dir: str, accepts_loss: bool, only_whole: bool = False, keep_in: str = ""
 ) -> list[SalvageResult]:
