@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: 'the store of worker {{ $labels.core }} is damaged on disk'
           runbook: docs/runbook.md#nodedbdiskdamaged
+      - alert: NodedbReplicasDiffer
+        expr: 'nodedb_replicas_differing > 0'
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'a replica of worker {{ $labels.core }} has, or had, other rows than its peers'
+          runbook: docs/runbook.md#nodedbreplicasdiffer
       - alert: NodedbNoSpareNode
         expr: 'nodedb_groups_without_spare > 0'
         for: 15m

@@ -23,6 +23,7 @@ typedef struct nd_group_row {
     uint64_t commands; /* commands that this process has run on the group's keys */
     uint64_t spare;    /* at the leader: 1 + how many more members may fail; elsewhere 0 */
     uint64_t start;    /* the group's first vShard if a split made it, else 0 */
+    uint64_t state;    /* nodedb_node/multiraft/replica.py */
 } nd_group_row;
 
 /* A remote member of the groups that this process leads. */
@@ -149,7 +150,7 @@ typedef struct nd_metrics {
     uint64_t clock_ahead_ms, clock_behind_ms; /* relative to the median of the nodes' clocks; one of them is 0 */
     /* Whether the node counts as slow; set in worker 0 (workers/shard/health_monitor.py). */
     uint64_t slow_disk, slow_links;
-    uint64_t wal_append_age_us, write_copies, replicas_discarded;
+    uint64_t wal_append_age_us, write_copies, replicas_discarded, replicas_differing;
     uint64_t lane_sessions, lane_sessions_begun, lane_sessions_lost, lane_dials, lane_refused_peers,
         lane_refused_by_peers;
     uint64_t lane_frames_in, lane_frames_out, lane_bytes_in, lane_bytes_out, lane_datagrams_in, lane_datagrams_out;

@@ -356,6 +356,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter(
         "replicas_discarded", "replicas_discarded", "replicas", "Damaged replicas deleted in order to be refilled."
     ),
+    _define_gauge(
+        "replicas_differing", "replicas_differing", "groups", "Groups whose replicas differ, or whose rows were saved."
+    ),
     MetricDefinition(
         name="wal_append_age_seconds",
         kind=MetricType.GAUGE,

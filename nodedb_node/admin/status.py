@@ -43,6 +43,7 @@ from nodedb_node.membership.mirrors import ArchiveStatus, MirrorStatus
 from nodedb_node.membership.placement import planned_replica_nodes
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import REASON_TEXT, StallReason
+from nodedb_node.multiraft.replica import State as ReplicaState
 from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow, WaitReason
 from nodedb_node.partition import ranges
 from nodedb_node.placement.overview import VShardRow
@@ -190,6 +191,7 @@ class RaftGroupStatus(Struct, frozen=True, kw_only=True):
     can_lose: int | None = None
     commands_per_second: float | None = None
     entries_per_second: float | None = None
+    state: str = "live"
 
 
 class NodeStatus(Struct, frozen=True, kw_only=True):
@@ -395,6 +397,8 @@ def _damage_warnings(now: NodeFacts, nodes: Iterable[NodeStatus]) -> Iterator[st
     for name, damage in ({"this node": _describe_store_damage(now)} | others).items():
         if damage:
             yield f"{name} is DAMAGED on disk, in {damage}: see docs/runbook.md, Damage on a disk"
+    if count := sum(worker.counters.values["replicas_differing"] for worker in now.workers):
+        yield f"replicas differ, or did, in {count} of this node's groups: see docs/runbook.md, Replicas differ"
 
 
 def _describe_failed_checks(checks: Iterable[ReadinessCheck]) -> tuple[str, ...]:
@@ -562,6 +566,7 @@ def _replica_statuses(
             last=row.last,
             reason=f"halted: {row.why}" if row.why else REASON_TEXT[StallReason(row.reason)],
             can_lose=row.spare - 1 if row.spare else None,
+            state=ReplicaState(row.state).name.lower(),
             commands_per_second=increase_per_second(row.commands, before.commands if before else None, interval),
             entries_per_second=increase_per_second(row.commit, before.commit if before else None, interval),
         )

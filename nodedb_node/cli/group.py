@@ -33,7 +33,7 @@ from nodedb_node.rpc.reports import ReplicaReport
 
 TRANSFER_S = 15.0  # a report of another node may be five seconds old
 POLL_S = 0.2
-COLUMNS = ("group", "slots", "worker", "leader", "replicas", "may fail", "")
+COLUMNS = ("group", "slots", "worker", "leader", "replicas", "may fail", "state", "")
 REPLICA_COLUMNS = ("node", "role", "term", "committed", "applied", "")
 
 
@@ -53,7 +53,7 @@ def command() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON: vShards, leader, voters, learners, pinned.")
 @with_node_options
 def list_groups(as_json: bool, **asked: str | None) -> int:
-    """List the groups. Each has its slots, its leader, its replicas, and how many of them may fail."""
+    """List the groups: their slots, leaders and replicas, how many of them may fail, and their state."""
     if as_json:
         click.echo(msgspec.json.encode(AdminClient(**asked).fetch_overview().groups).decode())
         return ExitCode.OK.value
@@ -196,8 +196,14 @@ def _group_table_row(document: StatusDocument, group: int, led: GroupRow | None)
         str(leader or "NONE"),
         " ".join(map(str, nodes)) or "NONE ANSWERS",
         "-" if spare is None else str(spare),
+        _describe_states(replicas),
         "; ".join(_group_remarks(document, group, replicas, leader)),
     )
+
+
+def _describe_states(replicas: list[NodeReplica]) -> str:
+    unusual = [f"{one.replica.state} on {one.node}" for one in replicas if one.replica.state != "live"]
+    return ", ".join(unusual) or ("live" if replicas else "-")
 
 
 def _format_slot_range(document: StatusDocument, group: int) -> str:

@@ -7,6 +7,7 @@ from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.multiraft.messages import StallReason
+from nodedb_node.multiraft.replicas import Replicas
 from nodedb_node.multiraft.service import LeaderTracker
 from nodedb_node.native.walio import BACKENDS, IoStats
 
@@ -16,7 +17,8 @@ GROUPS = 64  # most groups whose metrics one call of publish() updates, to bound
 class LogMetrics:
     """The metrics of one worker's log."""
 
-    def __init__(self, multi: MultiRaft, groups: Sequence[GroupId], service: LeaderTracker) -> None:
+    def __init__(self, multi: MultiRaft, groups: Sequence[GroupId], service: LeaderTracker, replicas: Replicas) -> None:
+        self._replicas = replicas
         self._multi, self._groups, self._service = multi, groups, service
         self._newest = 0  # the group whose metrics were copied last
         self._calls = 0
@@ -47,7 +49,7 @@ class LogMetrics:
             row.term, row.leader = self._service.leader_of(found.group)
             row.commit, row.applied, row.last = found.commit, found.applied, found.last
             row.spare = 0 if found.spare is None else found.spare + 1
-            row.held = 1
+            row.held, row.state = 1, self._replicas.state(group)
             self._lags[found.group] = found.lag
 
     def _next_groups_to_publish(self) -> list[GroupId]:

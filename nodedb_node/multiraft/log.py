@@ -114,7 +114,7 @@ class RaftLog:
             if parts.machine is None or parts.splits is None
             else ChildGroups(parts, self.replicas, self._exchange, now_us)
         )
-        self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service)
+        self._metrics = LogMetrics(parts.multi, parts.groups, self._exchange.service, self.replicas)
         # The C event loop's driver for the log, used while Python has handed the log over (`lent`).
         self.wake = self._create_c_driver(parts)
         self.lent = False

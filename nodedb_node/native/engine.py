@@ -347,7 +347,7 @@ class Engine:
         """Returns the hashes of a replicated group's rows by index: the last applied one, and some earlier ones."""
         out = ffi.new("nd_state_hash[]", lib.ND_HASH_MARKS + 1)
         count = lib.nd_engine_state_hashes(self.handle, group, out)
-        return {int(row.index): int(row.hash) for row in out[0:count]}
+        return {int(row.index): int(row.hash) for row in reversed(list(out[0:count]))}  # the current one wins
 
     def remote_range(self, member: int, vshards: range) -> None:
         """Sets the vShards of the worker at the other end of this lane."""

@@ -113,6 +113,7 @@ class GroupRow(Struct, frozen=True):
     commands: int = 0
     spare: int = 0  # 1 + how many more members may fail; 0 = it is not led here
     start: int = 0  # the group's first vShard, if a split created it
+    state: int = 0  # multiraft.replica.State
     why: str = ""
 
 

@@ -54,6 +54,7 @@ class Type(IntEnum):
     RELAYED_REPORT = 51  # asks a control process to fetch the report of a third node: rpc/reports.py
     AUDIT = 52  # a tool asks a control process to read its node's stored rows: Audit and AuditReply of rpc/orders.py
     JOINS = 55  # asks a control process for its audit records of joins: JoinRecord of rpc/orders.py
+    HASH_REPORT = 56  # the hashes of the sender's replicas: Report of workers/shard/replica_comparison.py
 
 
 # The types that the lane_bulk_bytes metrics count.

@@ -24,6 +24,7 @@ class ReplicaReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     applied: int = 0
     reason: str = ""
     can_lose: int | None = None
+    state: str = "live"  # one of multiraft/replica.py
 
 
 class LearnerProgress(Struct, frozen=True, omit_defaults=True):

@@ -17,7 +17,7 @@ import redis
 
 from nodedb_node.native.kernels import slot_of_key
 from tests.process.cluster import EQUAL, three_nodes
-from tests.process.node import wait_for
+from tests.process.node import retried, wait_for
 from tools.drilling.disks import damage_all, wait_healed
 from tools.support import damage
 from tools.support.cluster import Failed, run_verb
@@ -210,3 +210,21 @@ def write_error(cluster, node):
     key = next(key for key in VALUES if 0 < vshard_of(key) ^ vshard_of(b"key:0") < 128)
     with redis.Redis(port=cluster.port(node), retry=None, socket_timeout=90) as client:
         return str(client.pipeline(transaction=False).set(key, VALUES[key]).execute(raise_on_error=False)[0])
+
+
+def test_a_replica_that_differs_heals_and_fails_the_cluster_that_had_it(tmp_path):
+    right = b"the balance is 100"
+    wrong = (int.from_bytes(right) ^ 0xF176EC0501).to_bytes(len(right))  # that is the polynomial, so the CRC stays
+    with pytest.raises(Failed, match="outvoted"), three_nodes(tmp_path) as cluster:
+        with redis.Redis(port=cluster.port(1), socket_timeout=90) as client:
+            assert retried(lambda: client.set("account", right))
+        find = cluster.data_dir(3).glob
+        (file,) = wait_for(lambda: [one for one in find("layout-*/*/wal/wal-*") if right in one.read_bytes()], "a copy")
+        cluster.signal(3, signal.SIGKILL)
+        file.write_bytes(file.read_bytes().replace(right, wrong))
+        cluster.spawn(3)
+        wait_for(lambda: "group has a new replica here" in cluster.log_of(3), "a refill", 120)
+        wait_healed(cluster, 3)
+        assert run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))) == EQUAL
+        assert [wrong in one.read_bytes() for one in find("differing/*")] == [True]
+        assert any("replicas differ" in line for line in cluster.document(3).warnings)

@@ -43,6 +43,10 @@ ALERTS = (
         "the store of worker {{ $labels.core }} is damaged on disk",
     ),
     Alert(
+        "NodedbReplicasDiffer", "{replicas_differing} > 0", 1, "critical",
+        "a replica of worker {{ $labels.core }} has, or had, other rows than its peers",
+    ),
+    Alert(
         "NodedbNoSpareNode", "{groups_without_spare} > 0", 15, "warning",
         "losing one more node would stop writes to {{ $value }} groups",
     ),

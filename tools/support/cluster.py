@@ -45,7 +45,18 @@ from nodedb_node.membership.cluster import Node as Member
 from nodedb_node.placement.overview import Overview
 from nodedb_node.system import read_text
 from tools.support import live
-from tools.support.node import HOST, PROGRAM, READY_S, ROOT, Failed, Node, alive, output_of, poll_interval
+from tools.support.node import (
+    HOST,
+    PROGRAM,
+    READY_S,
+    ROOT,
+    Failed,
+    Node,
+    alive,
+    output_of,
+    poll_interval,
+    reported_differences,
+)
 
 LAST = ROOT / "build" / "last-cluster"
 PORT_END = 32_768  # the kernel's ephemeral ports begin here
@@ -55,6 +66,7 @@ SQL_PORTS = {"NODEDB_SQL_PORT": "1"}  # add this to a cluster's settings to give
 SENTINEL_PORT_OFFSET = 7
 SENTINEL_PORT = "NODEDB_CLIENTS_SENTINEL_PORT"  # with this setting, each node gets its own Sentinel port
 JOIN_S = 5.0  # additional start time allowed for each node
+DIFFERENCES = "differences.log"  # has what the nodes reported before their logs were emptied
 STOP_S = 20.0
 SPREAD_S = 15.0
 MIB = 1 << 20
@@ -237,6 +249,9 @@ class LocalCluster:
         if self.pid(node):
             raise Failed(f"node {node} runs already")
         zone = ["--zone", self.zones[node - 1]] if node <= len(self.zones) else []
+        if found := reported_differences(self.log_file(node)):
+            with Path(self.directory, DIFFERENCES).open("a") as kept:
+                kept.write(found)
         self.log_file(node).write_bytes(b"")
         self.node(node).start("--peers", self.peers, *zone, *more, wait=False, detached=True)
 
@@ -356,12 +371,15 @@ def up(
 
 
 def down(cluster: LocalCluster) -> None:
-    """Stops all running nodes at once, and waits until they have exited."""
+    """Stops all running nodes at once, and waits until they have exited. Fails if replicas were found to differ."""
     running = [node for node in cluster.numbers if cluster.pid(node)]
     for node in running:
         os.kill(cluster.pid(node), signal.SIGTERM)
     still = "nodes do not end; see their logs"
     wait_for(lambda: not any(map(cluster.pid, running)), lambda: still, time.monotonic() + STOP_S)
+    logs = Path(cluster.directory, DIFFERENCES), *map(cluster.log_file, cluster.numbers)
+    if found := "".join(map(reported_differences, logs)):
+        raise Failed(found)
 
 
 def status_lines(cluster: LocalCluster) -> Iterator[str]:

@@ -164,6 +164,8 @@ class Node:
     def __exit__(self, *_: object) -> None:
         if self.process is not None:
             self.kill()
+        if found := reported_differences(self.log_file):
+            raise Failed(found)
 
     # ---- inspection ----
 
@@ -217,6 +219,12 @@ class Node:
         import redis  # tools/cluster runs without the tests' packages
 
         return redis.Redis(host=HOST, port=port or self.port, **{"socket_timeout": REPLY_S} | options)
+
+
+def reported_differences(log_file: Path) -> str:
+    """Returns the lines in which a node has said that replicas differ. Healing must not hide such a fault."""
+    lines = log_file.read_text(errors="replace").splitlines() if log_file.is_file() else []
+    return "".join(f"{log_file.name}: {line}\n" for line in lines if "replicas differ, and" in line)
 
 
 def _format_setting(value: object) -> str:

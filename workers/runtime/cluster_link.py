@@ -143,6 +143,7 @@ class ClusterLink:
         from nodedb_node.transport.rdma.devices import Devices
         from workers.shard.member_lanes import MemberLanes  # imported late: a single node never needs these
         from workers.shard.reconciler import PlacementReconciler
+        from workers.shard.replica_comparison import ReplicaComparison
         from workers.shard.reporter import StatusReporter
 
         boot, engine = self.boot(), self.engine
@@ -161,6 +162,7 @@ class ClusterLink:
             Devices.of(boot.config, boot.announced_host).open,
             self.metrics,
         )
+        members.comparison = ReplicaComparison(self.log, engine, self.store, boot.data_dir, self.metrics)
         if (shared := self.documents) is not None:
             members.documents = shared
             shared.ask = lambda node, body: members.ask(node, 0, Type.DOCUMENTS, body, FETCH_MS)

@@ -47,6 +47,7 @@ from nodedb_node.transport.rdma.channel import CALL_MS, Counters, OpenPair
 from workers import resp
 from workers.shard.clock_witnesses import PeerClockPoller
 from workers.shard.cluster_documents import SharedDocumentSync
+from workers.shard.replica_comparison import ReplicaComparison, decode_report
 from workers.shard.turn import TurnRunner
 
 TICK_US_MAX = 100_000  # longest delay before a changed Raft deadline is noticed
@@ -56,7 +57,7 @@ REMOTE_TYPES = {
     lib.ND_REMOTE_REPLIES: Type.REPLIES,
     lib.ND_REMOTE_MESSAGES: Type.MESSAGES,
 }
-NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUMENTS, Type.DAMAGED}
+NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUMENTS, Type.DAMAGED, Type.HASH_REPORT}
 MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, *NEWS_TYPES}
 EAGER_US = 500_000  # for this long after a split, leaders are announced at once instead of on the next tick
 FAREWELL_S = 1.0  # lanes to a removed node stay open this long, so that it learns of its removal
@@ -130,6 +131,7 @@ class MemberLanes:
         self._told: dict[NodeNumber, dict[Type, object]] = {}  # the last announcements sent to each member
         self._told_all: dict[Type, object] = {}  # the announcements that every member has received
         self.documents: SharedDocumentSync | None = None  # set only in worker 0
+        self.comparison: ReplicaComparison | None = None
         self._working = False  # more snapshot work is scheduled
         self._splits = raft_log.children.known if raft_log.children else {}
         self._committed: tuple[tuple[int, int], list[tuple[int, int]]] = (0, 0), []
@@ -400,6 +402,8 @@ class MemberLanes:
         self._turns.set_member_lane(member, None)
         self._log.lane_down(member)
         self.carrier.peer_down(member)
+        if self.comparison is not None:
+            self.comparison.on_report(member, {})
         if self.documents is not None and not worker_number_of_lane(member):
             self.documents.record_versions(node_of(member), ())
         self._engine.remote_up(member, False)
@@ -435,6 +439,8 @@ class MemberLanes:
                 self._log.on_leader_report(member, _decode_by_group(arrival.body))
             elif arrival.type == Type.DAMAGED:
                 self._log.replicas.on_damage_report(member, _decode_by_group(arrival.body))
+            elif arrival.type == Type.HASH_REPORT and self.comparison is not None:
+                self.comparison.on_report(member, decode_report(arrival.body))
             elif arrival.type == Type.SPLITS:
                 self._log.on_reported_splits(
                     [row for row in splits.decode(arrival.body) if row[1] in self._vshards[1:]]
@@ -495,6 +501,8 @@ class MemberLanes:
         news |= {Type.LEADERS: self._log.led_replicated_groups(), Type.NOTIFY: self._notifications.wanted}
         if self._cluster.level >= levels.HEALING:
             news[Type.DAMAGED] = self._log.replicas.damage_report()
+        if self.comparison is not None and self._cluster.level >= levels.COMPARISON:
+            news[Type.HASH_REPORT] = self.comparison.report
         if any(self._notifications.memory[::2]):  # older versions do not know this message
             news[Type.MAXMEMORY] = self._notifications.memory
         if (
@@ -530,6 +538,8 @@ class MemberLanes:
     def _tick(self) -> None:
         self._log.tick()
         self.carrier.tick()
+        if self.comparison is not None:
+            self.comparison.tick(self._now_us())
         self._finish_message_batch()
         self.announce_state()
         self._send_queued()

@@ -23,6 +23,7 @@ from nodedb_node.multiraft.snapshot.work import (
     DeleteReplicaRows,
     InstallReceivedSnapshot,
     ReleaseSnapshot,
+    SaveReplicaRows,
     SnapshotDamaged,
     SnapshotDisk,
     Work,
@@ -36,7 +37,7 @@ IDLE_STEP_US = 50  # a snapshot step that takes less time than this is assumed t
 DISK_HANGS_US, DISK_POLL_S = 30_000, 0.02
 CHECKPOINT_POLL_S = 0.005  # how often making or installing a snapshot polls for the end of a checkpoint
 
-Long = BuildSnapshot | InstallReceivedSnapshot | DeleteReplicaRows
+Long = BuildSnapshot | InstallReceivedSnapshot | DeleteReplicaRows | SaveReplicaRows
 Short = ReadChunk | ReleaseSnapshot | CreateFile | WriteChunk | DiscardFile
 
 
@@ -150,6 +151,8 @@ class SnapshotExecutor:
             return self._disk.build_snapshot(row.group, row.begin, self._transfers.limits.chunk_bytes)
         if isinstance(row, DeleteReplicaRows):
             return self._disk.clear(row.group)
+        if isinstance(row, SaveReplicaRows):
+            return self._disk.save(row.group, row.least, row.path)
         return self._disk.install(row.manifest, row.state)
 
     def _finish_long_job(self, now_us: Micros, row: Long, reason: RefusalReason | None) -> None:
@@ -158,7 +161,7 @@ class SnapshotExecutor:
         if isinstance(row, BuildSnapshot):
             made = self._disk.take_built_manifest(row.group) if reason is None else None
             self._transfers.on_snapshot_built(now_us, GroupId(row.group), made)
-        elif isinstance(row, DeleteReplicaRows):
+        elif isinstance(row, DeleteReplicaRows | SaveReplicaRows):
             row.ended(reason is None)
         elif reason is None:
             self._transfers.installed(now_us, row.manifest)

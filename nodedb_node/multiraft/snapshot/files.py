@@ -8,15 +8,17 @@ because transfers do not outlive their sender, and keeps the received chunks who
 import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from itertools import chain
 from typing import Protocol
 
-from nodedb_node.host.datadir import make_dirs
+from nodedb_node.host.datadir import make_dirs, sync_dir
 from nodedb_node.membership import levels
 from nodedb_node.multiraft.snapshot.messages import Manifest
 from nodedb_node.multiraft.snapshot.spools import (
     MAGIC,
     MAGIC_BYTES_DIGEST,
+    STEP_BYTES,
     IncomingSnapshotFile,
     OutgoingSnapshotFile,
     clear_group,
@@ -59,13 +61,26 @@ class SnapshotFiles:
             if name.startswith(SPOOL):
                 os.unlink(os.path.join(path, name))
 
-    def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
+    def _await_checkpoint(self, group: int, index: int) -> Iterator[None]:
         self._waiting = True
         try:
             while self._store.group(group).applied_index < max(index, 1) or not self._are_splits_checkpointed():
                 yield
         finally:
             self._waiting = False
+
+    def save(self, group: int, index: int, path: str) -> Iterator[None]:
+        yield from self._await_checkpoint(group, index)
+        make_dirs(os.path.dirname(path))
+        with closing(OutgoingSnapshotFile(f"{path}.tmp", self._floor_bytes)) as spool:
+            yield from spool.build(self._store, group, list(self._vshards_of(group)), STEP_BYTES)
+            with open(f"{path}.tmp", "rb") as file, suppress(FileExistsError):
+                os.fsync(file.fileno())
+                os.link(file.name, path)
+        sync_dir(os.path.dirname(path))
+
+    def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
+        yield from self._await_checkpoint(group, index)
         self._number += 1
         spool = OutgoingSnapshotFile(os.path.join(self._path, f"{SPOOL}{group}-{self._number}"), self._floor_bytes)
         magic = MAGIC if self.level >= levels.SNAPSHOT_CHECKSUMS else MAGIC_BYTES_DIGEST

@@ -48,6 +48,15 @@ class DeleteReplicaRows(NamedTuple):
     ended: Callable[[bool], None]
 
 
+class SaveReplicaRows(NamedTuple):
+    """Save the group's rows as of entry `least` or later in a file, then call `ended` with whether that succeeded."""
+
+    group: int
+    least: int
+    path: str
+    ended: Callable[[bool], None]
+
+
 Work = (
     BuildSnapshot
     | CancelSnapshotBuild
@@ -58,6 +67,7 @@ Work = (
     | InstallReceivedSnapshot
     | DiscardFile
     | DeleteReplicaRows
+    | SaveReplicaRows
 )
 
 
@@ -106,6 +116,9 @@ class SnapshotDisk(Protocol):
 
     def clear(self, group: int) -> Iterator[None]:
         """Durably deletes all of the group's data from the store, in steps."""
+
+    def save(self, group: int, index: int, path: str) -> Iterator[None]:
+        """Durably writes a snapshot to `path`, in steps, from a checkpoint at `index` or later."""
 
     def discard(self, manifest: Manifest) -> None:
         """Deletes an incoming snapshot, if it exists."""

@@ -1,0 +1,106 @@
+"""Compares a worker's replicas with those on other nodes all the time, and has one that differs refilled. Does I/O.
+
+Invariant: a replica counts as damaged only if a majority agrees on other rows, and only once its own rows are saved in
+the directory `differing`. Only an operator deletes that file. Until then it keeps the alert raised, and keeps a later
+replica of the group from being refilled in turn, so a difference that returns causes no loop.
+"""
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from nodedb_node import log
+from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.membership.cluster import node_of
+from nodedb_node.multiraft.comparison import Outcome, ReplicaHashes, Verdict, judge
+from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.replica import REPORTS_HASH, Event, State
+from nodedb_node.multiraft.snapshot.work import SaveReplicaRows
+from nodedb_node.native.engine import Engine
+from nodedb_node.native.splits import SplitEngine
+from nodedb_node.native.store import Store
+
+DIRECTORY = "differing"
+COMPARE_US = 3_000_000
+RETRY_US = 60_000_000  # after the rows could not be saved
+
+Report = dict[GroupId, ReplicaHashes]
+decode_report = msgspec.msgpack.Decoder(Report).decode
+
+
+class ReplicaComparison:
+    def __init__(self, raft_log: RaftLog, engine: Engine, store: Store, data_dir: str, metrics: Any) -> None:
+        self.report: Report = {}  # for the other nodes
+        self._log, self._replicas, self._engine, self._store = raft_log, raft_log.replicas, engine, store
+        self._vshards = SplitEngine(engine.handle).stored_vshards
+        self._directory, self._metrics = Path(data_dir, DIRECTORY), metrics
+        self._peers: dict[NodeNumber, Report] = {}  # by lane
+        self._disputed: set[GroupId] = set()
+        self._compare_us = self._save_us = 0
+        self._is_saving = False
+
+    def on_report(self, lane: NodeNumber, report: Report) -> None:
+        self._peers[lane] = report
+
+    def tick(self, now_us: int) -> None:
+        if now_us < self._compare_us:
+            return
+        self._compare_us = now_us + COMPARE_US
+        groups = filter(self._log.has_member_replica, self._replicas.in_states(*REPORTS_HASH))
+        self.report = {group: self._own_hashes(group) for group in groups}
+        self._disputed &= self.report.keys()
+        for group in self.report:
+            self._follow_verdict(group, self._judge(group))
+        saved = {path: path.name.split(".")[0] for path in self._directory.glob("*.snapshot")}
+        diverged = self._replicas.in_states(State.DIVERGED)
+        for group in diverged:
+            if all(path == self._path(group) for path, name in saved.items() if name == f"group-{group}"):
+                self._save_rows(group, now_us)
+        healed = [group for group in self._log.groups if f"group-{group}" in saved.values()] if saved else []
+        self._metrics.replicas_differing = len({*diverged, *self._disputed, *healed})
+
+    def _own_hashes(self, group: GroupId) -> ReplicaHashes:
+        return ReplicaHashes(self._log.raft(group).replica, len(self._vshards(group)), self._engine.state_hashes(group))
+
+    def _judge(self, group: GroupId) -> Verdict:
+        raft = self._log.raft(group)
+        configuration, ids = raft.configs[-1][1], {node_of(member): one for member, one in raft.members.items()}
+        reports = {
+            node_of(lane): report[group]
+            for lane, report in self._peers.items()
+            if group in report and report[group].replica == ids.get(node_of(lane))
+        }
+        voters = {node_of(member.node) for member in (*configuration.voters, *configuration.outgoing)}
+        return judge(node_of(raft.node), reports | {node_of(raft.node): self.report[group]}, voters)
+
+    def _follow_verdict(self, group: GroupId, verdict: Verdict) -> None:
+        is_live = self._replicas.state(group) is State.LIVE
+        if verdict.outcome is Outcome.AGREES:
+            self._disputed.discard(group)
+            self._replicas.handle(group, Event.AGREE)
+        elif verdict.outcome is Outcome.OUTVOTED and is_live:
+            log.error("replicas differ, and this one is outvoted and stops serving", group=group, index=verdict.at)
+            self._replicas.handle(group, Event.DIFFER)
+        elif verdict.outcome is Outcome.DISPUTED and is_live and group not in self._disputed:
+            log.error("replicas differ, and no majority is known to agree", group=group, index=verdict.at)
+            self._disputed.add(group)
+
+    def _path(self, group: GroupId) -> Path:
+        return self._directory / f"group-{group}.replica-{self._log.raft(group).replica}.snapshot"
+
+    def _save_rows(self, group: GroupId, now_us: int) -> None:
+        if not self._is_saving and now_us >= self._save_us:
+            self._is_saving, path = True, str(self._path(group))
+            ended = partial(self._on_saving_ended, group, path)
+            self._replicas.enqueue([SaveReplicaRows(group, self._engine.applied(group)[0], path, ended)])
+
+    def _on_saving_ended(self, group: GroupId, path: str, done: bool) -> None:
+        self._is_saving = False
+        if not done:
+            self._save_us = self._compare_us + RETRY_US
+            log.warning("a replica's rows cannot be saved, so it is not refilled yet", group=group, path=path)
+        elif self._replicas.state(group) is State.DIVERGED:
+            log.warning("a replica's rows are saved before it is refilled", group=group, path=path)
+            self._store.mark_damaged(self._vshards(group).start)  # one mark stops the group, also after a restart
