@@ -48,8 +48,8 @@ def _encode_column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[
 
 
 def _format_float(value: float) -> bytes:
-    if value and not 1e-4 <= abs(value) < 1e10:
-        raise ValueError("Python and Arrow use exponents differently")
+    if not abs(value) < 1e15:
+        raise ValueError("Python spells it differently")
     return repr(value).removesuffix(".0").encode()
 
 

@@ -141,12 +141,37 @@ def _encode_text(column: pa.Array) -> pa.Array:
         text = with_infinities(column, lambda finite: _with_bc_suffix(finite.cast(pa.string())))
     elif pa.types.is_time(kind):
         text = _trim_fraction(column.cast(pa.time64("us"), safe=False))
+    elif pa.types.is_floating(kind):
+        text = _format_floats(column)
     else:
         text = column.cast(pa.string())
-    if pa.types.is_floating(kind) and not pc.all(pc.is_finite(column)).as_py():
+    return text.cast(pa.binary())
+
+
+def shortest_float_texts(column: pa.Array) -> pa.Array:
+    """Arrow's texts of floats, which have an exponent below 1e-6 and from 1e10 on."""
+    text = column.cast(pa.string())
+    if not pc.all(pc.is_finite(column)).as_py():
         for given, wanted in (("inf", "Infinity"), ("nan", "NaN")):
             text = pc.replace_substring(text, given, wanted)
-    return text.cast(pa.binary())
+    return text
+
+
+def _format_floats(column: pa.Array) -> pa.Array:
+    """PostgreSQL prints an exponent of at least two digits below 1e-4, and from 1e15 on, or from 1e6 for a real."""
+    text, digits = shortest_float_texts(column), 15 if column.type == pa.float64() else 6
+    sizes = np.abs(column.to_numpy(zero_copy_only=False))
+    differs = np.isfinite(sizes) & (sizes > 0) & ((sizes < 1e-4) | (sizes >= 10 ** min(digits, 10)))
+    if not differs.any():
+        return text
+
+    def respell(number: Decimal) -> str:
+        exponent = number.adjusted()
+        return f"{number:f}" if -4 <= exponent < digits else f"{number.scaleb(-exponent).normalize():f}e{exponent:+03}"
+
+    return pc.replace_with_mask(
+        text, differs, pa.array([respell(Decimal(one)) for one in text.filter(differs).to_pylist()])
+    )
 
 
 def _format_timestamps(column: pa.Array) -> pa.Array:

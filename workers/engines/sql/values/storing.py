@@ -20,7 +20,7 @@ from workers.engines.sql.values import assignment, documents
 from workers.engines.sql.values.conversion import TIME, arrow_schema_for_table, convert_texts
 from workers.engines.sql.values.parameters import format_array, parse_array
 from workers.engines.sql.values.result_types import extension_type_name
-from workers.engines.sql.values.rows import encode_column
+from workers.engines.sql.values.rows import encode_column, shortest_float_texts
 from workers.engines.sql.values.scalars import READERS, ZONED, UnsupportedByPlan, normalize_text
 from workers.engines.sql.wire import Dialect
 
@@ -77,6 +77,8 @@ def normalize_values(given: Texts, table: Table, column: Column, dialect: Dialec
         return [None if one is None else _format_trimmed(Decimal(one).scaleb(-UNITS[column.unit])) for one in counts]
     if column.type.endswith(f",{NUMERIC_SCALE})"):
         return [text and _format_trimmed(Decimal(text)) for text in column_values_as_text(values)]
+    if pa.types.is_floating(values.type):  # this spelling is in the keys of stored rows and index entries
+        return list(shortest_float_texts(values).to_pylist())
     return column_values_as_text(values)
 
 
