@@ -193,6 +193,8 @@ def test_a_table_beyond_memory_is_read_by_index_trimmed_and_emptied(client):
         assert client.execute(f"SELECT id FROM t WHERE {where}").fetchall() == [(7,)]
     for text, value in {  # duckdb would need the whole table for these
         "SELECT b.id FROM t a JOIN t b ON b.slug = a.slug WHERE a.id = %s": 7,
+        "SELECT a.id FROM t a JOIN t b ON b.id = a.id WHERE b.slug = %s": "s7",
+        "SELECT a.id FROM t a JOIN t b ON b.id = a.id JOIN t c ON c.slug = b.slug WHERE c.id = %s": 7,
         "SELECT id FROM t WHERE id = ANY(%s) FOR UPDATE": [7, *range(1_000, 2_000)],
         "UPDATE t SET body = (CASE WHEN id = 7 THEN 'a' END)::varchar(1) WHERE id = ANY(%s) RETURNING id": [7],
     }.items():

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Update
-from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
+from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.plan.expressions import KEY_PLACE, PLANNED_KEYS_MAX, Compiler, Compute, EvaluationInputs
 from workers.engines.sql.plan.index_choice import IndexChoice
@@ -161,6 +161,16 @@ def selected_values(query: Tree, columns: list[Column], compiler: Compiler) -> l
     ]
 
 
+def _inherited_name(node: Tree) -> str:
+    """The column or function after which PostgreSQL names an expression of a plan."""
+    match node:
+        case {"TypeCast": {"arg": inner}} | {"CaseExpr": {"defresult": inner}}:
+            return _inherited_name(inner)
+        case {"ColumnRef": {"fields": parts}} | {"FuncCall": {"funcname": parts}}:
+            return name_parts(parts)[-1]
+    return ""
+
+
 class OutputList:
     """A select list, or RETURNING. Unless it has only plain columns, duckdb must give its schema once."""
 
@@ -169,9 +179,11 @@ class OutputList:
             raise UnsupportedByPlan
         self._column_at, self._width = compiler.column_at, len(compiler.table.columns)
         self.items, self.aliases = list[int | Compute](), list[str]()  # an integer is the place of a column
+        self.names = list[str]()  # by which ORDER BY finds the items
         for target in (one["ResTarget"] for one in targets):
             self.items += (added := self._compile_target(target, compiler))
             self.aliases += [fold_case(target.get("name", ""))] * len(added)
+            self.names += [fold_case(target.get("name") or _inherited_name(target["val"]))] * len(added)
         self.schema: pa.Schema | None = None
         self._writers: list[Callable[[Any], bytes]] = []
         if compiler.dialect.postgres:
@@ -281,15 +293,52 @@ def join_rows(
     return joined
 
 
+def _join_orders(sources: list[Source]) -> Iterator[list[Source]]:
+    """Yields the written order, and then those that begin with another table of the leading inner joins. Such an order
+    follows the conditions from table to table, so each condition must name exactly one table that is not yet joined."""
+    yield sources
+    inner = [*itertools.takewhile(lambda one: not one.is_outer, sources)]
+    if len(inner) > 2 and any("" in _qualifiers(one.condition) for one in inner):
+        return  # in another order, a bare name could mean the column of a later table
+    for first in inner[1:]:
+        order, unused = [first], inner[1:]
+        for _ in inner[1:]:
+            for join in unused:
+                named = {join.alias, *_qualifiers(join.condition)}
+                named |= {inner[0].alias} if join is inner[1] else set()
+                if len(new := [one for one in inner if one.alias in named - {own.alias for own in order}]) == 1:
+                    order.append(new[0]._replace(condition=join.condition))
+                    unused = [one for one in unused if one is not join]
+                    break
+        if not unused:
+            yield order + sources[len(inner) :]
+
+
+def _qualifiers(condition: Tree | None) -> set[str]:
+    return {fold_case(["", *name_parts(one["fields"])][-2]) for one in find_nodes(condition, "ColumnRef")}
+
+
+def plan_select(query: Tree, sources: list[Source], tables: list[Table], compiler: Compiler) -> PlannedSelect:
+    """Plans a query in the first order of its tables for which there are indexes."""
+    by_alias = {source.alias: table for source, table in zip(sources, tables, strict=True)}
+    for order in _join_orders(sources) if len(by_alias) == len(sources) else ():
+        with suppress(UnsupportedByPlan):
+            return PlannedSelect(query, order, by_alias, compiler)
+    raise UnsupportedByPlan
+
+
 class PlannedSelect:
     """A query of expressions or count(*), with any of ORDER BY, LIMIT and OFFSET. An index finds the rows of its first
     table, and those of each joined table from the tables before it."""
 
-    def __init__(self, query: Tree, sources: list[Source], tables: list[Table], compiler: Compiler) -> None:
-        self.tables, self.joins = tables, list[tuple[IndexSearch, bool]]()
-        for (_, alias, condition, is_outer), table in zip(sources[1:], tables[1:], strict=True):
-            self.joins.append((IndexSearch(condition, compiler.for_table(table, alias), compiler), is_outer))
-            compiler = compiler.joined(alias, table)
+    def __init__(self, query: Tree, order: list[Source], tables: dict[str, Table], compiler: Compiler) -> None:
+        """`tables` has the aliases in their written order, which `*` keeps."""
+        self.tables, self.first_table = [*tables.values()], tables[order[0].alias]
+        self.joins, compiler = list[tuple[IndexSearch, bool]](), compiler.for_table(self.first_table, order[0].alias)
+        for _, alias, condition, is_outer in order[1:]:
+            self.joins.append((IndexSearch(condition, compiler.for_table(tables[alias], alias), compiler), is_outer))
+            compiler = compiler.joined(alias, tables[alias])
+        compiler.scopes = {alias: compiler.scopes[alias] for alias in tables}
         self.search, self._compiler = IndexSearch(query["whereClause"], compiler), compiler
         self._counts = _is_count_star(query["targetList"])
         if query["limitOption"] == "LIMIT_OPTION_WITH_TIES" or (
@@ -316,7 +365,7 @@ class PlannedSelect:
         if (place := compiler.column_position(node)) is None:
             raise UnsupportedByPlan
         name = [*map(fold_case, name_parts(node["ColumnRef"]["fields"]))]
-        if any([alias] == name and item != place for alias, item in zip(output.aliases, output.items, strict=True)):
+        if any([alias] == name and item != place for alias, item in zip(output.names, output.items, strict=True)):
             raise UnsupportedByPlan
         return lambda _: place, descends, nulls_first == descends
 

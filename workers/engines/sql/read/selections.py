@@ -81,7 +81,7 @@ class PlannedQueryRunner:
     ) -> dict[str, Texts]:
         """The joined rows. With `locks`, all that it reads gets a mark."""
         is_only_read = not (locks or selection.joins)
-        rows = await self._read_rows(selection.tables[0], selection.search, entries, is_only_read)
+        rows = await self._read_rows(selection.first_table, selection.search, entries, is_only_read)
         for search, is_outer in selection.joins:
             lists = evaluate_rows(search.index_entry_keys, frame, [*rows.items()], len(selection.search.table.columns))
             if len(entries := [*dict.fromkeys(chain(*lists))]) > PLANNED_KEYS_MAX:

@@ -21,7 +21,7 @@ from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
-from workers.engines.sql.plan.by_index import PlannedSelect, Source, queried_tables
+from workers.engines.sql.plan.by_index import PlannedSelect, Source, plan_select, queried_tables
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
 from workers.engines.sql.read.locking_reads import RowLocker, Views
@@ -110,7 +110,7 @@ class Queries:
         known = {one.name.lower(): one for one in visible.tables if one.is_kept_in_memory}
         if len(tables := [known[one.name] for one in sources if one.name in known]) < len(sources):
             raise UnsupportedByPlan
-        build = partial(PlannedSelect, statement.fields, sources, tables)
+        build = partial(plan_select, statement.fields, sources, tables)
         versions = [(one.number, one.version) for one in tables]
         selection = bound.compiled_clause(tables[0], ("SELECT", *versions), build, sources[0].alias)
         if selection.tables != tables:
