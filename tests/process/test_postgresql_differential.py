@@ -216,7 +216,7 @@ def test_what_would_have_another_meaning_is_refused(servers: list[str]) -> None:
         for text in (
             "regexp_matches(s, 'y') FROM a",
             "regexp_matches('a', 'a')",
-            "to_char(d, 'Month') FROM a",
+            "to_char(d, 'DDth') FROM a",
             "to_json(array_agg(t)) FROM a",
         ):
             assert outcome(node, f"SELECT {text}") == "error 0A", text

@@ -1,10 +1,9 @@
-"""Each line of the table of operators, casts and functions gives PostgreSQL's answer, or is refused."""
+"""Each line of the table of operators, casts and functions gives PostgreSQL's answer, or a listed refusal."""
 
 import itertools
 import json
 import math
 import os
-import random
 import re
 
 import duckdb
@@ -13,72 +12,32 @@ import pytest
 
 from tests.process.postgresql import postgresql
 from tests.sql.shards import DB
+from tests.sql.signature_samples import ELSEWHERE, calls_of
 from workers.engines.sql.database import connect, fetch_typed_result, to_sql_error
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.pgwire.dialect import FUNCTIONS
-from workers.engines.sql.rewrite import binder
-from workers.engines.sql.rewrite.postgres_semantics import QueryContext
-from workers.engines.sql.rewrite.signatures import ALL_SIGNATURES, GENERIC
+from workers.engines.sql.rewrite import binder, statement
+from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter
+from workers.engines.sql.rewrite.signatures import ALL_SIGNATURES
 from workers.engines.sql.rewrite.statement import prepare_query
 from workers.engines.sql.values.rows import encode_column
 from workers.engines.sql.values.types import oid_for_arrow_type
-from workers.engines.sql.values.zones import ABBREVIATIONS
 from workers.engines.sql.wire import Dialect
 
 pytestmark = pytest.mark.slow
 
-CALLS = int(os.environ.get("SQL_CALLS", "0"))  # random ones for each line, besides those that vary one argument
-DOCUMENTS = ['{"a": {"b": [1, "é"]}, "k": null}', '[1, "a", null]', "{}", "[]"]
-SAMPLES = {  # by family: a type, an ordinary value, and others
-    "int": ("int", "2", "1", "0", "-3", "40"),
-    "numeric": ("numeric(18, 2)", "2.50", "0", "-0.50", "9999999999.99"),
-    "unscaled": ("numeric", "2.5", "0", "100"),
-    "float": ("float8", "0.5", "0", "-2.5", "3", "1e20", "Infinity", "NaN"),
-    "float4": ("float4", "0.1", "3", "-Infinity"),
-    "text": ("text", "a", "", " Größe & e\u0301a\u00a0", "a_b%\na", "12", "1.5"),
-    "regex": ("text", "a", r"\W+", r"(\w).", r"[\w&]+"),
-    "similar": ("text", "a%", "_._", "(a|1)%"),
-    "replacement": ("text", "-", r"<\&>", ""),
-    "flags": ("text", "i", "n"),
-    "fields": ("text", "YYYY-MM-DD"),
-    "zone": ("text", "Asia/Tokyo", "UTC", "UTC+2", "-05:30", *ABBREVIATIONS),
-    "bool": ("bool", "t", "off"),
-    "bytea": ("bytea", "ab", "", r"\x00ff5c"),
-    "uuid": ("uuid", "A0EEBC999C0B4EF8BB6D6BB9BD380A11"),
-    "date": ("date", "2024-01-31", "2000-02-29", "1969-12-31"),
-    "time": ("time", "10:20:30.5", "00:00"),
-    "timestamp": ("timestamp", "2024-01-31 10:20:30.25", "1969-12-31 23:59:59.5", "2000-03-26"),
-    "timestamptz": ("timestamptz", "2024-03-30 23:20:30.25+00", "2024-04-02 00:00+02"),
-    "interval": ("interval", "1 day", "14 months 3 hours", "-90 minutes"),
-    "inet": ("inet", "10.0.0.0/8", "10.1.2.3", "0.0.0.0/0", "2001:DB8:0::1/64", "::ffff:1.2.3.4"),
-    "json": ("jsonb", *DOCUMENTS),
-    "array": ("int[]", "{2,1,2}", "{}", "{NULL,1}"),
-    "texts": ("text[]", "{a}", "{}", "{a,b,1}"),
-}
-SAMPLES |= {"int4": SAMPLES["int"], "jsonb": SAMPLES["json"], "element": SAMPLES["int"]}
-UNITS = "hour second milliseconds day week month quarter year decade century"
-WORDS = {  # for the text at a place of some functions
-    ("extract date_part", 0): f"{UNITS} epoch dow isodow doy",
-    ("date_trunc", 0): UNITS,
-    ("::date ::timestamp ::timestamptz", 0): "2024-02-29 03/01/26",
-    ("encode decode", 1): "hex base64",
-    ("convert_to convert_from length", 1): "UTF8",
-    ("format", 0): "%s%% %I %L %1$s%1$s",
-    ("to_number", 0): "12 -1.5",
-    ("to_number", 1): "S99.9",
-    ("to_date to_timestamp", 0): "2024-02-29 2023-02-29",
-}
-FORMS = {
-    "[]": "({})[{}]", "//": "{} / {}", "similar_to": "{} SIMILAR TO {}", "extract": "extract({} FROM {})",
-    "position": "position({1} IN {0})", "quantile_cont": "percentile_cont(0.5) WITHIN GROUP (ORDER BY {})",
-}  # fmt: skip
-WINDOWS = ("first_value", "last_value", "lag", "lead", "nth_value", "ntile")
-# These depend on the session, have no arguments, or are compared by tests/sql/scripts/.
-ELSEWHERE = re.compile(
-    r"(pg|has|inet|current|enum)_(?!typeof).*|.*(val|uuid.*|rank|(ment|clock|tion)_timestamp)|[<=>]=?|<->|now|pi|"
-    r"random|setseed|mode|like.*|row_number|cume_dist|generate_subscripts|json_each|regexp_matches|(row|array)_to_json"
-)
+# What the node may refuse although PostgreSQL answers: a pattern of calls, and a part of the message.
+REFUSALS = [
+    (r"'NaN'::float8::numeric", "Could not convert"),
+    (r"'03/01/26'", "unsupported date or time format"),
+    (r"'(-\d+|40|2147483647)'::int <<|<< '(-\d+|40|2147483647)'", "shift"),
+    (r"^cot\('0'|^factorial\('40'", "out of range"),
+    (r"^(round|trunc|regexp_\w+)\(.*, NULL::\w+\)$", "must not be NULL"),
+    (r"^to_number\(.*, NULL", "only a constant format"),
+    (r"^format\('%[IL1]", "supports only %s and %%"),
+    (r"^make_(date|timestamp|timestamptz)\('-3'", "invalid value for a parameter"),
+    (r"^'\[\]'::jsonb #- '\{a", "not an integer"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -93,49 +52,6 @@ def witness():
 def cursor():
     with connect(DB, Dialect(True, "Europe/Berlin")) as found:
         yield found
-
-
-def values_of(name, place, family):
-    if family == "row":
-        return ["(1, 'a b')", r"""ROW(NULL::int, '', true, 'q"\', ARRAY[1, 2], (0.5::float8, 'x,y'))"""]
-    kind, *texts = SAMPLES[family]
-    for (names, at), words in WORDS.items():
-        texts = words.split() if name in names.split() and (at, family) == (place, "text") else texts
-    if family == "int" and not name[0].isalpha():
-        texts += ["2147483647", "-2147483648"]
-    if family == "float" and re.match(r"\^|pow|exp|stddev|var|regr|corr", name):  # docs/sql.md lists the difference
-        texts = texts[:4]
-    if name == "chr":  # the texts of a table over a prefix may have NUL
-        texts = ["65", "233", "-3"]
-    if (name, family) == ("generate_series", "timestamp"):
-        texts = texts[:1]
-    if (name, place) == ("extract", 0):
-        return texts
-    kind = "json" if kind == "jsonb" and name.startswith("json_") else kind
-    return [f"{quote_literal(text)}::{kind}" for text in (*texts, None)]
-
-
-def written(name, arguments):
-    if name in FORMS:
-        return FORMS[name].format(*arguments)
-    if name.startswith("::"):
-        return f"{arguments[0]}::{SAMPLES[name[2:]][0]}"
-    if not name[0].isalpha():
-        return " ".join([*arguments[:-1], name, arguments[-1]])
-    return f"{name}({', '.join(arguments)}){' OVER ()' * (name in WINDOWS)}"
-
-
-def calls_of(signature):
-    """Yields lists of calls with the same types. The first call of each is an ordinary one."""
-    count = len(signature.parameters) + "".join(signature.parameters[:1]).endswith("...")
-    for chosen, generic in itertools.product(itertools.product(*signature.families(count)), ("text", "float", "bool")):
-        families = [generic if one in GENERIC - {"element"} else one for one in chosen]
-        if generic == "text" or families != [*chosen]:
-            columns = [values_of(signature.name, *one) for one in enumerate(families)]
-            first, rng = [column[0] for column in columns], random.Random(0)
-            rows = [[*first[:at], one, *first[at + 1 :]] for at, column in enumerate(columns) for one in column]
-            rows += [[*map(rng.choice, columns)] for _ in range(CALLS)]
-            yield [*dict.fromkeys(written(signature.name, row) for row in rows)]
 
 
 def of_postgresql(witness, call):
@@ -167,6 +83,10 @@ def is_same(oid, wanted, found):
     return oid == 114 and json.loads(wanted) == json.loads(found)
 
 
+def is_allowed_refusal(call, message):
+    return any(re.search(calls, call, re.DOTALL) and words in message for calls, words in REFUSALS)
+
+
 def differences(witness, cursor, signature):
     for calls in calls_of(signature):
         wanted = {call: of_postgresql(witness, call) for call in calls}
@@ -179,7 +99,7 @@ def differences(witness, cursor, signature):
             if signature.implementation.startswith("@refused"):
                 is_right = isinstance(own, str) and own.startswith(signature.name)
             elif isinstance(own, str) or isinstance(right, str):
-                is_right = isinstance(own, str) and (isinstance(right, str) or call != calls[0])
+                is_right = isinstance(own, str) and (isinstance(right, str) or is_allowed_refusal(call, own))
             else:
                 is_right = len(own[1]) == len(right[1]) and all(
                     map(is_same, itertools.repeat(right[0]), right[1], own[1])
@@ -189,7 +109,7 @@ def differences(witness, cursor, signature):
                 yield f"{call!r}: {right!s:.80}, not {own!s:.120}"
 
 
-def test_each_line_gives_postgresql_s_answer_or_an_error(witness, cursor):
+def test_each_line_gives_postgresql_s_answer_or_a_listed_refusal(witness, cursor):
     lines = [one for one in ALL_SIGNATURES if not ELSEWHERE.fullmatch(one.name)]
     lines = [one for one in lines if re.search(os.environ.get("SQL_NAMES", ""), one.name)]
     wrong = [text for one in lines for text in itertools.islice(differences(witness, cursor, one), 4)]
@@ -209,6 +129,42 @@ def test_duckdb_is_not_asked_again_for_other_values(cursor, monkeypatch):
     assert of_node(cursor, [text.format(2)])[0][0] == 1700
     monkeypatch.setattr(binder, "print_query", None)
     assert float(of_node(cursor, [text.format(3)])[0][1][0]) == 4.5
+
+
+@pytest.mark.parametrize(
+    ("text", "answers", "bindings"),
+    [
+        ("$1 + 1 WHERE now() > '2020-01-01'", {"1": "2", "5": "6", "1.5": "22P02"}, 1),
+        ("upper($1) || '$1'", {"a": "A$1", "'; --\\": "'; --\\$1", None: "None"}, 2),
+        ("$1::date", {"2026-01-02": "2026-01-02", "2026-01-03": "2026-01-03", "01/02/26": "22007"}, 1),
+        ("1.5 + $1", {"1.5": "3.0", "2.5": "4.0", "0.125": "1.625"}, 2),
+        ("2 = ANY ($1)", {"{1,2}": "True", "{3}": "False"}, 1),
+        ("'a_' LIKE $1", {"a%": "True", "b%": "False", r"a\_": "True"}, 2),
+        ("substring('ab', $1::text)", {"a.": "ab", "b": "b", "a(.)": "b"}, 2),
+        ("date_part($1, time '1:02:03.5')", {"minute": "2.0", "second": "3.5"}, 2),
+    ],
+)
+def test_a_shape_is_bound_again_only_for_values_that_change_its_meaning(cursor, monkeypatch, text, answers, bindings):
+    def answer(value):
+        try:
+            query = prepare_query(cursor, f"SELECT {text}", [value], Dialect(True), QueryContext({}))
+        except SqlError as error:
+            return error.code
+        return str(cursor.sql(query.text).fetchone()[0])
+
+    bound = []
+    monkeypatch.setattr(statement, "_prepared", {})
+    monkeypatch.setattr(statement, "Rewriter", lambda *given: bound.append(given) or Rewriter(*given))
+    assert [*map(answer, [*answers] * 2)] == [*answers.values()] * 2
+    assert len(bound) == bindings
+
+
+def test_narrowed_patterns_match_each_row_as_in_postgresql(witness, cursor):
+    rows = "(VALUES (1, 'Müller/例え'), (2, 'Ö\u00d7Ø/a'), (3, 'a/b'), (4, NULL), (5, 'É-é/ß')) AS v (n, t)"
+    long = r"'^[\w-]{1,255}/\w{1,255}$'"
+    for call in (f"t ~ {long}", r"t ~* '^mÜ\w'", "t ~ '^[[:upper:]][[:lower:]]'", f"regexp_replace(t, {long}, '')"):
+        query = f"{call} FROM {rows} ORDER BY n"
+        assert of_node(cursor, [query]) == [of_postgresql(witness, query)]
 
 
 def test_an_argument_is_computed_once(cursor):

@@ -22,14 +22,14 @@ ANSWER_BYTES_MAX = 256 << 20
 BATCH_ROWS = 10_000
 MESSAGE_MAX = 1_000  # characters of an error message, which may quote a long value
 # Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
-ENGINE = f"fragments 6, duckdb {duckdb.__version__}"
+ENGINE = f"fragments 7, duckdb {duckdb.__version__}"
 POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
 # The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
 LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"
 JSONB = "CREATE TYPE jsonb AS JSON"
 READ_ONLY = "0A000", "a query is read-only: only statements that begin with INSERT, UPDATE or DELETE write"
 UNDERFLOW = "a product of numerics is too small for its scale"
-NO_MATCHES = "0A000", "regexp_matches is not supported", "use the operator ~, or regexp_extract"
+NO_MATCHES = "0A000", "regexp_matches is not supported", "use the operator ~, or regexp_match"
 DIVISION_BY_ZERO = re.compile("Division by zero|decimal_division: division by zero|.*ZeroDivisionError")
 RAISED = re.compile(r"SQLSTATE ((?:22|54|0A)[0-9A-Z]{3}): (.*)")  # an error raised by a rewritten expression
 NOT_IN_MEMORY = re.compile("the table (.* is out of memory|is still loading)")  # matches errors from other nodes

@@ -25,6 +25,8 @@ PUBLIC = "public"
 # duckdb's parser lacks these operators, or binds them too loosely. It gives their stand-ins PostgreSQL's precedence.
 SPELLINGS = {"->": "<->", "#>": "@@>", "#>>": "@@>>", "#-": "@@<", "?": "@@=", "?|": "@@|", "?&": "@@&", "#": "@@^"}
 SYMMETRIC = "symmetric bound"  # a call of this name marks the first bound of BETWEEN SYMMETRIC
+QUANTIFIED = "quantified "  # a call of this name, and of an operator, marks the patterns of LIKE ANY and LIKE ALL
+LIKE_SIGNS = ("~~", "!~~", "~~*", "!~~*")
 ROUNDED_TYPES = ("time", "timestamp", "timestamptz")
 
 
@@ -73,10 +75,25 @@ def _respell_nodes(statement: Statement) -> Iterator[Edit]:
                 places = range(index_at(node["location"]), index_at(min(locations(high))))
                 yield _replace(tokens[min(at for at in places if word(at) == "SYMMETRIC")], f'"{SYMMETRIC}"(')
                 yield _replace(tokens[max(at for at in places if word(at) == "AND")], ") AND")
+            case {"kind": "AEXPR_OP_ANY" | "AEXPR_OP_ALL", "name": name} | {"operName": name} if (
+                name_parts(name)[-1] in LIKE_SIGNS
+            ):
+                yield from _respell_quantified_like(statement, node, name_parts(name)[-1])
             case {"lexpr": _, "location": start} if (sign := tokens[index_at(start)]).text in SPELLINGS:
                 yield _replace(sign, SPELLINGS[sign.text])
             case {"typeName": {"location": start} as kind} if start >= 0:
                 yield from _respell_type(statement, kind)
+
+
+def _respell_quantified_like(statement: Statement, node: Tree, sign: str) -> Iterator[Edit]:
+    """a NOT ILIKE ALL (b)  ->  a LIKE "quantified !~~*_all"(b)"""
+    tokens, word, first = statement.tokens, statement.keyword_at, statement.token_index_at(node["location"])
+    if (last := next((at for at in (first + 1, first + 2) if word(at) in ("ANY", "SOME", "ALL")), None)) is None:
+        return
+    call = f' LIKE "{QUANTIFIED}{sign}_{"all" if word(last) == "ALL" else "any"}"'
+    yield Edit(tokens[first].start, tokens[last].end, call + "(ARRAY" * ("subselect" in node))
+    if "subselect" in node:
+        yield _replace(next(one for one in tokens[last + 2 :] if one.depth == tokens[last].depth), "))")
 
 
 def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
@@ -95,12 +112,19 @@ def _respell_type(statement: Statement, kind: Tree) -> Iterator[Edit]:
 
 
 def _respell_tokens(statement: Statement) -> Iterator[Edit]:
-    """Resolves the escapes of strings. In duckdb's own syntax, it also finds evident casts and operators of JSON."""
+    """Resolves the escapes of strings, and gives EXISTS a column. In duckdb's own syntax, it also finds evident casts
+    and operators of JSON."""
     tokens, word = statement.tokens, statement.keyword_at
     for at, token in enumerate(tokens):
         if token.text.startswith(("e'", "E'", "u&'", "U&'")):
             _, value = constant_kind_and_text(find_nodes(parse(f"SELECT {token.text}").fields, "A_Const")[0])
             yield _replace(token, quote_literal(value))
+        if (
+            word(at) == "SELECT"
+            and (word(at - 2), word(at - 1)) == ("EXISTS", "(")
+            and word(at + 1) in ("FROM", "WHERE", ")")
+        ):
+            yield _replace(token, "SELECT 1")
         if statement.tree:
             continue
         is_cast = word(at - 1) == "::" or (word(at - 1), word(at + 1)) == ("AS", ")")

@@ -5,16 +5,18 @@ parsing, never for rows.
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
-from typing import Any
+from typing import Any, TypeVar
 
 import duckdb
 import msgspec
 
+from workers.engines.sql.parse.placeholders import Placeholder
 from workers.engines.sql.parse.postgres import walk_nodes
 
 Node = dict[str, Any]  # a part of duckdb's tree of a statement, as JSON
+T = TypeVar("T")
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,  # more threads would compete with the workers
     "enable_external_access": "false",
@@ -54,32 +56,55 @@ def parse_query(cursor: duckdb.DuckDBPyConnection, text: str) -> Node:
     return node
 
 
-def print_query(cursor: duckdb.DuckDBPyConnection, node: Node) -> str:
-    """The text of a tree."""
-    raw = msgspec.json.encode({"error": False, "statements": [{"node": node, "named_param_map": []}]}).decode()
+def print_query(cursor: duckdb.DuckDBPyConnection, node: Node, show: Callable[[Placeholder], str] = str) -> str:
+    """The text of a tree. `show` gives the texts of its parameters."""
+    whole = {"error": False, "statements": [{"node": node, "named_param_map": []}]}
+    raw = msgspec.json.encode(whole, enc_hook=show).decode()
     return str(cursor.execute("SELECT json_deserialize_sql(?::JSON)", [raw]).fetchall()[0][0])
 
 
-def constant_node(kind: str, text: str) -> Node:
+def constant_node(kind: str, text: str | Placeholder) -> Node:
     return {"class": "CONSTANT", "type": "VALUE_CONSTANT", "literal": {"kind": kind, "text": text}}
+
+
+def is_string_constant(node: Node) -> bool:
+    return bool(node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING")
 
 
 def string_constant_value(node: Node) -> str | None:
     """The value of a string constant."""
-    is_string = node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING"
-    return str(node["literal"]["text"]) if is_string else None
+    return str(node["literal"]["text"]) if is_string_constant(node) else None
+
+
+def without_casts(node: Node) -> Node:
+    return without_casts(node["child"]) if node["class"] == "CAST" else node
 
 
 def constant_text(node: Node) -> str | None:
-    """The value of a string constant under any casts."""
-    return constant_text(node["child"]) if node["class"] == "CAST" else string_constant_value(node)
+    """The value of a string constant under any casts. For a parameter, the next two functions save binding the query
+    again for each value."""
+    return string_constant_value(without_casts(node))
+
+
+def inspect_constant(node: Node, function: Callable[[str], T]) -> T | None:
+    """A property of a string constant under any casts, or None for another node."""
+    if not is_string_constant(node := without_casts(node)):
+        return None
+    text = node["literal"]["text"]
+    return text.inspect(function) if isinstance(text, Placeholder) else function(text)
+
+
+def convert_constant(node: Node, function: Callable[[str], str]) -> Node:
+    """A string constant that is computed from another."""
+    text = node["literal"]["text"]
+    return string_node(text.convert(function) if isinstance(text, Placeholder) else function(text))
 
 
 def is_constant(node: Node) -> bool:
     return is_constant(node["child"]) if node.get("class") == "CAST" else "literal" in node
 
 
-def string_node(text: str) -> Node:
+def string_node(text: str | Placeholder) -> Node:
     return constant_node("STRING", text)
 
 

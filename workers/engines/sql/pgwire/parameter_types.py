@@ -27,7 +27,7 @@ def infer_types(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int
         statement = parse(text)
         for query in _equivalent_queries(statement, tables):
             for number, kind in expected_parameter_types(query, tables).items():
-                found.setdefault(number, _oid(kind.removesuffix("[]"), kind.endswith("[]")))
+                found.setdefault(number, _oid(kind.base, kind.dimensions > 0))
         for cast in find_nodes(statement.tree, "TypeCast")[::-1]:  # duckdb lacks the types of the catalog
             if "ParamRef" in cast["arg"]:
                 found[cast["arg"]["ParamRef"].get("number", 0)] = oid_of_name(cast["typeName"])

@@ -11,7 +11,7 @@ from __future__ import annotations
 import operator
 import re
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import ROUND_HALF_UP, Context, Decimal
@@ -23,7 +23,9 @@ from msgspec import structs
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, NUMBERS, UNKNOWN, common_type, resolve
+from workers.engines.sql.rewrite import signatures
+from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, resolve
+from workers.engines.sql.rewrite.sql_type import UNTYPED, SqlType
 from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB
 from workers.engines.sql.schema.table import DIGITS_MAX, INTEGERS, KEY, Column, Table
 from workers.engines.sql.values import scalars
@@ -32,6 +34,7 @@ from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, READERS
 from workers.engines.sql.values.types import BPCHAR, NAME, type_named
 from workers.engines.sql.wire import Dialect
 
+UNKNOWN, NUMBERS = UNTYPED.base, [one.base for one in signatures.NUMBERS]  # plans need only the bases of types
 KEY_PLACE, KEY_COLUMN = -1, Column(KEY, TEXT, "")  # the key column of a table over a prefix
 CAST_TYPES = {*READERS, JSON, JSONB, BYTEA, "FLOAT"}
 # The lines of rewrite/signature_table.py that a plan computes, by name and families. Each also gets the inputs.
@@ -83,6 +86,10 @@ def literal_kind_and_text(fields: Tree) -> tuple[str, str | None]:
     if kind != "fval" or text is None:
         return {"ival": "INTEGER", "boolval": BOOLEAN, "bsval": ""}.get(kind, UNKNOWN), text
     return scalars.number_type(text).partition("(")[0], text
+
+
+def _common_base(kinds: Iterable[str]) -> str:
+    return signatures.common_type(map(SqlType, kinds)).base
 
 
 def _null_propagating_unary(function: Callable[[Any], Any], compute: Compute) -> Compute:
@@ -242,7 +249,7 @@ class Compiler:
         keys = [constants.compile_as(one["rexpr"], tested.kind, tested.column) for one in tests]
         results = [constants.compile(one["result"]) for one in branches]
         results.append(self.compile(case.get("defresult", DEFAULT.node)))
-        kind = TEXT if (kind := common_type(one.kind for one in results)) == UNKNOWN else kind
+        kind = TEXT if (kind := _common_base(one.kind for one in results)) == UNKNOWN else kind
         *values, otherwise = (self.compile_conversion(one, kind) for one in results)
 
         def compute(frame: EvaluationInputs) -> Any:
@@ -306,7 +313,7 @@ class Compiler:
             raise UnsupportedByPlan
         if all(one.kind in INTEGERS for one in typed):
             typed = [one for one in typed if not one.is_literal] or typed
-        kind = common_type(one.kind for one in typed)
+        kind = _common_base(one.kind for one in typed)
         convert = self.compile_conversion
         return kind, convert(left, kind, right.column), convert(right, kind, left.column)
 
@@ -339,16 +346,16 @@ class Compiler:
         raise UnsupportedByPlan
 
     def _compile_call(self, name: str, arguments: list[TypedExpression]) -> TypedExpression:
-        found = resolve(name, tuple(one.kind for one in arguments))
+        found = resolve(name, tuple(SqlType(one.kind) for one in arguments))
         if not found or not (function := CALLS.get((name, *found[1]))):
             raise UnsupportedByPlan
-        operands = [*map(self.compile_conversion, arguments, (FAMILY_TYPES[family] for family in found[1]))]
+        operands = [*map(self.compile_conversion, arguments, (FAMILY_TYPES[family].base for family in found[1]))]
 
         def compute(frame: EvaluationInputs) -> Any:
             values = [one(frame) for one in operands]
             return None if None in values else function(frame, *values)
 
-        return TypedExpression(found[0].result, compute)
+        return TypedExpression(found[0].result.base, compute)
 
     def compile_assignment(self, node: Tree, target: Column) -> Compute:
         """The text that a column is given, which storing.py then checks and spells in the standard way."""

@@ -1,8 +1,7 @@
 """Binds the names in duckdb's tree of a query, and gives its expressions their types. Pure: it reads no rows.
 
-A node keeps its type in the field BOUND. A type has duckdb's name, or the declared one of values/result_types.py, and
-is empty if it cannot be found. What neither a node's form nor signatures.py tells, duckdb is asked about one operation
-on stand-ins for its operands. So its answer serves all statements of the process.
+A node keeps its SqlType in the field BOUND. What neither a node's form nor signatures.py tells, duckdb is asked about
+one operation on stand-ins for its operands. So its answer serves all statements of the process.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ import msgspec
 import pyarrow as pa
 
 from workers.engines.sql.parse.postgres import walk_nodes
-from workers.engines.sql.parse.scanner import quote_literal
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     build_select,
@@ -31,18 +29,29 @@ from workers.engines.sql.parse.syntax_tree import (
     select_all,
     subquery_node,
 )
-from workers.engines.sql.rewrite.signatures import UNKNOWN, common_type
+from workers.engines.sql.rewrite.signatures import common_type
+from workers.engines.sql.rewrite.sql_type import (
+    BOOLEAN,
+    JSON,
+    JSONB,
+    TEXT,
+    UNRESOLVED,
+    UNTYPED,
+    Family,
+    SqlType,
+    enum_type,
+    parse_type,
+)
 from workers.engines.sql.schema.table import INTEGERS
 from workers.engines.sql.values.result_types import declared_type_from_metadata, empty_table, enum_labels
 from workers.engines.sql.values.scalars import number_type
 
 BOUND = "bound"
-ROW_TYPES = ("ROW(", "TUPLE(")  # a table's row and a constructed one; other structs are duckdb's own
+IS_STORED = "stored"  # the field that marks a column of a table
 ANSWERS_MAX, QUESTION_BYTES_MAX = 2_048, 8_192
-HELD_AS_TEXT = re.compile(r"^(BPCHAR\d+|INET)")
 PREDICATE = re.compile(r"COMPARE_\w+|CONJUNCTION_\w+|OPERATOR_(NOT|IS_NULL|IS_NOT_NULL)")
 STAR_OPTIONS = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list", "columns", "expr")
-Columns = tuple[tuple[str, str], ...]  # names and types; empty if they cannot be found
+Columns = tuple[tuple[str, SqlType], ...]  # names and types; empty if they cannot be found
 _answers = dict[Hashable, Columns]()
 
 
@@ -53,6 +62,7 @@ class Relation(NamedTuple):
     columns: Columns
     merged: frozenset[str] = frozenset()  # columns of USING, which `*` takes from the join's left side
     is_nullable: bool = False  # an outer join may lack its row
+    is_table: bool = False
 
 
 class Scope(NamedTuple):
@@ -70,15 +80,11 @@ class Scope(NamedTuple):
 
 def as_table_columns(columns: Columns, aliases: Sequence[str]) -> Columns:
     names = [*aliases, *(name for name, _ in columns[len(aliases) :])]
-    return tuple(zip(names, ("VARCHAR" if kind == UNKNOWN else kind for _, kind in columns), strict=False))
+    return tuple(zip(names, (kind.or_text for _, kind in columns), strict=False))
 
 
-def cast_to(value: Node, kind: str) -> Node:
-    return fill_template(f"CAST(x AS {HELD_AS_TEXT.sub('VARCHAR', kind)})", x=value) | {BOUND: kind}
-
-
-def enum_type(labels: Sequence[str]) -> str:
-    return f"ENUM({', '.join(map(quote_literal, labels))})"
+def cast_to(value: Node, kind: SqlType) -> Node:
+    return fill_template(f"CAST(x AS {kind.in_duckdb})", x=value) | {BOUND: kind}
 
 
 def alternatives(node: Node) -> list[Node]:
@@ -92,9 +98,17 @@ def field_of(row: Node, place: int) -> Node:
     return function_call_node("struct_extract_at", row | {"alias": ""}, integer_node(place + 1))
 
 
-def _stand_in(kind: str, name: str = "") -> Node:
+def _stand_in(kind: SqlType, name: str = "") -> Node:
     """A value that is no constant, and may stand beside an aggregate."""
     return cast_to(fill_template("CASE WHEN random() < 0 THEN '' END"), kind) | {"alias": name}
+
+
+def _first_type(columns: Columns) -> SqlType:
+    return columns[0][1] if columns else UNRESOLVED
+
+
+def _as_row(kind: SqlType) -> SqlType:
+    return kind.with_base("ROW") if kind.base == "STRUCT" else kind
 
 
 class Binder:
@@ -107,7 +121,8 @@ class Binder:
     def _remember(self, question: bytes, bind: Callable[[], duckdb.DuckDBPyRelation]) -> Columns:
         if (found := _answers.get(key := (self._is_catalog, question))) is None:
             try:
-                found = tuple(zip((relation := bind()).columns, map(str, relation.types), strict=True))
+                relation = bind()
+                found = tuple(zip(relation.columns, (parse_type(str(one)) for one in relation.types), strict=True))
             except (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError):
                 return ()  # a real error is reported when the statement runs
             if len(_answers) >= ANSWERS_MAX:
@@ -117,10 +132,12 @@ class Binder:
         return found
 
     def _ask(self, query: Node) -> Columns:
-        return self._remember(msgspec.json.encode(query), lambda: self._cursor.sql(print_query(self._cursor, query)))
+        return self._remember(
+            msgspec.json.encode(query, enc_hook=str), lambda: self._cursor.sql(print_query(self._cursor, query))
+        )
 
-    def _ask_type(self, value: Node) -> str:
-        return next((kind for _, kind in self._ask(build_select([value])) if kind != '"NULL"'), "")
+    def _ask_type(self, value: Node) -> SqlType:
+        return next((kind for _, kind in self._ask(build_select([value])) if kind.base != '"NULL"'), UNRESOLVED)
 
     def ask_columns(self, query: Node, scope: Scope) -> Columns:
         """Has duckdb bind a whole query, for syntax such as PIVOT."""
@@ -136,17 +153,22 @@ class Binder:
             return scope.ctes.get(name, ())
         held = self._remember(str(schema.types).encode(), lambda: self._cursor.from_arrow(empty_table(schema)))
         return tuple(
-            (one.name, enum_type(labels) if (labels := enum_labels(one)) else declared_type_from_metadata(one) or kind)
+            (
+                one.name,
+                enum_type(labels)
+                if (labels := enum_labels(one))
+                else parse_type(declared_type_from_metadata(one)) or kind,
+            )
             for one, (_, kind) in zip(schema, held, strict=False)
         )
 
     def function_columns(self, source: Node) -> Columns:
         kinds = {*map(self.type_of, child_expressions(call := source["function"]))}
         found = self._ask(select_all(source | {"function": self._on_stand_ins(call)}))
-        return tuple((name, "JSONB" if kind == "JSON" and "JSONB[]" in kinds else kind) for name, kind in found)
+        return tuple((name, JSONB if kind == JSON and JSONB.array in kinds else kind) for name, kind in found)
 
     def selected_columns(self, items: list[Node], relations: Sequence[Relation]) -> Columns:
-        found = list[tuple[str, str]]()
+        found = list[tuple[str, SqlType]]()
         for item in items:
             if item["class"] != "STAR":
                 found.append((item["alias"] or item.get("column_names", [""])[-1], self.type_of(item)))
@@ -154,86 +176,88 @@ class Binder:
             named = [one for one in relations if fold_case(item["relation_name"]) in ("", one.alias)]
             if any(map(item.get, STAR_OPTIONS)) or not named or not all(one.columns for one in named):
                 return ()
-            for _, columns, merged, _ in named:
+            for _, columns, merged, *_ in named:
                 found += [one for one in columns if item["relation_name"] or fold_case(one[0]) not in merged]
         return tuple(found)
 
     def bind_name(self, node: Node, scope: Scope) -> Relation | None:
         """Types a column, a field of one, or a whole row. For a row, it returns its relation."""
         *_, owner, name = "", *map(fold_case, node["column_names"])
-        tables = [one.columns for one in scope.relations if owner in ("", one.alias)]
-        if owner and not tables:
+        relations = [one for one in scope.relations if owner in ("", one.alias)]
+        if owner and not relations:
             self.bind_name(struct := column_ref_node(*node["column_names"][:-1]), scope)
-            tables = [self.fields(struct[BOUND])]
-        for column, kind in (one for columns in tables for one in columns or [(name, "")]):
-            if fold_case(column) == name:
-                node[BOUND] = kind
-                return None
+            relations = [Relation(owner, self.fields(struct[BOUND]))]
+        for relation in relations:
+            for column, kind in relation.columns or [(name, UNRESOLVED)]:
+                if fold_case(column) == name:
+                    node[BOUND], node[IS_STORED] = kind, relation.is_table
+                    return None
         row = next((one for one in scope.relations if not owner and one.alias == name), None)
-        fields = [_stand_in(kind or "VARCHAR", column) for column, kind in row.columns] if row else []
+        fields = [_stand_in(kind or TEXT, column) for column, kind in row.columns] if row else []
         whole = build_select([column_ref_node(name)], subquery_node(build_select(fields)) | {"alias": name})
-        node[BOUND] = "".join(kind for _, kind in self._ask(whole)).replace("STRUCT", "ROW", 1) if row else ""
+        node[BOUND] = _as_row(_first_type(self._ask(whole))) if row else UNRESOLVED
         return row
 
-    def fields(self, kind: str) -> Columns:
-        is_struct = kind.startswith(("STRUCT(", *ROW_TYPES)) and kind.endswith(")")
-        found = self._cursor.sqltype(kind).children if is_struct else []
-        return tuple((name or f"f{number}", str(one)) for number, (name, one) in enumerate(found, 1))
+    def fields(self, kind: SqlType) -> Columns:
+        found = self._cursor.sqltype(str(kind)).children if kind.has_fields else []
+        return tuple((name or f"f{number}", parse_type(str(one))) for number, (name, one) in enumerate(found, 1))
 
-    def common_type(self, kinds: Iterable[str]) -> str:
-        known = sorted({*kinds} - {UNKNOWN})
-        if (found := common_type(known)) or "" in known:
+    def common_type(self, kinds: Iterable[SqlType]) -> SqlType:
+        known = sorted({*kinds} - {UNTYPED})
+        if (found := common_type(known)) or UNRESOLVED in known:
             return found
-        return self._ask_type(function_call_node("list_value", *map(_stand_in, known))).removesuffix("[]")
+        return self._ask_type(function_call_node("list_value", *map(_stand_in, known))).element
 
-    def named_type(self, kind: Node) -> str:
+    def named_type(self, kind: Node) -> SqlType:
         """The type that a cast names."""
         if (name := kind.get("type_name", "").upper()) == "LIST":
-            return (element := self.named_type(kind["children"][0])) and f"{element}[]"
+            return self.named_type(kind["children"][0]).array
         if name in ("JSONB", "VARCHAR", *INTEGERS):
-            return str(name)
-        return self._ask_type(_stand_in("VARCHAR") | {"type_expr": self._on_stand_ins(kind)})
+            return SqlType(name)
+        return self._ask_type(_stand_in(TEXT) | {"type_expr": self._on_stand_ins(kind)})
 
-    def type_of(self, node: Node) -> str:
+    def type_of(self, node: Node) -> SqlType:
         if BOUND not in node:
             node[BOUND] = self._infer(node)
-        return str(node[BOUND])
+        kind: SqlType = node[BOUND]
+        return kind
 
-    def _infer(self, node: Node) -> str:
+    def _infer(self, node: Node) -> SqlType:
         match node:
             case {"literal": {"kind": "STRING" | "NULL_LITERAL"}} | {"function_name": "error"}:
-                return UNKNOWN
-            case {"literal": {"kind": "INTEGER" | "NUMERIC", "text": text}} if kind := number_type(text):
-                return kind
+                return UNTYPED
+            case {"literal": {"kind": "INTEGER" | "NUMERIC", "text": text}} if name := number_type(text):
+                return parse_type(name)
             case {"class": "CAST"}:
                 return self.named_type(node["type_expr"])
             case {"subquery_type": "SCALAR", "subquery": {"node": query}}:
-                return "".join(kind for _, kind in as_table_columns(query[BOUND][:1], ()))
+                return _first_type(query[BOUND]).or_text
             case {"class": "COLUMN_REF" | "STAR" | "LAMBDA"}:
-                return ""
+                return UNRESOLVED
             case {"type": "ARRAY_CONSTRUCTOR", "children": [_, *_] as values}:
-                kind = self.common_type(map(self.type_of, values))
-                return kind and f"{'VARCHAR' if kind == UNKNOWN else kind}[]"
+                return self.common_type(map(self.type_of, values)).or_text.array
         if node["class"] == "SUBQUERY" or PREDICATE.fullmatch(node["type"]):
-            return "BOOLEAN"
+            return BOOLEAN
         if values := alternatives(node):
-            return "VARCHAR" if (kind := self.common_type(map(self.type_of, values))) == UNKNOWN else kind
+            return self.common_type(map(self.type_of, values)).or_text
         kinds = {self.type_of(one) for one in child_expressions(node) if one["class"] not in ("LAMBDA", "STAR")}
-        kind = "" if "" in kinds else self._ask_type(self._on_stand_ins(node))
-        if (row := kind.replace("STRUCT", "ROW", 1)).removesuffix("[]") in kinds:
-            return row
-        return kind.replace("JSON", "JSONB") if kind in ("JSON", "JSON[]") and kinds & {"JSONB", "JSONB[]"} else kind
+        kind = UNRESOLVED if UNRESOLVED in kinds else self._ask_type(self._on_stand_ins(node))
+        if _as_row(kind).element in kinds:
+            return _as_row(kind)
+        return kind.with_base(JSONB.base) if kind.element == JSON and kinds & {JSONB, JSONB.array} else kind
 
     def _on_stand_ins(self, node: Node) -> Node:
         """A copy without what its type cannot depend on. The constants of a call stay, as in round(x, 2)."""
 
         def is_option(part: Node) -> bool:
-            return "literal" in part or (is_constant(part) and not part[BOUND].startswith(("DECIMAL", "DATE", "TIME")))
+            kind = part[BOUND].element
+            is_data = kind.family is Family.NUMERIC or kind.is_date_or_time
+            return "literal" in part or (is_constant(part) and not is_data)
 
         def copy(part: Any) -> Any:
             if not isinstance(part, dict):
                 return [*map(copy, part)] if isinstance(part, list) else part
-            if part.get(BOUND, "") in ("", UNKNOWN) or (not node.get("is_operator") and is_option(part)):
+            if not part.get(BOUND, UNRESOLVED).is_definite or (not node.get("is_operator") and is_option(part)):
                 return self._on_stand_ins(part) if "class" in part else {key: copy(one) for key, one in part.items()}
             return _stand_in(part[BOUND], part.get("alias") or part.get("column_names", [""])[-1])
 

@@ -12,8 +12,17 @@ import duckdb
 import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.syntax_tree import Node, cast_node, constant_text, function_call_node, string_node
-from workers.engines.sql.rewrite import json_values, wide_numerics
+from workers.engines.sql.parse.syntax_tree import (
+    Node,
+    cast_node,
+    constant_text,
+    convert_constant,
+    function_call_node,
+    is_string_constant,
+    string_node,
+    without_casts,
+)
+from workers.engines.sql.rewrite import json_values, patterns, wide_numerics
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import bytea_value, json_value, jsonb_text, uuid_text
 from workers.engines.sql.schema.table import DIGITS_MAX
@@ -42,6 +51,8 @@ CREATE MACRO inet_network(x) AS text_operation('network', [x]);
 CREATE MACRO divide_interval(x, y) AS text_operation('divide', [interval_text(x), y::VARCHAR])::INTERVAL;
 CREATE MACRO field_text(x) AS CASE WHEN regexp_matches(x, '^$|[\s\v,()"\\]')
   THEN '"' || regexp_replace(x, '["\\]', '\0\0', 'g') || '"' ELSE coalesce(x, '') END;
+CREATE MACRO is_ascii(x) AS strlen(x) = length(x);
+CREATE MACRO any_true(x) AS CASE WHEN list_contains(x, true) THEN true WHEN list_count(x) = len(x) THEN false END;
 CREATE MACRO every(x) AS bool_and(x);
 CREATE MACRO date_bin(width, x, origin) AS time_bucket(to_seconds(epoch(width::INTERVAL)), x, origin);
 CREATE MACRO make_interval(years := 0, months := 0, weeks := 0, days := 0, hours := 0, mins := 0, secs := 0) AS
@@ -72,17 +83,19 @@ TIME_FIELDS = {
 TIME_FIELDS |= {name.lower(): field for name, field in TIME_FIELDS.items()}
 TIME_FIELDS |= {"AM": "%p", "PM": "%p", "FMMonth": "%B", "Mon": "%b", "FMDay": "%A", "Dy": "%a"}
 TIME_FIELDS |= {"TMMonth": "%B", "TMMon": "%b", "TMDay": "%A", "TMDy": "%a", "OF": "%z", "TZ": "%Z"}
-TIME_PART = re.compile(rf'(?i:SSSS)|{"|".join(sorted(TIME_FIELDS, reverse=True))}|"[^"\\]*"|.', re.DOTALL)
+# The fields of to_char that strftime lacks, as expressions of the time x.
+NAMED_FIELDS = dict.fromkeys(("Q", "q"), "quarter(x)") | {
+    prefix + spell(name): padding.format(f"{function}(strftime(x, '{code}'))")
+    for name, code in (("Day", "%A"), ("Month", "%B"))
+    for spell, function in ((str.title, ""), (str.upper, "upper"), (str.lower, "lower"))
+    for prefix, padding in (("", "rpad({}, 9, ' ')"), ("FM", "{}"))
+}
+TIME_PART = re.compile(
+    rf'(?i:SSSS)|{"|".join(sorted(TIME_FIELDS | NAMED_FIELDS, reverse=True))}|"[^"\\]*"|.', re.DOTALL
+)
 NUMBER_FORMAT = re.compile(r"(?:FM)?S?([09,G]*)(?:[.D]([09]*))?", re.IGNORECASE)
 
 
-REGEX_PART = re.compile(r"\\.|\[\^?\]?(?:\\.|\[:\w+:\]|[^\]])*\]?|.", re.DOTALL)
-# The classes of RE2 have only ASCII.
-CLASSES = {r"\w": r"\pL\p{Nd}_", "[:alpha:]": r"\pL", "[:alnum:]": r"\pL\p{Nd}"}
-CLASSES |= {"[:upper:]": r"\p{Lu}", "[:lower:]": r"\p{Ll}"}
-NOT_WORD = r"[^\pL\p{Nd}_]"
-REGEX_ESCAPES = {r"\w": r"[\pL\p{Nd}_]", r"\W": NOT_WORD, r"\Z": r"\z"}
-WILDCARDS = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$"}
 TRUTHS = dict.fromkeys(("t", "true", "y", "yes", "on", "1"), "t") | dict.fromkeys(("no", "off", "n", "0"), "f")
 INTERVAL_TEXT = "{} months {} days {} microseconds"
 PRINTED = {"float4_text": "FLOAT", "float8_text": "DOUBLE", "interval_text": "INTERVAL", "texts_text": "VARCHAR[]"}
@@ -94,6 +107,7 @@ def register_functions(db: duckdb.DuckDBPyConnection) -> None:
     create: Any = partial(db.create_function, **options)
     create("text_operation", _by_name(TEXT_OPERATIONS, str), ["VARCHAR", "VARCHAR[]"])
     create("json_operation", _by_name(json_values.OPERATIONS, json_value), ["VARCHAR", "VARCHAR[]"])
+    create("match_batch", patterns.match_batch, ["VARCHAR", "VARCHAR"], return_type="BOOLEAN", null_handling="default")
     for name, kind in PRINTED.items():
         create(name, lambda values: pa.array(column_values_as_text(values), pa.string()), [kind])
     db.execute(f"{MACROS}; {REGEXP_MACROS}")
@@ -115,8 +129,12 @@ def _by_name(operations: Mapping[str, Callable[..., str | None]], parse: Callabl
 
 def text_operation_node(name: str, *operands: Node) -> Node:
     """A call of one of TEXT_OPERATIONS, or its result for constants. Raises SqlError."""
-    if None not in (texts := [*map(constant_text, operands)]):
-        return string_node(TEXT_OPERATIONS[name](*texts))
+    first, *others = constants = [*map(without_casts, operands)]
+    if null := next((one for one in constants if one.get("literal", {}).get("kind") == "NULL_LITERAL"), None):
+        return cast_node(dict(null), "VARCHAR")
+    if all(map(is_string_constant, constants)):
+        options = [*map(constant_text, others)]
+        return convert_constant(first, lambda text: TEXT_OPERATIONS[name](text, *options))
     listed = function_call_node("list_value", *(cast_node(dict(one), "VARCHAR") for one in operands))
     return function_call_node("text_operation", string_node(name), listed)
 
@@ -127,18 +145,6 @@ def array_as_list(text: str, element: str = "") -> str:
         return array_to_list(text, kind.oid if (kind := type_named(element)) else 0)
     except (ValueError, IndexError) as error:
         raise SqlError("22P02", f"malformed array literal: {error}") from None
-
-
-def _translate_regex(pattern: str, flags: str = "", signs: Mapping[str, str] = REGEX_ESCAPES) -> str:
-    def translate(part: str) -> str:
-        if part[0] != "[":
-            return signs.get(part, part)
-        found = re.sub(r"\\.|\[:\w+:\]", lambda one: CLASSES.get(one[0], one[0]), part)
-        others = found.replace(r"\W", "") if r"\W" in re.findall(r"\\.", part) and len(part) > 4 else ""
-        return f"(?:{others}|{NOT_WORD})" if others and part[1] != "^" else found
-
-    mode = "(?m)" if {"n", "m"} & {*flags} else "" if "p" in flags else "(?s)"
-    return pattern if "l" in flags else mode + "".join(map(translate, REGEX_PART.findall(pattern)))
 
 
 def _translate_time_field(found: re.Match[str]) -> str:
@@ -181,8 +187,9 @@ TEXT_OPERATIONS: dict[str, Callable[..., str]] = {
     "zone": zone_in_expression,
     "jsonb": jsonb_text,
     "uuid": uuid_text,
-    "regex": _translate_regex,
-    "similar": partial(_translate_regex, signs=REGEX_ESCAPES | WILDCARDS),
+    "regex": patterns.translate_regex,
+    "similar": patterns.translate_similar,
+    "narrow": patterns.narrow,
     "replacement": partial(
         re.sub, r"\\.?", lambda one: {r"\&": r"\0"}.get(one[0], "\\" * (one[0][1:] not in [*"\\0123456789"]) + one[0])
     ),

@@ -13,24 +13,34 @@ from workers.engines.sql.parse.syntax_tree import (
     cast_node,
     fill_template,
     function_call_node,
+    is_string_constant,
     renamed_call,
     string_constant_value,
     string_node,
 )
 from workers.engines.sql.rewrite.binder import BOUND, Binder, cast_to, field_of
-from workers.engines.sql.schema.table import PLAIN_NUMERIC
+from workers.engines.sql.rewrite.sql_type import (
+    JSON,
+    JSONB,
+    TEXT,
+    UNRESOLVED,
+    UNSCALED,
+    Family,
+    SqlType,
+)
 
 SETS = {  # functions that return rows: the name, operation and type of each column
-    "array_elements": [("value", "elements", "JSON")],
-    "array_elements_text": [("value", "elements as text", "VARCHAR")],
-    "object_keys": [("", "keys", "VARCHAR")],
-    "each": [("key", "keys", "VARCHAR"), ("value", "members", "JSON")],
-    "each_text": [("key", "keys", "VARCHAR"), ("value", "members as text", "VARCHAR")],
+    "array_elements": [("value", "elements", JSON)],
+    "array_elements_text": [("value", "elements as text", TEXT)],
+    "object_keys": [("", "keys", TEXT)],
+    "each": [("key", "keys", TEXT), ("value", "members", JSON)],
+    "each_text": [("key", "keys", TEXT), ("value", "members as text", TEXT)],
 }
 FLOAT = "CASE WHEN isfinite(x) THEN float8_text(x::VARCHAR::DOUBLE) ELSE to_json(float8_text(x))::VARCHAR END"
 TIME = r"to_json(regexp_replace(regexp_replace(x::VARCHAR, ' ', 'T'), '[+-]\d\d$', '\0:00'))"
-AS_JSON = {PLAIN_NUMERIC: "rtrim(rtrim(x::VARCHAR, '0'), '.')", "DECIMAL": "x", "DOUBLE": FLOAT, "FLOAT": FLOAT}
-AS_JSON |= {"TIMESTAMP": TIME, "INTERVAL": "to_json(interval_text(x))", "BLOB": r"to_json('\x' || lower(hex(x)))"}
+TRIMMED = "rtrim(rtrim(x::VARCHAR, '0'), '.')"
+AS_JSON = {Family.NUMERIC: "x", Family.FLOAT: FLOAT, Family.INTERVAL: "to_json(interval_text(x))"}
+AS_JSON |= {Family.BYTEA: r"to_json('\x' || lower(hex(x)))"}
 KEY = "CASE WHEN x IS NULL THEN error('SQLSTATE 22004: a key cannot be null') ELSE to_json(x::VARCHAR)::VARCHAR END"
 
 
@@ -45,7 +55,7 @@ def to_json(value: Node) -> Node:
 def json_operation_node(name: str, *operands: Node) -> Node:
     """Builds a call of an operation in json_values.py, which gives text."""
     texts = function_call_node("list_value", *(cast_node(dict(one), "VARCHAR") for one in operands))
-    return function_call_node("json_operation", string_node(name), texts) | {BOUND: "VARCHAR"}
+    return function_call_node("json_operation", string_node(name), texts) | {BOUND: TEXT}
 
 
 def set_returning_function_columns(call: Node) -> list[Node]:
@@ -55,10 +65,11 @@ def set_returning_function_columns(call: Node) -> list[Node]:
     if family not in ("json", "jsonb") or len(call["arguments"]) != 1 or whole == "json_each":
         return []
     value = call["arguments"][0]["expression"]
-    value = json_operation_node("jsonb", value) if family == "jsonb" and string_constant_value(value) else value
+    value = json_operation_node("jsonb", value) if family == "jsonb" and is_string_constant(value) else value
     rows = partial(fill_template, """unnest(from_json(x, '["VARCHAR"]'))""")
     return [
-        cast_to(rows(x=json_operation_node(part, value)), kind.replace("JSON", family.upper())) | {"alias": alias}
+        cast_to(rows(x=json_operation_node(part, value)), JSONB if (kind, family) == (JSON, "jsonb") else kind)
+        | {"alias": alias}
         for alias, part, kind in SETS.get(name, ())
     ]
 
@@ -71,7 +82,7 @@ class JsonBuilder:
 
     def build(self, node: Node, name: str, arguments: list[Node]) -> Node:
         text = self._build_json_text(node, name.replace("jsonb", "json"), arguments)
-        return cast_to(json_operation_node("jsonb", text), "JSONB") if "jsonb" in name else cast_to(text, "JSON")
+        return cast_to(json_operation_node("jsonb", text), JSONB) if "jsonb" in name else cast_to(text, JSON)
 
     def _build_json_text(self, node: Node, name: str, arguments: list[Node]) -> Node:
         """The text that a constructor or an aggregate gives."""
@@ -92,13 +103,20 @@ class JsonBuilder:
         name = fill_template(KEY, x=key) if string_constant_value(key) is None else to_json(key)
         return _concat_node(name, " : ", self._element_text(value))
 
-    def _element_text(self, value: Node, kind: str = "") -> Node:
+    def _element_text(self, value: Node, kind: SqlType = UNRESOLVED) -> Node:
         return fill_template("coalesce(x, 'null')", x=self._as_json(value, kind or self._type_of(value)))
 
-    def _as_json(self, value: Node, kind: str) -> Node:
+    def _is_misprinted(self, kind: SqlType) -> bool:
+        """Whether duckdb's to_json differs from PostgreSQL's for any part of such a value."""
+        parts = [kind.element] if kind.dimensions else [own for _, own in self._fields(kind)]
+        return (
+            kind.is_timestamp or kind.family in (Family.BYTEA, Family.NUMERIC) or any(map(self._is_misprinted, parts))
+        )
+
+    def _as_json(self, value: Node, kind: SqlType) -> Node:
         """The text of a value in JSON, or NULL."""
-        if kind.endswith("]"):
-            if "TIMESTAMP" in kind or "BLOB" in kind or "DECIMAL" in kind:
+        if kind.dimensions:
+            if self._is_misprinted(kind):
                 raise SqlError("0A000", "an array with numerics, times or bytea cannot become JSON", "use json_agg")
         elif fields := self._fields(kind):
             members = [
@@ -107,9 +125,9 @@ class JsonBuilder:
             ]
             text = _join_in_brackets("{", members, ",", "}")
             return fill_template("CASE WHEN x IS NOT NULL THEN y END", x=value, y=text)
-        elif form := next((form for start, form in AS_JSON.items() if kind.startswith(start)), ""):
+        elif form := TRIMMED if kind == UNSCALED else TIME if kind.is_timestamp else AS_JSON.get(kind.family):
             return cast_node(fill_template(form, x=value), "VARCHAR")
-        return cast_node(value if kind in ("JSON", "JSONB") else to_json(value), "VARCHAR")
+        return cast_node(value if kind in (JSON, JSONB) else to_json(value), "VARCHAR")
 
 
 def _join_in_brackets(opening: str, parts: list[Node], separator: str, closing: str) -> Node:

@@ -1,4 +1,4 @@
-"""Keeps arithmetic on numerics decimal, for calls.py. Pure: it reads no rows.
+"""Keeps arithmetic on numerics decimal, for rules.py. Pure: it reads no rows.
 
 duckdb divides and averages them as floats, and drops decimal places when it needs one type for several values.
 Invariant: only quotients are rounded, to at least 16 places, and products of more than 20 places.
@@ -24,7 +24,15 @@ from workers.engines.sql.parse.syntax_tree import (
     string_node,
 )
 from workers.engines.sql.rewrite.binder import cast_to
-from workers.engines.sql.rewrite.signatures import UNKNOWN
+from workers.engines.sql.rewrite.sql_type import (
+    INTEGER,
+    SMALLINT,
+    UNRESOLVED,
+    UNTYPED,
+    Family,
+    SqlType,
+    decimal_type,
+)
 from workers.engines.sql.rewrite.wide_numerics import PRODUCT, QUOTIENT
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
@@ -43,10 +51,10 @@ class DecimalSize(NamedTuple):
     is_integer: bool = False
 
 
-def decimal_size_of_type(kind: str) -> DecimalSize | None:
-    if found := re.fullmatch(r"DECIMAL\((\d+),(\d+)\)", kind):
-        return DecimalSize(int(found[1]) - int(found[2]), int(found[2]))
-    return DecimalSize(INTEGER_DIGITS[kind], 0, True) if kind in INTEGER_DIGITS else None
+def decimal_size_of_type(kind: SqlType) -> DecimalSize | None:
+    if sizes := kind.precision_and_scale:
+        return DecimalSize(sizes[0] - sizes[1], sizes[1])
+    return DecimalSize(INTEGER_DIGITS[kind.base], 0, True) if kind.family is Family.INTEGER else None
 
 
 def decimal_size_of_text(text: str) -> tuple[int, int]:
@@ -72,24 +80,24 @@ def exact_constant(node: Node) -> Node:
     return node
 
 
-def wide_common_type(kinds: Iterable[str]) -> str:
-    """The type to which values of these types must be cast, or empty if duckdb's own choice loses nothing."""
-    sizes = [*map(decimal_size_of_type, {*kinds} - {"", UNKNOWN})]
+def wide_common_type(kinds: Iterable[SqlType]) -> SqlType:
+    """The type to which values of these types must be cast, or UNRESOLVED if duckdb's own choice loses nothing."""
+    sizes = [*map(decimal_size_of_type, {*kinds} - {UNRESOLVED, UNTYPED})]
     if not (exact := [*filter(None, sizes)]) or len(exact) < len(sizes):
-        return ""
+        return UNRESOLVED
     scale = max(size.scale for size in exact)
-    return f"DECIMAL({DIGITS_MAX},{scale})" if max(size.whole for size in exact) + scale > DIGITS_MAX else ""
+    return decimal_type(DIGITS_MAX, scale) if max(size.whole for size in exact) + scale > DIGITS_MAX else UNRESOLVED
 
 
-def recursive_type(first: str, later: str) -> str:
+def recursive_type(first: SqlType, later: SqlType) -> SqlType:
     """The type for a numeric column of a recursive query, whose digits may grow with each step."""
     if first == later or not (one := decimal_size_of_type(first)) or one.is_integer:
-        return ""
+        return UNRESOLVED
     is_steady = (other := decimal_size_of_type(later)) and other.scale <= one.scale
-    return f"DECIMAL({DIGITS_MAX},{one.scale if is_steady else max(one.scale, NUMERIC_SCALE)})"
+    return decimal_type(DIGITS_MAX, one.scale if is_steady else max(one.scale, NUMERIC_SCALE))
 
 
-def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[str]) -> Node | str:
+def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[SqlType]) -> Node | str:
     """The replacement or the implementation of arithmetic, avg, round or trunc on integers and numerics."""
     one, other = decimal_size_of_type(kinds[0]), decimal_size_of_type(kinds[-1])
     if not one or not other:
@@ -102,8 +110,8 @@ def rewrite_call(node: Node, name: str, arguments: list[Node], kinds: list[str])
         is_longer = places.isdecimal() and one.scale < int(places) <= SCALE_MAX
         return f"x::DECIMAL({min(DIGITS_MAX, one.whole + int(places))}, {int(places)})" if is_longer else node
     if one.is_integer and other.is_integer:
-        for value in arguments if {*kinds} == {"SMALLINT", "INTEGER"} else ():  # duckdb would narrow a constant
-            replace_node(value, cast_to(value, "INTEGER"))
+        for value in arguments if {*kinds} == {SMALLINT, INTEGER} else ():  # duckdb would narrow a constant
+            replace_node(value, cast_to(value, INTEGER))
         return node
     if name == "//":
         return _rewrite_division(arguments[0], arguments[1], one, other)

@@ -19,23 +19,25 @@ from workers.engines.sql.parse.syntax_tree import (
 from workers.engines.sql.rewrite.binder import BOUND, Columns, cast_to
 from workers.engines.sql.rewrite.functions import text_operation_node
 from workers.engines.sql.rewrite.json_semantics import json_operation_node
+from workers.engines.sql.rewrite.sql_type import (
+    INET,
+    JSON,
+    JSONB,
+    SqlType,
+)
 
 
-def is_enum(kind: str) -> bool:
-    return kind.startswith("ENUM(") and kind.endswith(")")
+def has_own_order(kind: SqlType) -> bool:
+    return kind in (JSON, JSONB, INET) or kind.is_enum
 
 
-def has_own_order(kind: str) -> bool:
-    return kind in ("JSON", "JSONB", "INET") or is_enum(kind)
-
-
-def sort_key(value: Node, kind: str) -> Node:
-    if kind == "INET":
+def sort_key(value: Node, kind: SqlType) -> Node:
+    if kind == INET:
         return text_operation_node("inet key", value | {"alias": ""})
-    return cast_to(value, kind) if is_enum(kind) else json_operation_node("sort key", value | {"alias": ""})
+    return cast_to(value, kind) if kind.is_enum else json_operation_node("sort key", value | {"alias": ""})
 
 
-def rewrite_sort_keys(node: Node, type_of: Callable[[Node], str], columns: Columns) -> None:
+def rewrite_sort_keys(node: Node, type_of: Callable[[Node], SqlType], columns: Columns) -> None:
     """Rewrites the sort keys of a window, an aggregate, or a query with these columns."""
     holders = [*node.get("modifiers", ()), node.get("order_bys") or {}, node]
     for order in [order for one in holders for name in ("orders", "arg_orders") for order in one.get(name, ())]:

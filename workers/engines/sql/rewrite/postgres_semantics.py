@@ -9,14 +9,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
-from datetime import UTC, datetime
-from typing import NamedTuple
+from datetime import datetime
+from typing import NamedTuple, TypeVar
 
 import duckdb
 import pyarrow as pa
 
 from workers.engines.sql.database import READ_ONLY
 from workers.engines.sql.errors import NOT_BOOLEAN, SqlError
+from workers.engines.sql.parse.duckdb_text import QUANTIFIED
 from workers.engines.sql.parse.syntax_tree import (
     WRITTEN,
     Node,
@@ -31,13 +32,11 @@ from workers.engines.sql.parse.syntax_tree import (
     renamed_call,
     replace_node,
     select_all,
-    string_node,
     subquery_node,
 )
 from workers.engines.sql.rewrite import table_functions
 from workers.engines.sql.rewrite.binder import (
     BOUND,
-    ROW_TYPES,
     Binder,
     Columns,
     Relation,
@@ -46,21 +45,31 @@ from workers.engines.sql.rewrite.binder import (
     as_table_columns,
     cast_to,
 )
-from workers.engines.sql.rewrite.calls import CallRewriter, expand
+from workers.engines.sql.rewrite.bound_call import expand
+from workers.engines.sql.rewrite.calls import CallRewriter
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
 from workers.engines.sql.rewrite.ordering import (
     has_own_order,
-    is_enum,
     rewrite_sort_keys,
     sort_distinct_values,
     sort_key,
 )
 from workers.engines.sql.rewrite.row_values import expand_row_comparison, expand_symmetric
-from workers.engines.sql.rewrite.signatures import UNKNOWN, families_of
+from workers.engines.sql.rewrite.sql_type import (
+    BIGINT,
+    BOOLEAN,
+    INET,
+    INTEGER,
+    REAL,
+    TEXT,
+    UNRESOLVED,
+    UNTYPED,
+    Family,
+    SqlType,
+)
 from workers.engines.sql.rewrite.using_joins import expand_stars
-from workers.engines.sql.schema.column_types import CHAR
 from workers.engines.sql.values.scalars import ZONED
 from workers.engines.sql.values.types import type_named
 
@@ -71,7 +80,11 @@ CLOCKS |= dict.fromkeys(("current_date", "today"), "DATE")
 CLOCK_CASTS = CLOCKS | {"localtime": "TIMESTAMP::TIME", "current_time": "TIMETZ"}
 CLOCK_KEYWORDS = ("current_timestamp", "current_date", "current_time", "localtimestamp", "localtime")
 EQUALITIES = {f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN", "DISTINCT_FROM", "NOT_DISTINCT_FROM")}
-CATEGORIES = {"int": "number", "numeric": "number", "float": "number", "text": "text", "bool": "boolean"}
+CATEGORIES = dict.fromkeys((Family.INTEGER, Family.NUMERIC, Family.FLOAT), "number")
+CATEGORIES |= {Family.TEXT: "text", Family.BOOLEAN: "boolean"}
+T = TypeVar("T")
+UNNAMED = "?column?"
+OPERATOR_NAMES = {"OPERATOR_COALESCE": "coalesce", "ARRAY_CONSTRUCTOR": "array"}
 FUNCTION_NAMES = {"count_star": "count", "list_value": "array"}
 CONDITIONS = ("where_clause", "having", "condition", "filter", "filter_expr", "when_expr")  # fields of nodes
 CHECKED_CONDITION = f"CASE WHEN typeof(x) = 'BOOLEAN' THEN CAST(x AS BOOLEAN) ELSE error('{NOT_BOOLEAN}') END"
@@ -90,17 +103,21 @@ class QueryContext(NamedTuple):
 class Rewriter:
     """Rewrites one statement in place. Methods raise SqlError."""
 
-    def __init__(self, cursor: duckdb.DuckDBPyConnection, context: QueryContext) -> None:
+    def __init__(self, cursor: duckdb.DuckDBPyConnection, context: QueryContext, now: Node) -> None:
+        """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of, self.calls = self._binder.type_of, CallRewriter(self._binder, context.enums)
-        self._now, self.reads_clock = string_node((context.now or datetime.now(UTC)).isoformat()), False
+        self._now = now
         self._root: Node | None = None
 
     def bind_statement(self, query: Node) -> Columns:
         """Binds the outermost query. Its client gets rows as their text."""
         self._root = query
         kinds = [kind for _, kind in self.bind_query(query, Scope({}))]
-        families = [("texts" if one.endswith("]") else "printed") if one.startswith(ROW_TYPES) else "" for one in kinds]
+        families = [
+            ("texts" if one.dimensions else "printed") if SqlType(one.base).family is Family.ROW else ""
+            for one in kinds
+        ]
         _cast_columns(query, families, self.calls.convert)
         return tuple(query[BOUND])
 
@@ -119,7 +136,7 @@ class Rewriter:
             raise SqlError(*READ_ONLY)
         for bound in (one.get(name) for one in query["modifiers"] for name in ("limit", "offset")):
             if bound:
-                self.calls.read_literal(bound, "BIGINT")
+                self.calls.read_literal(bound, BIGINT)
         query[BOUND] = columns = columns or self._binder.ask_columns(query, scope)
         rewrite_sort_keys(query, self._type_of, columns)
         return columns
@@ -137,10 +154,15 @@ class Rewriter:
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
         table_functions.expand_series(items)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
-        for item, name, form in zip(items, names, forms, strict=True):  # a column keeps the name that the client gave
-            is_inner = query is not self._root  # the outermost query could not be split if it had two equal aliases
+        is_inner, keys = query is not self._root, _bare_key_names(query)
+        outer = {fold_case(name) for one in scope.relations for name, _ in one.columns}
+        for item, name, form in zip(items, names, forms, strict=True):
+            # duckdb finds a result column only by an alias. An alias would hide a column of an outer query, though,
+            # and the outermost query could not be split if it had two equal ones.
             is_renamed = form != (item["class"], item.get("function_name")) or (is_inner and form[0] == "CAST")
-            if is_renamed and name != "?column?" and (is_inner or counts[name] == 1):
+            may_be_used = fold_case(name) in keys or (is_inner and fold_case(name) not in outer)
+            needs_alias = is_renamed or (may_be_used and form[0] != "COLUMN_REF")
+            if needs_alias and name != UNNAMED and (counts[name] == 1 or (is_inner and is_renamed)):
                 item["alias"] = name
         return self._binder.selected_columns(items, relations)
 
@@ -153,23 +175,25 @@ class Rewriter:
         common = [wide_common_type(same) or self._binder.common_type(same) for same in kinds]
         for part in query["children"]:
             for item, kind in zip(items := part.get("select_list", ()), common, strict=False):
-                if len(items) == len(common) and self._type_of(item) == UNKNOWN and kind not in ("", UNKNOWN):
+                if len(items) == len(common) and self._type_of(item) == UNTYPED and kind.is_definite:
                     self.calls.read_literal(item, kind)
-                    replace_node(item, cast_to(item, kind) if self._type_of(item) == UNKNOWN else item)
-            _cast_columns(part, [*map(wide_common_type, kinds)])
+                    replace_node(item, cast_to(item, kind) if self._type_of(item) == UNTYPED else item)
+            _cast_columns(part, [*map(wide_common_type, kinds)], cast_to)
         return tuple((name, kind) for (name, _), kind in zip(parts[0], common, strict=True))
 
     def _bind_recursion(self, query: Node, scope: Scope) -> Columns:
         """duckdb casts all rows to the types of the first ones, so those need room for the later ones."""
 
-        def bind_step(step: Node) -> list[tuple[str, str]]:
+        def bind_step(step: Node) -> list[tuple[SqlType, SqlType]]:
             later = self.bind_query(step, scope.with_cte(query["cte_name"], query["left"][BOUND], query["aliases"]))
             return [(one[1], other[1]) for one, other in zip(query["left"][BOUND], later, strict=False)]
 
-        if any(kind.startswith("DECIMAL") for _, kind in self.bind_query(query["left"], scope)):
-            _cast_columns(query["left"], [recursive_type(*pair) for pair in bind_step(deepcopy(query["right"]))])
+        if any(kind.family is Family.NUMERIC for _, kind in self.bind_query(query["left"], scope)):
+            _cast_columns(
+                query["left"], [recursive_type(*pair) for pair in bind_step(deepcopy(query["right"]))], cast_to
+            )
         for first, later in bind_step(query["right"]):
-            if families_of(first)[0] == "int" and families_of(later)[0] in ("numeric", "float"):
+            if first.family is Family.INTEGER and later.family in (Family.NUMERIC, Family.FLOAT):
                 raise SqlError("42804", f"a recursive query begins with {first} and goes on with {later}", "add a cast")
         return tuple(query["left"][BOUND])
 
@@ -203,9 +227,9 @@ class Rewriter:
                     {"parts": [source.get("query"), source.get("aggregates")]}, scope.with_relations(inner)
                 )
         columns = columns or self._binder.ask_columns(select_all(source), scope)
-        return [
-            Relation(fold_case(source["alias"]) or name, as_table_columns(columns, source.get("column_name_alias", ())))
-        ]
+        columns = as_table_columns(columns, source.get("column_name_alias", ()))
+        is_table = source["type"] == "BASE_TABLE" and name not in scope.ctes
+        return [Relation(fold_case(source["alias"]) or name, columns, is_table=is_table)]
 
     def _bind_join(self, join: Node, scope: Scope) -> list[Relation]:
         left, kind = self._bind_source(join["left"], scope), join["join_type"]
@@ -223,11 +247,11 @@ class Rewriter:
         conditions = [one[name] for one in node.get("case_checks", [node]) for name in CONDITIONS if one.get(name)]
         is_logical = node.get("class") == "CONJUNCTION" or node.get("type") == "OPERATOR_NOT"
         for condition in node["children"] if is_logical else conditions:  # duckdb takes a number for a truth value
-            self.calls.read_literal(condition, "BOOLEAN")
+            self.calls.read_literal(condition, BOOLEAN)
             if not (kind := self._type_of(condition)):
                 replace_node(condition, expand(CHECKED_CONDITION, [condition]))
-            elif kind not in ("BOOLEAN", UNKNOWN):
-                raise SqlError("42804", f"{NOT_BOOLEAN}, not {kind.lower()}")
+            elif kind not in (BOOLEAN, UNTYPED):
+                raise SqlError("42804", f"{NOT_BOOLEAN}, not {str(kind).lower()}")
 
     def _bind_expression(self, node: Node, scope: Scope) -> None:
         if BOUND in node:
@@ -237,7 +261,7 @@ class Rewriter:
             return
         replace_node(node, expand_symmetric(node) or expand_row_comparison(node) or node)
         if node.get("syntax_type") == "LAMBDA_KEYWORD":
-            names = tuple((one["column_names"][0], "") for one in find_expressions(node["lhs"], "COLUMN_REF"))
+            names = tuple((one["column_names"][0], UNRESOLVED) for one in find_expressions(node["lhs"], "COLUMN_REF"))
             scope = scope.with_relations([Relation("", names)])
         if node.get("subquery_type") == "ANY":
             self._bind_quantified(node, scope)
@@ -261,7 +285,6 @@ class Rewriter:
         return expand(template, [row]) | {BOUND: row[BOUND]} if tests else row
 
     def _clock(self, name: str) -> Node:
-        self.reads_clock = True
         return fill_template(f"x::TIMESTAMPTZ::{CLOCK_CASTS[name]}", x=self._now)
 
     def _rewrite(self, node: Node) -> Node:
@@ -272,15 +295,20 @@ class Rewriter:
                 self._compare(node["type"], [*child_expressions(node)])
             case {"type": "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL" as test, "children": [value]}:
                 replace_node(value, self._row_if_filled(value, "AND" if "NOT" in test else "OR"))
-            case {"type": "ARRAY_EXTRACT", "children": [array, _]} if self._type_of(array).endswith("]"):
+            case {"type": "ARRAY_EXTRACT", "children": [array, _]} if self._type_of(array).dimensions:
                 return self.calls.rewrite_call(node, "[]", node["children"])
-            case {"type": "ARRAY_SLICE", "children": [array, low, high]} if self._type_of(array).endswith("]"):
+            case {"type": "ARRAY_SLICE", "children": [array, low, high]} if self._type_of(array).dimensions:
                 for bound in (one for one in (low, high) if one.get("function_name") != "list_value"):  # unless omitted
-                    self.calls.read_literal(bound, "INTEGER")
+                    self.calls.read_literal(bound, INTEGER)
                     replace_node(bound, expand("CASE WHEN x::BIGINT < 0 THEN 0 ELSE x::BIGINT END", [bound]))
                 node[BOUND] = array[BOUND]
             case {"type": "ARRAY_CONSTRUCTOR"} | {"function_name": "list_value"}:
                 self.calls.unify([*child_expressions(node)])
+            case {"arguments": [text, {"expression": {"function_name": name} as marker}]} if name.startswith(
+                QUANTIFIED
+            ):
+                operands = [text["expression"], *arguments_of(marker)]
+                return self.calls.rewrite_call(node | {"is_operator": False}, name.removeprefix(QUANTIFIED), operands)
             case {"function_name": "nullif"}:
                 self.calls.read_literals(arguments_of(node))
                 self.calls.widen_beside_reals(arguments_of(node))
@@ -302,15 +330,15 @@ class Rewriter:
 
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
-        found = sorted({CATEGORIES.get(families_of(kind)[0], "") for kind in {*map(self._type_of, operands)}} - {""})
+        found = sorted({CATEGORIES.get(kind.family, "") for kind in {*map(self._type_of, operands)}} - {""})
         if len(found) > 1 and self._context.is_strict:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")
         kind = self.calls.read_literals(operands)
-        if kind == "FLOAT" and sign.endswith("_IN"):  # several constants become an array of reals
+        if kind == REAL and sign.endswith("_IN"):  # several constants become an array of reals
             constants = [one for one in operands[1:] if not find_expressions(one, "COLUMN_REF")]
             for one in constants if len(constants) > 1 else ():
                 replace_node(one, cast_to(one, kind))
-        needs_keys = has_own_order(kind) and not ((is_enum(kind) or kind == "INET") and sign in EQUALITIES)
+        needs_keys = has_own_order(kind) and not ((kind.is_enum or kind == INET) and sign in EQUALITIES)
         for one in operands if needs_keys else ():
             replace_node(one, sort_key(one, kind))
         return needs_keys or self.calls.widen_beside_reals(operands)
@@ -322,11 +350,9 @@ class Rewriter:
         call = query.get("select_list", [{}])[0]
         if call.get("function_name") == "unnest" and not call.get("query_location_length"):
             self._bind_expression(array := arguments_of(call)[0], scope)
-            self.calls.read_literal(
-                array, "VARCHAR[]" if (kind := self._type_of(value)) in ("", UNKNOWN) else f"{kind}[]"
-            )
-            kind = "" if (kind := self._type_of(array)) == UNKNOWN else kind
-            elements = "list_transform(x, lambda one: rtrim(one, ' '))" if kind.startswith(CHAR) else "x"
+            self.calls.read_literal(array, (self._type_of(value) or TEXT).or_text.array)
+            kind = UNRESOLVED if (kind := self._type_of(array)) == UNTYPED else kind
+            elements = "list_transform(x, lambda one: rtrim(one, ' '))" if kind.is_padded else "x"
             replace_node(array, expand(f"coalesce({elements}, [NULL])", [array]) | {BOUND: kind})
         if len(columns := self.bind_query(query, scope)) == 1:
             other = column_ref_node("compared") | {BOUND: columns[0][1]}
@@ -334,7 +360,7 @@ class Rewriter:
                 node["subquery"]["node"] = build_select([other], subquery_node(query, ["compared"]))
 
 
-def _cast_columns(query: Node, kinds: list[str], cast: Callable[[Node, str], Node] = cast_to) -> None:
+def _cast_columns(query: Node, kinds: list[T], cast: Callable[[Node, T], Node]) -> None:
     """Casts the columns of a bound query for which a type is given."""
     if any(kinds) and len(kinds) == len(query[BOUND]):
         names = [f"c{place}" for place in range(len(kinds))]
@@ -358,17 +384,38 @@ def column_names(tree: Node) -> tuple[list[str], list[str]]:
     return (names[: stars[0]], names[stars[-1] + 1 :]) if stars else (names, [])
 
 
+def _bare_key_names(query: Node) -> set[str]:
+    """The names that are whole keys of ORDER BY, DISTINCT ON or GROUP BY, and so may mean result columns."""
+    keys = [*child_expressions({"modifiers": query["modifiers"]}), *query["group_expressions"]]
+    return {fold_case(one["column_names"][0]) for one in keys if len(one.get("column_names", ())) == 1}
+
+
 def _default_column_name(node: Node) -> str:
-    match node["class"]:
-        case "COLUMN_REF":
-            name = str(node["column_names"][-1])
+    if name := _inherited_name(node):
+        return name
+    if node["class"] == "CAST":
+        kind = node["type_expr"].get("type_name", "").lower()
+        return known.name if (known := type_named(kind)) else str(kind)
+    return "case" if node["class"] == "CASE" else UNNAMED
+
+
+def _inherited_name(node: Node) -> str:
+    """The name of the column or function that gives an expression its name, if there is one."""
+    match node:
+        case {"class": "COLUMN_REF", "column_names": [*_, str(name)]}:
             return name.lower() if name.lower() in CLOCKS else name
-        case "FUNCTION" | "WINDOW" if not node.get("is_operator") and node.get(WRITTEN) in (None, "extract"):
+        case {"class": "FUNCTION" | "WINDOW"} if not node.get("is_operator") and node.get(WRITTEN) in (None, "extract"):
             name = node.get(WRITTEN) or node["function_name"].lower()
             return str(FUNCTION_NAMES.get(name, name))
-        case "CAST":
-            inner, kind = _default_column_name(node["child"]), node["type_expr"].get("type_name", "").lower()
-            return inner if inner != "?column?" else known.name if (known := type_named(kind)) else str(kind)
-        case "CASE":
-            return "case"
-    return "coalesce" if node["type"] == "OPERATOR_COALESCE" else "?column?"
+        case (
+            {"class": "CAST", "child": inner}
+            | {"else_expr": inner}
+            | {"type": "ARRAY_EXTRACT" | "ARRAY_SLICE", "children": [inner, *_]}
+        ):
+            return _inherited_name(inner)
+        case {"subquery_type": "EXISTS"}:
+            return "exists"
+        case {"subquery_type": "SCALAR", "subquery": {"node": {"select_list": [item]}}}:
+            is_array = item["class"] == "CASE" and not item.get("query_location_length")  # the parser's ARRAY(SELECT …)
+            return "array" if is_array else item["alias"] or _inherited_name(item)
+    return OPERATOR_NAMES.get(node["type"], "")

@@ -4,12 +4,13 @@
 
 A parameter lists the families of types that it takes; `?` makes it optional, and `...` repeats it. Without a result
 type, duckdb tells it. `::text` is the cast to text, and `//` is how duckdb's parser spells a division.
+`~~` is LIKE, and `~~*_any` is ILIKE ANY.
 Without an implementation, duckdb's own is right. Otherwise it is one of these:
 
     an expression of the arguments x, y, z, u, v and w, in which `native` is duckdb's own call
     @python name, @json name    an operation of functions.py or json_values.py
     @refused advice
-    @name                       a rule of calls.py
+    @name                       a rule of rules.py
 
 tests/sql/test_signatures.py compares each line with PostgreSQL. A call that fits no line has duckdb's meaning.
 """
@@ -22,7 +23,7 @@ SIGNATURES = r"""
 ::text(unscaled) text = rtrim(rtrim(x::VARCHAR, '0'), '.')
 ::text(row) text = @row_text
 ::text(array) text = @array_text
-::text ::jsonb(jsonb) = @json jsonb
+::text ::jsonb(jsonb) = @jsonb_text
 ::text(int|numeric|bool|date|time|timestamp|timestamptz|uuid|text)
 ::jsonb(text|json) = @python jsonb
 ::int(text) = CASE WHEN NOT regexp_full_match(x, '\s*[+-]?\d+\s*')
@@ -38,6 +39,8 @@ SIGNATURES = r"""
 ::array(text) = text_operation('array', [x])::VARCHAR[]
 ::date ::timestamp ::timestamptz(text) = @time_text
 ::date ::timestamp ::timestamptz(date|timestamp|timestamptz)
+::time(timestamptz) = x::TIMESTAMP
+::time(time|timestamp)
 
 + - * // % mod(int|numeric, int|numeric) = @arithmetic
 + - * //(float, float)
@@ -62,7 +65,7 @@ ceil ceiling floor trunc sign(float) float = native
 round(float) float = round_even(x, 0)
 ceil ceiling floor trunc round(numeric)
 sign(numeric) = native::DECIMAL(18, 0)
-round trunc(numeric, int4) = @round
+round trunc(numeric, int4) = @arithmetic
 to_hex(int4) text = lower(right(hex(x), 8))
 to_hex(int) text = lower(hex(x))
 to_number(text, text) = @to_number
@@ -111,9 +114,12 @@ split_part(text, text, int) text = CASE WHEN x IS NULL OR y IS NULL OR z IS NULL
 string_to_array(text, text) texts = CASE WHEN x = '' THEN [] WHEN y = '' AND x <> '' THEN [x]
     ELSE string_split(x, coalesce(y, '')) END
 ~~ !~~ ~~* !~~*(text, text) bool = @like
-similar_to(text, similar) bool = regexp_full_match(x, y)
-regexp_like(text, regex) bool = regexp_matches(x, y)
-regexp_like(text, regex, flags) bool = regexp_matches(x, y, z)
+~~_any !~~_any ~~*_any !~~*_any ~~_all !~~_all ~~*_all !~~*_all(text, texts) bool = @quantified_like
+similar_to(text, similar) bool = @matches
+regexp_like(text, regex) bool = @matches
+regexp_like(text, regex, flags) bool = @matches
+regexp_match(text, regex) texts = @matched_groups
+regexp_match(text, regex, flags) texts = @matched_groups
 regexp_replace(text, regex, replacement, flags?) text
 regexp_replace(text, regex, replacement, int) text = postgres_regexp_replace(x, y, z, u)
 regexp_replace(text, regex, replacement, int, int) text = postgres_regexp_replace(x, y, z, u, v)
@@ -121,7 +127,7 @@ regexp_replace(text, regex, replacement, int, int, flags) text = postgres_regexp
 regexp_count(text, regex, int?, flags?) int4
 regexp_instr(text, regex, int?, int?, int?, flags?) int4
 regexp_split_to_array(text, regex) texts = CASE WHEN y IS NOT NULL THEN native END
-regexp_split_to_table(text, regex) text = unnest(CASE WHEN y IS NOT NULL THEN regexp_split_to_array(x, y) END)
+regexp_split_to_table(text, regex) text = @split_to_table
 
 md5(bytea) text
 sha256(bytea) bytea = unhex(native)
@@ -161,7 +167,7 @@ make_timestamptz(int4, int4, int4, int4, int4, float) timestamptz = make_timesta
 to_timestamp(float) timestamptz
 to_timestamp(text, fields) timestamptz = strptime(x, y)
 to_date(text, fields) date = strptime(x, y)
-to_char(timestamptz|timestamp|date, fields) text = CASE WHEN isfinite(x) THEN strftime(x, y) END
+to_char(timestamptz|timestamp|date, text) text = @to_char
 to_char(float|interval, text) = @refused use round, printf or extract
 now transaction_timestamp() timestamptz
 statement_timestamp clock_timestamp() timestamptz = now()
@@ -194,13 +200,12 @@ generate_series(timestamptz, timestamptz, interval)
 generate_series(timestamp, timestamp, interval)
 
 -> ->>(json, text|int) = @member
-#>(json, texts) jsonb = @json #>
-#>>(json, texts) text = @json #>>
+#> #>>(json, texts) = @path_array
 #-(json, texts) jsonb = @json #-
 -(json, text|int|texts) jsonb = @json -
-@>(json, json) bool = @json @>
+@>(json, json) bool = @contains
 <@(json, json) bool = @json <@
-? jsonb_exists(json, text) bool = @json ?
+? jsonb_exists(json, text) bool = @has_key
 ?| jsonb_exists_any(json, texts) bool = @json ?|
 ?& jsonb_exists_all(json, texts) bool = @json ?&
 jsonb_set(json, texts, json, bool?) jsonb = @json set
@@ -219,7 +224,7 @@ sum(float4) float4 = native
 sum(int) = native::DECIMAL(38, 0)
 sum(numeric|float)
 sum avg(interval) interval = @interval_sum
-avg(int|numeric) = @average
+avg(int|numeric) = @arithmetic
 avg stddev stddev_pop stddev_samp variance var_pop var_samp(float) float
 covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy(float, float) float
 corr regr_intercept regr_r2 regr_slope(float, float) float = nullif(native, 'nan'::DOUBLE)

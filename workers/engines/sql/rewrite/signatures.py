@@ -9,25 +9,39 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from workers.engines.sql.rewrite.signature_table import SIGNATURES
-from workers.engines.sql.schema.table import INTEGERS, PLAIN_NUMERIC
+from workers.engines.sql.rewrite.sql_type import (
+    BIGINT,
+    BOOLEAN,
+    BYTEA,
+    DOUBLE,
+    INTEGER,
+    JSON,
+    JSONB,
+    REAL,
+    SMALLINT,
+    TEXT,
+    UNRESOLVED,
+    UNSCALED,
+    UNTYPED,
+    Family,
+    SqlType,
+    parse_type,
+)
 from workers.engines.sql.values.result_types import VARCHARS
 from workers.engines.sql.values.scalars import ZONED
 
-UNKNOWN = "unknown"  # the type of a string, a parameter and NULL, which take another from their context
-NUMBERS = (*INTEGERS, "DECIMAL", "DOUBLE")  # each can be converted to the later ones
+NUMBERS = (SMALLINT, INTEGER, BIGINT, SqlType("DECIMAL"), DOUBLE)  # each can be converted to the later ones
 # The type that a family gives to a string or a result.
-FAMILY_TYPES = {"int": "BIGINT", "int4": "INTEGER", "numeric": "DECIMAL", "float": "DOUBLE", "float4": "FLOAT"}
-FAMILY_TYPES |= {"text": "VARCHAR", "texts": "VARCHAR[]", "bool": "BOOLEAN", "bytea": "BLOB", "timestamptz": ZONED}
-FAMILY_TYPES |= {name: name.upper() for name in ("date", "time", "timestamp", "interval", "uuid", "json", "jsonb")}
-FAMILY_TYPES |= {"inet": "INET"}
+FAMILY_TYPES = {"int": BIGINT, "int4": INTEGER, "numeric": SqlType("DECIMAL"), "float": DOUBLE, "float4": REAL}
+FAMILY_TYPES |= {"text": TEXT, "texts": TEXT.array, "bool": BOOLEAN, "bytea": BYTEA, "json": JSON, "jsonb": JSONB}
+FAMILY_TYPES |= {name: SqlType(name.upper()) for name in ("date", "time", "timestamp", "interval", "uuid", "inet")}
+FAMILY_TYPES |= {"timestamptz": SqlType(ZONED)}
 PATTERNS = ("regex", "similar", "replacement", "fields", "zone")  # texts that functions.py translates for duckdb
 # These take any type: as it is, as that of an array or of the other arguments, cast to text, or as a client gets it.
 GENERIC = {"any", "element", "same", "printed", "output"}
-FAMILIES: dict[str, tuple[str, ...]] = {kind: (name,) for name, kind in FAMILY_TYPES.items()}
-FAMILIES |= dict.fromkeys(("TINYINT", "SMALLINT", "INTEGER"), ("int", "int4")) | {"HUGEINT": ("int",)}
-FAMILIES |= dict.fromkeys(("VARCHAR", "BPCHAR", "ENUM"), ("text", "flags", *PATTERNS)) | {"JSONB": ("jsonb", "json")}
-FAMILIES |= {"FLOAT": ("float", "float4"), PLAIN_NUMERIC: ("numeric", "unscaled"), "VARCHAR[]": ("array", "texts")}
-FAMILIES |= dict.fromkeys(("ROW", "TUPLE"), ("row",)) | {VARCHARS: ("array", "texts")}
+# The table's words for single types, which also belong to their families.
+SUBFAMILIES = {REAL: "float4", UNSCALED: "unscaled", JSONB: "json", TEXT.array: "texts", parse_type(VARCHARS): "texts"}
+SUBFAMILIES |= dict.fromkeys((SqlType("TINYINT"), SMALLINT, INTEGER), "int4")
 IMPLICIT = {"int": {"int4", "numeric", "float"}, "numeric": {"float"}, "date": {"timestamp", "timestamptz"}}
 IMPLICIT |= {"timestamp": {"timestamptz"}, "array": {"texts"}}
 LINE = re.compile(r"^([^(\n]+)\((.*?)\) ?(\w*)(?: ?= (.*))?$", re.MULTILINE)
@@ -38,7 +52,7 @@ class Signature(NamedTuple):
 
     name: str
     parameters: list[str]
-    result: str
+    result: SqlType
     implementation: str
 
     def families(self, count: int) -> list[list[str]] | None:
@@ -49,34 +63,35 @@ class Signature(NamedTuple):
 
 
 ALL_SIGNATURES = [
-    Signature(name, parameters.replace(",", "").split(), FAMILY_TYPES.get(result, ""), implementation)
+    Signature(name, parameters.replace(",", "").split(), FAMILY_TYPES.get(result, UNRESOLVED), implementation)
     for names, parameters, result, implementation in LINE.findall(SIGNATURES.replace("\n    ", " "))
     for name in names.split()
 ]
 
 
-def common_type(kinds: Iterable[str]) -> str:
-    """The type to which values of these types are converted. It is empty if only duckdb can tell."""
-    known = {*kinds} - {UNKNOWN} or {UNKNOWN}
+def common_type(kinds: Iterable[SqlType]) -> SqlType:
+    """The type to which values of these types are converted. It is UNRESOLVED if only duckdb can tell."""
+    known = {*kinds} - {UNTYPED} or {UNTYPED}
     if len(known) == 1:
         return known.pop()
-    return max(known, key=NUMBERS.index) if known <= {*NUMBERS} else ""
+    return max(known, key=NUMBERS.index) if known <= {*NUMBERS} else UNRESOLVED
 
 
-def families_of(kind: str) -> tuple[str, ...]:
+def families_of(kind: SqlType) -> tuple[str, ...]:
     """The families that a type belongs to, the main one first."""
-    base = kind.partition("(")[0].rstrip("0123456789")
-    return FAMILIES.get(kind) or (("array",) if kind.endswith("]") else FAMILIES.get(base, ("",)))
+    if kind.family is Family.TEXT:
+        return kind.family, "flags", *PATTERNS
+    return (kind.family, SUBFAMILIES[kind]) if kind in SUBFAMILIES else (kind.family,)
 
 
 @functools.lru_cache(1_024)
-def resolve(name: str, kinds: tuple[str, ...]) -> tuple[Signature, list[str]] | None:
+def resolve(name: str, kinds: tuple[SqlType, ...]) -> tuple[Signature, list[str]] | None:
     """The first line that needs the fewest conversions, and the family that it takes each argument as."""
     lines = [(one, own) for one in ALL_SIGNATURES if one.name == name and (own := one.families(len(kinds))) is not None]
 
-    def choose(kind: str, families: list[str]) -> tuple[float, str]:
+    def choose(kind: SqlType, families: list[str]) -> tuple[float, str]:
         own = families_of(kind)
-        if exact := [one for one in families if kind == UNKNOWN or one in own or (kind and one in GENERIC)]:
+        if exact := [one for one in families if kind == UNTYPED or one in own or (kind and one in GENERIC)]:
             return 0, exact[0]
         implicit = set() if name.startswith("::") else IMPLICIT.get(own[0], set())
         if len(lines) == 1 and (not kind or (own[0], families) == ("text", ["json"])):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 import duckdb
@@ -17,6 +18,7 @@ import pyarrow as pa
 from workers.engines.sql.database import READ_ONLY, connect
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.duckdb_text import SPELLINGS, for_duckdb_parser, split_explain
+from workers.engines.sql.parse.placeholders import Placeholder, QueryTemplate, Recorder
 from workers.engines.sql.parse.postgres import SEVERAL, TOO_DEEP, walk_nodes
 from workers.engines.sql.parse.scanner import HAS_NUL, strip_quotes, tokens
 from workers.engines.sql.parse.syntax_tree import (
@@ -33,9 +35,12 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite.binder import HELD_AS_TEXT
 from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
-from workers.engines.sql.schema.column_types import JSONB
+from workers.engines.sql.rewrite.sql_type import (
+    INET,
+    JSONB,
+    SqlType,
+)
 from workers.engines.sql.values.result_types import DECLARED, VARCHARS, with_declared_types
 from workers.engines.sql.wire import Dialect
 
@@ -52,7 +57,8 @@ CALL = re.compile(r'"?([a-z_]\w*)"?\(.*\)$', re.DOTALL)  # duckdb's name for a c
 OPERATORS = {spelling: name for name, spelling in SPELLINGS.items()}
 SYNTAX = OPERATORS | {"date_part": "extract", "regexp_matches": "regexp_like", "regexp_full_match": "similar_to"}
 NULL = constant_node("NULL_LITERAL", "")
-PREPARED_MAX = 256  # queries that the process keeps
+PREPARED_MAX = 256  # shapes of queries that the process keeps
+VARIANTS_MAX = 8  # templates of one shape, which differ in what the binder has inspected
 PUBLIC = re.compile(r'\bpublic"?\s*\.', re.IGNORECASE)
 
 
@@ -64,7 +70,7 @@ class PreparedQuery(NamedTuple):
     first_names: Sequence[str]  # the names of the result's first and last columns; a star may stand between them
     last_names: Sequence[str]
     quoted: frozenset[str]  # names that the client chose
-    types: Sequence[str] = ()  # of the result's columns, as the binder names them
+    types: Sequence[SqlType] = ()  # of the result's columns
 
     @property
     def text(self) -> str:
@@ -78,15 +84,15 @@ class PreparedQuery(NamedTuple):
             names[len(names) - len(self.last_names) :] = self.last_names
         if not self.explain and len(self.types) == len(names):
             result = with_declared_types(result, [*map(_declared_type, self.types, result.schema.types)])
-            for place in (place for place, kind in enumerate(self.types) if kind == VARCHARS):
+            for place in (place for place, kind in enumerate(self.types) if str(kind) == VARCHARS):
                 field = result.field(place).with_metadata({DECLARED: VARCHARS})
                 result = result.set_column(place, field, result.column(place))
         return result.rename_columns([new or old for new, old in zip(names, result.column_names, strict=True)])
 
 
-def _declared_type(kind: str, held: pa.DataType) -> pa.DataType | None:
-    is_declared = (kind == JSONB or HELD_AS_TEXT.fullmatch(kind)) and held in (pa.string(), pa.json_())
-    return pa.opaque(pa.string(), kind, "") if is_declared else None
+def _declared_type(kind: SqlType, held: pa.DataType) -> pa.DataType | None:
+    is_declared = (kind in (JSONB, INET) or kind.is_padded) and held in (pa.string(), pa.json_())
+    return pa.opaque(pa.string(), str(kind), "") if is_declared else None
 
 
 def default_column_name(name: str) -> str:
@@ -95,7 +101,7 @@ def default_column_name(name: str) -> str:
     return call[1].removesuffix("_star") if call else name
 
 
-_prepared = dict[Hashable, PreparedQuery]()
+_prepared = dict[Hashable, list[tuple[PreparedQuery, QueryTemplate]]]()
 
 
 def prepare_query(
@@ -111,9 +117,32 @@ def prepare_query(
     if "\0" in (whole := text + "".join(filter(None, parameters))):
         raise SqlError(*HAS_NUL)
     schemas = [(name, schema.serialize().to_pybytes()) for name, schema in tables.items()]
-    key = text, (*parameters,), dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
-    if found := _prepared.get(key):
-        return found
+    nulls = bytes(one is None for one in parameters)
+    key = text, nulls, dialect, context.is_strict, context.is_catalog, *schemas, *context.enums.items()
+    values = [(context.now or datetime.now(UTC)).isoformat(), *(one or "" for one in parameters)]
+    for found, template in (variants := _prepared.get(key, [])):
+        if (query := template.fill(values)) is not None:
+            return found._replace(query=query)
+    found = _bind_query(cursor, text, nulls, recorder := Recorder(values), dialect, context)
+    template = recorder.template(found.query)
+    if len(_prepared) >= PREPARED_MAX:
+        _prepared.clear()
+    if len(whole) + len(parameters) + len(found.query) <= TEXT_MAX:
+        _prepared[key] = [(found._replace(query=""), template), *variants[: VARIANTS_MAX - 1]]
+    return found._replace(query=template.with_values(recorder.values))
+
+
+def _bind_query(
+    cursor: duckdb.DuckDBPyConnection,
+    text: str,
+    nulls: bytes,
+    recorder: Recorder,
+    dialect: Dialect,
+    context: QueryContext,
+) -> PreparedQuery:
+    """Returns the query with gaps for the recorder's values: the transaction's time, and then the parameters. `nulls`
+    says which of those are NULL."""
+    tables = context.tables
     explain, query = split_explain(for_duckdb_parser(text, dialect.postgres))
     statements = cursor.extract_statements(query)
     if len(statements) > 1:
@@ -128,32 +157,30 @@ def prepare_query(
     if not (suspect or rewrites or has_public or statements[0].named_parameters):
         return found  # the tree of a long statement is expensive
     try:
-        (tree, uses), rewriter = _parse_checked(cursor, query), Rewriter(cursor, context)
+        (tree, uses), rewriter = (
+            _parse_checked(cursor, query),
+            Rewriter(cursor, context, string_node(Placeholder(recorder, 0))),
+        )
         for node in uses:
-            if not (name := node["identifier"]).isdecimal() or not 0 < int(name[:9]) <= len(parameters):
+            if not (name := node["identifier"]).isdecimal() or not 0 < int(name[:9]) <= len(nulls):
                 raise SqlError("42P02", f"there is no parameter ${name[:64]}")
-            replace_node(node, NULL if (value := parameters[int(name) - 1]) is None else string_node(value))
+            replace_node(node, NULL if nulls[int(name) - 1] else string_node(Placeholder(recorder, int(name))))
         changed = (has_public and _without_public_schema(tree)) or uses or rewrites
         if rewrites:
             (first, last), columns = column_names(tree), rewriter.bind_statement(tree)
             found = found._replace(first_names=first, last_names=last, types=[kind for _, kind in columns])
-        found = found._replace(query=print_query(cursor, tree) if changed else query)
+        return found._replace(query=print_query(cursor, tree, recorder.gap) if changed else query)
     except UnanalyzableQuery:
         hint = "write parameters as $1, $2, and list the values of a PIVOT with IN"
         raise SqlError("0A000", "this form of statement is not supported", hint) from None
     except RecursionError:
         raise SqlError(*TOO_DEEP) from None
-    if len(_prepared) >= PREPARED_MAX:
-        _prepared.clear()
-    if not rewriter.reads_clock and len(whole) + len(parameters) + len(found.query) <= TEXT_MAX:
-        _prepared[key] = found
-    return found
 
 
-def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dict[int, str]:
+def expected_parameter_types(query: str, tables: Mapping[str, pa.Schema]) -> dict[int, SqlType]:
     """The types that their contexts give a query's parameters. An error is reported when the query runs."""
     with connect(empty_database(), Dialect(True)) as cursor:
-        rewriter = Rewriter(cursor, QueryContext(tables))
+        rewriter = Rewriter(cursor, QueryContext(tables), NULL)
         with suppress(SqlError, *UNREAD):
             tree, uses = _parse_checked(cursor, split_explain(for_duckdb_parser(query, True))[1])
             for node in (one for one in uses if one["identifier"].isdecimal()):

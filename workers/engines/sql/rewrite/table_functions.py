@@ -45,6 +45,8 @@ def resolve_aliases(query: Node) -> None:
             continue
         name, columns = source["function"]["function_name"].lower(), set_returning_function_columns(source["function"])
         if len(columns) == 1 or name in ("unnest", "generate_series"):
+            if not as_subquery(source) and source.get("with_ordinality") != "WITH_ORDINALITY":
+                name = alias  # as duckdb tells the binder
             own = {id(one) for one in find_expressions(source)}
             for use in find_expressions(query, "COLUMN_REF"):
                 if {*map(fold_case, use["column_names"])} == {fold_case(alias)} and id(use) not in own:

@@ -22,7 +22,7 @@ def expand_stars(query: Node, relations: list[Relation]) -> None:
 
 def _joined_columns(source: Node, unused: list[Relation]) -> list[Node]:
     if source["type"] != "JOIN":
-        alias, columns, _, _ = unused.pop()
+        alias, columns, *_ = unused.pop()
         if not alias or not 0 < len(columns) == len({fold_case(name) for name, _ in columns if name}):
             raise LookupError
         return [column_ref_node(alias, name) | {"alias": name} for name, _ in columns]

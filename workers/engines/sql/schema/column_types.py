@@ -23,6 +23,7 @@ OWNED_TYPES = {"char": CHAR, "character": CHAR, "bpchar": CHAR, "uuid": UUID, "j
 OWNED_TYPES |= {"bytea": BYTEA, "time": TIME_OF_DAY, "interval": INTERVAL, "inet": INET}
 CHARS_MAX = 10 << 20  # as in PostgreSQL
 EXPONENT_MAX = 1_000  # the largest exponent of a number in jsonb, which is stored with all its digits
+_JSON_WORDS = {None: "null", True: "true", False: "false"}
 _UUID = re.compile(r"(?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4}")
 _ESCAPED_BYTES = re.compile(rb"(?:[^\\]++|\\\\|\\[0-3][0-7]{2})*+")
 _ESCAPE = re.compile(rb"\\(\\|\d{3})")
@@ -90,9 +91,12 @@ def reject_json_constant(text: str) -> NoReturn:
     raise ValueError(text)
 
 
+_DECODER = json.JSONDecoder(parse_int=Decimal, parse_float=Decimal, parse_constant=reject_json_constant)
+
+
 def json_value(text: str) -> Any:
     try:
-        return json.loads(text, parse_int=Decimal, parse_float=Decimal, parse_constant=reject_json_constant)
+        return _DECODER.decode(text)
     except RecursionError:
         raise SqlError("54001", "the JSON value is nested too deeply") from None
     except (ValueError, ArithmeticError):
@@ -126,4 +130,4 @@ def format_jsonb(value: Any) -> str:
         return format(value if value else value.copy_abs(), "f")
     if isinstance(value, str) and b"\0" in value.encode():
         raise SqlError("22P05", "unsupported Unicode escape sequence: \\u0000 cannot be converted to text")
-    return json.dumps(value, ensure_ascii=False)
+    return json.encoder.encode_basestring(value) if isinstance(value, str) else _JSON_WORDS[value]

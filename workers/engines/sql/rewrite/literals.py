@@ -1,0 +1,90 @@
+"""Reads a string as a value of a type, wherever duckdb would read it as another value or refuse it. Pure."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.syntax_tree import (
+    Node,
+    convert_constant,
+    function_call_node,
+    inspect_constant,
+)
+from workers.engines.sql.rewrite.binder import BOUND, cast_to
+from workers.engines.sql.rewrite.functions import (
+    TEXT_OPERATIONS,
+    array_as_list,
+    text_operation_node,
+)
+from workers.engines.sql.rewrite.numeric_semantics import decimal_size_of_text
+from workers.engines.sql.rewrite.sql_type import (
+    TEXT,
+    Family,
+    SqlType,
+    decimal_type,
+)
+from workers.engines.sql.values.assignment import QUOTED_INTEGER
+from workers.engines.sql.values.parameters import is_array_literal
+from workers.engines.sql.values.zones import ABBREVIATIONS, zone_in_expression
+
+# Times that duckdb misreads: the year is not first, or they have AM or PM.
+MISREAD = re.compile(r"^\s*\d\d?[-/ ]\d\d?[-/ ]\d|\d ?[AP]M\b", re.IGNORECASE)
+ABBREVIATED = re.compile(rf" ({'|'.join(ABBREVIATIONS)})$", re.IGNORECASE)
+SPACED_OFFSET = re.compile(r"(:\d\d(?:\.\d+)?) ([+-]\d\d(?::?\d\d)?)$")
+
+
+def read_string(node: Node, kind: SqlType) -> Node:
+    """The replacement for a string constant. Raises SqlError."""
+    match family := kind.family:
+        case Family.INTEGER:
+            inspect_constant(node, _check_integer)
+        case Family.NUMERIC:
+            return cast_to(node, _exact_decimal_type(node))
+        case Family.DATE | Family.TIME | Family.TIMESTAMP | Family.TIMESTAMPTZ:
+            return convert_constant(node, _respell_time)
+        case Family.INTERVAL:
+            return convert_constant(node, _respell_interval)
+        case Family.BOOLEAN | Family.UUID | Family.JSONB | Family.INET:
+            return cast_to(text_operation_node(family, node), kind)
+        case Family.BYTEA:
+            return function_call_node("from_hex", text_operation_node(family, node)) | {BOUND: kind}
+        case Family.ARRAY if inspect_constant(node, is_array_literal):
+            kind = _exact_decimal_type(node).array if kind.element.family is Family.NUMERIC else kind
+            listed = convert_constant(node, partial(array_as_list, element=str(kind.element)))
+            return cast_to(cast_to(listed, TEXT.array), kind)
+        case Family.TEXT if kind.is_padded:
+            return convert_constant(node, lambda text: text.rstrip(" "))
+        case Family.TEXT if kind.is_enum:
+            inspect_constant(node, partial(_check_label, kind))
+    return node
+
+
+def _exact_decimal_type(node: Node) -> SqlType:
+    sizes = inspect_constant(node, decimal_size_of_text)
+    assert sizes is not None
+    return decimal_type(*sizes)
+
+
+def _check_integer(text: str) -> None:
+    if not QUOTED_INTEGER.fullmatch(text):
+        raise SqlError("22P02", f'invalid input syntax for type integer: "{text[:64]}"')
+
+
+def _check_label(kind: SqlType, text: str) -> None:
+    if not kind.has_label(text):
+        raise SqlError("22P02", f'invalid input value for enum: "{text[:64]}"')
+
+
+def _respell_time(text: str) -> str:
+    if MISREAD.search(text):
+        raise SqlError("22007", f'unsupported date or time format: "{text[:64]}"', "write 2026-03-01 22:00:00")
+    return SPACED_OFFSET.sub(r"\1\2", ABBREVIATED.sub(lambda name: f" {zone_in_expression(name[1])}", text))
+
+
+def _respell_interval(text: str) -> str:
+    try:
+        return TEXT_OPERATIONS["interval"](text)
+    except SqlError:  # duckdb has further units
+        return text

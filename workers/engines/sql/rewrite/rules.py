@@ -1,0 +1,285 @@
+"""The rules that signature_table.py names with `@`: calls whose meaning depends on constants or on exact types. Pure.
+
+A rule returns the call's replacement, or an expression of x, y and z as in the table. It raises SqlError.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Callable
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.syntax_tree import (
+    Node,
+    fill_template,
+    function_call_node,
+    inspect_constant,
+    is_constant,
+    renamed_call,
+    replace_node,
+    string_node,
+)
+from workers.engines.sql.rewrite import json_members, numeric_semantics, patterns
+from workers.engines.sql.rewrite.binder import BOUND, cast_to, field_of
+from workers.engines.sql.rewrite.bound_call import ARGUMENT_NAMES, Call, expand
+from workers.engines.sql.rewrite.functions import (
+    NAMED_FIELDS,
+    TEXT_OPERATIONS,
+    TIME_PART,
+    text_operation_node,
+    to_number_template,
+)
+from workers.engines.sql.rewrite.json_semantics import JsonBuilder, to_json
+from workers.engines.sql.rewrite.literals import ABBREVIATED, MISREAD
+from workers.engines.sql.rewrite.sql_type import DOUBLE, REAL, Family
+from workers.engines.sql.values.types import type_named
+
+LIKE = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
+CHECKED_TIME = f"""CASE WHEN regexp_matches(x, '{MISREAD.pattern}|{ABBREVIATED.pattern}', 'i')
+    THEN error('SQLSTATE 22007: unsupported date or time format: "' || left(x, 64) || '"') ELSE x END"""
+ROW_TEXT = "CASE WHEN x IS NOT NULL THEN '(' || array_to_string([field_text(one) FOR one IN y], ',') || ')' END"
+FRACTIONS = dict.fromkeys(("s", "sec", "secs", "second", "seconds"), "0.000001")  # of a microsecond
+FRACTIONS |= dict.fromkeys(("ms", "msec", "msecs", "millisecond", "milliseconds"), "0.001")
+# A pattern with more classes of Unicode is narrowed, although each row that is not ASCII then compiles its own.
+UNICODE_CLASSES_MAX = 4
+
+
+# ---- numbers and aggregates ----
+
+
+def _exact_arithmetic(call: Call) -> Node | str:
+    return numeric_semantics.rewrite_call(call.node, call.name, call.arguments, call.kinds)
+
+
+def _to_number(call: Call) -> str:
+    return to_number_template(call.text(1))
+
+
+def _interval_sum(call: Call) -> Node:
+    """duckdb has no such aggregate."""
+    template = "list_reduce(nullif(list_filter(x, lambda a: a IS NOT NULL), []), lambda a, b: a + b)"
+    template = template if call.name == "sum" else f"divide_interval({template}, y)"
+    return fill_template(template, x=renamed_call(call.node, "list"), y=renamed_call(call.node, "count"))
+
+
+def _percentile(call: Call) -> Node:
+    """duckdb would keep the precision of the values."""
+    node = call.node
+    order = (node["arguments"][:-1] or node.get("order_bys", {}).get("orders") or node["arguments"])[0]
+    if (kind := call.rewriter.binder.type_of(order["expression"])) == REAL or kind.family is Family.NUMERIC:
+        order["expression"] = cast_to(order["expression"], DOUBLE)
+    return node
+
+
+def _window_default(call: Call) -> Node:
+    value, _, default = call.arguments
+    replace_node(value, cast_to(value, call.rewriter.unify([value, default]).or_text))
+    return call.node
+
+
+def _window_position(call: Call) -> Node:
+    replace_node(call.arguments[1], expand("at_least(y, 1)", call.arguments))
+    return call.node
+
+
+def _separator(call: Call) -> Node:
+    """A separator that is NULL counts as empty."""
+    replace_node(call.arguments[1], expand("concat(y)", call.arguments))
+    return call.node
+
+
+# ---- texts ----
+
+
+def _row_text(call: Call) -> Node:
+    row, fields = call.arguments[0], enumerate(call.rewriter.binder.fields(call.kinds[0]))
+    shown = (call.rewriter.convert(field_of(row, at) | {BOUND: own}, "output") for at, (_, own) in fields)
+    return fill_template(ROW_TEXT, x=row, y=function_call_node("list_value", *shown))
+
+
+def _format(call: Call) -> Node:
+    pattern = call.text(0) or "%"
+    if "%" not in pattern and "{" in pattern:  # duckdb's own function
+        return call.node
+    values, pieces = [call.rewriter.convert(one, "output") for one in call.arguments[1:]], pattern.split("%s")
+    if len(pieces) == len(values) + 1 and "%" not in "".join(pieces):
+        pairs = zip(values, map(string_node, pieces[1:]), strict=True)
+        return function_call_node("concat", string_node(pieces[0]), *itertools.chain(*pairs))
+    return text_operation_node("format", call.arguments[0], to_json(function_call_node("list_value", *values)))
+
+
+def _type_name(call: Call) -> Node:
+    known = type_named(call.kinds[0].base)
+    return string_node(known.title + "[]" * bool(call.kinds[0].dimensions)) if known else call.node
+
+
+# ---- patterns ----
+
+
+def _like(call: Call) -> Node | str:
+    """duckdb's operators have no escape character."""
+    is_plain = inspect_constant(call.arguments[1], lambda pattern: "\\" not in pattern)
+    return call.node if is_plain else rf"{LIKE[call.name]}(x, y, '\')"
+
+
+def _quantified_like(call: Call) -> str:
+    sign, _, quantifier = call.name.partition("_")
+    negation = "NOT" if quantifier == "all" else ""
+    test = rf"""{negation} {LIKE[sign]}(x, "each pattern", '\')"""
+    return f"""{negation} any_true(list_transform(y, lambda "each pattern": {test}))"""
+
+
+def search_by_pattern(template: str, call: Call) -> Node:
+    """Fills in an implementation that searches x for the translated pattern y. A costly pattern is narrowed."""
+    count = inspect_constant(call.arguments[1], patterns.unicode_class_count)
+    if is_constant(call.arguments[1]) and (count or 0) <= UNICODE_CLASSES_MAX:
+        return expand(template, call.arguments, call.node)
+    template = template.replace("native", f"{call.name}({', '.join(ARGUMENT_NAMES[: len(call.arguments)])})")
+    for_row, for_ascii = (
+        re.sub(r"(?<=, )y\b", f"text_operation('narrow', {one})", template) for one in ("[y, x]", "[y]")
+    )
+    return expand(f"CASE WHEN is_ascii(x) THEN {for_ascii} ELSE {for_row} END", call.arguments)
+
+
+def _matches(call: Call) -> Node:
+    text, pattern, *flags = call.arguments
+    template = "regexp_matches(x, y, z)" if flags else "regexp_matches(x, y)"
+    mode = {"": "", "c": "", "i": "(?i)"}.get(str(call.text(2))) if flags else ""
+    if mode is None or not inspect_constant(pattern, patterns.unicode_class_count):
+        return search_by_pattern(template, call)
+    template = f"CASE WHEN is_ascii(x) THEN regexp_matches(x, '{mode}' || y) ELSE match_batch(x, '{mode}' || z) END"
+    return expand(template, [text, text_operation_node("narrow", pattern), pattern])
+
+
+def _group_count(call: Call) -> int:
+    if not is_constant(call.arguments[1]):
+        raise SqlError("0A000", f"the pattern of {call.name} must be a constant")
+    return inspect_constant(call.arguments[1], patterns.group_count) or 0
+
+
+def _first_match(call: Call) -> Node:
+    group = min(1, _group_count(call))
+    return search_by_pattern(f"CASE WHEN regexp_matches(x, y) THEN regexp_extract(x, y, {group}) END", call)
+
+
+def _matched_groups(call: Call) -> Node:
+    """Only regexp_extract_all gives NULL for a group that has no part in the match."""
+    flags, groups = ", z" if call.arguments[2:] else "", range(1, _group_count(call) + 1) or [0]
+    values = ", ".join(f"regexp_extract_all(x, y, {group}{flags})[1]" for group in groups)
+    return search_by_pattern(f"CASE WHEN regexp_matches(x, y{flags}) THEN [{values}] END", call)
+
+
+def _split_to_table(call: Call) -> Node:
+    return function_call_node(
+        "unnest", search_by_pattern("CASE WHEN y IS NOT NULL THEN regexp_split_to_array(x, y) END", call)
+    )
+
+
+# ---- times ----
+
+
+def _time_text(_: Call) -> str:
+    return CHECKED_TIME
+
+
+def _extract(call: Call) -> str:
+    part = (call.text(0) or "epoch").lower()
+    if part in FRACTIONS:
+        value = f"date_part('us', y)::INTEGER * {FRACTIONS[part]}"
+        return value if call.name == "extract" else f"({value})::DOUBLE"
+    if call.name != "extract":
+        return "native::DOUBLE"
+    has_fraction = part in ("epoch", "julian") and call.kinds[1].family is not Family.DATE
+    return f"date_part(x, y)::DECIMAL({'24, 6' if has_fraction else '18, 0'})"
+
+
+def _date_trunc(call: Call) -> str:
+    """A century begins with its year 1."""
+    value = "timezone(z, y)" if call.arguments[2:] else "y"
+    if (call.text(0) or "").lower().startswith(("cent", "millen")):
+        value = f"date_trunc(x, {value} - INTERVAL '1 year') + INTERVAL '1 year'"
+    else:
+        value = f"date_trunc(x, {value})"
+    return f"timezone(z, {value})" if call.arguments[2:] else value
+
+
+def _to_char(call: Call) -> Node:
+    """Each field that strftime lacks is a part of its own."""
+    if not (pattern := call.text(1)):
+        time, fields = call.arguments
+        return expand(
+            "CASE WHEN isfinite(x) AND y <> '' THEN strftime(x, y) END", [time, text_operation_node("fields", fields)]
+        )
+    parts = list[str]()
+    for is_named, run in itertools.groupby(TIME_PART.findall(pattern), NAMED_FIELDS.__contains__):
+        if is_named:
+            parts += [NAMED_FIELDS[field] for field in run]
+        else:
+            parts.append(f"strftime(x, {quote_literal(TEXT_OPERATIONS['fields'](''.join(run)))})")
+    return expand(f"CASE WHEN isfinite(x) THEN concat({', '.join(parts)}) END", call.arguments[:1])
+
+
+# ---- arrays and JSON ----
+
+
+def _require_one_dimension(call: Call) -> None:
+    if call.kinds[0].dimensions > 1:
+        raise SqlError("0A000", f"{call.name} of an array of arrays is not supported")
+
+
+def _array_text(call: Call) -> Node | str:
+    _require_one_dimension(call)
+    if call.kinds[0].element.family is Family.INTEGER:
+        return "translate(x::VARCHAR, '[] ', '{}')"
+    return function_call_node("texts_text", call.rewriter.convert(call.arguments[0], "texts"))
+
+
+def _cardinality(call: Call) -> str:
+    _require_one_dimension(call)
+    return "len(x)"
+
+
+def _array_length(call: Call) -> Node | str:
+    return call.node if call.kinds[0].dimensions > 1 else "CASE y WHEN 1 THEN nullif(len(x), 0) END"
+
+
+def _build_json(call: Call) -> Node:
+    for key in call.arguments[::2] if call.name.endswith("build_object") else ():
+        replace_node(key, call.rewriter.convert(dict(key), "printed"))
+    return JsonBuilder(call.rewriter.binder).build(call.node, call.name, call.arguments)
+
+
+RULES: dict[str, Callable[[Call], Node | str]] = {
+    "arithmetic": _exact_arithmetic,
+    "array_length": _array_length,
+    "array_text": _array_text,
+    "build_json": _build_json,
+    "cardinality": _cardinality,
+    "contains": json_members.contains,
+    "date_trunc": _date_trunc,
+    "default": _window_default,
+    "extract": _extract,
+    "first_match": _first_match,
+    "format": _format,
+    "has_key": json_members.has_key,
+    "interval_sum": _interval_sum,
+    "jsonb_text": json_members.canonical_text,
+    "like": _like,
+    "matched_groups": _matched_groups,
+    "matches": _matches,
+    "member": json_members.member,
+    "path": json_members.member_at_arguments,
+    "path_array": json_members.member_at_array,
+    "percentile": _percentile,
+    "position": _window_position,
+    "quantified_like": _quantified_like,
+    "row_text": _row_text,
+    "separator": _separator,
+    "split_to_table": _split_to_table,
+    "time_text": _time_text,
+    "to_char": _to_char,
+    "to_number": _to_number,
+    "type_name": _type_name,
+}
