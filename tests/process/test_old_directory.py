@@ -12,6 +12,7 @@ import redis
 
 from tests.old_data import unpack
 from tests.process.node import PATIENT, Node
+from tests.process.test_postgresql import connected, rows
 from tools.support.cluster import run_verb
 
 pytestmark = pytest.mark.process
@@ -165,6 +166,21 @@ def test_data_of_version_0_6_opens_whole_and_goes_on(tmp_path: Path, source: str
                 run("SQL", f"UPDATE people SET {change} WHERE id = 1")
         run("SQL", "DELETE FROM people WHERE name = 'Bob'")
         assert run("SQL", "SELECT count(*) FROM pets")[1:] == [[0]]
+
+
+@pytest.mark.parametrize("version", ["0.6", "0.7"])
+def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
+    """tests/sql/stored_expressions.py made the tables."""
+    unpack(f"expressions-{version}", tmp_path)
+    with Node(tmp_path, PATIENT) as node:
+        node.settings["sql.port"] = node.port + 9
+        with connected(node.start()) as client:
+            tables = rows(client, "SHOW TABLES")
+            assert len(tables) > 3
+            for (name,) in tables:
+                assert rows(client, f"SELECT * FROM {name}") == rows(
+                    client, f"INSERT INTO {name} DEFAULT VALUES RETURNING *"
+                )
 
 
 def test_a_directory_starts_whose_log_renames_a_series_with_a_long_label(tmp_path: Path) -> None:

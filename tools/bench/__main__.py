@@ -581,6 +581,23 @@ def queries(base: Path, postgresql: Path, only: tuple[str, ...], scale: float, r
 
 
 @main.command()
+@click.option(
+    "--postgresql",
+    required=True,
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    help="The directory with initdb and postgres.",
+)
+@click.option("--only", default="", help="A regular expression for the names. Default: all.")
+@click.option("--rows", default=20_000, show_default=True)
+def signatures(postgresql: Path, only: str, rows: int) -> None:
+    """Compares the CPU time of each SQL operator, cast and function with PostgreSQL's."""
+    from tools.bench import signatures as signature_run  # duckdb is slow to import
+
+    for line in signature_run.measure(postgresql, only, rows):
+        click.echo(line)
+
+
+@main.command()
 @directory_option
 @click.option("--documents", default=100_000, show_default=True)
 @click.option("--workers", default=2, show_default=True, help="The node's workers, and DuckDB's threads.")

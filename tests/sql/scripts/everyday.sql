@@ -22,8 +22,9 @@ SELECT (SELECT max(id) FROM bills WHERE id < max) FROM (SELECT 3 AS max) AS boun
 SELECT made::time, to_char(made, 'YYYY "Q"Q, Day DD'), 'day:' || extract(epoch FROM made::date), 'ms:' || date_part('epoch', made) * 1000 FROM bills ORDER BY id
 SELECT shop ILIKE ANY (ARRAY['A%', 'c']), shop NOT LIKE ALL ('{a,NULL}'), shop || 'x' LIKE ANY (SELECT shop || '%' FROM bills WHERE id = 2), shop ILIKE ALL ('{}') FROM bills ORDER BY id
 SELECT id FROM bills b WHERE EXISTS (SELECT FROM bills WHERE shop = b.shop AND id <> b.id) ORDER BY id
-SELECT f, f::text, f::real, ARRAY[f] FROM unnest('{0.00005, 1e-4, -1.5e-7, 999999, 1e6, 1767261600000, 999999999999999, 1e15, 1.25e22, 0, NaN, NULL}'::float8[]) AS f
-CREATE TABLE lines (id int PRIMARY KEY, bill int REFERENCES bills, code text UNIQUE)
+SELECT f, f::text, f::real, ARRAY[f] FROM unnest('{0.00005, 1e-4, -1.5e-7, 999999, 1e6, 1767261600000, 999999999999999, 1e15, 1.25e20, 0, NaN, NULL}'::float8[]) AS f
+SELECT (made - '2026-01-09 01:02:03.000005Z') / n, interval '5 microseconds' / n FROM bills, (VALUES (2), (7), (-3), (0.3)) AS v (n) ORDER BY id, n
+CREATE TABLE lines (id int PRIMARY KEY, bill int REFERENCES bills, code text UNIQUE CHECK (code ILIKE ANY (ARRAY['_'])), CHECK (id # 64 > 0))
 INSERT INTO lines VALUES (1, 1, 'a'), (2, 1, 'b'), (3, 2, 'c')
 SELECT * FROM lines l JOIN bills b ON b.id = l.bill WHERE b.id = 1 ORDER BY l.id
 SELECT l.*, o.id, n.id FROM lines l JOIN bills b ON b.id = l.bill JOIN lines o ON o.bill = b.id LEFT JOIN lines n ON n.code = b.number WHERE o.code = 'b' ORDER BY 1

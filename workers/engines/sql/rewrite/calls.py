@@ -42,6 +42,8 @@ from workers.engines.sql.rewrite.sql_type import (
 )
 from workers.engines.sql.schema.table import DIGITS_MAX, NUMERIC_SCALE
 
+NATIVE = "native"  # the field for the position of duckdb's own call, in a node that converts its result
+
 
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
@@ -50,6 +52,7 @@ class CallRewriter:
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
+        self._native_calls = list[Node]()
 
     def read_literal(self, node: Node, kind: SqlType) -> None:
         """Gives a string or a parameter the type that its context expects."""
@@ -142,7 +145,17 @@ class CallRewriter:
             raise SqlError("0A000", f"{name}(inet) is not supported", "use ORDER BY")
         if "same" in families:
             return node | {BOUND: self.unify(arguments).or_text}
-        return self._implement(signature, node, arguments)
+        if "native" not in signature.implementation:
+            return self._implement(signature, node, arguments)
+        self._native_calls.append(dict(node))
+        return {NATIVE: len(self._native_calls) - 1} | self._implement(signature, node, arguments)
+
+    def restore_native_calls(self, values: Sequence[Node]) -> None:
+        """Gives these values the types of duckdb's own functions, which a stored expression may depend on: in
+        substr(sha256('a'), 1, 8), the digest is a text."""
+        for one in values:
+            if NATIVE in one:
+                replace_node(one, self._native_calls[one[NATIVE]])
 
     def convert(self, value: Node, family: str, beside: SqlType = UNRESOLVED) -> Node:
         """A value as an argument of a family. `beside` is the type of another argument."""

@@ -31,10 +31,17 @@ ELEMENT_NUMBER = rf"""CASE WHEN regexp_matches(x::VARCHAR, '[ \[]-?(\d+\.\d*0\b|
     THEN {EXACT} ELSE json_extract_string(x, y) END"""
 # The pattern u finds the numbers that follow the last key. As strings, they keep their digits.
 KEYED_NUMBER = r"""json_extract_string(regexp_replace(x::VARCHAR, u, '\1"\2"', 'g'), y)"""
-AS_TEXT = f"""CASE WHEN NOT regexp_matches(coalesce(json_extract_string(x, y), ''), '^([[{{]|-?\\d+[.e])')
+# An object or an array without fractions, whose strings have no separators or escapes.
+PLAIN_CONTAINER = r"""([][{}:,\d-]|true|false|null|"[^",:\\]*")*"""
+AS_TEXT = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract_string(x, y), ''), '^([[{{]|-?\d+[.e])')
     OR json_type(json_extract(x, y)) = 'VARCHAR' THEN json_extract_string(x, y)
+    WHEN regexp_full_match(json_extract_string(x, y), '{PLAIN_CONTAINER}')
+    THEN replace(replace(json_extract_string(x, y), ',', ', '), ':', ': ')
     WHEN json_type(json_extract(x, y)) = 'DOUBLE' THEN number ELSE {EXACT} END"""
-AS_JSONB = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract(x, y)::VARCHAR, ''), '(^|[[:,])-?\d+[.e]')
+AS_JSONB = f"""CASE WHEN json_type(json_extract(x, y)) IN ('VARCHAR', 'NULL') THEN json_extract(x, y)::VARCHAR
+    ELSE {AS_TEXT} END"""
+# The result of -> may lack its spaces. It gets them when it is cast to text or sent to a client.
+AS_COMPACT_JSONB = rf"""CASE WHEN NOT regexp_matches(coalesce(json_extract(x, y)::VARCHAR, ''), '(^|[[:,])-?\d+[.e]')
     THEN json_extract(x, y)::VARCHAR WHEN json_type(json_extract(x, y)) = 'DOUBLE' THEN number ELSE {EXACT} END"""
 
 
@@ -103,7 +110,9 @@ def _extract_constant_path(call: Call, steps: JsonPath) -> Node:
 
 
 def _extract(call: Call, number: str, arguments: list[Node]) -> Node:
-    template, kind = (AS_TEXT, TEXT) if _gives_text(call) else (AS_JSONB, JSONB)
+    template, kind = (
+        (AS_TEXT, TEXT) if _gives_text(call) else (AS_COMPACT_JSONB if call.name == "->" else AS_JSONB, JSONB)
+    )
     return cast_to(expand(template.replace("number", number), arguments), kind)
 
 

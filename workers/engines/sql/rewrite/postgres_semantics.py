@@ -46,7 +46,7 @@ from workers.engines.sql.rewrite.binder import (
     cast_to,
 )
 from workers.engines.sql.rewrite.bound_call import expand
-from workers.engines.sql.rewrite.calls import CallRewriter
+from workers.engines.sql.rewrite.calls import NATIVE, CallRewriter
 from workers.engines.sql.rewrite.grouping import add_dependent_columns
 from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
 from workers.engines.sql.rewrite.numeric_semantics import exact_constant, recursive_type, wide_common_type
@@ -96,7 +96,7 @@ class QueryContext(NamedTuple):
     tables: Mapping[str, pa.Schema]
     enums: Mapping[str, Sequence[str]] = {}  # their labels, by their names in lower case
     now: datetime | None = None  # when the transaction began
-    is_strict: bool = False  # texts, numbers and booleans cannot be compared with each other
+    is_strict: bool = False  # it refuses mixed types that a default or a check of an earlier version may have
     is_catalog: bool = False
 
 
@@ -323,13 +323,26 @@ class Rewriter:
                     return columns[0]
                 rewrite_sort_keys(node, self._type_of, ())
                 sort_distinct_values(node)
-                return self.calls.rewrite_call(node, name, arguments)
+                return self._rewrite_call(node, name, arguments)
             case _:
                 self.calls.unify(alternatives(node))
         return node
 
+    def _rewrite_call(self, node: Node, name: str, arguments: list[Node]) -> Node:
+        found = self.calls.rewrite_call(dict(node), name, arguments)
+        if self._context.is_strict or not any(NATIVE in one for one in arguments) or self._type_of(found):
+            return found
+        if not all(map(self._type_of, arguments)):  # duckdb may yet accept the call
+            return found
+        self.calls.restore_native_calls(arguments)
+        return self.calls.rewrite_call(node, name, arguments)
+
     def _compare(self, sign: str, operands: list[Node]) -> bool:
         """Returns whether the operands were replaced, as by sort keys. An index can still serve equal enums."""
+        if not self._context.is_strict and {Family.BYTEA, Family.TEXT} <= {
+            self._type_of(one).family for one in operands
+        }:
+            self.calls.restore_native_calls(operands)
         found = sorted({CATEGORIES.get(kind.family, "") for kind in {*map(self._type_of, operands)}} - {""})
         if len(found) > 1 and self._context.is_strict:
             raise SqlError("42883", f"a {found[0]} cannot be compared with a {found[1]}", "add a cast")

@@ -103,10 +103,15 @@ def _format(call: Call) -> Node:
     pattern = call.text(0) or "%"
     if "%" not in pattern and "{" in pattern:  # duckdb's own function
         return call.node
-    values, pieces = [call.rewriter.convert(one, "output") for one in call.arguments[1:]], pattern.split("%s")
-    if len(pieces) == len(values) + 1 and "%" not in "".join(pieces):
-        pairs = zip(values, map(string_node, pieces[1:]), strict=True)
-        return function_call_node("concat", string_node(pieces[0]), *itertools.chain(*pairs))
+    values, parts = (
+        [call.rewriter.convert(one, "output") for one in call.arguments[1:]],
+        re.findall("%.?|[^%]+", pattern),
+    )
+    if parts.count("%s") == len(values) and all(part in ("%s", "%%") or "%" not in part for part in parts):
+        unused = iter(values)
+        return function_call_node(
+            "concat", *(next(unused) if part == "%s" else string_node(part.removeprefix("%")) for part in parts)
+        )
     return text_operation_node("format", call.arguments[0], to_json(function_call_node("list_value", *values)))
 
 

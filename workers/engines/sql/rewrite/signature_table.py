@@ -35,7 +35,7 @@ SIGNATURES = r"""
 ::inet(text) = @python inet
 ::bool(text) = @python bool
 ::uuid(text) = @python uuid
-::bytea(text) = from_hex(text_operation('bytea', [x]))
+::bytea(text) = CASE WHEN contains(x, '\') THEN from_hex(text_operation('bytea', [x])) ELSE encode(x) END
 ::array(text) = text_operation('array', [x])::VARCHAR[]
 ::date ::timestamp ::timestamptz(text) = @time_text
 ::date ::timestamp ::timestamptz(date|timestamp|timestamptz)
@@ -88,7 +88,7 @@ bit_length ascii(text) int4 = native
 bit_length(bytea) int4 = 8 * octet_length(x)
 lower initcap md5(text) text
 upper(text) text = CASE WHEN contains(x, 'ß') THEN text_operation('upper', [x]) ELSE native END
-reverse(text) text = @python reverse
+reverse(text) text = CASE WHEN is_ascii(x) THEN native ELSE text_operation('reverse', [x]) END
 chr(int4) text
 ltrim rtrim btrim trim(text, text) text
 ltrim(text) text = ltrim(x, ' ')
@@ -150,7 +150,10 @@ get_bit set_bit bit_count(bytea, int?...) = @refused use encode
 -(timestamptz, timestamptz) interval = timezone('UTC', x) - timezone('UTC', y)
 *(interval, float) interval
 *(float, interval) interval
-//(interval, float) interval = divide_interval(x, y)
+//(interval, float) interval = CASE WHEN year(x) = 0 AND month(x) = 0 AND abs(y) BETWEEN 0.001 AND 1000000
+    THEN to_days(trunc(day(x) / y::DOUBLE)::INTEGER) + to_microseconds(
+    (epoch_us(x - to_days(day(x))) / y::DOUBLE + (day(x) / y::DOUBLE % 1 * 86400000000)::BIGINT)::BIGINT)
+    ELSE divide_interval(x, y) END
 age(timestamp, timestamp) interval
 extract date_part(text, timestamptz|timestamp|date|time|interval) = @extract
 date_trunc(text, timestamptz) timestamptz = @date_trunc
@@ -173,7 +176,8 @@ now transaction_timestamp() timestamptz
 statement_timestamp clock_timestamp() timestamptz = now()
 
 host(inet) text = split_part(x, '/', 1)
-masklen(inet) int4 = length(inet_network(x)) - 2
+masklen(inet) int4 = CASE WHEN contains(x, '/') THEN split_part(x, '/', 2)::INTEGER
+    ELSE 32 + 96 * contains(x, ':')::INTEGER END
 family(inet) int4 = 4 + 2 * contains(x, ':')::INTEGER
 <<=(inet, inet) bool = starts_with(inet_network(x), inet_network(y))
 >>=(inet, inet) bool = starts_with(inet_network(y), inet_network(x))
@@ -210,7 +214,8 @@ generate_series(timestamp, timestamp, interval)
 ?& jsonb_exists_all(json, texts) bool = @json ?&
 jsonb_set(json, texts, json, bool?) jsonb = @json set
 json_typeof jsonb_typeof(json) text = @json typeof
-json_array_length jsonb_array_length(json) int4 = @json array_length
+json_array_length jsonb_array_length(json) int4 = CASE WHEN starts_with(x::VARCHAR, '[') THEN json_array_length(x)
+    ELSE json_operation('array_length', [x::VARCHAR])::INTEGER END
 json_strip_nulls jsonb_strip_nulls(json) jsonb = @json strip_nulls
 json_extract_path jsonb_extract_path json_extract_path_text jsonb_extract_path_text(json, printed...) = @path
 to_json to_jsonb row_to_json array_to_json json_agg jsonb_agg(any) = @build_json

@@ -168,7 +168,7 @@ class OwnedTableWriter:
             return [
                 False in evaluate_rows(one, frame, [("", row) for row in rows], len(table.columns)) for one in checks
             ]
-        failures = ", ".join(f"count(*) FILTER (NOT ({check.expression}))" for check in table.checks)
+        failures = ", ".join(f"count(*) FILTER (WHERE NOT ({check.expression}))" for check in table.checks)
         scope = QueryScope(None, {GIVEN: self._to_arrow(rows)}, without=table.name, is_definition=True)
         found = await self._select(
             f"SELECT {failures} FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)}", scope
