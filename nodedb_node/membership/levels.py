@@ -102,6 +102,8 @@ RECONNAISSANCE = 11  # scripts that find their keys by reads: csrc/groups/script
 SPARSE_COPIES = 11  # strings and documents are copied in part too: csrc/groups/txn/partial.h
 COMPARISON = 12  # replicas that compare their hashes all the time: workers/shard/replica_comparison.py
 
+SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: workers/engines/sql/schema/claims.py
+
 
 def format_nodes(numbers: Sequence[int]) -> str:
     """Formats node numbers for a message, as in "node 1 and node 3"."""

@@ -86,7 +86,7 @@ def test_a_statement_that_has_waited_sees_the_commit(client, other, pool):
         ("UPDATE p SET code = 'z' WHERE id = 1",
          "SELECT id FROM p WHERE code < 'x' ORDER BY 1 LIMIT 1 FOR UPDATE", [(2,)]),
         ("UPDATE c SET n = 7", "SELECT max(n) FROM c FOR UPDATE", [(7,)]),
-        ("ALTER TABLE p ADD z int DEFAULT 9", "SELECT * FROM p WHERE id = 2", [(2, "b", 9)]),
+        ("ALTER TABLE p ADD z int DEFAULT 9", "SELECT * FROM p WHERE id = 2 FOR SHARE", [(2, "b", 9)]),
         ("UPDATE p SET z = NULL", "ALTER TABLE p ALTER z SET NOT NULL", "23502"),
     ):  # fmt: skip
         client.execute(f"BEGIN; {first}")
@@ -313,6 +313,73 @@ def test_a_rollback_a_lost_connection_and_a_crash_undo_a_migration(node, keys):
         session.execute("DROP TABLE p, c")
 
 
+# ---- leases on definitions ----
+
+
+def wait_until_a_change_queues(session):
+    wait_for(lambda: outcome(session, "SELECT 1; LOCK t IN ROW EXCLUSIVE MODE NOWAIT") == "55P03", "a waiting change")
+
+
+def test_changes_wait_for_an_open_writer_and_for_each_other(node, client, other, pool):
+    client.execute(NUMBERS.format(1))
+    client.execute("BEGIN; INSERT INTO t VALUES (2, -2)")
+    assert_waits(other, "CREATE INDEX CONCURRENTLY ON t (n)")
+
+    def change(text):
+        with connected(node) as session:
+            return outcome(session, text)
+
+    changes = pool.map(
+        change, ["CREATE INDEX ON t (n)", "ALTER TABLE t ADD z int DEFAULT 7", "ALTER TABLE t ADD CHECK (n >= 0)"]
+    )
+    try:
+        wait_until_a_change_queues(other)
+        client.execute("INSERT INTO t VALUES (3, 3)")
+    finally:
+        client.execute("COMMIT")
+    assert [*changes] == [-1, -1, "23514"]
+    assert rows(other, "SELECT * FROM t WHERE n = -2") == [(2, -2, 7)]
+
+
+def test_writers_pass_a_concurrent_index_that_waits(node, client, other, pool):
+    client.execute(NUMBERS.format(1))
+    client.execute("BEGIN; INSERT INTO t VALUES (2, 0)")
+    with connected(node) as session:
+        building = pool.submit(session.execute, "CREATE INDEX CONCURRENTLY ON t (n)")
+        try:
+            wait_until_a_change_queues(other)
+            other.execute("SET lock_timeout = '60s'; INSERT INTO t VALUES (3, 0)")
+            assert not building.done()
+        finally:
+            client.execute("COMMIT")
+        building.result()
+    assert rows(other, "SELECT count(*) FROM t WHERE n = 0") == [(3,)]
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        "ALTER TABLE p DROP code",
+        "ALTER TABLE p DROP CONSTRAINT p_code_key",
+        "UPDATE p SET z = 1; CREATE INDEX ON p (z)",
+    ],
+)
+def test_queries_use_the_committed_definition_while_a_block_only_adds(client, other, later):
+    client.execute(f"{PARENT}; INSERT INTO p VALUES (1, 'a')")
+    client.execute("""BEGIN; ALTER TABLE p ADD z int NOT NULL DEFAULT 7, ADD CHECK (id > 0);
+        ALTER TABLE p ALTER z DROP DEFAULT; CREATE INDEX ON p (z); CREATE TABLE c (p int REFERENCES p)""")
+    other.execute("SET lock_timeout = 50")
+    for where in ("id = 1", "code = 'a'", "code = 'a' AND abs(id) = 1", "id > 0"):
+        assert rows(other, f"SELECT * FROM p WHERE {where}") == [(1, "a")]
+    assert state(other, "SELECT z FROM p") == "42703"
+    assert_waits(other, "INSERT INTO p VALUES (2, 'b')")
+    assert_waits(other, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM p")
+    client.execute(f"SAVEPOINT s; {later}")
+    assert_waits(other, "SELECT * FROM p WHERE id = 1")
+    client.execute("ROLLBACK TO s; COMMIT")
+    assert rows(other, "SELECT * FROM p WHERE id = 1") == [(1, "a", 7)]
+
+
 # ---- three nodes ----
 
 
@@ -375,6 +442,22 @@ def test_a_block_that_another_session_has_rolled_back_is_told_to_retry(tmp_path)
             finally:
                 kill_sql_processes(nodes.pid(paused), signal.SIGCONT)
             assert state(session, "DROP TABLE scratch") == "40001"
+
+
+@pytest.mark.cluster
+def test_a_writer_whose_lease_has_expired_cannot_commit_under_the_old_definition(tmp_path):
+    with three_nodes(tmp_path, SQL_PORT="1", CLIENTS_DEADLINE_MS="30000") as nodes:
+        leader = node_with_the_lock_table(nodes)
+        paused = leader % 3 + 1
+        with session_at(nodes, leader) as other, session_at(nodes, paused) as session:
+            again(lambda: other.execute("CREATE TABLE IF NOT EXISTS t (id int)"))
+            session.execute("BEGIN; INSERT INTO t VALUES (1)")
+            kill_sql_processes(nodes.pid(paused), signal.SIGSTOP)
+            try:
+                again(lambda: other.execute("CREATE INDEX ON t (id)"))
+            finally:
+                kill_sql_processes(nodes.pid(paused), signal.SIGCONT)
+            assert state(session, "COMMIT") == "40001"
 
 
 # ---- writes beyond the limits of one transaction of the node ----

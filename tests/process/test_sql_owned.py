@@ -186,11 +186,8 @@ def test_an_equality_on_an_index_reads_only_its_rows(client, other, inserted, co
         client.execute("COMMIT")
 
 
-def test_a_write_from_before_an_index_cannot_commit(client, other):
-    client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
-    client.execute("BEGIN; INSERT INTO t VALUES (1, 1)")
-    other.execute("CREATE INDEX i ON t (n)")
-    assert state(client, "COMMIT") == "40001"
+def test_a_refused_index_leaves_nothing_behind(client):
+    client.execute("CREATE TABLE t (id int PRIMARY KEY, n int); CREATE INDEX i ON t (n)")
     client.execute("INSERT INTO t VALUES (1, 1), (2, 1)")
     states(client, {"CREATE UNIQUE INDEX u ON t (n)": "23505", "CREATE INDEX i ON t (id)": "42P07"})
     states(client, {"DROP INDEX u": "42704", "DROP INDEX t_pkey": "2BP01"})

@@ -1,14 +1,15 @@
 """What the SQL clients of a drill do with tables that SQL owns (tools/drilling/sql_writers.py).
 
 They compete for a few unique names, move money between wallets that they find by a unique index, refer to members that
-others delete, and build and drop an index meanwhile. They book seats under a lock, and replace a table by migrations
-that commit, roll back or lose their connection. Invariant: no name is taken twice, the wallets keep their sum, no note
-loses its member, no show is overbooked, a migration or a write in batches is applied whole or not at all, and the
-indexes equal their tables.
+others delete, and build and drop an index meanwhile. They book seats under a lock, replace a table by migrations that
+commit, roll back or lose their connection, and change a definition beside open transactions. Invariant: no name is
+taken twice, the wallets keep their sum, no note loses its member, no show is overbooked, a migration or a write in
+batches is applied whole or not at all, no query sees an uncommitted column, and the indexes equal their tables.
 """
 
 from __future__ import annotations
 
+import itertools
 import random
 import time
 from collections import Counter
@@ -39,8 +40,17 @@ SETUP = (
     "CREATE TABLE IF NOT EXISTS migrations (number int PRIMARY KEY)",
     "CREATE TABLE IF NOT EXISTS prices (id int PRIMARY KEY, migration int)",
     f"INSERT INTO prices SELECT i, 0 FROM range({PRICES}) r(i) ON CONFLICT DO NOTHING",
+    "CREATE TABLE IF NOT EXISTS postings (client int, amount int)",
 )
-TABLES = ("wallets", "members", "notes", "badges", "bookings", "prices")
+POSTING_CHANGES = (
+    "CREATE INDEX CONCURRENTLY IF NOT EXISTS postings_by_client ON postings (client)",
+    "ALTER TABLE postings ADD IF NOT EXISTS currency text NOT NULL DEFAULT 'EUR'",
+    "BEGIN; ALTER TABLE postings ADD draft bool DEFAULT true; CREATE INDEX ON postings (draft); ROLLBACK",
+    "DROP INDEX IF EXISTS postings_by_client",
+    "ALTER TABLE postings DROP IF EXISTS currency",
+)
+OPEN_S = 0.3  # the longest pause inside a transaction, in which a change of its table may arrive
+TABLES = ("postings", "wallets", "members", "notes", "badges", "bookings", "prices")
 VIOLATIONS = {  # queries that must give no rows
     "a name is taken twice": "SELECT name FROM members GROUP BY name HAVING count(*) > 1",
     "a note has no member": "SELECT * FROM notes WHERE member NOT IN (SELECT id FROM members)",
@@ -74,10 +84,12 @@ class OwnedTableClient:
             self.check_invariants,
             self.book_seat,
             self.book_seat,
+            self.post_amounts,
         ]
-        self.steps += [self.change_index] * (number == 0)
+        self.steps += [self.change_index, self.change_postings] * (number == 0)
         self.steps += [self.migrate] * (number == 1)
         self.steps += [self.rewrite_pages] * (number == 2)
+        self._changes = itertools.cycle(POSTING_CHANGES)
         self._edition, self._editions, self._rewrite_at_s = 0, {0}, 0.0  # `_editions`: those that may be stored
 
     def _random_name(self) -> str:
@@ -134,6 +146,28 @@ class OwnedTableClient:
                 if not taken:
                     cursor.execute("INSERT INTO bookings VALUES (%s)", [show])
         self._done[f"bookings under {lock}"] += 1
+        return []
+
+    def post_amounts(self, cursor: Cursor) -> list[str]:
+        """Checks the postings, and adds two that cancel each other in a transaction that stays open for a while."""
+        found = cursor.execute("SELECT * FROM postings", prepare=False).fetchall()
+        if sum(row[1] for row in found) or any(row[2:] not in ((), ("EUR",)) for row in found):
+            return [f"the postings are unbalanced, lack a default or show an uncommitted column: {found}"]
+        amount = self._rng.randint(1, 99)
+        with cursor.connection.transaction():
+            cursor.execute("DELETE FROM postings WHERE client = %s", [self._number])
+            cursor.execute("INSERT INTO postings VALUES (%s, %s)", [self._number, amount])
+            time.sleep(self._rng.uniform(0, OPEN_S))
+            cursor.execute("INSERT INTO postings VALUES (%s, %s)", [self._number, -amount])
+        self._done["open transactions beside schema changes"] += 1
+        return []
+
+    def change_postings(self, cursor: Cursor) -> list[str]:
+        try:
+            cursor.execute(next(self._changes))
+            self._done["schema changes beside open transactions"] += 1
+        except psycopg.errors.ObjectInUse:  # an earlier attempt has lost its connection and its locks, but still runs
+            cursor.connection.rollback()
         return []
 
     def migrate(self, cursor: Cursor) -> list[str]:

@@ -101,6 +101,7 @@ class Visible(Struct, frozen=True, array_like=True):
     hidden: list[str]
     level: int = levels.OWN  # the apply level of the cluster
     blocks: dict[int, bool] = {}  # other DDL transactions on these names, and whether to wait for each
+    adding: list[int] = []  # those of them that only writers and isolated transactions wait for
 
 
 class Declare(Struct, frozen=True, tag="declare"):
@@ -134,6 +135,7 @@ class ClaimTables(Struct, frozen=True, tag="claim"):
 
     block: int
     names: list[str]
+    allows_reads: bool = False
 
 
 class RestoreTables(Struct, frozen=True, tag="restore"):

@@ -89,15 +89,16 @@ class AuthorizedCatalog:
             self._service.sidecar.cluster_apply_level,
             claims.conflicting_transactions(block, wanted, claimed),
         )
+        adding = claims.adding_transactions(block, wanted, claimed)
         if known is None or not self._may_run_sql(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
         if wanted is not None:
             tables = [table for table in tables if table.name.lower() in wanted]
         if known.user.may_access_prefix(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
-            return Visible(tables, [], level, blocks)
+            return Visible(tables, [], level, blocks, adding)
         seen = [table for table in tables if known.user.may_access_prefix(table.prefix.encode(), READ, "sql")]
         names = {table.name for table in seen}
-        return Visible(seen, [table.name for table in tables if table.name not in names], level, blocks)
+        return Visible(seen, [table.name for table in tables if table.name not in names], level, blocks, adding)
 
     async def may_write(self, asked: MayWrite) -> Visible:
         found = await self.visible_tables(asked.user, frozenset([asked.table]), asked.block)
@@ -277,7 +278,7 @@ def _catalog_with_claims(schemas: EngineCatalog, asked: ClaimTables | RestoreTab
     block, tables, claimed = asked.block, schemas.tables, schemas.claims
     match asked:
         case ClaimTables():
-            tables, claimed = claims.claim_names(block, asked.names, tables, claimed)
+            tables, claimed = claims.claim_names(block, asked.names, tables, claimed, asked.allows_reads)
         case RestoreTables():
             tables = claims.restore_tables(block, tables, claimed, asked.definitions)
         case EndClaims():

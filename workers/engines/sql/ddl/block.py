@@ -5,7 +5,7 @@ restore those keys (txn/undo_log.py). So a new kind of change needs no code for 
 while it is open. Other sessions wait for that lock, and end the block themselves if its claims are still there.
 
 Invariant: the state key alone decides whether a block has committed, and it is written together with the block's last
-rows. No other session uses a claimed table.
+rows. No other session writes a claimed table, or reads it once its committed columns or indexes may have changed.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class SharedCatalog(Protocol):
 
 
 class RestartStatement(Exception):
-    """The block has claimed further tables, so the statement must begin again with their current definitions."""
+    """The statement has locked further tables, so it must begin again with their current definitions."""
 
 
 class Checkpoint(NamedTuple):
@@ -61,6 +61,7 @@ class DdlTransactionBlock:
         self._catalog, self._transaction, self._locks = catalog, transaction, locks
         self.log = UndoLog()
         self._exclusive = set[str]()  # claimed names that no other session can still be writing to
+        self._readable = set[str]()  # those of them that other sessions may still read
         self._checkpoints = list[Checkpoint]()
         self._has_changed = False  # something was changed since the last checkpoint
         self._spilled_steps = -1  # the transaction's length at the last `spill_deferred_rows`
@@ -94,7 +95,8 @@ class DdlTransactionBlock:
         if not self.transaction_id or asked.is_trial:
             await self._catalog.change_catalog(asked)
             return
-        await self.claim_tables(one.name for one in (*asked.tables, *asked.removed) if one.version > 1)
+        names = {one.name.lower() for one in (*asked.tables, *asked.removed) if one.version > 1}
+        await self.claim_tables(names - self._readable)
         self._has_changed, counters = True, await self._sequence_keys(asked.tables)
         await self._catalog.change_catalog(asked)
         self._exclusive.update(tables_by_name(asked.tables))
@@ -124,14 +126,13 @@ class DdlTransactionBlock:
         self._checkpoints.append(Checkpoint([*self._transaction.steps], records, definitions))
         self._has_changed = False
 
-    async def claim_tables(self, names: Iterable[str]) -> None:
+    async def claim_tables(self, names: Iterable[str], allows_reads: bool = False) -> None:
         """Takes these tables for the block, and stores its deferred rows if they depend on them. Raises
         RestartStatement."""
         wanted, transaction = {name.lower() for name in names}, self._transaction
         stores = not wanted.isdisjoint(involved := transaction.involved_tables())
         wanted |= involved if stores else set()
-        if new := wanted - self._exclusive:
-            await self._lock_out_writers(new)
+        if await self._lock_out_sessions(wanted, allows_reads and not stores):
             raise RestartStatement
         if wanted and (transaction.has_watched_keys or stores):
             tables = await self._owned_tables(wanted)
@@ -150,15 +151,20 @@ class DdlTransactionBlock:
             if table.is_owned
         ]
 
-    async def _lock_out_writers(self, names: set[str]) -> None:
-        """Waits for the tables' writers. The fences stop those that have lost their locks."""
+    async def _lock_out_sessions(self, wanted: set[str], allows_reads: bool) -> bool:
+        """Waits for the tables' writers. The fences stop those that have lost their locks. Returns whether any claim is
+        new or stricter."""
+        if not (names := wanted - (self._exclusive if allows_reads else self._exclusive - self._readable)):
+            return False
         await self._locks.acquire(dict.fromkeys(map(table_lock_name, names), Strength.UPDATE), WHOLE_TRANSACTION)
-        await self._change_catalog(ClaimTables(self.transaction_id, sorted(names)))
+        await self._change_catalog(ClaimTables(self.transaction_id, sorted(names), allows_reads))
         tables = await self._owned_tables(names)
         await self._transaction.unwatch_prefixes([*map(fences_prefix, tables)])
         for table in tables:
             await self._run_with_key_client(partial(bump_schema_fences, table=table, set_command=SET))
         self._exclusive.update(names)
+        self._readable = self._readable | names if allows_reads else self._readable - names
+        return True
 
     def note_stored_rows(self) -> None:
         """Says that the running statement stores rows, which must be undone if it begins again."""
@@ -169,8 +175,7 @@ class DdlTransactionBlock:
         if self._spilled_steps != len(self._transaction.steps) - 1:  # no savepoint can lie between two batches
             await self.checkpoint()
         self._spilled_steps, names = len(self._transaction.steps), self._transaction.involved_tables()
-        if new := names - self._exclusive:
-            await self._lock_out_writers(new)
+        await self._lock_out_sessions(names, allows_reads=False)
         await self.claim_tables(names)
 
     # ---- rollbacks and the end ----
@@ -205,6 +210,7 @@ class DdlTransactionBlock:
         """Returns the block's number, for `finish`."""
         number, self.log.block = self.transaction_id, 0
         self._exclusive, self._checkpoints, self._has_changed, self._spilled_steps = set(), [], False, -1
+        self._readable = set()
         return number
 
     async def has_ended(self, block: int, waits: bool) -> bool:

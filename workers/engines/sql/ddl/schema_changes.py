@@ -1,8 +1,9 @@
 """Carries out the statements that create, change and drop owned tables, while they are written. Does I/O: it waits.
 
-A change publishes the new definitions and raises their fences (fences.py). From then on all writes follow them, and the
-older rows are validated and given their entries. If that fails, the old definitions are published again.
-In a block (block.py) no other session uses the tables, and keys that a definition no longer has stay until the commit.
+A change waits for the tables' writers (leases.py), publishes the new definitions and raises their fences (fences.py).
+From then on all writes follow them, and the older rows are validated and given their entries. If that fails, the old
+definitions are published again. In a block (block.py) no other session writes the tables, and keys that a definition no
+longer has stay until the commit.
 
 Invariant: queries use an index only when it is complete. So a statement that is interrupted at any point leaves at most
 an index that is not ready, or keys that nothing reads.
@@ -10,7 +11,7 @@ an index that is not ready, or keys that nothing reads.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -19,6 +20,7 @@ from msgspec import structs
 
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
 from workers.engines.sql.ddl.definitions import SchemaDraft
+from workers.engines.sql.ddl.leases import LeaseDrain
 from workers.engines.sql.ddl.rebuild import TableRebuilder
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.owned_ddl import (
@@ -33,6 +35,7 @@ from workers.engines.sql.parse.owned_ddl import (
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.schema.claims import only_adds
 from workers.engines.sql.schema.owned_keys import index_prefix, key_builder, sequence_keys, sequences_prefix
 from workers.engines.sql.schema.sequences import find_sequence
 from workers.engines.sql.schema.table import ENUM, PRESENCE, Column, ForeignKey, Index, Table
@@ -52,6 +55,14 @@ class Catalog(Protocol):
     async def redefine(self, asked: Redefine) -> None: ...
 
 
+class Settle(Protocol):
+    """Is given the tables that are about to change, which the session's transaction may have used. It may make the
+    statement begin again."""
+
+    async def __call__(self, tables: list[str], needs_block: bool, allows_reads: bool = False) -> None:
+        """needs_block: even if the statement is alone. allows_reads: the old definitions stay valid for queries."""
+
+
 class SchemaChanger:
     """Runs one DDL statement. Methods raise SqlError."""
 
@@ -62,12 +73,11 @@ class SchemaChanger:
         batches: BatchRunner,
         select: Select,
         dialect: Dialect,
-        settle: Callable[[list[str], bool], Awaitable[None]],
+        settle: Settle,
+        drain: LeaseDrain,
     ) -> None:
-        """settle: is given the tables that are about to change, which the session's transaction may have used, and
-        whether the change needs a block even if its statement is alone. It may make the statement begin again."""
         self._catalog, self._user, self._batches = catalog, user, batches
-        self._select, self._dialect, self._settle = select, dialect, settle
+        self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
 
     @property
     def _in_transaction_block(self) -> bool:
@@ -76,7 +86,16 @@ class SchemaChanger:
     async def _load_draft(self) -> SchemaDraft:
         return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)))
 
-    async def _publish_definitions(self, tables: Sequence[Table], fences: bool = True) -> list[Table]:
+    async def _publish_definitions(self, tables: Sequence[Table]) -> list[Table]:
+        """Stores the next versions of these tables at a moment when no transaction writes them, and returns them."""
+        try:
+            if not self._in_transaction_block:
+                await self._drain.begin(one.name for one in tables if one.version and not one.is_dropped)
+            return await self._store_definitions(tables)
+        finally:
+            self._drain.end()
+
+    async def _store_definitions(self, tables: Sequence[Table], fences: bool = True) -> list[Table]:
         """Stores the next versions of these tables, and returns them. After the fences no older one is used."""
         wanted = [structs.replace(table, version=table.version + 1) for table in tables]
         names, attempts = frozenset(table.name.lower() for table in tables), 0
@@ -132,7 +151,7 @@ class SchemaChanger:
         await self._check_expressions(None, table)
         await self._check_prefix_unused(table)
         parents = [after for before, after in draft.changes if before is not None]
-        await self._settle([parent.name for parent in parents], False)
+        await self._settle([parent.name for parent in parents], False, allows_reads=True)
         try:
             await self._publish_definitions([structs.replace(table, version=0), *parents])
         except SqlError as error:
@@ -211,7 +230,7 @@ class SchemaChanger:
             draft.mark_indexes_built(name)
         if len(actions) > 1 and (tables := [after for _, after in draft.changes]):
             await self._catalog.redefine(Redefine(self._user, tables, is_trial=True))
-            await self._settle([table.name for table in tables], True)
+            await self._settle([table.name for table in tables], True, _are_additions(draft.changes))
         for done, (name, action) in enumerate(actions):
             try:
                 await self._run_action(name, action)
@@ -277,7 +296,7 @@ class SchemaChanger:
         for before, after in changes:
             await self._check_expressions(before, after)
         drops_column = any(len(after.columns) < len(before.columns) for before, after in changes)
-        await self._settle([after.name for _, after in changes], drops_column)
+        await self._settle([after.name for _, after in changes], drops_column, _are_additions(changes))
         changes = [await self._prepare_existing_rows(before, after) for before, after in changes]
         published = await self._publish_definitions([after for _, after in changes])
         try:
@@ -293,7 +312,7 @@ class SchemaChanger:
         for (before, _), table in zip(changes, published, strict=True):
             if _new_indexes(before, table):
                 indexes = [structs.replace(index, is_ready=True) for index in table.indexes]
-                await self._publish_definitions([structs.replace(table, indexes=indexes)], fences=False)
+                await self._store_definitions([structs.replace(table, indexes=indexes)], fences=False)
             else:
                 await self._delete_obsolete_keys(before, table)
 
@@ -303,7 +322,13 @@ class SchemaChanger:
             structs.replace(table, version=one.version, last_index=one.last_index, retired=_retired_fields(one, table))
             for table, one in zip(tables, failed, strict=True)
         ]
-        for before, table in zip(failed, await self._publish_definitions(restored), strict=True):
+        try:
+            with suppress(SqlError):  # a failed change must not stay, even if its statement cannot wait any longer
+                await self._drain.begin(table.name for table in restored)
+            restored = await self._store_definitions(restored)
+        finally:
+            self._drain.end()
+        for before, table in zip(failed, restored, strict=True):
             await self._delete_obsolete_keys(before, table)
 
     async def _delete_obsolete_keys(self, before: Table, table: Table) -> None:
@@ -400,6 +425,10 @@ class SchemaChanger:
             if is_new and await self._has_matching_row(table, f"NOT ({check.expression})"):
                 message = f'check constraint "{check.name}" of relation "{table.name}" is violated by some row'
                 raise constraints.violation_error("23514", message, table.name, constraint=check.name)
+
+
+def _are_additions(changes: Sequence[tuple[Table | None, Table]]) -> bool:
+    return all(before is not None and only_adds(before, after) for before, after in changes)
 
 
 def _default_differs_by_row(column: Column) -> bool:

@@ -520,7 +520,7 @@ def _parse_key_options(fields: Tree) -> dict[str, Any]:
 
 
 def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
-    """Parses CREATE INDEX. CONCURRENTLY and sort orders make no difference here."""
+    """Parses CREATE INDEX. Sort orders make no difference here."""
     found = Constraint(INDEX, fields.get("idxname", ""), [], "unique" in fields, unless_there="if_not_exists" in fields)
     _check_storage_options(fields)
     if not found.is_unique:

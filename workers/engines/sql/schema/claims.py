@@ -17,11 +17,12 @@ from workers.engines.sql.schema.table import Table
 Definitions = Mapping[str, Table | None]  # by name in lower case; None: the name is free
 
 
-class Claim(Struct, frozen=True):
-    """A block's exclusive use of a name."""
+class Claim(Struct, frozen=True, omit_defaults=True):
+    """A block's exclusive right to change a name."""
 
     block: int
     committed: Table | None
+    allows_reads: bool = False  # the block has stored nothing that the committed definition shows
 
 
 Claims = dict[str, Claim]  # by name in lower case
@@ -39,20 +40,48 @@ def tables_by_name(tables: list[Table]) -> dict[str, Table]:
     return {table.name.lower(): table for table in tables}
 
 
+def only_adds(before: Table, after: Table) -> bool:
+    """Whether a change keeps all that a query by the old definition reads: its columns and its indexes."""
+    kept = [
+        structs.replace(new, default=old.default, not_null=old.not_null, comment=old.comment)
+        for old, new in zip(before.columns, after.columns, strict=False)
+    ]
+    return kept == before.columns and all(one in after.indexes for one in before.indexes) and not after.is_dropped
+
+
+def _committed_definition(claim: Claim, current: Table | None) -> Table | None:
+    """For readers it gets the current number and version, by which they find the rows in memory and notice the block's
+    next change."""
+    if claim.allows_reads and claim.committed and current:
+        return structs.replace(claim.committed, number=current.number, version=current.version)
+    return claim.committed
+
+
 def visible_tables(block: int, tables: list[Table], claims: Claims) -> list[Table]:
     """The committed definitions, with the changes of this block."""
-    others = {name: claim.committed for name, claim in claims.items() if claim.block != block}
-    return [table for table in (tables_by_name(tables) | others).values() if table] if others else tables
+    current = tables_by_name(tables) if claims else {}
+    others = {
+        name: _committed_definition(claim, current.get(name)) for name, claim in claims.items() if claim.block != block
+    }
+    return [table for table in (current | others).values() if table] if others else tables
 
 
 def conflicting_transactions(block: int, names: frozenset[str] | None, claims: Claims) -> dict[int, bool]:
     """Returns the other blocks that claim these names, and whether to wait for each. Nobody waits for a new table, or
-    to list all tables."""
+    to list all tables. Queries do not wait for a claim that allows reads."""
     found = dict[int, bool]()
     for name, claim in claims.items():
         if claim.block != block and (names is None or name in names):
-            found[claim.block] = found.get(claim.block) or (names is not None and claim.committed is not None)
+            must_wait = names is not None and claim.committed is not None and not claim.allows_reads
+            found[claim.block] = found.get(claim.block) or must_wait
     return found
+
+
+def adding_transactions(block: int, names: frozenset[str] | None, claims: Claims) -> list[int]:
+    """Returns the other blocks whose claims on these names allow reads."""
+    return [
+        one.block for name, one in claims.items() if one.allows_reads and one.block != block and name in (names or ())
+    ]
 
 
 def check_unclaimed(block: int, names: list[str], claims: Claims) -> None:
@@ -70,12 +99,16 @@ def claims_after_change(block: int, before: list[Table], after: list[Table], cla
     return {name: Claim(block, old.get(name)) for name in changed if block} | claims
 
 
-def claim_names(block: int, names: list[str], tables: list[Table], claims: Claims) -> tuple[list[Table], Claims]:
-    """Claims names. Their tables get new versions, so statements that have the old ones begin again. Raises
-    TableClaimedError."""
+def claim_names(
+    block: int, names: list[str], tables: list[Table], claims: Claims, allows_reads: bool
+) -> tuple[list[Table], Claims]:
+    """Claims names, or ends the reads that their claims allow. Their tables get new versions, so statements that have
+    the old ones begin again. Raises TableClaimedError."""
     check_unclaimed(block, names, claims)
     found = tables_by_name(tables)
-    new = {name: Claim(block, found.get(name)) for name in names if name not in claims}
+    new = {name: Claim(block, found.get(name), allows_reads) for name in names if name not in claims}
+    if not allows_reads:
+        new |= {name: Claim(block, one.committed) for name, one in claims.items() if name in names and one.allows_reads}
     for name in new:
         if (table := found.get(name)) and table.is_owned:
             found[name] = structs.replace(table, version=table.version + 1)

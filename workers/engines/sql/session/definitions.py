@@ -9,13 +9,15 @@ from typing import TypeVar
 
 import pyarrow as pa
 
+from nodedb_node.membership import levels
 from workers.engines.sql.ddl import table_statements
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, RestartStatement
+from workers.engines.sql.ddl.leases import LeaseDrain, locks_for_change
 from workers.engines.sql.ddl.schema_changes import SchemaChanger
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.table import Strength
-from workers.engines.sql.parse import ddl, owned_ddl
+from workers.engines.sql.parse import ddl, owned_ddl, postgres
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.queries import Queries
@@ -63,8 +65,9 @@ class Definitions:
             statement.tag == "DROP TABLE" or (isinstance(statement, owned_ddl.Alter) and statement.destroys_values)
         ):
             self._state.check_writable()
+        is_concurrent = any("concurrent" in fields for fields in postgres.parse(text).tree.values())
         return await self.change_definitions(
-            statement.tag, lambda changer: table_statements.run_ddl(self, changer, statement)
+            statement.tag, lambda changer: table_statements.run_ddl(self, changer, statement), is_concurrent
         )
 
     async def retry_after_concurrent_ddl(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -77,32 +80,38 @@ class Definitions:
                     raise
                 await self._delete_obsolete_keys(await self._state.block.finish(claimed.block))
 
-    async def change_definitions(self, tag: str, change: Callable[[SchemaChanger], Awaitable[str]]) -> StatementResult:
+    async def change_definitions(
+        self, tag: str, change: Callable[[SchemaChanger], Awaitable[str]], is_concurrent: bool = False
+    ) -> StatementResult:
         """Runs DDL through `change`, which may return a notice. In autocommit, a block is opened only on demand."""
         block = self._state.block
         if self._state.mode is not CommitMode.DEFERRED:
             try:
-                notice = await self._retry_until_tables_claimed(change)
+                notice = await self._retry_until_tables_claimed(change, is_concurrent)
                 await self.commit()
             finally:
                 await self.roll_back()
             return StatementResult(tag, None, notice=notice)
         if await self._state.has_transactional_ddl():
             await block.checkpoint()
-        notice = await self._retry_until_tables_claimed(change)
+        notice = await self._retry_until_tables_claimed(change, is_concurrent)
         self._state.transaction.add_step(StatementStep())
         return StatementResult(tag, None, warning="" if block.transaction_id else NOT_UNDONE, notice=notice)
 
-    async def _retry_until_tables_claimed(self, change: Callable[[SchemaChanger], Awaitable[str]]) -> str:
+    async def _retry_until_tables_claimed(
+        self, change: Callable[[SchemaChanger], Awaitable[str]], is_concurrent: bool
+    ) -> str:
         async def attempt() -> str:
             await self._state.block.restart_statement()
-            return await change(self._schema_changer(self._state.block, self._state.check_cancelled))
+            return await change(self._schema_changer(self._state.block, self._state.check_cancelled, is_concurrent))
 
         while True:
             with suppress(RestartStatement):
                 return await self.retry_after_concurrent_ddl(attempt)
 
-    def _schema_changer(self, block: DdlTransactionBlock, check_cancelled: Callable[[], None]) -> SchemaChanger:
+    def _schema_changer(
+        self, block: DdlTransactionBlock, check_cancelled: Callable[[], None], is_concurrent: bool = False
+    ) -> SchemaChanger:
         batches = BatchRunner(self._state.node.connections, self._state.node.fences, check_cancelled, block.log)
         return SchemaChanger(
             block,
@@ -111,6 +120,7 @@ class Definitions:
             self._select_without_parameters,
             self._state.dialect,
             self.prepare_for_ddl,
+            LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
         )
 
     async def _delete_obsolete_keys(self, changes: Changes | None) -> None:
@@ -132,7 +142,7 @@ class Definitions:
     async def _select_without_parameters(self, text: str, scope: QueryScope) -> pa.Table:
         return await self._queries.query_rows(text, (), scope)
 
-    async def prepare_for_ddl(self, tables: list[str], needs_block: bool) -> None:
+    async def prepare_for_ddl(self, tables: list[str], needs_block: bool, allows_reads: bool = False) -> None:
         """Prepares a change of these tables. Beside older nodes the deferred writes are committed if they depend on the
         old definitions, or may hold the only other copy of values that the change destroys. Raises RestartStatement."""
         if (
@@ -143,9 +153,15 @@ class Definitions:
         ):
             await self._state.block.checkpoint()
         if self._state.block.transaction_id:
-            await self._state.block.claim_tables(tables)
+            level = (await self._state.visible_tables(frozenset())).level
+            await self._state.block.claim_tables(tables, allows_reads and level >= levels.SQL_READABLE_CLAIMS)
             return
-        await self._state.lock_tables(tables, Strength.SHARE)
+        if (
+            self._state.locks.not_yet_held(wanted := locks_for_change(tables))
+            and await self._state.has_transactional_ddl()
+        ):
+            await self._state.locks.acquire(wanted, len(self._state.transaction.steps))
+            raise RestartStatement  # an earlier change may have ended since the statement read the definitions
         if not self._state.transaction.fenced.isdisjoint(tables) or (
             needs_block and self._state.transaction.has_written
         ):

@@ -112,7 +112,7 @@ class Queries:
             raise UnsupportedByPlan
         build = partial(plan_select, statement.fields, sources, tables)
         versions = [(one.number, one.version) for one in tables]
-        selection = bound.compiled_clause(tables[0], ("SELECT", *versions), build, sources[0].alias)
+        selection = bound.compiled_clause(tables[0], ("SELECT", *versions, *visible.adding), build, sources[0].alias)
         if selection.tables != tables:
             raise UnsupportedByPlan
         if selection.schema is None:  # it does not depend on WHERE, which may have thousands of values

@@ -120,17 +120,22 @@ class SessionState:
     async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
         found = await self._check_tables_unclaimed(
-            await self.node.visible_tables(self.user, names, self.block.transaction_id)
+            await self.node.visible_tables(self.user, names, self.block.transaction_id),
+            not self.transaction.is_isolated,
         )
         if self.dialect.zone == "UTC":
             return found
         return structs.replace(found, tables=[structs.replace(one, zoned=one.kind == SERIES) for one in found.tables])
 
-    async def _check_tables_unclaimed(self, visible: Visible) -> Visible:
+    async def _check_tables_unclaimed(self, visible: Visible, is_plain_read: bool = False) -> Visible:
         """Raises TableClaimedError for a block that the statement must wait for, or whose session has not finished
-        it."""
+        it. An isolated transaction waits like a writer, because a backfill would invalidate its reads."""
         for block, must_wait in visible.blocks.items():
-            if must_wait or await self.block.has_ended(block, waits=False):
+            if (
+                must_wait
+                or (block in visible.adding and not is_plain_read)
+                or await self.block.has_ended(block, waits=False)
+            ):
                 raise TableClaimedError(block)
         return visible
 
