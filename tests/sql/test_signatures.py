@@ -150,7 +150,7 @@ def test_a_shape_is_bound_again_only_for_values_that_change_its_meaning(cursor, 
             query = prepare_query(cursor, f"SELECT {text}", [value], Dialect(True), QueryContext({}))
         except SqlError as error:
             return error.code
-        return str(cursor.sql(query.text).fetchone()[0])
+        return str(cursor.sql(query.text).fetchall()[0][0])
 
     bound = []
     monkeypatch.setattr(statement, "_prepared", {})

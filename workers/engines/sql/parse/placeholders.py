@@ -1,8 +1,8 @@
-"""Records what binding a query does with its parameters, so that the result can serve other values. Pure.
+"""Records what binding a query does with its parameters, so that the result can serve other values.
 
 A parameter is a string constant whose text is a Placeholder. A rule may convert that text, or inspect it. Invariant: a
 template is filled only with values for which every inspection gives the same answer, so the binder would take the same
-decisions for them.
+decisions for them. Does I/O: it draws a random marker.
 """
 
 from __future__ import annotations
