@@ -14,7 +14,10 @@ ffi.cdef("\n".join(build_native.PART.findall((build_objects.CSRC / "net/quic.h")
 ffi.set_source(
     "nodedb_node._quic",
     "\n".join([*build_native.included, '#include "net/quic.h"']),
-    sources=[*(str(path.relative_to(build_objects.ROOT)) for path in build_objects.quic_sources()), "csrc/net/udp.c"],
+    sources=[
+        *(str(path.relative_to(build_objects.ROOT)) for path in build_objects.quic_sources()),
+        *("csrc/net/udp.c", "csrc/net/tunnel.c"),
+    ],
     libraries=build_objects.QUIC_LIBRARIES,
     extra_compile_args=build_native.FLAGS,
 )

@@ -90,7 +90,8 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: sentinel, containerPort: 26379}
             - {name: http, containerPort: 6480}
-            - {name: peers, containerPort: 6490, protocol: UDP}  # joins use TCP, but apply confuses equal numbers
+            # Peers use 6490 and 6500 + worker, by UDP and by TCP. Only UDP is listed, as apply confuses equal numbers.
+            - {name: peers, containerPort: 6490, protocol: UDP}
           # The next pod may be stopped: this one has caught up. It is not ready before, so updates and evictions wait.
           startupProbe:
             httpGet: {path: "/readyz?exclude=wal,disk", port: http}

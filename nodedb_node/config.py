@@ -233,6 +233,9 @@ class PeersSection(Struct, frozen=True):
         describe_setting("bytes", "UDP socket buffer size. Exceeding net.core.rmem_max needs CAP_NET_ADMIN."),
     ] = 8 * MIB
     gso: Annotated[bool, describe_setting("flag", "Use UDP segmentation offload, unless the driver fails.")] = True
+    tcp_fallback: Annotated[
+        bool, describe_setting("flag", "Use TCP, on the same port numbers, for peers that do not answer over UDP.")
+    ] = True
     seeds: Annotated[
         list[str],
         describe_setting("HOST:PORT", "Peers to contact when no node is at its known address. Names are allowed."),

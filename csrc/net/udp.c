@@ -10,6 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "net/tunnel.h"
+
 #ifndef UDP_SEGMENT
 #define UDP_SEGMENT 103
 #endif
@@ -38,6 +40,7 @@ struct diversion {
 
 struct nd_udp {
     struct diversion *diversion; /* NULL until nd_udp_divert_prefix is called */
+    nd_tunnel *tunnels;
     int fd;
     int family;
     uint32_t features;
@@ -187,6 +190,25 @@ static int receive_batch(nd_udp *u, uint8_t *buffer)
     return n < 0 && is_local_error(errno) ? -errno : 0;
 }
 
+nd_tunnel **nd_udp_tunnels(nd_udp *u) { return &u->tunnels; }
+
+/* Notes the peers whose UDP has arrived, and adds the tunnels' datagrams behind theirs. Returns the new count. */
+static uint32_t receive_from_tunnels(nd_udp *u, nd_udp_datagram *out, uint32_t count, nd_udp_addr *from,
+                                     uint32_t senders)
+{
+    for (uint32_t i = 0; i < senders; i++) {
+        nd_tunnel *t = nd_tunnel_find(u->tunnels, &from[i]);
+        if (t)
+            t->hears_udp = true;
+    }
+    for (nd_tunnel *t = u->tunnels; t && senders < ND_UDP_RECV_MAX; t = t->next) {
+        from[senders] = t->peer;
+        count +=
+            nd_tunnel_receive(t, out + count, (ND_UDP_RECV_MAX - count) / 2, senders++); /* half stays for others */
+    }
+    return count;
+}
+
 int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
 {
     uint32_t count = 0, senders = 0;
@@ -213,6 +235,8 @@ int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
         if (n < SLOTS)
             break;
     }
+    if (u->tunnels)
+        count = receive_from_tunnels(u, out, count, from, senders);
     u->stats.datagrams_in += count;
     return (int)(u->diversion ? divert_by_prefix(u->diversion, out, count, from) : count);
 }
@@ -282,6 +306,9 @@ int nd_udp_send(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t 
     ND_ASSERT(segment > 0 && segment <= 65507);
     u->stats.datagrams_out += (len + segment - 1) / segment;
     u->stats.bytes_out += len;
+    nd_tunnel *tunnel = nd_tunnel_find(u->tunnels, to);
+    if (tunnel)
+        nd_tunnel_send(tunnel, data, len, segment);
     uint32_t each = GSO_BYTES_MAX / segment;
     each = each > GSO_SEGMENTS_MAX ? GSO_SEGMENTS_MAX : each;
     if (each < 2 || len <= segment || !(u->features & ND_UDP_GSO))
@@ -337,7 +364,8 @@ int nd_udp_next_unreachable(nd_udp *u, nd_udp_addr *to)
             memset(to, 0, sizeof *to);
             memcpy(to->raw, &name, msg.msg_namelen);
             to->len = msg.msg_namelen;
-            return 1;
+            if (!nd_tunnel_find(u->tunnels, to)) /* a firewall may reject UDP for a peer that is alive */
+                return 1;
         }
     }
     return 0;

@@ -309,7 +309,7 @@ def build_status_document(
         generation=now.generation,
         ready=not failed,
         reasons=failed,
-        warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_sidecar_warnings(now)),
+        warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_sidecar_warnings(now), *_tcp_warnings(now)),
         damage=damage,
         checks=checks,
         uptime_seconds=now.uptime_seconds,
@@ -386,6 +386,11 @@ def _describe_store_damage(now: NodeFacts) -> str:
     if count := sum(worker.counters.values["store_damaged_vshards"] for worker in now.workers):
         return f"{count} of its vShards"
     return "a store's file" if any(worker.counters.values["store_file_damaged"] for worker in now.workers) else ""
+
+
+def _tcp_warnings(now: NodeFacts) -> Iterator[str]:
+    if count := sum(board.tcp_lanes for _, board in now.lanes):
+        yield f"UDP is blocked, so TCP carries {count} of this node's lanes: open the peers' ports for UDP"
 
 
 def _sidecar_warnings(now: NodeFacts) -> list[str]:

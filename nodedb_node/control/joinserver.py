@@ -1,6 +1,6 @@
 """Answers join requests, on the TCP port with the same number as control's QUIC port. Does I/O: sockets.
 
-Invariant: the server listens only while some token is valid, or the node has the cluster's secret. A connection carries
+Invariant: the server answers only while some token is valid, or the node has the cluster's secret. A connection carries
 one join, bounded in size and time, and a client without a token or the secret learns only that it lacks them. A join is
 one change of the member list. A node that asks again gets the same number, so a lost reply does no harm. Every
 request is recorded in the audit log before its reply (joinaudit.py).
@@ -26,7 +26,6 @@ from nodedb_node.control.joinaudit import JoinAudit
 from nodedb_node.control.membership import Decide, MembershipManager
 from nodedb_node.errors import UNREADABLE, StartError
 from nodedb_node.host.boot import BootParams
-from nodedb_node.host.ports import open_listening_socket
 from nodedb_node.host.secret import derive_key_from_secret_file
 from nodedb_node.lograte import LogRateLimiter
 from nodedb_node.membership import forming, joinwire, rules
@@ -37,6 +36,7 @@ from nodedb_node.metadata.security import ChangeRefused
 from nodedb_node.rpc.orders import JoinRecord, ListJoinsReply
 from nodedb_node.supervisor.forming import read_frame
 from nodedb_node.transport.credentials.authority import RequestError
+from nodedb_node.transport.peer_port import PeerPort
 
 if TYPE_CHECKING:
     from nodedb_node.control.safety import QuorumGuard
@@ -58,36 +58,27 @@ class JoinServer:
         safety: Callable[[], QuorumGuard | None],
     ) -> None:
         self._boot, self._membership, self._certify, self._safety = boot, membership, certify, safety
-        self._server: asyncio.Server | None = None
+        self.port = PeerPort(boot.ports.peers_host, boot.ports.peers[0])
+        self._serving: set[asyncio.Task[None]] = set()
         self._open = asyncio.Semaphore(AT_ONCE)
-        self._failed = ""
         self._lines = LogRateLimiter()
         self._audit = JoinAudit(boot.data_dir)
         # Returns the encoded records of the other nodes that answer, by node id.
         self.fetch_records: Callable[[], Awaitable[Mapping[str, bytes]]] | None = None
 
     async def update_listener(self) -> None:
-        """Starts or stops listening, according to whether anyone could join. Called every second."""
+        """Starts or stops taking requests, according to whether anyone could join. Called every second."""
         now_s = wall_s()
         wanted = self._boot.config.peers.secret_file or any(one.expires_s > now_s for one in self._membership.tokens)
-        if wanted and self._server is None:
-            await self._listen()
-        elif not wanted and self._server is not None:
-            self._server.close()
-            self._server = None
+        self.port.on_join = self._accept if wanted else None
+        self.port.update(asyncio.get_running_loop())
 
-    async def _listen(self) -> None:
-        host, port = self._boot.ports.peers_host, self._boot.ports.peers[0]
-        try:
-            listening = open_listening_socket(host, port)
-            self._server = await asyncio.start_server(self._serve, sock=listening, limit=joinwire.REQUEST_BYTES_MAX)
-            self._failed = ""
-        except OSError as error:
-            if str(error) != self._failed:
-                self._failed = str(error)
-                log.error("nodes cannot join here: the TCP port is taken", host=host, port=port, error=error)
+    def _accept(self, connection: socket.socket) -> None:
+        self._serving.add(task := asyncio.create_task(self._serve(connection)))
+        task.add_done_callback(self._serving.discard)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, connection: socket.socket) -> None:
+        reader, writer = await asyncio.open_connection(sock=connection, limit=joinwire.REQUEST_BYTES_MAX)
         try:
             async with asyncio.timeout(REQUEST_S), self._open:
                 writer.write(await self._handle_request(reader, writer))

@@ -120,6 +120,18 @@ class UdpSocket:
             found.append(self._from_c_address(self._from[0]))
         return found
 
+    def attach_tunnel(self, fd: int) -> tuple[Address, Any]:
+        """Also exchanges datagrams with the peer of this TCP socket through it. Returns the peer and the nd_tunnel."""
+        tunnel = ffi.new("nd_tunnel *")
+        raise_if_errno(lib.nd_tunnel_attach(self._handle, tunnel, fd, self._watch.fileno()))
+        return decode_host_and_port(tunnel.peer), tunnel
+
+    def detach_tunnel(self, tunnel: Any) -> None:
+        lib.nd_tunnel_detach(self._handle, tunnel)
+
+    def confirm_udp(self, tunnel: Any) -> None:
+        lib.nd_tunnel_confirm_udp(tunnel)
+
     def stats(self) -> UdpStats:
         out = ffi.new("nd_udp_stats *")
         lib.nd_udp_stats_get(self._handle, out)

@@ -30,6 +30,7 @@ class TransportStatus(Struct, frozen=True, kw_only=True):
     carrier: str  # the QUIC library: ngtcp2 or aioquic
     datagram_bytes: int  # the largest size that any connection uses, or 0
     lanes: tuple[LaneStatus, ...]
+    tcp_lanes: int = 0  # how many of them go through a tunnel
 
 
 def publish_transport_status(descriptor: int, board: TransportStatus) -> None:

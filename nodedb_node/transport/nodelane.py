@@ -29,6 +29,7 @@ from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
 from nodedb_node.imports import without_garbage_collection
 from nodedb_node.membership.cluster import FIRST_EPOCH
 from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
+from nodedb_node.transport.peer_port import PeerPort
 
 if TYPE_CHECKING:
     from nodedb_node.transport.interface import ReceivedMessage, Transport
@@ -58,6 +59,8 @@ class ProcessTransport:
     def __init__(self, boot: BootParams, loop: asyncio.AbstractEventLoop, metrics: Any) -> None:
         """metrics: this process's nd_metrics."""
         self.endpoint: Endpoint | None = None
+        self.tcp_port: PeerPort | None = None  # control sets the one that it shares with joins
+        self._tcp_lanes = 0  # as the status shows it
         self._members: PeerEventHandler | None = None
         self._services: RequestDispatcher | None = None  # set while the endpoint is open
         self._windows: ReceiveWindows | None = None  # the RDMA windows; set while the endpoint is open
@@ -110,10 +113,19 @@ class ProcessTransport:
         self._services.raft = members.on_frame
         if self.share is not None:
             self.share(endpoint)
+        if self._boot.config.peers.tcp_fallback and endpoint.tunnels is None:
+            endpoint.enable_tcp_fallback()
+            self._accept_tunnels(endpoint)
         members.opened(endpoint.hub, endpoint.defer)
         for lane in endpoint.hub.lanes():
             if lane.up:
                 members.on_peer(PeerUp(lane.peer, lane.lane, lane.generation))
+
+    def _accept_tunnels(self, endpoint: Endpoint) -> None:
+        if endpoint.tunnels is not None:
+            self.tcp_port = self.tcp_port or PeerPort(*endpoint.udp.address)
+            self.tcp_port.on_tunnel = endpoint.tunnels.accept
+            self.tcp_port.update(self._loop)
 
     def drain(self) -> None:
         """Starts a graceful shutdown. A lane that is not open yet stays closed."""
@@ -134,6 +146,9 @@ class ProcessTransport:
             self._copy_metrics(self.endpoint)
             if self._windows is not None:
                 self._windows.close()
+            if self.tcp_port is not None:
+                self.tcp_port.on_tunnel = None
+                self.tcp_port.update(self._loop)
             self.endpoint.close()
             self.endpoint = None
 
@@ -228,9 +243,10 @@ class ProcessTransport:
         self._copy_metrics(endpoint)
         if self._windows is not None:
             self._windows.tick()
-        transfers = self.transfers()
-        if self._stale or transfers != self._transfers:
-            self._stale, self._transfers = False, transfers
+        self._accept_tunnels(endpoint)
+        transfers, tcp_lanes = self.transfers(), len(endpoint.tunnels.in_use) if endpoint.tunnels else 0
+        if self._stale or (transfers, tcp_lanes) != (self._transfers, self._tcp_lanes):
+            self._stale, self._transfers, self._tcp_lanes = False, transfers, tcp_lanes
             self._publish_status(endpoint)
 
     def _stop_if_outdated(self, reason: str) -> None:
@@ -259,6 +275,7 @@ class ProcessTransport:
             insecure=bool(self.credentials and self.credentials.insecure),
             carrier=endpoint.carrier.name,
             datagram_bytes=max(sizes, default=0),
+            tcp_lanes=self._tcp_lanes,
             lanes=tuple(replace(one, transfers=self._transfers.get((one.peer, one.lane), 0)) for one in lanes),
         )
         board.publish_transport_status(self._boot.board_fds[self._boot.process], shown)

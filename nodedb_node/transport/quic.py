@@ -32,6 +32,7 @@ from nodedb_node.transport.credentials.verify import ExpectedPeer, PeerIdentity
 from nodedb_node.transport.hub import PeerTransport
 from nodedb_node.transport.interface import Address, TransportHandlers
 from nodedb_node.transport.names import HostResolver
+from nodedb_node.transport.tunnels import Tunnels
 
 monotonic = time.monotonic
 REFUSED_LINE, JOINING_LINE = 0, 1  # keys for rate limiting, so that unknown peers cannot flood the log
@@ -118,6 +119,7 @@ class Endpoint:
     ) -> None:
         """`make` is the carrier's class. It defaults to the fastest one available."""
         self.udp = udp
+        self.tunnels: Tunnels | None = None
         self.refused = 0  # connections that were refused because of their certificate
         self._loop = loop
         self._credentials = credentials
@@ -152,6 +154,9 @@ class Endpoint:
 
     # ---- the owner's side ----
 
+    def enable_tcp_fallback(self) -> None:
+        self.tunnels = Tunnels(self._loop, self.udp, lambda: {path.address for path in self.paths()})
+
     def listen(self, prefix: bytes, on_datagram: Callable[[bytes, Address], None]) -> None:
         """Shares the socket with another protocol, which gets all datagrams with this prefix, unauthenticated."""
         self.udp.divert_datagrams_with_prefix(prefix)
@@ -163,6 +168,8 @@ class Endpoint:
         def on_resolved(host: str, _: str) -> None:
             if host and not self._closed:
                 self.udp.send((host, address.port), datagram, len(datagram))
+                if self.tunnels is not None:
+                    self.tunnels.on_sent((host, address.port), is_dial=False)
 
         self._names.find(address.host, on_resolved)
 
@@ -248,6 +255,8 @@ class Endpoint:
             number = self.carrier.dial((host, address.port)) if host else 0
             if number:
                 self._add_connection(Conn(number, link, expected or None))
+                if self.tunnels is not None:
+                    self.tunnels.on_sent((host, address.port), is_dial=True)
                 self.schedule_turn()
             else:
                 self._loop.call_soon(self._on_dial_failed, link, why or "no such address, or too many connections")
@@ -306,6 +315,8 @@ class Endpoint:
             if self._on_datagram is not None:
                 for datagram, source in self.udp.take_diverted_datagrams():
                     self._on_datagram(datagram, Address(*source))
+                    if self.tunnels is not None:
+                        self.tunnels.on_heard(source)
             if now >= self._timers_due:
                 self._run_timers(now)
             if hub.dirty:
@@ -366,6 +377,8 @@ class Endpoint:
         known = self._conns.get(conn)
         if known is None and not inbound:
             return
+        if self.tunnels is not None:
+            self.tunnels.on_heard(self.carrier.path(conn).address)
         expected = None if known is None else known.expected
         found = self._verify_chain(chain, expected)
         if isinstance(found, Refusal):
@@ -407,6 +420,8 @@ class Endpoint:
         self.table.endpoint = ffi.NULL
         os.close(self.table.timer)
         self.carrier.close()
+        if self.tunnels is not None:
+            self.tunnels.close()
         self.udp.close()
 
     def _on_dial_failed(self, link: int, why: str) -> None:
@@ -476,7 +491,9 @@ def open_cli_endpoint(
         software=__version__,
     )
     udp = UdpSocket(bind_socket("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
-    return Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
+    endpoint = Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
+    endpoint.enable_tcp_fallback()
+    return endpoint
 
 
 def fastest_carrier() -> CarrierFactory:

@@ -31,7 +31,8 @@ class Member:
         self.members = MembersDocument(Cluster("c" * 32, 8, 1, (FIRST,)), (TOKEN,))
         self.tokens, self.me, self.cluster, self.path = (TOKEN,), FIRST, None, path
         self.hangs = False
-        boot: Any = SimpleNamespace(data_dir=str(path), config=Config(), families=())
+        ports = SimpleNamespace(peers_host="127.0.0.1", peers=[0])
+        boot: Any = SimpleNamespace(data_dir=str(path), config=Config(), families=(), ports=ports)
         this: Any = self
         self.server = JoinServer(boot, this, self.certify, lambda: None)
 

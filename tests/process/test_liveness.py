@@ -16,7 +16,8 @@ from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
-from tests.process.node import BUSY_MACHINE, wait_for
+from tests.process.cluster import EQUAL
+from tests.process.node import BUSY_MACHINE, retried, wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
@@ -67,11 +68,12 @@ def node_list(cluster, node):
 
 @contextmanager
 def cut(cluster, one, other):
-    """Drops all datagrams between two nodes."""
+    """Drops all packets between two nodes."""
     ports = [f"{cluster.port(node)}:{cluster.port(node, 99)}" for node in (one, other)]
     try:
         for source, target in (ports, ports[::-1]):
-            run("iptables", "-A", "INPUT", "-p", "udp", "--sport", source, "--dport", target, "-j", "DROP")
+            for protocol in ("udp", "tcp"):
+                run("iptables", "-A", "INPUT", "-p", protocol, "--sport", source, "--dport", target, "-j", "DROP")
     except (RuntimeError, FileNotFoundError) as error:
         pytest.skip(f"no firewall here: {error}")
     try:
@@ -152,3 +154,28 @@ def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
     )
     with redis.Redis(port=cluster.port(2)) as one:
         assert one.mget([f"key{n}" for n in range(100)]) == [b"%d" % n for n in range(100)]
+
+
+def test_a_cluster_forms_and_heals_without_udp_and_returns_to_it(tmp_path, own_network):
+    if not own_network or not shutil.which("iptables"):
+        pytest.skip("needs root and iptables")
+    found = LocalCluster(str(tmp_path), 3, 1, free_ports(400) - 100, "mtls", BUSY_MACHINE)
+    rule = ("INPUT", "-p", "udp", "--dport", f"{found.port(1)}:{found.port(3, 99)}", "-j", "DROP")
+
+    def nodes_on_tcp():
+        return sum(any("UDP is blocked" in line for line in found.document(node).warnings) for node in found.numbers)
+
+    run("iptables", "-A", *rule)
+    try:
+        found.up()
+        assert retried(lambda: found.node(2).client().mset({f"key:{n}": "x" * 50_000 for n in range(20)}))
+        found.wipe(3)
+        found.spawn(3)
+        wait_for(lambda: "replica caught up" in found.log_of(3) and not found.missing(), "the refill", WAIT_S)
+        assert run_verb("hash", "compare", "--timeout", "60", "--data-dir", str(found.data_dir(3))) == EQUAL
+        wait_for(lambda: nodes_on_tcp() == 3, "the warnings", WAIT_S)
+        run("iptables", "-D", *rule)
+        wait_for(lambda: not nodes_on_tcp(), "the return to UDP", WAIT_S)
+    finally:
+        run("iptables", "-F", "INPUT")
+        down(found)

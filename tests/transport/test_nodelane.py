@@ -55,7 +55,7 @@ def test_a_failed_certificate_reload_is_logged_once_per_reason(
     lane: Any = nodelane.ProcessTransport(*[None] * 3)  # type: ignore[arg-type]
     lane._stale, lane.credentials = False, Unreadable("a", "a", "b", "b", "", "b")
     for lines in (1, 1, 2, 2, 2, 3):
-        lane._maintain(None)
+        lane._maintain(SimpleNamespace(tunnels=None))
         assert len(caplog.records) == lines
 
 

@@ -14,6 +14,7 @@
     tools/drill truncate                    a node's log, store or catalog is cut short, twice in a row
     tools/drill slow-disk                   each sync of one node takes 0.8 s, until the others lead its groups
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
+    tools/drill cut-udp                     all UDP is dropped, until the cluster serves over TCP; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
     tools/drill restart-all                 SIGKILL to every node at once
     tools/drill replace                     a node leaves for good, a new one joins: of four nodes it is drained, of
@@ -334,6 +335,19 @@ class Drill:
             time.sleep(seconds)
         return f"{what} for {seconds:.1f} s"
 
+    def cut_udp(self) -> str:
+        cluster = self.cluster
+
+        def uses_tcp(node: int) -> bool:
+            return any("UDP is blocked" in line for line in cluster.document(node).warnings)
+
+        node = self.rng.choice(cluster.numbers)
+        with self.cut_links(itertools.permutations(cluster.numbers, 2), ["udp"]):
+            wait_for(lambda: uses_tcp(node), lambda: f"node {node} uses no TCP", time.monotonic() + RECOVERY_S, 0.5)
+            self.wait_until_healthy()
+        wait_for(lambda: not uses_tcp(node), lambda: f"node {node} stays on TCP", time.monotonic() + RECOVERY_S, 0.5)
+        return "UDP dropped until the cluster served over TCP"
+
     def next_mixed_fault(self) -> str:
         if not self.next:
             unfit = {"mixed", "damage-all", "grow", "fill-disk", *(NEED_ROOT if os.geteuid() else ())}
@@ -350,11 +364,11 @@ class Drill:
     # ---- helpers of the faults ----
 
     @contextlib.contextmanager
-    def cut_links(self, links: Iterable[tuple[int, int]]) -> Iterator[None]:
-        """Drops all UDP packets from the first node of each pair to the second, until the block ends."""
-        for link in links:
+    def cut_links(self, links: Iterable[tuple[int, int]], protocols: Iterable[str] = ("udp", "tcp")) -> Iterator[None]:
+        """Drops all packets from the first node of each pair to the second, until the block ends."""
+        for link, kind in itertools.product(links, protocols):
             ports = [f"{self.cluster.port(node)}:{self.cluster.port(node, 99)}" for node in link]
-            run_command("iptables", "-A", "INPUT", "-p", "udp", "--sport", ports[0], "--dport", ports[1], "-j", "DROP")
+            run_command("iptables", "-A", "INPUT", "-p", kind, "--sport", ports[0], "--dport", ports[1], "-j", "DROP")
         try:
             yield
         finally:
@@ -438,6 +452,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "damage-all": lambda drill: disks.damage_all(drill.cluster),
     "slow-disk": disks.slow_disk,
     "partition": Drill.partition,
+    "cut-udp": Drill.cut_udp,
     "restart": Drill.restart,
     "restart-all": Drill.restart_all,
     "replace": Drill.replace_node,
@@ -448,7 +463,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "grow": operator_drill.grow_and_shrink,
     "fill-disk": operator_drill.fill_disk,
 }
-NEED_ROOT = ("partition", "cut-link", "fill-disk")
+NEED_ROOT = ("partition", "cut-udp", "cut-link", "fill-disk")
 
 
 def run_command(*words: str) -> None:
