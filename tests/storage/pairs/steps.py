@@ -7,8 +7,10 @@ import shutil
 import threading
 from contextlib import closing, suppress
 
+from nodedb_node._native import lib
 from nodedb_node.backup.logs import copy_log
 from nodedb_node.backup.take import EVERYTHING_MS
+from nodedb_node.multiraft.replica import State
 from nodedb_node.native import wal
 from nodedb_node.storage import inspect
 from nodedb_node.storage.audit import FILE_MARK
@@ -65,10 +67,11 @@ def deletion_of_half_a_replica(world: World):
     world.points.is_short_of_space = lambda: bool(victim.engine.reach(GROUP))
     world.set_member(True)
     world.until(lambda: victim.engine.reach(GROUP), "an install stores its first vShard")
+    victim.connected = False
     world.set_member(False)
+    world.until(lambda: victim.log.replicas.state(GROUP) is State.INCOMPLETE, "the install fails")
     victim.log._multi.mark_replica_removed(world.now(), GROUP)
-    world.step()
-    assert not victim.store.group(GROUP).applied_index
+    victim.connected = True
     world.points.is_short_of_space, world.points.armed = bool, True
     return lambda: not victim.engine.reach(GROUP)
 
@@ -184,6 +187,8 @@ def change_workers(world: World) -> None:
 
 def recover(world: World, **how) -> None:
     world.redistribute(forsakes_others=True, repairs=True, **how)
+    with recovery.open_store(world.boot(VICTIM, False)) as store:  # the start would repair it, and hide the fault
+        assert store.group(GROUP).applied_index == lib.nd_store_applied_index(store.handle, VSHARDS[0])
     world.go_on_alone()
 
 

@@ -34,7 +34,10 @@ class WatchedShard(Shard):
         step = executor.step
 
         def watched_step(now_us: int) -> bool:
+            had_position = self.engine.applied(GROUP)[0]
             goes_on = self.snapshots and step(now_us)
+            if had_position and not self.engine.applied(GROUP)[0]:
+                assert not self.engine.reach(GROUP), "a deleted replica's vShards would skip its successor's entries"
             if self.store.writer is not None:
                 self.store.writer._thread.join()
             if goes_on and executor._steps is not None:
