@@ -7,6 +7,7 @@
 
 #define CHECK_BYTES 16384 /* a client is checked whenever it has published this much */
 #define BACKLOG_BYTES_MAX 1048576
+#define LANE_WEIGHT 4 /* a link drains more slowly than a ring, and other clients' commands wait behind the messages */
 
 /* The ring's overflow queue counts too: other clients' commands and replies wait behind the messages in it. */
 static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
@@ -16,12 +17,18 @@ static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
     return e->pubsub->peers[worker].messages.len + nd_ringset_queued_bytes(e->rings, worker + 1);
 }
 
+/* Forwarded commands get no extra weight, or they alone could hold the publishers up for ever. */
+static uint64_t lane_backlog(const nd_engine *e, const remote *r)
+{
+    const uint64_t all = remote_backlog(e, r), commands = e->waits.admission.bytes;
+    return all <= commands ? all : commands + LANE_WEIGHT * (all - commands);
+}
+
 static uint64_t largest_backlog(const nd_engine *e)
 {
     uint64_t largest = 0;
     for (uint32_t i = 0; i < e->cfg.workers + e->remotes_n; i++) {
-        const uint64_t n =
-            i < e->cfg.workers ? worker_backlog(e, i) : remote_backlog(e, &e->remotes[i - e->cfg.workers]);
+        const uint64_t n = i < e->cfg.workers ? worker_backlog(e, i) : lane_backlog(e, &e->remotes[i - e->cfg.workers]);
         largest = n > largest ? n : largest;
     }
     return largest;
