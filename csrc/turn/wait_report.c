@@ -42,7 +42,12 @@ void nd_engine_note_voluntary_wait(nd_engine *e, uint32_t idx, uint32_t gen)
 static uint8_t reason_at(const nd_engine *e, uint32_t peer, bool writes)
 {
     const nd_wait_figures *at = &(peer && e->node ? nd_shm_metrics(e->node, peer) : e->m)->waits;
-    return (uint8_t)__atomic_load_n(writes ? &at->write_reason : &at->read_reason, __ATOMIC_RELAXED);
+    const uint64_t reason = __atomic_load_n(writes ? &at->write_reason : &at->read_reason, __ATOMIC_RELAXED);
+    /* Worker 0 coordinates the holders of locks, which get no further while it lacks CPU time. */
+    if (reason == ND_WAIT_LOCKS && e->node &&
+        __atomic_load_n(&nd_shm_metrics(e->node, 1)->waits.is_saturated, __ATOMIC_RELAXED))
+        return ND_WAIT_CPU;
+    return (uint8_t)reason;
 }
 
 static uint8_t reason_of(const nd_engine *e, const conn *c)

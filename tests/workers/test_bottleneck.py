@@ -22,6 +22,8 @@ QUICK_LOG, SLOW_LOG = {"appends": 20, "append_us": 20_000}, {"appends": 2, "appe
         (QUICK_LOG | {"queues": QueueFacts(2, 200_000, is_replicated=True)}, "cpu", "replicas"),
         (SLOW_LOG | {"queues": QueueFacts(2, 200_000, is_replicated=True)}, "cpu", "log"),
         ({"queues": QueueFacts(is_replicated=True, awaits_leader=True)}, "replicas", "replicas"),
+        (SLOW_LOG | {"cpu_us": 20_000, "run_queue_us": 33_000, "turns": 8}, "cpu", "log"),
+        ({"appends": 1, "append_us": 25_000, "queues": QueueFacts(has_locks=True)}, "locks", "log"),
         (QUICK_LOG | {"parked": 3}, "disk_reads", "disk_reads"),
         (QUICK_LOG | {"queues": QueueFacts(awaits_sidecar=True)}, "engine", "log"),
     ],

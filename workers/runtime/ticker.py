@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -20,6 +21,7 @@ from workers.runtime.checkpoint_thread import CheckpointThread
 TICK_S = 0.1
 CALM_TICK_S = 0.25  # while there are no requests and no background work
 CALM_TICKS = 4
+DIAGNOSIS_TICKS = 4  # a worker alternates between work and waits, so one tick says too little
 NO_SPACE_RETRY_TICKS = 10
 
 
@@ -37,7 +39,7 @@ class PeriodicWork:
 
     def __post_init__(self) -> None:
         self._due_us = now_us()
-        self._sample = self._take_sample(self._due_us, cpu_wait_us())
+        self._samples = deque([self._take_sample(self._due_us, cpu_wait_us())], DIAGNOSIS_TICKS)
         self._turns_seen = self._calm_ticks = self._refused_ticks = 0
         self._unfinished = False
 
@@ -88,12 +90,13 @@ class PeriodicWork:
 
     def _measure_waits(self, now: int, late_us: int) -> None:
         """Publishes the worker's use of the CPU, and what its clients have waited for since the last tick."""
-        m, before = self.metrics, self._sample
-        sample = self._sample = self._take_sample(now, max(before.run_queue_us, cpu_wait_us()))
+        m, before = self.metrics, self._samples[-1]
+        sample = self._take_sample(now, max(before.run_queue_us, cpu_wait_us()))
         queued_us = sample.run_queue_us - before.run_queue_us
         m.loop_cpu_us += sample.cpu_us - before.cpu_us
         m.loop_run_queue_us += queued_us
         if m.turns != self._turns_seen:
             self.engine.report_cpu_wait(now, min(late_us, queued_us))
-        m.waits.read_reason, m.waits.write_reason, m.waits.is_saturated = diagnose(before, sample)
+        m.waits.read_reason, m.waits.write_reason, m.waits.is_saturated = diagnose(self._samples[0], sample)
+        self._samples.append(sample)
         report_waits(self.engine, now - before.at_us)
