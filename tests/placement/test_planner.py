@@ -236,6 +236,16 @@ def test_a_busy_vshard_is_split_from_its_neighbours_and_then_the_planner_rests(b
     assert measured_windows(world, 120) == []
 
 
+def test_few_costly_commands_are_spread_beside_many_cheap_ones_and_then_the_planner_rests():
+    world, costly = World(" " * 3), range(400, 448, 8)
+    world.settle()
+    world.rates = Counter(dict.fromkeys(costly, 10) | {500: 5_000})
+    world.cpu_us = Counter(dict.fromkeys(costly, 150_000))
+    measured_windows(world, 120)
+    assert max(host.holdings.workers[0].cores for host in world.survey().hosts.values()) < 0.65
+    assert measured_windows(world, 120) == []
+
+
 def test_a_split_that_would_relieve_nobody_is_not_made():
     world = World(" " * 5, groups=16)
     world.settle()

@@ -35,6 +35,7 @@ class World:
         self.silent, self.suspect, self.lost = set(), set(), set()
         self.foreign_bytes, self.group_bytes = Counter(), Counter()
         self.unreached = {}  # by node, those that it cannot reach
+        self.cpu_us = Counter()  # time in commands per second, by vShard
         self.rates = Counter()  # reads a second, by vShard
         first = tuple(node(number, zone.strip()) for number, zone in enumerate(zones[:3], 1))
         self.cluster = table.reconcile_table_with_nodes(
@@ -75,6 +76,7 @@ class World:
                 if self.rates:
                     first, last = ranges[group]
                     state = replace(state, commands_per_second=tuple(self.rates[v] for v in range(first, last + 1)))
+                    state = replace(state, cpu_us=tuple(self.cpu_us[v] for v in range(first, last + 1)))
                 held[place.leader if place.leader in up else up[0]].append((states or {}).get(group, state))
         told = {number: holdings(groups, used[number]) for number, groups in held.items()}
         told |= {number: replace(told[number], unreached=far) for number, far in self.unreached.items()}
@@ -131,6 +133,7 @@ class World:
 def holdings(groups, used):
     disk = {"disk_bytes": DISK, "disk_used_bytes": used, "disk_spare_bytes": max(0, DISK - used)}
     cores = sum(sum(state.commands_per_second) for state in groups) / READS_PER_CORE
+    cores += sum(sum(state.cpu_us) for state in groups) / 1e6
     return PlacementReport(serves=True, workers=(WorkerState(tuple(groups), cores=cores),), **disk)
 
 
