@@ -31,6 +31,12 @@ LIGHT_PAUSE_S = 0.02
 UNREAD_BYTES_MAX = 16 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
 SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
 SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH', KEYS[2], KEYS[1])"
+LIGHT_COMMANDS: list[Callable[[str], Command]] = [
+    lambda key: ("INCR", key),
+    lambda key: ("GET", key),
+    lambda key: ("EVAL", "return redis.call('INCR', KEYS[1])", 1, key),
+    lambda key: ("SET", f"{key}:page", LARGE[:8192]),  # too large to be exempt from admission
+]
 
 
 @dataclass(frozen=True)
@@ -42,6 +48,7 @@ class Work:
     consumer: Command = ()  # what further connections wait in
     warm_up_s: float = 0  # before the peak is measured
     needs: tuple[str, ...] = ("disk-bytes", "disk-requests", "link", "cpu")
+    has_engine: bool = False  # a sidecar does much of the work
 
 
 WORKS = {
@@ -68,6 +75,7 @@ WORKS = {
             ("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "title", "TEXT", "size", "NUMERIC"),
             ("FT.SEARCH", "docs", "fox"),
         ],
+        has_engine=True,
     ),
     "sql": Work(
         lambda name, _: [("SQL", f"INSERT INTO events (name) VALUES ('{name}')")],
@@ -77,6 +85,7 @@ WORKS = {
             ("SQL", "SELECT count(*) FROM events"),
         ],
         warm_up_s=0.5,
+        has_engine=True,
     ),
 }
 
@@ -136,8 +145,8 @@ async def connect(port: int, tally: Tally) -> AsyncIterator[Link]:
 
 
 class Load:
-    """One kind of work. Without `peak`, the connections wait for replies. With it, they offer OVERLOAD
-    times that rate, or the achieved one if that is higher, as far as their sockets take it."""
+    """One kind of work. Without `peak`, the connections wait for replies. With it, OVERLOAD times as many offer
+    OVERLOAD times that rate, or the achieved one if that is higher, as far as their sockets take it."""
 
     def __init__(self, work: Work, ports: Sequence[int], peak: float = 0) -> None:
         self.tally = Tally()
@@ -153,7 +162,7 @@ class Load:
         if self._commands[0][0] == "AUTH":
             return [self._log_in() for _ in range(LOGIN_CLIENTS * (OVERLOAD if self._peak else 1))]
         consumers = [self._consume() for _ in range(CONSUMERS if self._work.consumer else 0)]
-        return consumers + [self._produce() for _ in range(CONNECTIONS)]
+        return consumers + [self._produce() for _ in range(CONNECTIONS * (OVERLOAD if self._peak else 1))]
 
     async def _produce(self) -> None:
         while "SUBSCRIBE" in self._work.consumer and len(self._unread) < CONSUMERS:
@@ -205,12 +214,12 @@ class Load:
 
 
 async def use_lightly(port: int, tally: Tally, latencies_s: list[float]) -> None:
-    """Reads and writes small keys, one at a time, until cancelled. An unanswered command counts with its age."""
+    """Sends the LIGHT_COMMANDS, one at a time, until cancelled. An unanswered command counts with its age."""
     async with connect(port, tally) as link:
         for number in itertools.count():
             began_s = time.monotonic()
             try:
-                await link.call(("GET" if number % 2 else "INCR", f"light:{number % 101}"))
+                await link.call(LIGHT_COMMANDS[number % len(LIGHT_COMMANDS)](f"light:{number % 101}"))
             finally:
                 latencies_s.append(time.monotonic() - began_s)
             tally.done += 1

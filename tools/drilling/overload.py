@@ -1,17 +1,25 @@
 """Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
 
-    tools/drill overload                        every cell, in about 20 minutes
+    tools/drill overload                        every cell, in about 40 minutes; half of that with --pairs 1
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
-A cell is a setup, a kind of work and a scarce resource that the work needs. It fails on any error reply, any election,
-or memory above the limit that the node was given. Unless --no-timings is set, it also fails if throughput falls below
-0.8 of the peak, or if a light client's p99 exceeds 0.5 s where the disk's bytes are scarce.
+A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited to a part of what
+the work uses without a limit. Runs at the peak alternate with runs of ten times the connections and the offered rate.
+
+A cell fails on any error reply, any election, or memory above the limit that the node was given. Unless --no-timings
+is set, it also fails if:
+
+- throughput falls below 0.8 of the peak;
+- a light client's p99 exceeds 0.5 s, plus the time in which the disk or link carries what a node always admits;
+- the nodes name a bottleneck when idle, or do not name the scarce resource under overload. If the work has not used
+  that resource up, as the column `used` shows, they may name the CPU instead.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import os
 import re
 import shutil
@@ -20,13 +28,17 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import mean
 
+import msgspec
+
+from nodedb_node.admin.activity import TopReport
 from nodedb_node.errors import StartError
 from tools.bench.proc import process_tree
 from tools.drilling.drill import isolate_network
@@ -41,11 +53,14 @@ SETUPS = {"one-worker": (1, 1), "four-workers": (1, 4), "three-nodes": (3, 1)}  
 RESOURCES = ("disk-bytes", "disk-requests", "link", "cpu")
 SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_MAX": "auto"}
 NODE_MIB, WORKER_MIB = 128, 512
-FEW_REQUESTS = volume.CLOUD._replace(requests_per_s=300)
-LINK_MBIT = 100  # shared by all lanes
-PEAK_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 3.0, 120.0
-THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
-PAIRS = 3
+SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
+DISK_BYTES_MIN, REQUESTS_MIN, REQUESTS_MAX = 4e6, 100, 300  # per second
+LINK_MBIT_MIN, LINK_MBIT_MAX = 10, 100  # shared by all lanes
+TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 2.0, 0.2, 10.0, 120.0
+THROUGHPUT_MIN, P99_S_MAX, USED_UP = 0.8, 0.5, 0.7
+QUEUED_BYTES = 2 * 4 * MIB  # a node admits up to 4 MiB at any speed, and a write waits for two appends
+DISK_NAMES = {"disk_latency", "checkpoint"}
+BOTTLENECKS = {"disk-bytes": DISK_NAMES, "disk-requests": DISK_NAMES, "link": {"replicas"}, "cpu": {"cpu"}}
 
 
 class LimitedCluster(LocalCluster):
@@ -64,15 +79,27 @@ class LimitedCluster(LocalCluster):
     def terms(self) -> int:
         return max(sum(replica.term for replica in self.document(node).replicas) for node in self.numbers)
 
-    def wait_until_idle(self) -> None:
-        """Gives the nodes up to IDLE_S to finish the commands of closed connections."""
+    def bottleneck(self, node: int, seconds: float) -> str:
+        """Returns what `nodedb-node top` names after watching for this long."""
+        with Connection(self.port(node), PATIENCE_S) as link:
+            reply = link.call("LATENCY", "TOP", int(min(seconds, 20) * 1000))
+        if not isinstance(reply, bytes):
+            raise Failed(f"LATENCY TOP got {reply!r}")
+        return msgspec.json.decode(reply, type=TopReport).limited_by.name
+
+    def lane_bytes(self) -> int:
+        return sum(lane.bytes_out for node in self.numbers for lane in self.document(node).lanes)
+
+    def wait_until_idle(self) -> set[str]:
+        """Gives the nodes up to IDLE_S to finish the commands of closed connections. Returns the bottlenecks that they
+        still name although they apply nothing."""
         until_s, before = time.monotonic() + IDLE_S, None
-        while time.monotonic() < until_s:
+        while True:
+            names = {self.bottleneck(node, SAMPLE_S) for node in self.numbers} - {"none"}
             applied = [replica.applied for node in self.numbers for replica in self.document(node).replicas]
-            if applied == before:
-                return
+            if (applied == before and not names) or time.monotonic() > until_s:
+                return names if applied == before else set()
             before = applied
-            time.sleep(SAMPLE_S)
 
     def set_up(self, commands: Sequence[Command]) -> None:
         """Runs the commands. One that times out, as it may while a sidecar starts, is repeated."""
@@ -116,7 +143,7 @@ def memory_mib(supervisor: int) -> int:
 @dataclass
 class Outcome:
     rate: float
-    p99_s: float
+    latencies_s: list[float]  # of the light clients
     memory_mib: int
     problems: list[str]
 
@@ -141,7 +168,7 @@ async def measure(cluster: LimitedCluster, peaks: dict[str, float], seconds: flo
     problems += [f"{name}: no reply" for name, one in tallies.items() if not one.done]
     if memory > cluster.limit_mib:
         problems.append(f"a node held {memory} MiB, and its limit is {cluster.limit_mib}")
-    return Outcome(rate, sorted(latencies_s)[len(latencies_s) * 99 // 100], memory, problems)
+    return Outcome(rate, latencies_s, memory, problems)
 
 
 async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
@@ -151,9 +178,57 @@ async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
         tally.note_error(repr(failures.exceptions[0]))
 
 
+async def measure_and_diagnose(
+    cluster: LimitedCluster, peaks: dict[str, float], seconds: float
+) -> tuple[Outcome, list[str]]:
+    """Like `measure`, and also returns the bottleneck that each node names meanwhile."""
+    names = asyncio.gather(*(asyncio.to_thread(cluster.bottleneck, node, 0.9 * seconds) for node in cluster.numbers))
+    return await measure(cluster, peaks, seconds), await names
+
+
+@dataclass
+class Scarcity:
+    """The limit of each resource while it is scarce."""
+
+    disk_bytes_per_s: float
+    requests_per_s: float
+    link_mbit: float
+
+    def rate(self, resource: str) -> float:
+        """The limit per second, in the unit of `total_use`."""
+        rates = self.disk_bytes_per_s, self.requests_per_s, self.link_mbit * 1e6 / 8, math.inf
+        return rates[RESOURCES.index(resource)]
+
+    def p99_s_max(self, resource: str) -> float:
+        queued = QUEUED_BYTES / (volume.REQUEST_BYTES_MAX if resource == "disk-requests" else 1)
+        return P99_S_MAX + queued / self.rate(resource)
+
+
+def total_use(resource: str, cluster: LimitedCluster, disk: volume.LimitedVolume) -> int:
+    """The bytes or requests that a link or disk has served so far."""
+    if resource == "link":
+        return cluster.lane_bytes()
+    done = disk.traffic()
+    return done.writes + done.reads if resource == "disk-requests" else done.written_bytes + done.read_bytes
+
+
+def choose_limits(cluster: LimitedCluster, disk: volume.LimitedVolume, work: str, disk_mb: float) -> Scarcity:
+    """Runs the work without limits. A fixed limit would leave most kinds of work short of CPU time instead."""
+    if WORKS[work].warm_up_s:
+        asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s))
+    before, lane_bytes = disk.traffic(), cluster.lane_bytes()
+    asyncio.run(measure(cluster, {work: 0}, TRIAL_S))
+    used, part = disk.traffic().since(before), SCARCE_PART / TRIAL_S
+    return Scarcity(
+        min(disk_mb * 1e6, max(DISK_BYTES_MIN, part * used.written_bytes)),
+        min(REQUESTS_MAX, max(REQUESTS_MIN, part * used.written_bytes / volume.REQUEST_BYTES_MAX)),
+        min(LINK_MBIT_MAX, max(LINK_MBIT_MIN, part * (cluster.lane_bytes() - lane_bytes) * 8e-6)),
+    )
+
+
 @contextmanager
 def scarce(
-    resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], disk_mb: float
+    resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], limits: Scarcity
 ) -> Iterator[None]:
     with ExitStack() as stack:
         if resource == "cpu":
@@ -162,13 +237,17 @@ def scarce(
         elif resource == "link":
             _traffic_control("qdisc add dev lo root handle 1: htb")
             stack.callback(_traffic_control, "qdisc del dev lo root")
-            _traffic_control(f"class add dev lo parent 1: classid 1:1 htb rate {LINK_MBIT}mbit quantum 60000")
+            _traffic_control(
+                f"class add dev lo parent 1: classid 1:1 htb rate {limits.link_mbit:.0f}mbit quantum 60000"
+            )
             _traffic_control("filter add dev lo parent 1: protocol ip u32 match ip protocol 17 0xff flowid 1:1")  # UDP
         else:
             for disk in disks:
                 stack.callback(disk.limit, volume.UNLIMITED)
                 disk.limit(
-                    FEW_REQUESTS if resource == "disk-requests" else volume.CLOUD._replace(bytes_per_s=disk_mb * 1e6)
+                    volume.CLOUD._replace(requests_per_s=limits.requests_per_s)
+                    if resource == "disk-requests"
+                    else volume.CLOUD._replace(bytes_per_s=limits.disk_bytes_per_s)
                 )
         yield
 
@@ -184,38 +263,47 @@ def _set_cores(cluster: LocalCluster, cores: set[int]) -> None:
                 os.sched_setaffinity(thread, cores)
 
 
-def run_cell(cluster: LimitedCluster, work: str, resource: str, options: argparse.Namespace) -> tuple[str, list[str]]:
+def run_cell(
+    cluster: LimitedCluster,
+    disk: volume.LimitedVolume,
+    work: str,
+    resource: str,
+    limits: Scarcity,
+    options: argparse.Namespace,
+) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
-    terms, problems = cluster.terms(), list[str]()
-
-    def run(peak: float, seconds: float) -> Outcome:
-        outcome = asyncio.run(measure(cluster, {work: peak}, seconds))
-        problems.extend(outcome.problems)
-        return outcome
-
-    if WORKS[work].warm_up_s:
-        run(0, WORKS[work].warm_up_s)
-    peak = run(0, PEAK_S).rate
-    loaded = [run(peak, options.seconds)]
-    rate = loaded[0].rate
-    # One checkpoint more or less decides so short a pair, so a low ratio is measured in alternating runs of one length.
-    if options.timings and rate < THROUGHPUT_MIN * peak:
-        peaks = []
-        for _ in range(PAIRS):
-            cluster.wait_until_idle()
-            peaks.append(run(0, options.seconds).rate)
-            cluster.wait_until_idle()
-            loaded.append(run(peak, options.seconds))
-        peak, rate = median(peaks), median(one.rate for one in loaded)
-        if rate < THROUGHPUT_MIN * peak:
-            problems.append(f"throughput is below {THROUGHPUT_MIN} of the peak")
-    p99_s, memory = max(one.p99_s for one in loaded), max(one.memory_mib for one in loaded)
-    if options.timings and resource == "disk-bytes" and p99_s > P99_S_MAX:
-        problems.append(f"the light client's p99 is above {P99_S_MAX} s")
+    terms, peaks, loaded, names = cluster.terms(), list[Outcome](), list[Outcome](), Counter[str]()
+    idle_names, uses = set[str](), list[float]()
+    for _ in range(options.pairs):
+        idle_names |= cluster.wait_until_idle()
+        peaks.append(asyncio.run(measure(cluster, {work: 0}, options.seconds)))
+        cluster.wait_until_idle()
+        before, began_s = total_use(resource, cluster, disk), time.monotonic()
+        outcome, named = asyncio.run(measure_and_diagnose(cluster, {work: peaks[-1].rate or 1}, options.seconds))
+        uses.append((total_use(resource, cluster, disk) - before) / (time.monotonic() - began_s))
+        loaded.append(outcome)
+        names.update(named)
+    peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
+    latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
+    p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
+    used, p99_s_max, expected = mean(uses) / limits.rate(resource), limits.p99_s_max(resource), BOTTLENECKS[resource]
+    if used < USED_UP:
+        expected = expected | ({"cpu", "engine"} if WORKS[work].has_engine else {"cpu"})
+    timings = {
+        f"throughput is below {THROUGHPUT_MIN} of the peak": rate < THROUGHPUT_MIN * peak,
+        f"the light client's p99 is above {p99_s_max:.2f} s": p99_s > p99_s_max,
+        f"most diagnoses are not {' or '.join(sorted(expected))}": 2 * sum(names[one] for one in expected)
+        <= names.total(),
+        f"idle nodes name {', '.join(sorted(idle_names))}": bool(idle_names),
+    }
+    problems = [problem for one in (*peaks, *loaded) for problem in one.problems]
+    problems += [problem for problem, applies in timings.items() if applies and options.timings]
     if elections := cluster.terms() - terms:
         problems.append(f"{elections} elections")
     rates = f"{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
-    return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib}", problems
+    used_text = "-" if resource == "cpu" else f"{used:.0%}"
+    named_text = ", ".join(name for name, _ in names.most_common())
+    return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used_text:>4} {named_text}", problems
 
 
 def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
@@ -234,9 +322,10 @@ def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
         cluster = stack.enter_context(running(directory, setup, settings))
         for work in filter(cells.get, cells):
             cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
+            limits = choose_limits(cluster, disks[0], work, options.disk_mb)
             for resource in cells[work]:
-                with scarce(resource, cluster, disks, options.disk_mb):
-                    figures, problems = run_cell(cluster, work, resource, options)
+                with scarce(resource, cluster, disks, limits):
+                    figures, problems = run_cell(cluster, disks[0], work, resource, limits, options)
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
                 cluster.wait_until_idle()
@@ -250,8 +339,9 @@ def main() -> int:
     parser.description = __doc__
     for name, choices in (("--setup", SETUPS), ("--work", WORKS), ("--scarce", RESOURCES)):
         parser.add_argument(name, action="append", choices=choices, help="may be repeated; the default is all")
-    parser.add_argument("--seconds", type=float, default=5, help="of each overload; the default outlasts deadline_ms")
-    parser.add_argument("--disk-mb", type=float, default=125, help="per second, where the disk's bytes are scarce")
+    parser.add_argument("--seconds", type=float, default=5, help="of each run; the default outlasts deadline_ms")
+    parser.add_argument("--disk-mb", type=float, default=125, help="the most per second, where bytes are scarce")
+    parser.add_argument("--pairs", type=int, default=2, help="of runs at the peak and under overload, in each cell")
     parser.add_argument("--no-timings", dest="timings", action="store_false", help="for a busy machine")
     options = parser.parse_args()
     if why := volume.unavailable():
@@ -259,7 +349,10 @@ def main() -> int:
     isolate_network()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes and volumes are removed
     directory, failed = Path(tempfile.mkdtemp(prefix="overload-")), 0
-    print(f"{'setup':13}{'work':11}{'scarce':14}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6} {'MiB':>5}")
+    print(
+        f"{'setup':13}{'work':11}{'scarce':14}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6} {'MiB':>5}",
+        "     used limited by",
+    )
     for setup in options.setup or SETUPS:
         try:
             failed += run_setup(directory / setup, setup, options)
