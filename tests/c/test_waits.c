@@ -1,4 +1,5 @@
 /* test_waits.c: the queues of waiting connections, admission and the timeouts, without an engine. */
+#include "store/rowhash.h"
 #include "clients/admission.h"
 
 static void queues_stay_consistent(void)
