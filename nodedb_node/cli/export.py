@@ -28,12 +28,33 @@ SEPARATORS = {".csv": ",", ".tsv": "\t"}
 
 
 @click.command("export")
-@click.argument("query", metavar='"SELECT ..."')
-@click.option("--out", required=True, metavar="FILE", help=f"Ends with {', '.join(ENDINGS)}, and perhaps .gz.")
-@with_login_options("--from", "A user who may read the tables.")
+@click.argument("query", metavar='["SELECT ..."]', required=False)
+@click.option("--out", metavar="FILE", help=f"Ends with {', '.join(ENDINGS)}, and perhaps .gz.")
+@click.option("--follow", metavar="URL", help="Instead, copy all keys and changes to redis://HOST:PORT until Ctrl-C.")
+@click.option("--discard", is_flag=True, help="With --follow: delete the keys and functions that Redis has.")
+@with_login_options("--from", "A user who may read the tables, or with --follow all keys.")
 @click.option("--raw", is_flag=True, help="In CSV and TSV, put no apostrophe before text that looks like a formula.")
-def command(query: str, out: str, to_node: Callable[[], Connection], raw: bool) -> int:
-    """Write the result of an SQL query as CSV, TSV, JSON Lines or Parquet."""
+def command(
+    query: str | None, out: str | None, follow: str | None, discard: bool, to_node: Callable[[], Connection], raw: bool
+) -> int:
+    """Write the result of an SQL query as CSV, TSV, JSON Lines or Parquet, or move all data to a running Redis."""
+    if follow is not None:
+        from nodedb_node.cli.export_follow import RedisExporter
+        from nodedb_node.cli.import_follow import parse_redis_url
+
+        if query is not None or out is not None or raw:
+            raise click.UsageError("--follow copies all keys: it takes no query, --out or --raw")
+        RedisExporter(parse_redis_url(follow), to_node).run(discard)
+    elif query is None or out is None:
+        raise click.UsageError("give a query and --out FILE, or a Redis with --follow")
+    elif discard:
+        raise click.UsageError("--discard applies to --follow")
+    else:
+        _export_query(query, out, to_node, raw)
+    return ExitCode.OK.value
+
+
+def _export_query(query: str, out: str, to_node: Callable[[], Connection], raw: bool) -> None:
     ending, guarded = Path(out.lower().removesuffix(".gz")).suffix, 0
     if ending not in ENDINGS:
         raise click.UsageError(f"--out must end with {', '.join(ENDINGS)}, and perhaps .gz")
@@ -60,7 +81,6 @@ def command(query: str, out: str, to_node: Callable[[], Connection], raw: bool) 
         raise StartError(ExitCode.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
     note = f"; {guarded} cells that look like formulas begin with an apostrophe (see --raw)" if guarded else ""
     click.echo(f"{pluralize(result.count, 'row')} in {out}{note}", err=True)
-    return ExitCode.OK.value
 
 
 @contextmanager

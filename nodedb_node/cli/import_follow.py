@@ -61,23 +61,23 @@ def parse_redis_url(url: str) -> RedisLogin:
     raise click.UsageError("--follow takes redis://[USER:PASSWORD@]HOST[:PORT], without TLS; it copies all databases")
 
 
-def _print_message(text: str) -> None:
+def print_message(text: str) -> None:
     click.echo("\r\x1b[K" * sys.stderr.isatty() + replace_control_characters(text), err=True)
 
 
-def _show_progress(text: str) -> None:
+def show_progress(text: str) -> None:
     if sys.stderr.isatty():
         click.echo(f"\r\x1b[K{text}", err=True, nl=False)
 
 
-def _on_sigterm(*_: object) -> None:
+def on_sigterm(*_: object) -> None:
     raise KeyboardInterrupt("terminated")
 
 
 def _receive_dump(link: RedisConnection) -> RdbReader:
     try:
         with tempfile.TemporaryFile(prefix="nodedb-follow-") as file:
-            link.receive_dump(file, lambda size: _show_progress(f"{format_bytes(size)} received"))
+            link.receive_dump(file, lambda size: show_progress(f"{format_bytes(size)} received"))
             return RdbReader(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
     except (OSError, ValueError) as error:
         raise Refused(f"the dump could not be received into {tempfile.gettempdir()}: {error}") from error
@@ -114,7 +114,7 @@ class RedisFollower:
     def run(self) -> None:
         """Follows Redis until SIGINT, and then restores the expiry times. Raises StartError."""
         signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs start with SIGINT ignored
-        signal.signal(signal.SIGTERM, _on_sigterm)
+        signal.signal(signal.SIGTERM, on_sigterm)
         try:
             self._position, failure = self._target.load_position(), None
             if self._options.finish:
@@ -127,7 +127,7 @@ class RedisFollower:
                         self._restore_expiries()
                     raise StartError(ExitCode.DATA, f"{replace_control_characters(str(error))}; {NEW_COPY}") from error
             else:
-                _print_message(
+                print_message(
                     "this run only restores the expiry times, and does not compare: see what the previous one reported"
                 )
             self._restore_expiries()
@@ -151,7 +151,7 @@ class RedisFollower:
             return StartError(
                 ExitCode.DATA, "the first copy had not finished, so the node has only some of Redis's keys"
             )
-        _print_message("the node was not compared with Redis, and lacks any writes after the follower's end")
+        print_message("the node was not compared with Redis, and lacks any writes after the follower's end")
         return None
 
     def _start_replication(self) -> StreamSpool:
@@ -179,12 +179,12 @@ class RedisFollower:
             return self._full_sync(link, ReplicationPosition("copying", history, start, 0, shared or is_cluster))
         if old is None or start is not None:
             raise CannotFollow(NEW_HISTORY)
-        _print_message(f"continuing from offset {old.offset}")
+        print_message(f"continuing from offset {old.offset}")
         return StreamSpool(self._login, link, history, old.offset)
 
     def _full_sync(self, link: RedisConnection, position: ReplicationPosition) -> StreamSpool:
         """Copies Redis's dump to the node. The node stays as it is until the whole dump has arrived and is checked."""
-        _print_message(f"waiting for a dump from {self._name}")
+        print_message(f"waiting for a dump from {self._name}")
         dump = _receive_dump(link)
         spool = StreamSpool(self._login, link, position.history, position.offset)
         self._load_dump(dump, position)
@@ -208,7 +208,7 @@ class RedisFollower:
         self._position = position
 
         def show_key_count(progress: ImportProgress) -> None:
-            _show_progress(f"{progress.keys} of {contents.keys} keys")
+            show_progress(f"{progress.keys} of {contents.keys} keys")
 
         try:
             done = DumpImporter(dump, self._to_node(), True, True, show_key_count, None, KEYS.postpone).run()
@@ -216,9 +216,9 @@ class RedisFollower:
             raise Refused(f"the connection to the node ended: {error.strerror or error}") from error
         if contents.version >= FIELD_TIMES_SINCE:
             self._postpone_field_expiries(dump)
-        _print_message(f"copied {done.keys} keys and {contents.libraries} function libraries")
+        print_message(f"copied {done.keys} keys and {contents.libraries} function libraries")
         if contents.modules:
-            _print_message(
+            print_message(
                 f"data outside of keys was left out ({', '.join(contents.modules)}): create any search indexes again"
             )
 
@@ -261,20 +261,20 @@ class RedisFollower:
             self._apply_next_batch(spool, stream)
             if connected != (not spool.trouble):
                 connected, in_sync, goal = not connected, False, None
-                _print_message("connected again" if connected else f"lost Redis ({spool.trouble}); trying again")
+                print_message("connected again" if connected else f"lost Redis ({spool.trouble}); trying again")
             if in_sync and spool.received - spool.applied > BEHIND_BYTES:
                 in_sync, goal = False, None
-                _print_message(f"behind by more than {format_bytes(BEHIND_BYTES)}")
+                print_message(f"behind by more than {format_bytes(BEHIND_BYTES)}")
             if in_sync or not connected:
                 continue
             if goal is not None and spool.applied >= goal and time.monotonic() - goal_s < IN_SYNC_S:
                 in_sync = True
-                _show_progress("")
+                show_progress("")
                 click.echo("in sync")
             elif goal is None or spool.applied >= goal:
                 goal, goal_s = self._offset_at_redis(), time.monotonic()
             else:
-                _show_progress(f"catching up, {format_bytes(spool.received - spool.applied)} to go")
+                show_progress(f"catching up, {format_bytes(spool.received - spool.applied)} to go")
         self._apply_remaining_writes(spool, stream)
         return self._compare_with_redis(spool, stream) if self._options.compare else None
 
@@ -286,7 +286,7 @@ class RedisFollower:
             if not self._apply_next_batch(spool, stream) and (goal is None or spool.trouble):
                 latest = self._offset_at_redis()
                 if latest is None:
-                    _print_message(
+                    print_message(
                         "Redis does not answer: the node has all that it sent, but its last writes may be missing"
                     )
                     return
@@ -294,7 +294,7 @@ class RedisFollower:
 
     def _fetch_comparison_dump(self, spool: StreamSpool, stream: ReplicationStreamParser) -> RdbReader:
         """Fetches a new dump, and applies the stream up to its offset. Raises OSError and Refused."""
-        _print_message("waiting for a second dump, to compare the node with it")
+        print_message("waiting for a second dump, to compare the node with it")
         offset = None
         while (
             offset is None or offset < stream.received_offset
@@ -324,22 +324,22 @@ class RedisFollower:
             )
 
         def show_key_count(keys: int) -> None:
-            _show_progress(f"{keys} of {contents.keys} keys compared")
+            show_progress(f"{keys} of {contents.keys} keys compared")
 
         count, shared = 0, self._target.has_other_data(self._position)
         for count, line in enumerate(find_differences(dump, contents.version, self._target, shared, show_key_count), 1):
             if count <= DIFFERENCES_SHOWN:
-                _print_message(line)
+                print_message(line)
         if count:
             return StartError(ExitCode.DATA, f"the node differs from Redis in {count} keys or libraries; {NEW_COPY}")
         _refuse_later_writes(spool, stream)
-        _print_message(f"compared {contents.keys} keys: the node equals Redis")
+        print_message(f"compared {contents.keys} keys: the node equals Redis")
         return None
 
     def _restore_expiries(self) -> None:
         assert self._position is not None
         count = self._target.finish(self._position)
         restored = "the last follower restores the expiry times" if count is None else f"{count} expiry times restored"
-        _print_message(f"stopped at offset {self._position.offset}; {restored}")
+        print_message(f"stopped at offset {self._position.offset}; {restored}")
         for source in self._target.unfinished_sources() if count is None else ():
-            _print_message(f"the follower of {source} has not stopped; if it no longer runs, run it with --finish")
+            print_message(f"the follower of {source} has not stopped; if it no longer runs, run it with --finish")

@@ -26,7 +26,7 @@ VERBS = {
     "verify": "Verify a backup.",
     "compact": "Shrink the files of a stopped node.",
     "import": "Import a Redis dump, or a CSV, JSON, Parquet or Excel file.",
-    "export": "Write the result of an SQL query to a file.",
+    "export": "Write the result of an SQL query to a file, or copy all keys to Redis.",
     "recover": "Continue with one node after losing the others.",
     "putback": "Put back damaged files that a node has set aside.",
     "clone": "Turn copied data directories into a cluster of their own.",

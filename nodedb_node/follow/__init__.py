@@ -1,1 +1,1 @@
-"""`nodedb-node import --follow`: copies a running Redis as its replica would, and applies its writes to a node."""
+"""`import --follow` and `export --follow`: moving from a running Redis to a node, and back, under writes."""

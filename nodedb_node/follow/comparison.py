@@ -45,7 +45,7 @@ def checks_for_key(dump: RdbReader, entry: RdbKey, exact_times: bool) -> Iterato
         yield KeyCheck([b"PEXPIRETIME", key], True, lambda time_ms: time_ms > 0)
     if kind == KIND_STRING:
         value = dump.read_string(entry.start)[0]
-        yield KeyCheck([b"GET", key], True, partial(_string_values_equal, value), len(value))
+        yield KeyCheck([b"GET", key], True, partial(string_values_equal, value), len(value))
         return
     commands = split_resp_commands(dump.collection_to_commands(entry.type, entry.start, entry.end, key, PIECE_BYTES)[1])
     yield from (
@@ -89,7 +89,7 @@ def _build_stream_checks(key: bytes, commands: Iterator[Command]) -> Iterator[Ke
             elif name == b"XSETID":
                 groups.clear()  # an earlier group only serves to create an empty stream
                 yield KeyCheck(
-                    [b"XINFO", b"STREAM", key], piece[0][2], lambda r: _reply_as_dict(r).get(b"last-generated-id")
+                    [b"XINFO", b"STREAM", key], piece[0][2], lambda r: reply_as_dict(r).get(b"last-generated-id")
                 )
             elif name == b"XCLAIM":
                 for _, _, group, consumer, _, id, *_ in piece:
@@ -105,15 +105,15 @@ def _build_stream_checks(key: bytes, commands: Iterator[Command]) -> Iterator[Ke
     yield KeyCheck([b"XINFO", b"GROUPS", key], groups, _parse_consumer_groups)
 
 
-def _reply_as_dict(reply: list[Any]) -> dict[bytes, Any]:
+def reply_as_dict(reply: list[Any]) -> dict[bytes, Any]:
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def _parse_consumer_groups(reply: list[Any]) -> dict[bytes, list[Any]]:
-    return {one[b"name"]: [one[b"last-delivered-id"], one[b"pending"]] for one in map(_reply_as_dict, reply)}
+    return {one[b"name"]: [one[b"last-delivered-id"], one[b"pending"]] for one in map(reply_as_dict, reply)}
 
 
-def _string_values_equal(theirs: bytes, ours: bytes) -> bool:
+def string_values_equal(theirs: bytes, ours: bytes) -> bool:
     """Compares two string values. Equal HyperLogLogs may differ in their encoding and in the count that Redis
     caches."""
     return ours == theirs or (theirs[:4] == ours[:4] == b"HYLL" and _hll_registers(theirs) == _hll_registers(ours))

@@ -25,7 +25,7 @@ def find_differences(
     for entry in iter_dump_entries(dump):
         if isinstance(entry, RdbKey):
             break
-        if isinstance(entry, bytes) and not target.has_library(entry):
+        if isinstance(entry, bytes) and entry not in target.libraries():
             name = entry.partition(b"\n")[0][:80].decode(errors="backslashreplace")
             yield f"function library '{name}': the node lacks it, or has other code"
     for db, keys in groupby(
@@ -55,7 +55,7 @@ def _run_key_checks_on_node(
     batch, size = list[tuple[RdbKey, KeyCheck]](), 0
 
     def send_batch() -> list[tuple[RdbKey, KeyCheck, object]]:
-        replies = target.read([check.command for _, check in batch], db) if batch else []
+        replies = target.try_idempotent([check.command for _, check in batch], db) if batch else []
         return [(*one, reply) for one, reply in zip(batch, replies, strict=True)]
 
     for entry in keys:

@@ -6,16 +6,16 @@ after any failure the stored position tells whether it was applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Literal
 
 import msgspec
 from msgspec import Struct
 
 from nodedb_node.backup.dumpfile import DATABASES
-from nodedb_node.client import Busy, Connection, ErrorReply, Refused, retry_while_busy
-from nodedb_node.errors import StartError
+from nodedb_node.client import Busy, Connection, ErrorReply, Refused
+from nodedb_node.follow.server import Server
 from nodedb_node.follow.stream import (
     FIELD_TIMES,
     FIELDS,
@@ -28,16 +28,11 @@ from nodedb_node.follow.stream import (
     batch_commands,
 )
 
-T = TypeVar("T")
-
 PREFIX = b"nodedb:follow:"  # the prefix of the key in database 0 that holds a follower's position
 FIELDS_POSTPONED = b"nodedb:follow-fields"  # exists while hashes may have fields with postponed times
 SEVERAL = b"nodedb:follow-several"  # tells the first follower that others have written too
 OWN_KEYS = PREFIX, FIELDS_POSTPONED, SEVERAL
-PATIENCE_S = 120.0
-SCAN_COUNT = b"1000"
 PERMANENT = (b"-ERR", b"-WRONGTYPE", b"-CROSSSLOT")  # the same command would be refused again
-ABOUT_DATA = (b"-ERR", b"-WRONGTYPE", b"-NOGROUP")
 LEFT_OUT = b"-ERR applied, but"  # the node sends this instead of a reply that is too large
 RESTORE_TIME = f"""
 local time = redis.call('PEXPIRETIME', KEYS[1]) - {KEYS.by_ms}
@@ -74,88 +69,46 @@ def describe_command(command: Command) -> str:
     return b" ".join(word[:60] for word in command[:2]).decode(errors="backslashreplace")
 
 
-def _raise_if_error(reply: Any) -> Any:
-    if isinstance(reply, ErrorReply):
-        raise Busy(str(reply)) if reply.not_applied or reply.unknown else Refused(f"the node replied: {reply}")
-    return reply
-
-
-class TargetNode:
+class TargetNode(Server):
     """The node that receives Redis's writes. Methods raise Refused if following can resume later, else CannotFollow."""
 
     def __init__(self, connect: Callable[[], Connection], source: str) -> None:
-        self._connect, self._key = connect, PREFIX + source.encode()
-        self._connection: Connection | None = connect()
-
-    def _with_retries(self, work: Callable[[Connection], T]) -> T:
-        def attempt() -> T:
-            try:
-                self._connection = self._connection or self._connect()
-                return work(self._connection)
-            except (Busy, OSError, StartError) as error:
-                self._connection = None
-                raise Busy(f"the node does not answer: {error}") from error
-
-        return retry_while_busy(attempt, PATIENCE_S)
-
-    def _run_idempotent(self, commands: Sequence[Command], db: int = 0) -> list[Any]:
-        """Runs commands that are safe to repeat, with retries, and returns their replies."""
-        pipeline = [[b"SELECT", b"%d" % db], *commands]
-        return self._with_retries(lambda connection: [*map(_raise_if_error, connection.values(pipeline))])[1:]
-
-    def read(self, commands: Sequence[Command], db: int) -> list[Any]:
-        """Runs reads with retries. Errors that the data causes, such as WRONGTYPE, are returned instead of raised."""
-
-        def read_replies(node: Connection) -> list[Any]:
-            return [
-                reply if isinstance(reply, ErrorReply) and reply.line.startswith(ABOUT_DATA) else _raise_if_error(reply)
-                for reply in node.values([[b"SELECT", b"%d" % db], *commands])
-            ]
-
-        return self._with_retries(read_replies)[1:]
-
-    def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
-        cursor = b""
-        while cursor != b"0":
-            ((cursor, keys),) = self._run_idempotent([[b"SCAN", cursor or b"0", b"COUNT", SCAN_COUNT, *options]], db)
-            yield keys
+        super().__init__(connect)
+        self._key = PREFIX + source.encode()
 
     def count_keys(self, db: int) -> int:
         """The number of keys, without this follower's own."""
-        size, own = self._run_idempotent([[b"DBSIZE"], [b"EXISTS", self._key, FIELDS_POSTPONED]], db)
+        size, own = self.run_idempotent([[b"DBSIZE"], [b"EXISTS", self._key, FIELDS_POSTPONED]], db)
         return int(size - own)
 
-    def has_library(self, code: bytes) -> bool:
-        return any(code in library for library in self._run_idempotent([[b"FUNCTION", b"LIST", b"WITHCODE"]])[0])
-
     def load_position(self, key: bytes | None = None) -> ReplicationPosition | None:
-        (stored,) = self._run_idempotent([[b"GET", key or self._key]])
+        (stored,) = self.run_idempotent([[b"GET", key or self._key]])
         try:
             return None if stored is None else msgspec.json.decode(stored, type=ReplicationPosition)
         except msgspec.DecodeError:
             raise Refused(f"the key {describe_command([key or self._key])} holds no position: delete it") from None
 
     def store_position(self, position: ReplicationPosition) -> None:
-        self._run_idempotent([[b"SET", self._key, msgspec.json.encode(position)]])
+        self.run_idempotent([[b"SET", self._key, msgspec.json.encode(position)]])
 
     def begin_copy(self, position: ReplicationPosition) -> None:
         if position.shared:
-            self._run_idempotent([[b"SET", SEVERAL, b""]])
+            self.run_idempotent([[b"SET", SEVERAL, b""]])
         self.store_position(position)
 
     def has_other_data(self, position: ReplicationPosition) -> bool:
-        return position.shared or self._run_idempotent([[b"EXISTS", SEVERAL]]) == [1]
+        return position.shared or self.run_idempotent([[b"EXISTS", SEVERAL]]) == [1]
 
     def is_empty(self) -> bool:
-        return not any(self._run_idempotent([[b"DBSIZE"]], db)[0] for db in range(DATABASES))
+        return not any(self.run_idempotent([[b"DBSIZE"]], db)[0] for db in range(DATABASES))
 
     def flush_all(self) -> None:
-        self._run_idempotent([[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]])
+        self.run_idempotent([[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]])
 
     def write_timed_hashes(self, db: int, commands: Iterable[Command]) -> None:
         for piece, _ in batch_commands(commands, PIECE_BYTES // 8):
-            self._run_idempotent([[b"SET", FIELDS_POSTPONED, b""]])
-            self._run_idempotent(piece, db)
+            self.run_idempotent([[b"SET", FIELDS_POSTPONED, b""]])
+            self.run_idempotent(piece, db)
 
     # ---- following ----
 
@@ -177,7 +130,9 @@ class TargetNode:
     def _apply_transaction(
         self, old: ReplicationPosition, new: ReplicationPosition, commands: list[tuple[int, Command]], node: Connection
     ) -> None:
-        *_, stored = map(_raise_if_error, node.values([[b"SELECT", b"0"], [b"WATCH", self._key], [b"GET", self._key]]))
+        *_, stored = map(
+            self._raise_if_error, node.values([[b"SELECT", b"0"], [b"WATCH", self._key], [b"GET", self._key]])
+        )
         if stored != msgspec.json.encode(old):
             node.values([[b"UNWATCH"]])
             if stored == msgspec.json.encode(new):  # an earlier attempt succeeded, but its reply was lost
@@ -208,7 +163,7 @@ class TargetNode:
         for command, reply in zip([*queued, [b"EXEC"]], [*accepted, replies], strict=True):
             if isinstance(reply, ErrorReply) and reply.line.startswith((*PERMANENT, b"-EXECABORT")):
                 raise _TransactionRejected(f"the node refuses Redis's {describe_command(command)}: {reply}")
-            _raise_if_error(reply)
+            self._raise_if_error(reply)
         if replies is None:
             raise Busy("the position was changed")
         for command, reply in zip(queued, replies, strict=True):
@@ -227,7 +182,7 @@ class TargetNode:
             if action != b"DELETE":
                 raise _TransactionRejected(f"the node refuses Redis's {describe_command(command)}: {reply}")
         else:
-            _raise_if_error(reply)
+            self._raise_if_error(reply)
 
     # ---- finishing ----
 
@@ -244,26 +199,26 @@ class TargetNode:
         count = None
         if not self.unfinished_sources():
             count = sum(self._restore_key_expiries(db, keys) for db in range(DATABASES) for keys in self.scan(db))
-            if self._run_idempotent([[b"EXISTS", FIELDS_POSTPONED]]) == [1]:
+            if self.run_idempotent([[b"EXISTS", FIELDS_POSTPONED]]) == [1]:
                 for db in range(DATABASES):
                     count += sum(self._restore_field_expiries(db, keys) for keys in self.scan(db, b"TYPE", b"hash"))
-            self._run_idempotent([[b"DEL", FIELDS_POSTPONED], [b"DEL", SEVERAL]])
-        self._run_idempotent([[b"DEL", self._key]])
+            self.run_idempotent([[b"DEL", FIELDS_POSTPONED], [b"DEL", SEVERAL]])
+        self.run_idempotent([[b"DEL", self._key]])
         return count
 
     def _restore_key_expiries(self, db: int, keys: list[bytes]) -> int:
         """Restores the keys' expiry times. A script does so atomically, as applications may already be writing."""
-        times = self._run_idempotent([[b"PEXPIRETIME", key] for key in keys], db)
+        times = self.run_idempotent([[b"PEXPIRETIME", key] for key in keys], db)
         postponed = [key for key, time_ms in zip(keys, times, strict=True) if KEYS.is_postponed(time_ms)]
-        self._run_idempotent([[b"EVAL", RESTORE_TIME, b"1", key] for key in postponed], db)
+        self.run_idempotent([[b"EVAL", RESTORE_TIME, b"1", key] for key in postponed], db)
         return len(postponed)
 
     def _restore_field_expiries(self, db: int, keys: list[bytes]) -> int:
         count, cursors = 0, dict.fromkeys(keys, b"0")
         while cursors:
             scans = [[b"HSCAN", key, cursor, b"COUNT", b"100", b"NOVALUES"] for key, cursor in cursors.items()]
-            pages = dict(zip(cursors, self._run_idempotent(scans, db), strict=True))
+            pages = dict(zip(cursors, self.run_idempotent(scans, db), strict=True))
             scripts = [[b"EVAL", RESTORE_FIELD_TIMES, b"1", key, *fields] for key, (_, fields) in pages.items()]
-            count += sum(self._run_idempotent(scripts, db))
+            count += sum(self.run_idempotent(scripts, db))
             cursors = {key: cursor for key, (cursor, _) in pages.items() if cursor != b"0"}
         return count

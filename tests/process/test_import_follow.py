@@ -57,10 +57,11 @@ def redis(tmp_path, *options):
 class Follower:
     """The command of the guide, in a process of its own."""
 
-    def __init__(self, node, port, *options, login=""):
+    def __init__(self, node, port, *options, login="", verb="import"):
         self._log = node.directory / f"follower-{port}.log"
-        line = re.search(r"nodedb-node (import --follow .*)", (ROOT / "docs/migrating.md").read_text())[1]
-        line = line.replace("127.0.0.1:6379", f"127.0.0.1:{node.port}").replace("old:6379", f"{login}127.0.0.1:{port}")
+        line = re.search(rf"nodedb-node ({verb} --follow .*)", (ROOT / "docs/migrating.md").read_text())[1]
+        line = line.replace("127.0.0.1:6379", f"127.0.0.1:{node.port}")
+        line = re.sub("(old|new):6379", f"{login}127.0.0.1:{port}", line)
         words = [*line.split(), *options]
         with self._log.open("w") as log:
             argv = [sys.executable, "-m", "nodedb_node", *words]
