@@ -19,7 +19,7 @@ typedef struct vm_buf { /* lives outside the interpreter's memory, since an erro
 
 typedef struct vm_json_settings { /* what a script may set by cjson's functions */
     int digits, encode_depth, decode_depth;
-    bool sparse_is_object, takes_invalid;
+    bool sparse_is_object, takes_invalid, marks_arrays;
     int sparse_ratio, sparse_safe;
     enum { JSON_REFUSE, JSON_WRITE, JSON_NULL } invalid; /* NaN and infinity */
 } vm_json_settings;

@@ -13,6 +13,8 @@ const vm_json_settings vm_json_defaults = {.digits = 14,
 
 static const char ONE_ARGUMENT[] = "expected 1 argument";
 
+static const char ARRAY_MARK[] = "__is_cjson_array"; /* in the metatable of a table that is an array even if empty */
+
 static void encode_value(lua_State *L, vm_buf *b, int depth);
 
 static void encode_text(lua_State *L, vm_buf *b, int at)
@@ -51,6 +53,12 @@ static void encode_number(lua_State *L, vm_buf *b, double v)
 /* Returns the table's length if it is an array, or -1 if it must be encoded as an object. */
 static int array_length(lua_State *L)
 {
+    if (luaL_getmetafield(L, -1, ARRAY_MARK)) {
+        const bool is_array = lua_toboolean(L, -1);
+        lua_pop(L, 1);
+        if (is_array)
+            return (int)lua_objlen(L, -1);
+    }
     double max = 0;
     int n = 0;
     for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), n++) {
@@ -261,6 +269,13 @@ static void decode_container(lua_State *L, json *j, int depth, bool object)
         luaL_error(L, "Found too many nested data structures (%d)", depth);
     luaL_checkstack(L, 4, "json");
     lua_newtable(L);
+    if (!object && vm_now->json.marks_arrays) {
+        if (luaL_newmetatable(L, ARRAY_MARK)) {
+            lua_pushboolean(L, 1);
+            lua_setfield(L, -2, ARRAY_MARK);
+        }
+        lua_setmetatable(L, -2);
+    }
     j->p++;
     skip_whitespace(j);
     if (j->p < j->end && *j->p == (object ? '}' : ']')) {
@@ -390,6 +405,15 @@ static int json_decode_invalid_numbers(lua_State *L)
     return 1;
 }
 
+static int json_mark_arrays(lua_State *L)
+{
+    static const char *const words[] = {"off", "on", NULL};
+    if (!lua_isnoneornil(L, 1))
+        vm_now->json.marks_arrays = lua_isboolean(L, 1) ? lua_toboolean(L, 1) : luaL_checkoption(L, 1, NULL, words);
+    lua_pushboolean(L, vm_now->json.marks_arrays);
+    return 1;
+}
+
 static int json_new(lua_State *L)
 {
     lua_getglobal(L, "cjson"); /* all instances share the script's settings */
@@ -408,6 +432,7 @@ void vm_open_json(lua_State *L)
                                          {"encode_keep_buffer", json_keep_buffer},
                                          {"encode_invalid_numbers", json_encode_invalid_numbers},
                                          {"decode_invalid_numbers", json_decode_invalid_numbers},
+                                         {"decode_array_with_array_mt", json_mark_arrays},
                                          {NULL, NULL}};
     luaL_register(L, "cjson", functions);
     lua_pushlightuserdata(L, NULL);

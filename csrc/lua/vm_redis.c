@@ -72,6 +72,7 @@ static int call_command(lua_State *L, bool raises)
         vm->over = "ERR the script was ended";
         return luaL_error(L, "%s", vm->over);
     }
+    lua_settop(L, 0); /* the arguments may fill the stack */
     vm_push_reply(L, &vm->reply);
     return raises && vm->reply.buf[0] == '-' ? lua_error(L) : 1;
 }
