@@ -109,7 +109,7 @@ static void record_denial(nd_engine *e, const conn *c, int reason, const uint8_t
     if (a->denials_n == ND_DENIALS_MAX)
         return; /* the denial is only counted */
     nd_denial *d = &a->denials[(a->denials_head + a->denials_n++) % ND_DENIALS_MAX];
-    *d = (nd_denial){.conn = c->idx, .gen = c->origin.gen, .reason = (uint32_t)reason};
+    *d = (nd_denial){.conn = c->idx, .gen = c->origin.gen, .reason = (uint32_t)reason, .in_multi = c->queueing};
     d->object_len = (uint32_t)(n < sizeof d->object - 1 ? n : sizeof d->object - 1);
     memcpy(d->object, object, d->object_len);
 }

@@ -16,7 +16,8 @@
 /* cffi:begin */
 typedef struct nd_denial {
     uint32_t conn, gen;
-    uint32_t reason;     /* ND_ACL_DENIED_… */
+    uint32_t reason; /* ND_ACL_DENIED_… */
+    uint32_t in_multi;
     uint32_t object_len; /* length of the command's name or the key, truncated to 255 */
     uint8_t object[256];
 } nd_denial;

@@ -21,6 +21,7 @@ class AclDenial(NamedTuple):
     gen: int
     reason: int
     object: bytes
+    in_multi: bool = False
 
 
 class ControlMessage(NamedTuple):
@@ -101,7 +102,7 @@ class AccessEngine:
         d = self._denial
         if not lib.nd_engine_denial_next(self._engine.handle, d):
             return None
-        return AclDenial(d.conn, d.gen, d.reason, bytes(ffi.buffer(d.object, d.object_len)))
+        return AclDenial(d.conn, d.gen, d.reason, bytes(ffi.buffer(d.object, d.object_len)), bool(d.in_multi))
 
     def set_protected_mode_error(self, text: str) -> None:
         """Sets the error that non-loopback connections get while the default user has no password."""

@@ -308,7 +308,8 @@ class AccessControl:
             of = describe(denial.conn, denial.gen)
             reason = ("", "command", "key", "channel")[denial.reason]
             name, _ = self._engine.user_of(denial.conn, denial.gen)
-            self._report_denial(messages.AclLogEntry(reason, "toplevel", denial.object, name, of.line, of.at_ms))
+            context = "multi" if denial.in_multi else "toplevel"
+            self._report_denial(messages.AclLogEntry(reason, context, denial.object, name, of.line, of.at_ms))
 
     async def read_acl_log(self, count: int, reset: bool = False) -> list[messages.AclLogEntry]:
         """Fetches the entries of ACL LOG from control. Raises NodeError."""
