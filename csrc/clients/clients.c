@@ -39,6 +39,7 @@ void nd_engine_pause(nd_engine *e, uint32_t what, uint64_t until_us)
         resume_paused(e);
         return;
     }
+    clients_expire_pause(e); /* a pause that ended since the last tick must not lend its mode to this one */
     if (k->pause == ND_PAUSE_NONE)
         k->pause_until_us = 0;
     k->pause = what > k->pause ? what : k->pause; /* overlapping pauses take the later end and the stricter mode */

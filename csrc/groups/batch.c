@@ -772,6 +772,8 @@ int nd_engine_sweep_expired(nd_engine *e, uint64_t stamp, uint64_t now_us, uint3
 {
     ND_ASSERT(e->expire_row);
     e->now_us = now_us;
+    if (e->clients->pause != ND_PAUSE_NONE)
+        return 0; /* reads already miss the expired keys */
     if (e->gathered_bytes > e->cfg.gather_bytes_max)
         return 0; /* the log has a backlog: keys whose deletes are still queued would be found again and again */
     sweep_ctx s = {.e = e};
