@@ -387,7 +387,7 @@ static bool should_track_command(const tracker *k, uint32_t command_flags)
 static void track_read(nd_engine *e, const conn *c, const nd_arg *key)
 {
     const nd_arg name = nd_db_strip_prefix(key);
-    if (!(c->tracker->flags & ND_TRACK_BCAST))
+    if (!(c->tracker->flags & ND_TRACK_BCAST) && name.len <= ND_KEY_BYTES_MAX) /* KEYS may carry data */
         track_key(e, c, &name);
 }
 

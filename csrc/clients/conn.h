@@ -161,7 +161,7 @@ enum {                   /* where the scripts are that a connection waits for (e
        SCRIPTS_NONE = 0,
        SCRIPTS_HERE = 1,  /* in this worker's queue */
        SCRIPTS_APART = 2, /* at the coordinator */
-       SCRIPTS_LOCKED = 3 /* the scripts wait for a lock; further ones must wait until these are answered */
+       SCRIPTS_LOCKED = 3 /* waiting for a lock or for optimistic reads; further ones must wait for the replies */
 };
 enum { PY_NONE = 0, PY_WAITS = 1, PY_RUNS = 2 };
 /* In the last three states, conn_hooks.answered gets the reply first. */

@@ -8,6 +8,7 @@
 #include "clients/moved.h"
 #include "engine/group.h"
 #include "groups/scripts/keyspace.h"
+#include "groups/scripts/optimistic.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
@@ -70,7 +71,7 @@ static const char *parse_key_count(const nd_arg *argv, uint32_t argc, bool funct
 static const char *check_keys(const nd_engine *e, const nd_arg *keys, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++) {
-        if (keys[i].len > ND_KEY_BYTES_MAX)
+        if (!may_be_key(&keys[i]) && e->level < ND_LEVEL_DATA_IN_KEYS)
             return e->texts[ND_TEXT_KEY_TOO_LONG];
         if (nd_key_is_reserved(keys[i].ptr, keys[i].len))
             return ND_ONCE_OWNS_TEXT;
@@ -157,7 +158,7 @@ static bool is_distributed(const nd_engine *e, const conn *c, const script_call 
     const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e);
     const uint32_t first = may ? nd_vshard_of_key(&call->argv[0]) : 0;
     for (uint32_t i = 1; may && i < call->keys_n; i++) {
-        const uint32_t vshard = nd_vshard_of_key(&call->argv[i]);
+        const uint32_t vshard = may_be_key(&call->argv[i]) ? nd_vshard_of_key(&call->argv[i]) : first;
         if (nd_routing_table_lookup(e->page, vshard).here != nd_routing_table_lookup(e->page, first).here ||
             (e->shared_n && group_number_of_vshard(e, vshard) != group_number_of_vshard(e, first)))
             return true;
@@ -171,7 +172,7 @@ static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
         return front_wait_for_log_space(e, c);
     const dest to = front_reply_destination(e, c);
     conn_reserve_reply_slot(e, c, true, 0);
-    c->scripts = SCRIPTS_APART;
+    c->scripts = call->flags & CALL_EXCLUSIVE ? SCRIPTS_LOCKED : SCRIPTS_APART;
     coordinator_submit_script(e, call, NULL, &to);
     return true;
 }
@@ -219,6 +220,11 @@ const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg
     return error || !call->script ? error : check_flags(e, call->script, reads_only);
 }
 
+bool eval_may_write(const script_call *call)
+{
+    return call->script && !(call->flags & CALL_READS_ONLY) && !(call->script->flags & ND_SCRIPT_NO_WRITES);
+}
+
 static void free_saved_command(conn *c)
 {
     free(c->py_argv);
@@ -249,12 +255,13 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
     if (!c->asked)
         keyspace_free(c); /* a script in MULTI may have left its key lists */
     const bool may_restart = !error && call.script && keyspace_may_restart_script(e, c, &call);
+    if (may_restart)
+        call.flags |= CALL_UNLISTED;
     if (!error && (c->asked || !may_restart) && eval_needs_python(e, c, row, &call)) {
         conn_defer_to_python(e, c, row, argv, argc);
         return true;
     }
     if (may_restart) {
-        call.flags |= CALL_UNLISTED;
         conn_save_command(c, argv, argc);
         c->solo = SOLO_UNLISTED;
     }
@@ -270,7 +277,10 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
     const bool distributed = is_distributed(e, c, &call);
     const bool is_local =
         !distributed && !e->shared_n && !elsewhere && (single || call.keys_n); /* it can join this worker's queue */
-    const uint8_t queue = distributed ? SCRIPTS_APART : is_local ? SCRIPTS_HERE : SCRIPTS_NONE;
+    const bool reads = optimistic_is_expected(e, call.script) ||
+                       (distributed && c->head == c->tail && (!c->piped || !eval_may_write(&call)) &&
+                        optimistic_admits_call(e, call.script));
+    const uint8_t queue = reads ? SCRIPTS_NONE : distributed ? SCRIPTS_APART : is_local ? SCRIPTS_HERE : SCRIPTS_NONE;
     const bool keeps_order = queue && !e->cfg.strict_order && (c->scripts == queue || c->head == c->tail);
     const bool is_routed = elsewhere ? conn_forwards_commands(e, c) && nd_routing_table_lookup(e->page, vshard).here
                                      : single || call.keys_n;
@@ -280,12 +290,12 @@ static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const n
         return true;
     if (!keeps_order && !conn_is_idle_else_defer_command(c, argv, argc))
         return true;
-    call.flags |= c->head == c->tail ? CALL_FIRST : 0;
+    call.flags |= (c->head == c->tail ? CALL_FIRST : 0) | (queue ? 0 : CALL_EXCLUSIVE);
     if (distributed)
         return run_distributed(e, c, &call);
     if (elsewhere)
         return forward_script(e, c, &call, slot_number, vshard);
-    return call.keys_n || single ? submit_local_script(e, c, &call, !is_local) : run_keyless(e, c, &call);
+    return call.keys_n || single ? submit_local_script(e, c, &call, !queue) : run_keyless(e, c, &call);
 }
 
 bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)

@@ -39,6 +39,8 @@ void nd_engine_add_function(nd_engine *e, const uint8_t *library, uint64_t n, co
  * worker does not know the hash. */
 const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                        script_call *call);
+/* Whether the script is known, and neither its flags nor the command forbid writes. */
+bool eval_may_write(const script_call *call);
 /* Whether Python must first fetch the script's text, or lists of keys for it (scripts/keyspace.h). */
 bool eval_needs_python(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call);
 /* Dispatches a command with the flag SCRIPT. Returns false under backpressure (front.h). */

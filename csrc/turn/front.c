@@ -401,7 +401,9 @@ bool front_dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
         return true;
     if (__builtin_expect((row->flags & ND_CMD_SCRIPT) != 0, 0))
         return eval_command(e, c, row, argv, argc);
-    if (row->flags & ND_CMD_PYTHON)
+    if ((row->flags & ND_CMD_PYTHON) && (row->flags & ND_CMD_DENYOOM) && e->refuse == ND_TEXT_OOM)
+        conn_reply_text(e, c, e->texts[ND_TEXT_OOM]);
+    else if (row->flags & ND_CMD_PYTHON)
         conn_defer_to_python(e, c, row, argv, argc);
     else if (row->flags & ND_CMD_FAST)
         run_command_inline(e, c, row, argv, argc);

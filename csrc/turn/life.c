@@ -97,6 +97,13 @@ static bool on_solo_command_reply(nd_engine *e, conn *c, const uint8_t **p, size
     return false;
 }
 
+static void send_each_for_client(nd_engine *e, conn *c, const nd_arg *commands)
+{
+    dest to = front_reply_destination(e, c);
+    conn_reserve_reply_slot(e, c, true, 0);
+    coordinator_send_each(e, commands, &to);
+}
+
 static void send_reply_to_origin(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     if (to->src & SRC_REMOTE)
@@ -274,6 +281,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->hooks = &HOOKS;
     alloc_components(e);
     e->blocking->keyed = front_route_by_keys;
+    e->blocking->send_each = send_each_for_client;
     e->blocking->send = coordinator_send_without_reply;
     e->pubsub->hear_lines = wait_queue_receive;
     e->coordinator->forward = peer_forward;

@@ -39,8 +39,9 @@ typedef struct multi {
     bool spans_workers;      /* the keys are on several workers, or in several replicated groups */
     bool needs_locks;        /* the transaction needs the coordinator; with scripts, `spans_workers` decides instead */
     bool queue_failed, writes;
-    bool scripts;                 /* the transaction has a script, or a command that runs like one */
-    bool flushes;                 /* the transaction has FLUSHALL or FLUSHDB */
+    bool changes; /* CLIENT PAUSE WRITE holds the transaction; unlike `writes`, this ignores read-only scripts */
+    bool scripts; /* the transaction has a script, or a command that runs like one */
+    bool flushes; /* the transaction has FLUSHALL or FLUSHDB */
     python_queue python_commands; /* the commands that Python answers */
     uint8_t db;                   /* the connection's database at MULTI */
     list malformed;               /* offsets of commands with a wrong key count, which any worker can refuse */
@@ -80,7 +81,7 @@ size_t multi_bytes(const conn *c)
     return c->multi ? c->multi->commands.cap + c->multi->watches.cap + c->multi->python_commands.commands.cap : 0;
 }
 
-bool multi_has_writes(const conn *c) { return c->multi && c->multi->writes; }
+bool multi_has_writes(const conn *c) { return c->multi && c->multi->changes; }
 
 static void answer_ok(nd_engine *e, conn *c, const char *word)
 {
@@ -471,7 +472,8 @@ static bool queue_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     if (error)
         return refuse_command(e, c, error);
     uint8_t head[CALL_HEAD_BYTES];
-    call.flags |= call.script ? 0 : CALL_UNKNOWN;
+    call.flags |= call.script ? CALL_EXCLUSIVE : CALL_UNKNOWN;
+    c->multi->changes |= eval_may_write(&call);
     argc = call_encode(e, &call, head, &argv);
     c->multi->scripts = true;
     append_encoded_command(e, c, e->script->call_row, where.vshard, argv, argc);
@@ -541,6 +543,9 @@ bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     }
     if ((row->flags & ND_CMD_SESSION) && strcmp(row->name, "unwatch") != 0)
         return multi_run_control_command(e, c, row, argv, argc);
+    if (e->refuse == ND_TEXT_OOM && (row->flags & ND_CMD_DENYOOM) && !c->sidecar) /* sidecars read EXEC's reply */
+        return refuse_command(e, c, e->texts[ND_TEXT_OOM]);
+    c->multi->changes |= (row->flags & (ND_CMD_CHANGES | ND_CMD_WRITE)) && !(row->flags & ND_CMD_SCRIPT);
     if (row->flags & ND_CMD_PYTHON)
         return queue_python_command(e, c, row, argv, argc);
     if (row->flags & ND_CMD_SCRIPT)

@@ -237,7 +237,7 @@ bool pipeline_add_script(nd_engine *e, conn *c, const script_call *call, uint32_
     command cmd = {.row = e->script->call_row, .vshard = vshard};
     if (call->lists.len)
         return false;
-    first.flags |= CALL_FIRST; /* the script will be the first by the time that it starts */
+    first.flags |= CALL_FIRST | CALL_EXCLUSIVE; /* the script will be the first by the time that it starts */
     cmd.argc = call_encode(e, &first, head, &cmd.argv);
     const uint32_t traits = command_traits(e, &cmd) | (distributed ? TRAIT_DISTRIBUTED : 0);
     enqueue_operation(e, c, operation_of_command(e, OPERATION_SCRIPT, traits, &cmd));

@@ -8,6 +8,7 @@
 #include "clients/access.h"
 #include "clients/latency.h"
 #include "groups/txn/txn.h"
+#include "turn/eval.h"
 #include "turn/multi.h"
 #include "waiting/blocking.h"
 
@@ -101,6 +102,9 @@ bool session_check_pause(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     clients *k = e->clients;
     bool exec = (row->flags & ND_CMD_SESSION) && strcmp(row->name, "exec") == 0;
     bool writes = exec ? multi_has_writes(c) : (row->flags & ND_CMD_CHANGES) && !c->queueing;
+    script_call call;
+    if (writes && (row->flags & ND_CMD_SCRIPT)) /* an unknown script is checked again when it has been fetched */
+        writes = !eval_parse(e, c, row, argv, argc, &call) && eval_may_write(&call);
     if (strcmp(row->name, "client|unpause") == 0 || (k->pause == ND_PAUSE_WRITES && !writes))
         return true;
     conn_save_command(c, argv, argc);

@@ -118,7 +118,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     admission_resume_waiting(e);
     publishers_resume(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
-    more = more || turn_time_exceeds_budget(e, e->remote_ns);
+    more = more || e->coordinator->due_scripts.n || turn_time_exceeds_budget(e, e->remote_ns);
     e->txns->left = false; /* reported once; the end of the append in flight triggers the next */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
     answers = answers || e->vector_sets->due;

@@ -59,8 +59,9 @@ struct waiting {
     bool unchecked;   /* its user's rights have changed since they were checked */
     bool is_recheck;  /* the key that it tries was RECHECK */
     bool consumed;    /* some part has entries that the group will not deliver again */
-    /* The first pass reads the streams one by one, and merges the results into one reply. */
+    /* The first pass reads each stream by a command of its own, and merges the results into one reply. */
     uint32_t unseen; /* streams that the first pass has yet to read */
+    list together;   /* the keys of the attempt under way, if it reads several streams */
     uint32_t parts_n;
     bytes parts;
     char (*ids)[STREAM_ID_CHARS]; /* by key: the id that replaces its "$" */
@@ -492,6 +493,7 @@ void blocking_end(nd_engine *e, conn *c)
     e->blocking->in_first_pass -= w->unseen > 0;
     free(w->parts.p);
     free(w->ids);
+    free(w->together.v);
     free(w);
     free(c->py_argv);
     free(c->py_bytes);
@@ -568,13 +570,33 @@ static bool collect_stream_reply(nd_engine *e, conn *c, const uint8_t **p, size_
     return false;
 }
 
+/* Like collect_stream_reply, also for the streams that were read together. */
+static bool collect_stream_replies(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
+{
+    waiting *w = c->waiting;
+    const uint32_t count = w->together.n;
+    if (count == 0)
+        return collect_stream_reply(e, c, p, n);
+    w->together.n = 0;
+    bool waits = **p != '-'; /* after an error, any of the streams may have delivered entries */
+    const uint8_t *next = *p + 1;
+    for (uint32_t i = 0; waits && i < count; i++) {
+        *n = get32(next);
+        *p = next + 4;
+        next = *p + *n;
+        w->tried = w->together.v[i];
+        waits = collect_stream_reply(e, c, p, n);
+    }
+    return waits;
+}
+
 bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 {
     waiting *w = c->waiting;
     if (!w)
         return false;
     const bool blocked = w->type == WAIT_QUEUE_STREAM && !w->unseen; /* XREAD stays blocked if its key changes type */
-    if (w->unseen && collect_stream_reply(e, c, p, n))
+    if (w->unseen && collect_stream_replies(e, c, p, n))
         return true;
     bool nothing = is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
     if (nothing && (!w->over || w->is_recheck)) {
@@ -591,11 +613,10 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     return false;
 }
 
-/* Runs the command with only one of its keys and, for a stream, that key's id. */
-static void try_command_on_key(nd_engine *e, conn *c, uint32_t key)
+/* Returns the command's arguments with only one of its keys and, for a stream, that key's id. The caller frees them. */
+static nd_arg *arguments_for_key(const conn *c, uint32_t key, uint32_t *count)
 {
     const waiting *w = c->waiting;
-    const nd_cmdrow *row = w->row;
     const uint32_t end = w->type & WAIT_QUEUE_STREAM ? c->py_argc : w->end;
     uint32_t argc = 0;
     nd_arg *argv = malloc((c->py_argc + 1) * sizeof *argv);
@@ -603,6 +624,34 @@ static void try_command_on_key(nd_engine *e, conn *c, uint32_t key)
     for (uint32_t i = 0; i < c->py_argc; i++)
         if (i < w->first || i >= end || i == key || i == id_arg_index(w, key))
             argv[argc++] = c->py_argv[i];
+    *count = argc;
+    return argv;
+}
+
+static void read_ready_streams_together(nd_engine *e, conn *c)
+{
+    waiting *w = c->waiting;
+    bytes commands = {0};
+    for (uint32_t i = w->first, argc; i < w->end && w->together.n < w->unseen && w->together.n < ND_VSHARDS; i++) {
+        if (w->state[i - w->first] != READY)
+            continue;
+        nd_arg *argv = arguments_for_key(c, i, &argc);
+        log_encode(&commands, w->row->id, (uint16_t)nd_vshard_of_key(&c->py_argv[i]), argv, argc);
+        free(argv);
+        w->state[i - w->first] = QUIET;
+        list_push(&w->together, i);
+    }
+    w->tries = true;
+    const nd_arg all = bytes_view(&commands);
+    e->blocking->send_each(e, c, &all);
+    free(commands.p);
+}
+
+static void try_command_on_key(nd_engine *e, conn *c, uint32_t key)
+{
+    const nd_cmdrow *row = c->waiting->row;
+    uint32_t argc;
+    nd_arg *argv = arguments_for_key(c, key, &argc);
     if (row->key_count)
         argv[row->key_count] = (nd_arg){(const uint8_t *)"1", 1};
     if (has_special_id(c, key, '$')) {
@@ -648,6 +697,10 @@ static void try_first_ready_key(nd_engine *e, conn *c)
     waiting *w = c->waiting;
     if (w->tries || (w->unchecked && unblock_if_forbidden(e, c)) || w->asked)
         return;
+    if (w->consumed && w->unseen > 1 && has_ready_key(w) && conn_forwards_commands(e, c)) {
+        read_ready_streams_together(e, c);
+        return;
+    }
     for (uint32_t i = w->first; i < w->end; i++) {
         if (w->state[i - w->first] < READY)
             continue;

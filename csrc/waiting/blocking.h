@@ -13,7 +13,8 @@
  * without BLOCK if the streams are in several vShards. They block only after this first pass, which resolves "$" to an
  * id. A new entry wakes all plain readers, and as many consumers of a group as can get an entry. XREADGROUP CLAIM also
  * polls ten times a second. Streams that this node leads report their last id as soon as the client joins the queue, so
- * that it misses no entry during the first pass.
+ * that it misses no entry during the first pass. Once a stream has delivered to a group, no other's error can fail the
+ * command, so the remaining streams are read together, and share a sync.
  */
 #ifndef ND_BLOCKING_H
 #define ND_BLOCKING_H
@@ -47,6 +48,8 @@ typedef struct blocking { /* one per worker */
     bool (*keyed)(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
     /* Sends a command to the leader of its vShard, and drops the reply. */
     void (*send)(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+    /* Sends commands to their leaders at once, and gives the client one reply, as coordinator_send_each does. */
+    void (*send_each)(nd_engine *e, conn *c, const nd_arg *commands);
 } blocking;
 
 int blocking_init(nd_engine *e); /* returns -errno if the timer cannot be created */

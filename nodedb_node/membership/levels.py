@@ -103,6 +103,8 @@ SPARSE_COPIES = 11  # strings and documents are copied in part too: csrc/groups/
 COMPARISON = 12  # replicas that compare their hashes all the time: workers/shard/replica_comparison.py
 
 SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: workers/engines/sql/schema/claims.py
+SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clients: csrc/groups/scripts/keyspace.h
+DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/scripts/speculate.h
 
 
 def format_nodes(numbers: Sequence[int]) -> str:

@@ -86,7 +86,9 @@ def attempts(keys: Keys, refused: Command | str, *ways: str) -> Iterator[tuple[s
 
 
 def assert_nothing(link: RawConnection, keys: Keys, requests: list[Command], words: bytes) -> None:
-    before, reply = state(link, keys), link.pipeline(requests)[-1]
+    before, (*queued, reply) = state(link, keys), link.pipeline(requests)
+    if reply.startswith(b"-EXECABORT"):
+        reply = next((one for one in queued if one.startswith(b"-OOM")), reply)
     assert reply.startswith(b"-") and words in reply, (repr(requests)[:500], reply)
     assert state(link, keys) == before, repr(requests)[:500]
 
@@ -168,6 +170,9 @@ def test_above_maxmemory_a_script_finishes_once_it_has_written(node: Node) -> No
         try:
             probes = [(b"INCR", keys.counter) for keys in PLACES] + [(b"INCR", key + b"n") for key in TWO_WORKERS]
             wait_for(lambda: all(reply.startswith(b"-OOM") for reply in link.pipeline(probes)), "the limit to count")
+            library = b"#!lua name=late\nredis.register_function('late', function() end)"
+            replies = link.pipeline([(b"FUNCTION", b"LOAD", library), (b"MULTI",), probes[0], (b"EXEC",)])
+            assert [reply.split()[0] for reply in replies] == [b"-OOM", b"+OK", b"-OOM", b"-EXECABORT"]
             for keys in PLACES:
                 for way, at, requests in attempts(keys, (b"INCR", keys.counter), "call", *EVERY_WAY[2:]):
                     if at > 0 and way in IN_SCRIPTS:

@@ -38,28 +38,95 @@ def test_scan_honours_count_and_a_later_script_continues_it(node: Node) -> None:
         repeat
             local page = redis.call('scan', cursor, 'match', 'page:*', 'count', 40)
             cursor = tonumber(page[1])
-            pages[#pages + 1] = redis.call('unlink', unpack(page[2]))
+            pages[#pages + 1] = redis.call('unlink', 'none', unpack(page[2]))
         until cursor == 0 or #pages == 2
         return {cursor, pages}"""
     with node.client() as client:
+        client.flushall()
         client.mset({f"page:{n}": "text" for n in range(210)})
         cursor, sizes = client.eval(script, 0, 0)
         while cursor:
             cursor, more = client.eval(script, 0, cursor)
             sizes += more
-        assert sizes == [40, 40, 40, 40, 40, 10]
+        assert sum(sizes) == 210 and max(sizes) < 80
         assert client.keys("page:*") == []
 
 
-def test_a_scan_with_one_script_for_each_page_takes_few_scripts(node: Node) -> None:
-    keys, pages, cursor = [b"paged:%d" % n for n in range(1600)], [], None
+def test_a_step_of_scan_is_that_of_a_client(node: Node) -> None:
+    script = """local page = redis.call('scan', tonumber(redis.call('get', 'place')), 'match', 'paged:*', 'count', 90)
+        redis.call('set', 'place', page[1])
+        return page"""
     with node.client() as client:
+        client.flushall()
+        client.mset({f"paged:{{{n % 3}}}{n}": 1 for n in range(600)} | {"place": 0})
+        cursor = None
+        while cursor != 0:
+            cursor, keys = client.scan(cursor or 0, "paged:*", 90)
+            assert client.eval(script, 0) == [b"%d" % cursor, keys]
+
+
+@pytest.mark.parametrize("in_multi", [[True], [False, False, True]])
+def test_scripts_that_list_all_keys_share_a_scan_with_others(node: Node, in_multi: list[bool]) -> None:
+    keys, pages, cursor = [b"paged:{%d}%d" % (n % 7, n) for n in range(1600)], [], None
+    whole = """local cursor, n = '0', 0
+        repeat local page = redis.call('scan', cursor) cursor, n = page[1], n + #page[2] until cursor == '0'
+        return n"""
+    with node.client() as client:
+        client.flushall()
         client.mset(dict.fromkeys(keys, 1))
         while cursor != b"0":
-            cursor, page = client.eval("return redis.call('scan', ARGV[1], 'match', 'paged:*')", 0, cursor or 0)
+            with client.pipeline(transaction=in_multi[len(pages) % len(in_multi)]) as pipe:
+                ((cursor, page),) = pipe.eval("return redis.call('scan', ARGV[1])", 0, cursor or 0).execute()
             pages.append(page)
-        client.delete(*keys)
-    assert len(pages) < 20 and sorted(key for page in pages for key in page) == sorted(keys)
+        assert client.eval(whole, 0) == len(keys)
+    assert len(pages) < 20 * len(in_multi) and {key for page in pages for key in page} == set(keys)
+
+
+@PLACES
+def test_an_entry_of_keys_is_limited_only_as_a_key(node: Node, keys: tuple[str, ...]) -> None:
+    data, script = "x" * 70_000, "redis.call('mset', 'a', 1, 'b', 1) return #KEYS[1]"
+    with node.client() as client:
+        assert client.eval(script, 1 + len(keys), data, *keys) == len(data)
+        assert client.pipeline().eval(script, 1 + len(keys), *keys, data).execute() == [1]
+        with pytest.raises(redis.ResponseError, match="key is longer"):
+            client.eval("return redis.call('get', KEYS[1])", 1 + len(keys), data, *keys)
+
+
+def test_a_call_takes_all_that_unpack_gives_and_json_keeps_empty_arrays(node: Node) -> None:
+    fills = "local all = {} for i = 1, 7999 do all[i] = i end return redis.call('rpush', 'full', unpack(all))"
+    recodes = "return cjson.encode(cjson.decode('[[],{}]'))"
+    with node.client() as client:
+        assert client.eval(fills, 0) == 7999
+        assert client.eval(f"cjson.decode_array_with_array_mt(true) {recodes}", 0) == b"[[],{}]"
+        assert client.eval(recodes, 0) == b"[{},{}]"
+
+
+def test_a_pause_of_writes_serves_reading_scripts_and_deletes_no_expired_key(node: Node) -> None:
+    script = "#!lua flags=no-writes\nreturn redis.call('exists', 'a', 'b')"
+    with node.client() as client:
+        client.flushall()
+        client.mset({"a": 1, "b": 1})
+        client.execute_command("CLIENT PAUSE", 0, "ALL")
+        client.set("brief", 1, px=100)
+        client.set("longer", 1, px=700)
+        client.execute_command("CLIENT PAUSE", 600_000, "WRITE")
+        try:
+            assert client.eval(script, 0) == client.evalsha(client.script_load(f"{script} "), 0) == 2
+            assert client.pipeline().eval(script, 0).execute() == [2]
+            left = client.pttl("brief")
+            wait_for(lambda: not client.exists("longer"), "the expiry")
+            assert client.dbsize() == 4 or left < 0
+        finally:
+            client.client_unpause()
+        wait_for(lambda: client.dbsize() == 2, "the deletions")
+
+
+def test_the_acl_log_names_a_transaction(node: Node) -> None:
+    with node.client() as client:
+        client.execute_command("ACL", "SETUSER", "queuer", "on", "nopass", "+@all")
+        with redis.Redis(port=node.port, username="queuer", password="x") as other, pytest.raises(redis.RedisError):
+            other.pipeline().get("a").execute()
+        assert wait_for(client.acl_log, "the entry")[0]["context"] == "multi"
 
 
 def test_keys_that_are_read_on_copies_count_as_used(node: Node) -> None:

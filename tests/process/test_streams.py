@@ -182,3 +182,14 @@ def test_a_stream_that_moves_between_vshards_keeps_active_times(node: Node) -> N
     one.xreadgroup("g", "waiting", {"moving": ">"})
     one.rename("moving", "moved")
     assert [(found["name"], found["inactive"]) for found in one.xinfo_consumers("moved", "g")] == [(b"waiting", -1)]
+
+
+def test_streams_that_are_read_together_keep_their_order_and_their_entries(node: Node) -> None:
+    one, names = node.client(), [f"part:{n}" for n in range(32)]
+    for name in names:
+        one.xgroup_create(name, "g", 0, mkstream=True)
+    filled = [name for n, name in enumerate(names) if n % 5 and one.xadd(name, {"in": name}, "1-1")]
+    asked = dict.fromkeys([*names[:9], "part:without-group", *names[9:]], ">")
+    assert one.xreadgroup("g", "c", asked) == [[name.encode(), [(b"1-1", {b"in": name.encode()})]] for name in filled]
+    with pytest.raises(redis.ResponseError, match="NOGROUP"):
+        one.xreadgroup("g", "c", asked)

@@ -51,6 +51,16 @@ for hop = 1, 5 do
 end
 """
 SUM = "local out = {} for i, key in ipairs(KEYS) do out[i] = redis.call('get', key) end return out"
+# Declares no key, and fails on a wrong sum. An error that comes from an inconsistent view must not reach the client.
+AUDIT = """
+local out, total = {}, 0
+for i = 2, #ARGV do
+    out[i - 1] = redis.call('get', ARGV[i])
+    total = total + out[i - 1]
+end
+assert(total == tonumber(ARGV[1]), 'a wrong sum: ' .. total)
+return out
+"""
 
 Words = tuple[bytes | str | int, ...]
 
@@ -234,9 +244,12 @@ class Transfers(ClientThreads):
             [("MGET", *self.accounts)],
             [("MULTI",), *(("GET", account) for account in self.accounts), ("EXEC",)],
             [("EVAL", SUM, len(self.accounts), *self.accounts)],
+            [("EVAL", AUDIT, 0, len(self.accounts) * OPENING, *self.accounts)],
         ]
         way = rng.choice(ways)
         balances = link.pipeline(way)[-1]
+        if isinstance(balances, ErrorReply) and "user_script" in str(balances):
+            self.strange.append(f"a script that reads all accounts: {balances}")
         if not isinstance(balances, list):
             return  # refused, or a watched key of the transaction before has changed
         self.done["sum"] += 1

@@ -194,7 +194,7 @@ def _parse_exec_replies(step: Step, db: int, replies: list[bytes]) -> list[Execu
     for reply in errors:
         if reply.startswith((b"-UNKNOWN", *RETRYABLE)):  # of WATCH or the guard: EXEC may do either
             raise Inconclusive(reply.decode().strip())
-    if last.startswith(b"-EXECABORT") and errors and all(any(w in one for w in MALFORMED) for one in errors):
+    if last.startswith(b"-EXECABORT") and errors and all(any(w in one for w in (*MALFORMED, OOM)) for one in errors):
         return []
     if last in NILS and step.way in (Way.WATCHED, Way.ABORTED):  # a watch may also end with a change of leaders
         return []

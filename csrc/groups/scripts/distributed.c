@@ -41,12 +41,14 @@ static void for_each_job_key(nd_engine *e, const batch_member *job, void (*fn)(v
 {
     command c;
     for (uint32_t i = 0; job->call && i < job->call->keys_n; i++)
-        fn(ctx, &job->call->argv[i]);
+        if (may_be_key(&job->call->argv[i]))
+            fn(ctx, &job->call->argv[i]);
     if (job->found.p)
         fn(ctx, &(nd_arg){job->found.p, (uint32_t)job->found.len});
     for (size_t at = 0; next_command(e, &job->ask, &at, &c);) {
         for (uint32_t i = 0; is_script(&c) && i < get32(c.argv[1].ptr); i++)
-            fn(ctx, &c.argv[CALL_FIXED + i]);
+            if (may_be_key(&c.argv[CALL_FIXED + i]))
+                fn(ctx, &c.argv[CALL_FIXED + i]);
         for (uint32_t n = 0, k; !is_script(&c) && (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
             fn(ctx, &c.argv[k]);
     }

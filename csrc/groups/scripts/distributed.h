@@ -1,6 +1,8 @@
 /* distributed.h: scripts whose keys belong to several workers, or to several groups of a cluster.
  *
- * Such scripts run at the transaction coordinator, on cached copies of their keys' values (key_cache.h), while the
+ * Those that only read need no locks (optimistic.h).
+ *
+ * The others run at the transaction coordinator, on cached copies of their keys' values (key_cache.h), while the
  * vShards of all these keys are locked (txn/coordinator.h). They wait in the queue of txn/batches.h. Scripts that
  * share vShards form a batch, which runs in sequence as one transaction.
  *

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "base/slot.h"
 #include "channels/monitor.h"
 #include "clients/clients.h"
 #include "commands/cmd_util.h"
@@ -12,8 +13,11 @@
 #include "groups/scripts/key_cache.h"
 #include "groups/txn/txn.h"
 
-#define LISTS_MAX 64 /* most prefetched KEYS, SCAN and DBSIZE results per script call */
-/* Each script lists all keys anew. So one that resumes another's SCAN gets at least this fraction of them, up to a number
+#define STEP_LISTS_MAX 16               /* so many results may be steps of SCAN, beside the 64 that any script gets */
+#define LISTS_MAX (64 + STEP_LISTS_MAX) /* most prefetched KEYS, SCAN and DBSIZE results per script call */
+#define STEPS_MAX 4  /* each fetched step of SCAN restarts the script, so one that takes more gets all keys */
+#define HASH_BITS 19 /* of a position in a list; a client's cursor within a vShard is larger (commands/cmd_node.c) */
+/* A script that lists all keys anew to resume another's SCAN gets at least this fraction of them, up to a number
  * that Lua's unpack takes with ease. */
 #define RESUMED_DIVISOR 16
 #define RESUMED_KEYS_MAX 2000
@@ -57,15 +61,16 @@ static bool find_pending_request(const nd_arg *lists, nd_arg *request)
     return false;
 }
 
-static bool has_room_for_key_listing(const conn *c)
+static uint32_t count_key_listings(nd_arg lists)
 {
-    const nd_arg lists = bytes_view(&c->lists);
     uint32_t parts = 0;
     nd_arg part;
     for (size_t at = 0; next_list_field(&lists, &at, &part);)
         parts++;
-    return parts < 2 * LISTS_MAX;
+    return parts / 2;
 }
+
+static bool has_room_for_key_listing(const conn *c) { return count_key_listings(bytes_view(&c->lists)) < LISTS_MAX; }
 
 static bool find_key_listing(const nd_arg *lists, const bytes *request, nd_arg *reply)
 {
@@ -137,12 +142,12 @@ static const char *encode_list_request(speculation *t, const nd_cmdrow *row, con
     return NULL;
 }
 
-typedef struct scan_order { /* the keys of one list, sorted by hash */
+typedef struct scan_order { /* the keys of one list, sorted by position */
     struct scan_order *next;
     const uint8_t *list;
     size_t n;
-    uint64_t
-        keys[]; /* the hash, which a Lua number holds exactly, and then OFFSET_BITS for the key's offset in the list */
+    uint64_t keys
+        []; /* the position, which a Lua number holds exactly, and then OFFSET_BITS for the key's offset in the list */
 } scan_order;
 
 /* Decodes the bulk string at offset *at of a list, and advances *at. Returns false at the end. */
@@ -160,8 +165,35 @@ static bool next_listed_key(const nd_arg *list, size_t *at, nd_arg *key)
 
 static int compare_u64(const void *a, const void *b) { return (get64(a) > get64(b)) - (get64(a) < get64(b)); }
 
-static const scan_order *scan_order_of(speculation *t, const nd_arg *list)
+static bool is_list_cursor(uint64_t cursor) { return cursor >= ND_VSHARDS && cursor / ND_VSHARDS >> HASH_BITS == 0; }
+
+/* Below ND_LEVEL_SCRIPT_SCAN_STEPS, positions and cursors are plain hashes. */
+static uint64_t position_of_key(const nd_engine *e, const nd_arg *key)
 {
+    const uint64_t hash = nd_rowhash_key(key->ptr, key->len);
+    return e->level < ND_LEVEL_SCRIPT_SCAN_STEPS ? hash : nd_vshard_of_key(key) << HASH_BITS | hash % (1u << HASH_BITS);
+}
+
+static uint64_t position_of_cursor(const nd_engine *e, uint64_t cursor)
+{
+    if (e->level < ND_LEVEL_SCRIPT_SCAN_STEPS)
+        return cursor;
+    return cursor % ND_VSHARDS << HASH_BITS | (is_list_cursor(cursor) ? cursor / ND_VSHARDS : 0);
+}
+
+/* Returns the cursor after the first `end` keys. Between two vShards, it suits both ways of scanning. */
+static uint64_t cursor_after(const nd_engine *e, const scan_order *o, size_t end)
+{
+    const uint64_t next = end < o->n ? o->keys[end] >> OFFSET_BITS : 0, vshard = next >> HASH_BITS;
+    if (next == 0 || e->level < ND_LEVEL_SCRIPT_SCAN_STEPS)
+        return next;
+    return o->keys[end - 1] >> OFFSET_BITS >> HASH_BITS < vshard ? vshard
+                                                                 : next % (1u << HASH_BITS) * ND_VSHARDS + vshard;
+}
+
+static const scan_order *scan_order_of(nd_engine *e, const nd_arg *list)
+{
+    speculation *t = &e->script->speculation;
     for (const scan_order *known = t->scans; known; known = known->next)
         if (known->list == list->ptr)
             return known;
@@ -171,7 +203,7 @@ static const scan_order *scan_order_of(speculation *t, const nd_arg *list)
     bytes_add(&all, &(scan_order){.next = t->scans, .list = list->ptr}, sizeof(scan_order));
     for (size_t at = first ? (size_t)(first - list->ptr) : list->len, end = at; next_listed_key(list, &end, &key);
          at = end) {
-        const uint64_t place = nd_rowhash_key(key.ptr, key.len) << OFFSET_BITS | at;
+        const uint64_t place = position_of_key(e, &key) << OFFSET_BITS | at;
         bytes_add(&all, &place, 8);
     }
     t->scans = (scan_order *)all.p;
@@ -191,13 +223,13 @@ void keyspace_end_script(speculation *t)
 static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *range, nd_reply *reply)
 {
     const bool resumes = range->cursor && !e->script->speculation.scans;
-    const scan_order *o = scan_order_of(&e->script->speculation, list);
+    const scan_order *o = scan_order_of(e, list);
     const size_t least = o->n / RESUMED_DIVISOR < RESUMED_KEYS_MAX ? o->n / RESUMED_DIVISOR : RESUMED_KEYS_MAX;
     const size_t count = resumes && (size_t)range->count < least ? least : (size_t)range->count;
     size_t first = 0, end = o->n;
     while (first < end) {
         const size_t middle = (first + end) / 2;
-        if (o->keys[middle] >> OFFSET_BITS < range->cursor)
+        if (o->keys[middle] >> OFFSET_BITS < position_of_cursor(e, range->cursor))
             first = middle + 1;
         else
             end = middle;
@@ -207,7 +239,7 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
         end++;
     char cursor[ND_I64_CHARS];
     nd_reply_array(reply, 2);
-    nd_reply_bulk(reply, cursor, nd_print_i64(cursor, end < o->n ? (int64_t)(o->keys[end] >> OFFSET_BITS) : 0));
+    nd_reply_bulk(reply, cursor, nd_print_i64(cursor, (int64_t)cursor_after(e, o, end)));
     nd_reply_array(reply, end - first);
     for (size_t i = first; i < end; i++) {
         nd_arg key = {list->ptr, 0};
@@ -217,18 +249,49 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
     }
 }
 
+static bool fits_in_error(const speculation *t, const bytes *request)
+{
+    return sizeof NEEDS_LIST - 1 + 2 * request->len <= sizeof t->abort_error;
+}
+
 /* Rolls the script back, so that the client's worker can run the KEYS or DBSIZE request and restart the script. */
 static void abort_for_key_listing(nd_engine *e, const bytes *request)
 {
     bytes reply = {0};
     bytes_add(&reply, NEEDS_LIST, sizeof NEEDS_LIST - 1);
-    const bool fits = reply.len + 2 * request->len <= sizeof e->script->speculation.abort_error;
+    const bool fits = fits_in_error(&e->script->speculation, request);
     for (size_t i = 0; fits && i < request->len; i++)
         bytes_add(&reply, (uint8_t[]){'a' + (request->p[i] >> 4), 'a' + (request->p[i] & 15)}, 2);
     bytes_add(&reply, "\r\n", 2);
     const nd_arg view = bytes_view(&reply);
     speculate_abort(e, &view);
     free(reply.p);
+}
+
+/* Answers a SCAN with the reply to that one step, or has it fetched. Returns false if the script needs all keys. */
+static bool reply_with_scan_step(nd_engine *e, const nd_arg *argv, uint32_t argc, uint64_t cursor, nd_reply *reply)
+{
+    speculation *t = &e->script->speculation;
+    if (!(t->call->flags & CALL_UNLISTED) || e->level < ND_LEVEL_SCRIPT_SCAN_STEPS || is_list_cursor(cursor) ||
+        t->scan_calls++ >= STEPS_MAX)
+        return false;
+    bytes request = {0};
+    nd_arg step;
+    bool taken = true;
+    bytes_add(&request, &t->db, 1);
+    append_list_field(&request, "scan", 4);
+    for (uint32_t i = 1; i < argc; i++)
+        append_list_field(&request, argv[i].ptr, argv[i].len);
+    if (find_key_listing(&t->call->lists, &request, &step)) {
+        nd_reply_raw(reply, step.ptr, step.len);
+        reply->refused = step.ptr[0] == '-';
+    } else if (fits_in_error(t, &request) && count_key_listings(t->call->lists) < STEP_LISTS_MAX) {
+        abort_for_key_listing(e, &request); /* this only ends a dry run, whose cursor may be wrong */
+    } else {
+        taken = false;
+    }
+    free(request.p);
+    return taken;
 }
 
 nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
@@ -251,7 +314,9 @@ nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const
         else
             nd_reply_raw(reply, list.ptr, list.len);
         reply->refused = list.ptr[0] == '-'; /* encode_list_request has accepted the arguments */
-    } else if (t->call->flags & CALL_UNLISTED) {
+    } else if (row->name[0] == 's' && reply_with_scan_step(e, argv, argc, range.cursor, reply)) {
+        done = ND_CALL_DONE;
+    } else if ((t->call->flags & CALL_UNLISTED) && !t->wanted_list) {
         abort_for_key_listing(e, &request);
     } else if (t->wanted_list) {
         bytes_add(t->wanted_list, request.p, request.len);

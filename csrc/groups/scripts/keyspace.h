@@ -4,13 +4,17 @@
  * therefore fetched in advance. A dry run on an empty scratch store (key_cache.h) reveals which lists the script needs;
  * Python builds each as it does for KEYS, and the script receives them with its arguments. So the lists date from just
  * before the script, and the script must call these commands by name. Each call of RANDOMKEY has a list of its
- * own, with one key. SCAN goes through its list in the order of a fixed hash, and its cursor is the next hash, so a later
- * script can continue from it although keys have come and gone.
+ * own, with one key.
  *
  * Many scripts mention KEYS in a branch that they seldom take. So a script that is its connection's only outstanding
  * command first runs "unlisted": without a dry run or lists. If it reaches such a command it is undone, and the
  * client's worker fetches that list and starts it again. Only such a script can use a pattern that depends on what it
  * reads, because a dry run does not see the stored values.
+ *
+ * For the first few calls of SCAN in such a script, the list is the reply to just that step. Any other script gets all
+ * matching keys, and goes through them by vShard and a fixed hash. Its cursor names the next vShard and hash, so a later
+ * script can continue although keys have come and gone. Both kinds of cursor have the vShard in their low bits, and one
+ * of the other kind repeats that vShard.
  */
 #ifndef ND_GROUPS_SCRIPTS_KEYSPACE_H
 #define ND_GROUPS_SCRIPTS_KEYSPACE_H
@@ -19,7 +23,7 @@
 /* cffi:begin */
 /* Returns the KEYS or DBSIZE request whose result the connection's script waits for, or NULL if there is none. The
  * request is valid until nd_engine_answer_keyspace_request. Format: u8 database, then the command's arguments, each
- * after a u32 length. SCAN is rewritten as KEYS with a pattern and an optional TYPE. */
+ * after a u32 length. SCAN may be rewritten as KEYS with a pattern and an optional TYPE. */
 const uint8_t *nd_engine_pending_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen, uint64_t *n);
 void nd_engine_answer_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *reply, uint64_t n);
 /* cffi:end */

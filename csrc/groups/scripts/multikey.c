@@ -414,7 +414,7 @@ nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, cons
                                         nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
     uint64_t cursor = 0;
-    if (e->cfg.workers > 1 || e->shared_n || e->script->speculation.key_cache)
+    if (e->cfg.workers > 1 || e->shared_n || e->script->speculation.key_cache || e->script->speculation.optimistic)
         return keyspace_reply_from_prefetch(e, row, argv, argc, reply, error);
     nd_called may = speculate_access_all_groups(e, error);
     if (may != ND_CALL_DONE)

@@ -19,6 +19,7 @@
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"
+#include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/wait.h"
 #include "groups/txn/locks.h"
@@ -192,6 +193,10 @@ void speculate_run_script_command(nd_engine *e, const nd_cmdrow *row, uint32_t v
         key_cache_run_command_part(e, t->key_cache, row, vshard, argv, argc, reply);
         return;
     }
+    if (t->optimistic && vshard != ND_VSHARD_NONE) {
+        optimistic_run_command_part(t->optimistic, &(command){row, vshard, argc, argv}, reply);
+        return;
+    }
     if (t->read_only_probe || vshard == ND_VSHARD_NONE) {
         const entry_time when = time_for_read(e);
         run(e, row, vshard == ND_VSHARD_NONE ? 0 : vshard, argv, argc, &when, reply);
@@ -254,14 +259,15 @@ static uint64_t script_time_us(nd_engine *e)
     speculation *t = &e->script->speculation;
     key_cache *cs = t->key_cache;
     uint64_t *latest = e->evictor->shm ? nd_shm_script_time(e->evictor->shm) : &t->time_us;
-    if (!cs) {
+    if (!cs && !t->repeated) {
         t->time_us = t->has_time ? t->time_us : next_time_us(e, latest);
         t->has_time = true;
         return t->time_us;
     }
-    if (!cs->time_us)
-        cs->time_us = next_time_us(e, latest);
-    const uint64_t us = cs->time_us + cs->evals - 1;
+    uint64_t *first_us = cs ? &cs->time_us : &t->repeated->time_us;
+    if (!*first_us)
+        *first_us = next_time_us(e, latest);
+    const uint64_t us = *first_us + (cs ? cs->evals : t->repeated->evals) - 1;
     uint64_t last = __atomic_load_n(latest, __ATOMIC_RELAXED);
     while (last < us && !__atomic_compare_exchange_n(latest, &last, us, true, __ATOMIC_RELAXED, __ATOMIC_RELAXED))
         continue;
@@ -416,6 +422,8 @@ static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_
         speculate_abort_with_refusal(e, wrong);
         return ND_CALL_ENDS;
     }
+    if (t->optimistic)
+        return optimistic_run_command(t->optimistic, row, argv, argc, reply);
     if (lacks_memory(e, row)) {
         if (t->unit == UNIT_TRANSACTION) /* its later commands would run without this script's writes */
             speculate_abort_with_refusal(e, e->texts[ND_TEXT_OOM]);
@@ -618,6 +626,7 @@ static void begin_run(nd_engine *e, const dest *to)
 static bool is_final_run(const speculation *t)
 {
     return t->end == SPECULATE_RAN && !t->wanted_list && !is_reconnaissance(t) &&
+           !(t->optimistic && optimistic_run_is_void(t->optimistic)) &&
            !(t->key_cache && (t->key_cache->calls_after_miss || t->key_cache->dry_run));
 }
 
@@ -629,7 +638,9 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
                            .keys_n = c->keys_n,
                            .args = c->argv + c->keys_n,
                            .args_n = c->argc - c->keys_n,
-                           .seed = t->key_cache ? nd_mix64(++t->key_cache->workspace.seed) : random_seed_for_read(e),
+                           .seed = t->key_cache  ? nd_mix64(++t->key_cache->workspace.seed)
+                                   : t->repeated ? nd_mix64(t->repeated->seed + t->repeated->evals++)
+                                                 : random_seed_for_read(e),
                            .answer_max = max_reply_size(e),
                            .call = redis_call,
                            .permits = acl_permits_call,
@@ -638,7 +649,7 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
     t->call = c;
     t->db = c->db;
     t->has_time = false;
-    t->randomkey_calls = 0;
+    t->randomkey_calls = t->scan_calls = 0;
     t->suspended_ns = 0;
     if (t->key_cache)
         t->key_cache->evals++;
@@ -785,6 +796,8 @@ static bool run_queued_command(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
         pubsub_run_connectionless_command(e, row, argv, argc, &t->answer);
         return true;
     }
+    if (t->optimistic)
+        return optimistic_run_command(t->optimistic, row, argv, argc, &t->answer) == ND_CALL_DONE;
     const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     if (t->key_cache && inner != row) {
         nd_reply_error(&t->answer, "ERR ONCE cannot be in a transaction with scripts whose keys span vShards");
@@ -818,7 +831,10 @@ static void run_all_queued(nd_engine *e, const txn_request *ask)
 {
     speculation *t = &e->script->speculation;
     const uint64_t busy_ns = e->busy_ns;
-    uint32_t operations = 0, *operations_max = t->key_cache ? &t->key_cache->operations_max : &(uint32_t){0};
+    uint32_t operations = 0;
+    uint32_t *operations_max = t->key_cache  ? &t->key_cache->operations_max
+                               : t->repeated ? &t->repeated->operations_max
+                                             : &(uint32_t){0};
     command c;
     bool fails_alone = t->key_cache != NULL;
     for (size_t at = 0; fails_alone && next_command(e, ask, &at, &c);)
@@ -854,15 +870,13 @@ static void run_transaction(nd_engine *e, const txn_request *ask)
 
 /* ---- speculative runs that record writes for the log ---- */
 
-bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_request *ask, key_cache *key_cache,
-                            const dest *to)
+/* Runs the script, or else the transaction, on the key cache or with optimistic reads. */
+static bool run_distributed(nd_engine *e, const script_call *c, const txn_request *ask, const dest *to)
 {
     speculation *t = &e->script->speculation;
     const uint32_t called = t->called.n; /* the number of calls by earlier scripts of the batch */
     begin_run(e, to);
     t->now = (sealing){.stamp = e->stamp, .alone = true};
-    t->key_cache = key_cache;
-    key_cache->scripts++;
     t->failed = false;
     e->clients->served = to;
     t->on = true;
@@ -872,7 +886,6 @@ bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_reques
         run_transaction(e, ask);
     t->on = false;
     e->clients->served = NULL;
-    t->key_cache = NULL;
     if (t->abort_error[0] || t->wanted_list)
         t->called.n = called;
     if (t->abort_error[0])
@@ -880,6 +893,32 @@ bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_reques
     else if (t->answer.len > max_reply_size(e))
         replace_reply_with_error(t, LEFT_OUT);
     return !t->failed && !t->abort_error[0];
+}
+
+bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_request *ask, key_cache *key_cache,
+                            const dest *to)
+{
+    speculation *t = &e->script->speculation;
+    t->key_cache = key_cache;
+    key_cache->scripts++;
+    const bool ran = run_distributed(e, c, ask, to);
+    t->key_cache = NULL;
+    return ran;
+}
+
+speculate_end speculate_optimistically(nd_engine *e, const script_call *c, const txn_request *ask,
+                                       optimistic_script *optimistic, repeated_run *repeated, const dest *to)
+{
+    speculation *t = &e->script->speculation;
+    t->optimistic = optimistic;
+    t->repeated = repeated;
+    t->read_only_probe = true;
+    t->called.n = repeated->evals = 0;
+    run_distributed(e, c, ask, to);
+    t->read_only_probe = false;
+    t->optimistic = NULL;
+    t->repeated = NULL;
+    return t->end;
 }
 
 void speculate_record_watch_failure(nd_engine *e, const dest *to)

@@ -36,12 +36,13 @@
 #define CALL_READS_ONLY 1 /* EVAL_RO and the other read-only variants */
 /* Number of nd.script arguments before the script's own: command name, header, the user's ACL rules, script text. */
 #define CALL_FIXED 4
-#define CALL_FIRST 2     /* the client has no earlier command outstanding */
-#define CALL_UNKNOWN 4   /* the hash or function name is unknown, so there is no script text */
-#define CALL_FUNCTION 8  /* calls a library function (FCALL) */
-#define CALL_LISTS 16    /* prefetched KEYS, SCAN and DBSIZE results (keyspace.h) follow the arguments */
-#define CALL_UNLISTED 32 /* roll the script back if it needs a KEYS, SCAN or DBSIZE result that was not prefetched */
-#define CALL_BY_HASH 64  /* EVALSHA; only statistics depend on it */
+#define CALL_FIRST 2       /* the client has no earlier command outstanding */
+#define CALL_UNKNOWN 4     /* the hash or function name is unknown, so there is no script text */
+#define CALL_FUNCTION 8    /* calls a library function (FCALL) */
+#define CALL_LISTS 16      /* prefetched KEYS, SCAN and DBSIZE results (keyspace.h) follow the arguments */
+#define CALL_UNLISTED 32   /* roll the script back if it needs a KEYS, SCAN or DBSIZE result that was not prefetched */
+#define CALL_BY_HASH 64    /* EVALSHA; only statistics depend on it */
+#define CALL_EXCLUSIVE 128 /* no other command of the client runs until the reply (optimistic.h) */
 #define ND_NO_FUNCTION_TEXT "ERR Function not found"
 #define ND_NO_SCRIPT_TEXT "NOSCRIPT No matching script. Please use EVAL."
 #define ND_NO_VM_TEXT "ERR this worker has no memory for scripts"
@@ -55,6 +56,9 @@ typedef struct script_call {
     const nd_arg *argv;
     nd_arg lists; /* prefetched replies to KEYS, SCAN and DBSIZE (keyspace.h) */
 } script_call;
+
+/* Whether an entry of KEYS is short enough for a key. Some scripts get other data that way. */
+static inline bool may_be_key(const nd_arg *declared) { return declared->len <= ND_KEY_BYTES_MAX; }
 
 /* How a speculative run ended. Every value but SPECULATE_RAN means that the run was abandoned without changes. */
 typedef enum speculate_end {
@@ -76,16 +80,25 @@ typedef struct sealing { /* the base timestamp and random seed for the entries o
     bool alone; /* no group is replicated, so a script may write to several groups */
 } sealing;
 
+typedef struct repeated_run { /* what makes the runs of an optimistic script alike (optimistic.h) */
+    uint64_t seed;
+    uint64_t time_us;        /* TIME of the first script; 0 until one needs it */
+    uint32_t evals;          /* how many scripts of this run have begun */
+    uint32_t operations_max; /* a merged pipeline goes no further than in its earlier runs */
+} repeated_run;
+
 typedef struct speculation { /* state of the script that this worker is running speculatively */
     bool declares_keys;      /* also set in MULTI; if false, the first key that the script uses decides where it runs */
     bool on;
     struct key_cache *key_cache; /* cached values that the script runs on (key_cache.h); NULL for the real rows */
-    bytes missing;               /* a key that the script needs and another worker owns */
-    bytes *wanted_list;          /* in a dry run, receives the KEYS, SCAN or DBSIZE request to prefetch */
-    struct scan_order *scans;    /* the lists that the running script has scanned (keyspace.c) */
-    bool read_only_probe;        /* this is a read-only trial run, so the store refuses writes */
-    char abort_error[512];       /* the error that aborted the script, whose writes are discarded; or "" */
-    bool failed;                 /* the script exceeded a limit, so its writes are discarded */
+    struct optimistic_script *optimistic; /* the script whose commands are sent as optimistic reads, or NULL */
+    repeated_run *repeated;               /* set together with `optimistic` */
+    bytes missing;                        /* a key that the script needs and another worker owns */
+    bytes *wanted_list;                   /* in a dry run, receives the KEYS, SCAN or DBSIZE request to prefetch */
+    struct scan_order *scans;             /* the lists that the running script has scanned (keyspace.c) */
+    bool read_only_probe;                 /* this is a read-only trial run, so the store refuses writes */
+    char abort_error[512];                /* the error that aborted the script, whose writes are discarded; or "" */
+    bool failed;                          /* the script exceeded a limit, so its writes are discarded */
     const script_call *call;
     struct txn_append *append;
     uint8_t db; /* the script's current database, which SELECT may have changed */
@@ -109,6 +122,7 @@ typedef struct speculation { /* state of the script that this worker is running 
     uint64_t time_us;                                          /* the latest result of TIME */
     bool has_time;                                             /* the running script has called TIME */
     uint32_t randomkey_calls;                                  /* how often the running script has called RANDOMKEY */
+    uint32_t scan_calls;                                       /* how many prefetched steps of SCAN it has used */
     list called;           /* the ids of the commands that scripts have called, until speculate_update_commandstats */
     uint64_t slow_turn_us; /* e->now_us when a run was last abandoned for its large values */
     uint64_t suspended_ns; /* how long the running script has waited for reads (reconnaissance.h) */
@@ -159,6 +173,9 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const str
  * error. */
 bool speculate_on_key_cache(nd_engine *e, const script_call *call, const struct txn_request *ask,
                             struct key_cache *key_cache, const dest *to);
+/* Like speculate_on_key_cache, but with optimistic reads. Returns how the run ended. */
+speculate_end speculate_optimistically(nd_engine *e, const script_call *call, const struct txn_request *ask,
+                                       struct optimistic_script *optimistic, repeated_run *repeated, const dest *to);
 /* Whether the script last needed the coordinator, so that it would probably wait for a lock here in vain. */
 bool speculate_was_distributed(nd_engine *e, const script_call *call);
 /* Adds the commands in speculation.called to INFO commandstats. Call only for runs that are not repeated. */

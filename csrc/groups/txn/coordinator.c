@@ -8,6 +8,7 @@
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/scripts/distributed.h"
+#include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
@@ -17,7 +18,6 @@
 #include "groups/txn/txn_progress.h"
 #include "groups/txn/transfer.h"
 
-#define TRIES 3       /* optimistic read attempts before falling back to locks */
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
 #define READ_FAILED 4
@@ -66,7 +66,7 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
         const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
-        if (s->tries == TRIES && e->level >= ND_LEVEL_BATCHES)
+        if (s->tries == OPTIMISTIC_TRIES && e->level >= ND_LEVEL_BATCHES)
             head[4] |= READ_FAILED;
         s->left = 1;
         participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
@@ -140,7 +140,7 @@ static void on_optimistic_read(nd_engine *e, dist_txn *s, uint32_t what, partici
         finish_read(e, s);
     } else {
         s->conflict = CONFLICT_NONE;
-        if (++s->tries < TRIES)
+        if (++s->tries < OPTIMISTIC_TRIES)
             send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
         else if (s->kind == KIND_WORKSPACE)
             read_under_locks(e, s);
@@ -199,6 +199,38 @@ static void on_watch_versions(nd_engine *e, dist_txn *s, participant *p, const u
     free(all.p);
     deliver_reply(e, &s->to, e->reply.buf, e->reply.len);
     dist_txn_mark_answered(e, s);
+    dist_txn_forget(e, s);
+}
+
+/* ---- independent commands ---- */
+
+void coordinator_send_each(nd_engine *e, const nd_arg *commands, const dest *to)
+{
+    const txn_request all = {.commands = *commands};
+    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, to);
+    command c;
+    for (size_t at = 0; next_command(e, &all, &at, &c);)
+        participant_new(s, c.vshard)->awaited = true;
+    s->left = s->n;
+    uint32_t i = 0;
+    for (size_t at = 0, begin = 0; next_command(e, &all, &at, &c); begin = at) { /* the last reply frees `s` */
+        nd_arg *argv = args_decode(commands->ptr + begin + COMMAND_HEADER, c.argc);
+        participants_send_request(e, s, ASK_EACH, i++, c.row, c.vshard, argv, c.argc);
+        free(argv);
+    }
+}
+
+static void on_independent_reply(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
+{
+    participant_results(p, answer, n);
+    if (s->left)
+        return;
+    bytes_add(&s->reply, "+", 1);
+    for (p = s->parts; p < s->parts + s->n; p++) {
+        bytes_add(&s->reply, &(uint32_t){(uint32_t)p->results.len}, 4);
+        bytes_add(&s->reply, p->results.p, p->results.len);
+    }
+    deliver_reply(e, &s->to, s->reply.p, s->reply.len);
     dist_txn_forget(e, s);
 }
 
@@ -286,6 +318,8 @@ static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, c
 void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
     const bool was_sent_to_coordinator = to->src & SRC_REMOTE && to->seq <= e->groups[0].last;
+    if (writes && (!was_sent_to_coordinator || is_coordinator(e)) && optimistic_submit(e, asked, to))
+        return;
     if ((writes || asked->watches.len || was_sent_to_coordinator) && e->coordinator->sequencer && !is_coordinator(e)) {
         /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
          * vShard), send the request back, even a read. Going on could deadlock: if the sender is the new leader, it
@@ -694,6 +728,11 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
         reconnaissance_on_reply(s && s->scripts ? s->scripts->reconnaissance : NULL, to, p, n);
         return;
     }
+    if (what == ASK_SCRIPT_READ) {
+        if (s && s->optimistic)
+            optimistic_on_reply(s->optimistic, to, p, n);
+        return;
+    }
     if (what == ASK_BATCH) {
         txn_batch_ended(e, s, p, n);
         return;
@@ -717,7 +756,9 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
     s->left--;
     if (what != ASK_COORDINATOR)
         s->parts[number].awaited = false;
-    if (what == ASK_COORDINATOR || (n && p[0] == '-')) {
+    if (what == ASK_EACH) {
+        on_independent_reply(e, s, &s->parts[number], p, n);
+    } else if (what == ASK_COORDINATOR || (n && p[0] == '-')) {
         deliver_reply(e, &s->to, p, n);
         dist_txn_mark_answered(e, s);
         dist_txn_forget(e, s);
@@ -741,10 +782,10 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
     e->coordinator->due = e->coordinator->sequencer != NULL;
     for (uint32_t i = 0; i < e->coordinator->cap; i++) {
         dist_txn *s = e->coordinator->v[i];
-        bool asked = false;
+        bool asked = s && optimistic_awaits_vshards(s->optimistic, first, last);
         for (uint32_t k = 0; s && !dist_txn_is_sequenced(s) && k < s->n; k++)
             asked |= s->parts[k].awaited && s->parts[k].vshard >= first && s->parts[k].vshard <= last;
-        asked |= s && !dist_txn_is_sequenced(s) && s->tries == TRIES &&
+        asked |= s && !dist_txn_is_sequenced(s) && s->tries == OPTIMISTIC_TRIES &&
                  worker == nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u;
         if (asked) {
             dist_txn_fail(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
@@ -873,6 +914,7 @@ void coordinator_advance(nd_engine *e)
     if (!e->rings || e->fatal)
         return;
     locks_resume_waiting(e);
+    optimistic_advance(e);
     if (!all->sequencer || !all->due)
         return;
     if (all->stale)
@@ -907,6 +949,12 @@ void coordinator_tick(nd_engine *e)
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
         dist_txn *s = e->coordinator->v[i];
+        if (s && s->optimistic && dist_txn_now(e) > dist_txn_deadline(e, s->began_ms) &&
+            optimistic_awaits_vshards(s->optimistic, 0, ND_VSHARDS)) {
+            dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]); /* the client's own timeout would say UNKNOWN */
+            dist_txn_forget(e, s);
+            continue;
+        }
         if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) > s->began_ms + e->waits.timeouts.forget_ms)
             dist_txn_forget(e, s); /* the client got its timeout error long ago */
     }

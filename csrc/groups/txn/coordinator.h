@@ -59,6 +59,7 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
 void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clients] stage_bytes */
 /* cffi:end */
 
+#define OPTIMISTIC_TRIES 3        /* optimistic read attempts before falling back to locks */
 #define OPTIMISTIC_READ_BYTES 25  /* header size of the reply to an optimistic (lock-free) read */
 #define OPTIMISTIC_READ_QUIET 'q' /* status byte of an optimistic read that needs no validating second read */
 #define QUIET_EXPIRY_MS 100       /* largest spread of read times at which validation may be skipped */
@@ -70,6 +71,9 @@ void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clie
 typedef struct script_history {
     uint8_t undeclared;  /* it used a key that it had not declared */
     uint8_t unpredicted; /* it used a key that the dry run had not found */
+    uint8_t reading;     /* it read keys of other workers or nodes without locks (scripts/optimistic.h) */
+    uint8_t locking;     /* it needed locks */
+    uint8_t failures;    /* the number of optimistic attempts in a row that ended so; each doubles `locking` */
 } script_history;
 
 struct dist_txn;
@@ -101,6 +105,7 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     key_cache key_cache;                        /* cached copies of keys' values, on which distributed scripts run */
     workspace workspace;                        /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
+    list due_scripts;        /* ids of the optimistic scripts that can go on */
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
     uint16_t
@@ -130,6 +135,9 @@ void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const
 void coordinator_submit_script(nd_engine *e, const struct script_call *call, const nd_arg *found, const dest *to);
 /* Runs WATCH on keys of several workers, and replies with the keys' current versions, encoded as txn_request.watches. */
 void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to);
+/* Sends at most ND_VSHARDS commands, encoded as in a log entry, to their leaders at once. They are no transaction. The
+ * reply is an error, or "+" and then each command's reply after its u32 length. */
+void coordinator_send_each(nd_engine *e, const nd_arg *commands, const dest *to);
 /* Sends a command to the leader of its vShard, and drops the reply. */
 void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                     uint32_t argc);

@@ -8,6 +8,7 @@
 #include "groups/apply.h"
 #include "groups/mirror.h"
 #include "groups/scripts/distributed.h"
+#include "groups/scripts/optimistic.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/transfer.h"
@@ -37,6 +38,7 @@ static void free_participants(nd_engine *e, dist_txn *s)
     free(s->parts);
     free(s->keys.v);
     free(s->reply.p);
+    optimistic_free(s->optimistic);
     distributed_free(e, s->scripts);
     txn_batch_free(e, s->batch);
 }
@@ -51,6 +53,7 @@ void coordinator_free(nd_engine *e)
         }
     free(all->v);
     free(all->timed.v);
+    free(all->due_scripts.v);
     txn_batches_free(e);
     transfers_free(e);
     key_cache_free(&all->key_cache);

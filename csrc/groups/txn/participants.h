@@ -99,9 +99,10 @@ typedef struct dist_txn {
     participant *parts;
     borrowed_keys keys;
     element_move move;
-    bytes reply;                       /* the client's reply, if the commands ran at the coordinator */
-    struct distributed_batch *scripts; /* the scripts to run, if `kind` is KIND_SCRIPTS (scripts/distributed.h) */
-    struct txn_batch *batch;           /* the clients' transactions, if this is a batch (batches.h) */
+    bytes reply;                          /* the client's reply, if the commands ran at the coordinator */
+    struct distributed_batch *scripts;    /* the scripts to run, if `kind` is KIND_SCRIPTS (scripts/distributed.h) */
+    struct optimistic_script *optimistic; /* set if this is a script without locks (scripts/optimistic.h) */
+    struct txn_batch *batch;              /* the clients' transactions, if this is a batch (batches.h) */
 } dist_txn;
 
 static inline bool dist_txn_is_sequenced(const dist_txn *s) { return s->phase != PHASE_UNSEQUENCED; }

@@ -10,6 +10,7 @@
 #include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/forward.h"
+#include "groups/scripts/optimistic.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
@@ -225,6 +226,9 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 {
     txn *t = txn_from_request(e, &(txn_request){{(const uint8_t *)"", 0}, {(const uint8_t *)"", 0}, 0, false}, to);
     const char *error = txn_find_script_leader(e, t, call);
+    if (!error && t->away == ND_VSHARD_NONE && (call->flags & CALL_EXCLUSIVE) &&
+        optimistic_is_expected(e, call->script))
+        error = TXN_DISTRIBUTED;
     if (!error && t->away == ND_VSHARD_NONE && speculate_try_read_only_script(e, call, to) != SPECULATE_RAN) {
         t->call = call_copy(call);
         t->tried = true;
@@ -362,8 +366,11 @@ static void reroute_pipelined_scripts(nd_engine *e, txn *before, txn *t, uint32_
     conn *c = client_of(e, t);
     const dest client = t->to;
     const bool pipelined = t->call && client.src == SRC_LOCAL && !(client.conn & CONN_CALL);
-    if (c && c->scripts)
-        c->scripts = locked == ND_VSHARD_NONE ? SCRIPTS_APART : SCRIPTS_LOCKED;
+    if (c && c->scripts) {
+        if (locked == ND_VSHARD_NONE && c->tail - c->head == 1 && optimistic_admits_call(e, t->call->script))
+            t->call->flags |= CALL_EXCLUSIVE;
+        c->scripts = locked == ND_VSHARD_NONE && !(t->call->flags & CALL_EXCLUSIVE) ? SCRIPTS_APART : SCRIPTS_LOCKED;
+    }
     queue_or_distribute_script(e, t, locked, found);
     while (pipelined && (t = before ? before->next : e->txns->first)) {
         if (!t->call || t->to.src != SRC_LOCAL || t->to.conn != client.conn || t->to.gen != client.gen) {

@@ -1,0 +1,47 @@
+/* optimistic.h: runs a distributed script that only reads, without locks and without the log.
+ *
+ * Each of the script's commands is sent to its vShard as an optimistic read (txn/coordinator.h), and its reply is
+ * recorded. If a reply does not come at once, the run is void, and the script starts again when it has arrived. A void
+ * run goes on with the latest reply to the same kind of command, so that a loop sends its reads together.
+ *
+ * The result of a complete run, even an error, is withheld until the reads are validated like those of MGET: no vShard
+ * has changed since the attempt began, or a second read finds each key unchanged. All replies then held at one moment
+ * between the request and its reply. TIME is chosen after the first read of every key, so it follows what was read.
+ *
+ * A script takes locks instead (distributed.h) as soon as it writes, publishes, or needs more than one vShard or a
+ * cursor for a command; and after repeated conflicts or too many runs. Its next calls then skip this attempt.
+ *
+ * The client's later commands must not overtake either way of running, so only calls with CALL_EXCLUSIVE are tried.
+ * A transaction or merged pipeline that consists of such calls and reads is treated like one script.
+ */
+#ifndef ND_GROUPS_SCRIPTS_OPTIMISTIC_H
+#define ND_GROUPS_SCRIPTS_OPTIMISTIC_H
+#include "groups/scripts/speculate.h"
+#include "groups/txn/participants.h"
+
+typedef struct optimistic_script optimistic_script;
+
+/* Whether this call of the script is worth an attempt. If not, it counts as one of those to be skipped. */
+bool optimistic_admits_call(nd_engine *e, const nd_script *script);
+/* Whether the script has recently run without locks, and read keys of other workers or nodes. */
+bool optimistic_is_expected(const nd_engine *e, const nd_script *script);
+
+/* Starts the request, or returns false if it must take locks. Nothing runs before optimistic_advance. */
+bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to);
+/* Continues the scripts whose replies have arrived. The rows must hold no speculative writes. */
+void optimistic_advance(nd_engine *e);
+/* Takes the reply to a request of the kind ASK_SCRIPT_READ. */
+void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p, size_t n);
+/* Whether a read is outstanding at one of these vShards. Here and in optimistic_free, `o` may be NULL. */
+bool optimistic_awaits_vshards(const optimistic_script *o, uint32_t first, uint32_t last);
+void optimistic_free(optimistic_script *o);
+
+/* ---- for speculate.c, during a run ---- */
+
+bool optimistic_run_is_void(const optimistic_script *o);
+/* Runs a command, or ends the run: with SPECULATE_WAITS for a reply, and with SPECULATE_CHANGES if it needs locks. */
+nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                 nd_reply *reply);
+/* Runs the part of such a command that concerns one vShard. Adds no reply if it ends the run. */
+void optimistic_run_command_part(optimistic_script *o, const command *c, nd_reply *reply);
+#endif
