@@ -156,7 +156,7 @@ static void progress_elsewhere_does_not_hide_a_hung_disk(void)
         pass_time(ws, 100);
     }
     expect(ws, &cs[0], "-UNKNOWN\r\n");
-    expect(ws, &cs[1], "-UNKNOWN\r\n");
+    expect(ws, &cs[1], "-TRYAGAIN\r\n");
     end_all(ws, cs, 3);
 }
 
