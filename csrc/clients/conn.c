@@ -640,7 +640,8 @@ static bool idle_timeout_elapsed(const nd_engine *e, const conn *c)
         return false;
     const uint64_t active_us = c->last_us > c->took_us ? c->last_us : c->took_us;
     int unread = 0; /* input may have arrived during a long turn */
-    return e->now_us > active_us + e->clients->idle_us && (c->full || ioctl(c->fd, SIOCINQ, &unread) != 0 || !unread);
+    return e->now_us > active_us + e->clients->idle_us &&
+           (c->watch_out || ioctl(c->fd, SIOCINQ, &unread) != 0 || !unread);
 }
 
 static bool linger_is_over(const nd_engine *e, const conn *c)

@@ -20,6 +20,6 @@ void latency_report_wait(nd_engine *e, conn *c);
 /* Whether the client waits for the node. */
 static inline bool latency_is_waiting(const conn *c)
 {
-    return (conn_has_unanswered_commands(c) || c->timing.ready_us) && !c->waiting && !(c->full && c->watch_out);
+    return (conn_has_unanswered_commands(c) || c->timing.ready_us) && !c->waiting && !c->watch_out && !c->left_us;
 }
 #endif

@@ -109,6 +109,7 @@ bool session_check_pause(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
         return true;
     conn_save_command(c, argv, argc);
     c->solo = SOLO_WAITS;
+    c->timing.is_voluntary = true; /* an operator has asked for this wait */
     list_push(&k->paused, c->idx);
     return false;
 }

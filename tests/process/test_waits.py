@@ -85,6 +85,19 @@ def test_latency_counts_reads_but_no_wait_that_the_client_asks_for(node, ask):
     assert metric(node, "command_seconds_count") == before + 20
 
 
+def test_a_paused_client_is_no_sign_of_a_slow_node(node, ask):
+    with Connection(node.port, 60) as link, ThreadPoolExecutor(1) as pool:
+        ask("CLIENT", "PAUSE", 50_000, "WRITE")
+        pool.submit(link.call, "SET", "paused", 1)
+        try:
+            wait_for(lambda: b" argv-mem=10 " in ask("CLIENT", "LIST", "TYPE", "normal"), "the paused command", 30)
+            wait_for(
+                lambda: json.loads(ask("LATENCY", "TOP", 600))["limited_by"]["name"] == "none", "no bottleneck", 15
+            )
+        finally:
+            ask("CLIENT", "UNPAUSE")
+
+
 def test_scripts_and_engines_are_in_the_slow_log_and_the_statistics(node, ask):
     ask("FUNCTION", "LOAD", f"#!lua name=reports\nredis.register_function('total', function(KEYS) {WORK} end)")
     ask("CONFIG", "SET", "slowlog-log-slower-than", 0)

@@ -560,6 +560,8 @@ class CommandDispatcher:
     async def _call_async_handler(self, command: PythonCommand, ctx: CommandContext) -> bytes | None:
         if command.name in ENGINE_COMMANDS:
             note_engine_wait(self.host.engine, command.conn, command.gen)
+        elif command.name in sync.HANDLERS:  # a dump takes as long as its data
+            ctx.note_voluntary_wait()
         began_ns = time.monotonic_ns()
         reply = await self._reply_or_error(command, ctx)
         if reply is not None and command.name in TIMED_COMMANDS:
