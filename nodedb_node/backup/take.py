@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node import __version__
+from nodedb_node.backup.disk_guard import DiskGuard
 from nodedb_node.backup.logs import TRIES, LogChanged, LogFile, copy_log, oldest_segment_header
 from nodedb_node.backup.members import (
     CONTENTS,
@@ -85,9 +86,15 @@ class BackupResult(Struct, frozen=True):
 
 
 def take_backup(
-    data_dir: str, target: BackupDestination, bytes_per_second: float, progress: Progress, others: ClusterAccess
+    data_dir: str,
+    target: BackupDestination,
+    bytes_per_second: float,
+    progress: Progress,
+    others: ClusterAccess,
+    floor_bytes: int = 0,
 ) -> BackupResult:
-    """Writes the whole backup. A failure leaves nothing in the target that could be mistaken for one."""
+    """Writes the whole backup. A failure leaves nothing in the target that could be mistaken for one.
+    floor_bytes: the free space that the node needs for its writes."""
     began = time.monotonic()
     with suppress(OSError):  # a read-only directory has no lock to ask
         if running := lock_holder(data_dir):
@@ -95,7 +102,7 @@ def take_backup(
     try:
         head, files, size = _Backup(
             data_dir, target, Throttle(bytes_per_second, progress, estimate_size(data_dir)), others
-        ).run()
+        ).run(floor_bytes)
         target.finish()
     except BaseException:
         target.undo()
@@ -139,13 +146,14 @@ class _Backup:
         # take long to load on a busy machine, so only the thread that moves the bytes has it.
         self._background = ThreadPoolExecutor(1, "backup", os.nice, (NICENESS,))
 
-    def run(self) -> tuple[BackupHeader, int, int]:
+    def run(self, floor_bytes: int) -> tuple[BackupHeader, int, int]:
         node, layout = read_node_identity(self._dir), read_current_layout(self._dir)
         cluster = read_cluster_file(self._dir, node, layout)
         with ExitStack() as stack:
             stack.enter_context(self._background)
             with self._others.with_all_replicas(cluster) if cluster else nullcontext():
                 moment_ms, places, stores, logs = self._snapshot_stores_and_logs(stack, layout, cluster)
+            guard = stack.enter_context(DiskGuard(self._dir, floor_bytes, [store for _, store in stores]))
             oldest_format = FORMAT_WITH_PLACES if places else FORMAT_WITHOUT_PLACES if cluster else FORMAT_ALONE
             head = BackupHeader(
                 format=FORMAT if node.families else oldest_format,
@@ -164,6 +172,7 @@ class _Backup:
             for path, log in logs:
                 self._add_file(os.path.join(path, log.name), log.file, log.length)
                 log.file.close()
+                guard.check()
             for path, store in stores:
                 self._add_file(os.path.join(path, "data.mdb"), store.stream)
                 store.end()

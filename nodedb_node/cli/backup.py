@@ -37,13 +37,15 @@ def command(target: str, config_file: str | None, data_dir: str | None, rate: in
     holds only some of the keys first fetches the rest, and must be running for that.
 
     Exit code 65 when the backup was written but the stored rows are damaged."""
-    path = os.path.abspath(load_config(config_file, settings_from_flags({"data_dir": data_dir})).node.data_dir)
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
+    path = os.path.abspath(config.node.data_dir)
     if target == "-" and sys.stdout.isatty():
         raise StartError(ExitCode.USAGE, "a backup is binary: redirect it to a file or program, as in `backup - >FILE`")
     progress = StatusLine()
     try:
         place: BackupDestination = TarTarget(sys.stdout.buffer) if target == "-" else DirectoryTarget(target)
-        taken = take_backup(path, place, rate << 20, progress, BackupPointFinder(path, config_file, progress.update))
+        others = BackupPointFinder(path, config_file, progress.update)
+        taken = take_backup(path, place, rate << 20, progress, others, config.wal.floor_bytes)
     except OSError as error:
         reason = error.strerror or str(error)
         raise StartError(ExitCode.CANT_CREATE, f"no backup was made: {reason} ({error.filename or target})") from error

@@ -38,6 +38,10 @@ class StoreCopy:
             self.end()
         return self
 
+    def abort(self) -> None:
+        """Releases the snapshot at once, and makes `end` fail. Any thread may call it."""
+        self._reader.kill()
+
     def end(self) -> None:
         """Call it at the end of the stream. Raises OSError if the copy is incomplete."""
         check(reader.wait_for_result(self._reader), f"copy of {self._path}")
