@@ -372,7 +372,7 @@ class StoreSection(Struct, frozen=True):
     log_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        describe_setting("bytes", "Log size per worker that triggers a checkpoint. Bounds the restart time."),
+        describe_setting("bytes", "Log size per worker that triggers a checkpoint. The log grows on while that runs."),
     ] = 256 * MIB
     txn_rows_max: Annotated[
         int,
@@ -387,6 +387,20 @@ class StoreSection(Struct, frozen=True):
     pause_us: Annotated[
         int, Meta(ge=0, le=1_000_000), describe_setting("µs", "Pause between checkpoint transactions, for log syncs.")
     ] = 1_000
+    page_bytes: Annotated[
+        Annotated[int, Meta(ge=4 * KIB, le=32 * KIB)] | Auto,
+        describe_setting(
+            "bytes",
+            "Page size of new stores, and after compact: a power of two. 32 KiB suits volumes with few IOPS. "
+            "auto: that of the host's memory, and compact keeps a store's own.",
+        ),
+    ] = "auto"
+    preload_bytes_max: Annotated[
+        Annotated[int, Meta(ge=0, le=16_384 * GIB)] | Auto,
+        describe_setting(
+            "bytes", "Largest store per worker that is read into the page cache after a start. auto: what fits."
+        ),
+    ] = "auto"
     fetch_threads: Annotated[
         int,
         Meta(ge=0, le=64),

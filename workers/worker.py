@@ -146,9 +146,9 @@ class Worker:
         self.engine = self._build_engine()
         self.events = EventLog(self.engine)
         self.disk = SharedDisk(boot, self.metrics)
-        self.log = recovery.open_log(
-            boot, self.store, self.engine, now_us, native.histogram_pointer(self.metrics, "wal_sync_us"), self.disk
-        )
+        self._preloader = recovery.build_preloader(boot)
+        sync_us = native.histogram_pointer(self.metrics, "wal_sync_us")
+        self.log = recovery.open_log(boot, self.store, self.engine, now_us, sync_us, self.disk, self._preloader)
         self.groups = self.log.groups
         self.turns = TurnRunner(
             self.engine,
@@ -191,7 +191,7 @@ class Worker:
         self.sessions.local_admin.scrub = self._store_health.scrubber.handle_request
         self.checkpointer = recovery.build_checkpointer(boot, self.store, self.log, self.engine)
         self.checkpoint_thread = CheckpointThread(
-            self.checkpointer, self.store, self.place, self.metrics, self.memory.dirty
+            self.checkpointer, self.store, self.place, self.metrics, self.memory.dirty, self._preloader
         )
         self._build_messaging()
         self._build_periodic_work()
@@ -281,6 +281,7 @@ class Worker:
             store=self.store,
             checkpoint_thread=self.checkpoint_thread,
             expiry=KeyExpirer(self.engine, self.turns, self.loop),
+            preloader=self._preloader,
             reclaimer=Reclaimer(self.store, self.checkpointer),
         )
         self._memory_limits = MemoryLimits(

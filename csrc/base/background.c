@@ -16,11 +16,20 @@
 #define GROWTH_MAX 1023
 #define LEASE_MS 500
 #define RECHECK_NS 20000000
-#define HAND_OVER_US 200 /* lets the woken thread take the turn, before this one asks again */
+#define HAND_OVER_US 200      /* lets the woken thread take the turn, before this one asks again */
+#define PACED_RECENT_MS 1000  /* pacing is costly, so it ends sooner than turns do */
+#define PACED_US_MAX 2000000  /* a commit cannot be hurried once it has begun */
+#define PACED_PAGE_NS 1000000 /* assumed until it is measured */
+#define PACED_SLOWDOWN_MAX 12 /* beyond this, the disk empties a queue quickly, or its syncs are costly */
+#define DEBT_FREE_PERCENT 50
+#define BURST_PERCENT_MIN 1 /* both kinds of commits go on, so that their costs stay known */
+#define BURST_PERCENT_MAX 95
+#define EXCESS_BURST_US_MAX 200000 /* bursts on an idle disk are not held against the job later */
 
 typedef struct shared {
     _Atomic uint32_t turn; /* a futex: the time in ms at which the turn began, made odd; 0 = the disk is free */
     _Atomic uint32_t append_us, appended_ms;
+    _Atomic uint32_t paced_turn; /* as `turn`, for paced commits */
 } shared;
 
 static shared *_Atomic node;
@@ -54,26 +63,37 @@ static bool takes_turns(const nd_background_job *job)
     return node != NULL && !job->urgent && node->append_us >= SLOW_APPEND_US && ms_since(node->appended_ms) < RECENT_MS;
 }
 
-uint32_t nd_background_begin_job_turn(const nd_background_job *job)
+static uint32_t take_lease(_Atomic uint32_t *lease, const nd_background_job *job,
+                           bool (*is_needed)(const nd_background_job *))
 {
-    while (takes_turns(job)) {
-        uint32_t held = node->turn;
+    while (is_needed(job)) {
+        uint32_t held = *lease;
         const uint32_t turn = now_ms();
         if (held != 0 && turn - held < LEASE_MS)
-            syscall(SYS_futex, &node->turn, FUTEX_WAIT, held, &(struct timespec){0, RECHECK_NS}, NULL, 0);
-        else if (atomic_compare_exchange_strong(&node->turn, &held, turn))
+            syscall(SYS_futex, lease, FUTEX_WAIT, held, &(struct timespec){0, RECHECK_NS}, NULL, 0);
+        else if (atomic_compare_exchange_strong(lease, &held, turn))
             return turn;
     }
     return 0;
+}
+
+static void release_lease(_Atomic uint32_t *lease, uint32_t turn)
+{
+    if (atomic_compare_exchange_strong(lease, &turn, 0) && syscall(SYS_futex, lease, FUTEX_WAKE, 1, NULL, NULL, 0) > 0)
+        usleep(HAND_OVER_US);
+}
+
+uint32_t nd_background_begin_job_turn(const nd_background_job *job)
+{
+    return node == NULL ? 0 : take_lease(&node->turn, job, takes_turns);
 }
 
 uint32_t nd_background_begin_turn(void) { return nd_background_begin_job_turn(&(nd_background_job){0}); }
 
 void nd_background_end_turn(uint32_t turn)
 {
-    if (turn != 0 && atomic_compare_exchange_strong(&node->turn, &turn, 0) &&
-        syscall(SYS_futex, &node->turn, FUTEX_WAKE, 1, NULL, NULL, 0) > 0)
-        usleep(HAND_OVER_US);
+    if (turn != 0)
+        release_lease(&node->turn, turn);
 }
 
 bool nd_background_turn_has_room(const nd_background_job *job, uint64_t rows, uint64_t bytes)
@@ -91,4 +111,46 @@ void nd_background_resize_turns(nd_background_job *job, uint64_t us)
     const uint64_t now = 1 + (uint64_t)job->growth, fitting = (now * wanted_us + us / 2) / (us + 1);
     const uint64_t times = fitting > 2 * now ? 2 * now : fitting < (now + 1) / 2 ? (now + 1) / 2 : fitting;
     job->growth = times > GROWTH_MAX ? GROWTH_MAX : (uint32_t)times - 1;
+}
+
+/* ---- pacing ---- */
+
+/* Returns the share of the job's time that goes to bursts. */
+static int64_t burst_percent(const nd_background_job *job)
+{
+    const int64_t percent = ((int64_t)job->debt_percent - DEBT_FREE_PERCENT) * 100 / (100 - DEBT_FREE_PERCENT);
+    if (percent > BURST_PERCENT_MAX || job->paced_page_ns > PACED_SLOWDOWN_MAX * job->burst_page_ns)
+        return BURST_PERCENT_MAX;
+    return percent > BURST_PERCENT_MIN ? percent : BURST_PERCENT_MIN;
+}
+
+bool nd_background_wants_pacing(const nd_background_job *job)
+{
+    return takes_turns(job) && ms_since(node->appended_ms) < PACED_RECENT_MS && job->excess_burst_us > 0 &&
+           job->debt_percent < 100;
+}
+
+uint32_t nd_background_begin_paced_turn(nd_background_job *job, uint64_t pages)
+{
+    if (pages * (job->paced_page_ns ? job->paced_page_ns : PACED_PAGE_NS) / 1000 <= PACED_US_MAX)
+        return node == NULL ? 0 : take_lease(&node->paced_turn, job, nd_background_wants_pacing);
+    if (job->paced_page_ns > PACED_PAGE_NS) /* one stall of the disk must not end pacing for ever */
+        job->paced_page_ns -= job->paced_page_ns / 64;
+    return 0;
+}
+
+void nd_background_end_paced_turn(uint32_t turn)
+{
+    if (turn != 0)
+        release_lease(&node->paced_turn, turn);
+}
+
+void nd_background_record_commit(nd_background_job *job, bool paced, uint64_t pages, uint64_t us)
+{
+    uint64_t *cost_ns = paced ? &job->paced_page_ns : &job->burst_page_ns;
+    const uint64_t sample_ns = 1000 * us / (pages ? pages : 1);
+    *cost_ns = *cost_ns ? (3 * *cost_ns + sample_ns) / 4 : sample_ns;
+    job->excess_burst_us += (int64_t)us * ((paced ? 0 : 100) - burst_percent(job)) / 100;
+    if (job->excess_burst_us > EXCESS_BURST_US_MAX)
+        job->excess_burst_us = EXCESS_BURST_US_MAX;
 }

@@ -5,4 +5,7 @@
 
 void cmd_nd_dbkeys(nd_cmd *c);
 void cmd_nd_dropkeys(nd_cmd *c);
+
+#define ND_RECORDS_PART_ROWS 4096u /* row limit of one reply of nd.records */
+void cmd_nd_records(nd_cmd *c);
 #endif

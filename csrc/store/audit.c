@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "store/store_impl.h"
+#include "store/trap.h"
 
 #define BATCH_ROWS 1000 /* rows between two chances for the map to grow, or per write transaction */
 #define BATCH_BYTES (4u << 20)
@@ -74,7 +75,7 @@ static int tally_batch(tally *t, uint32_t slice, uint32_t over, uint64_t *hash)
     const uint64_t bytes_max = t->bytes + BATCH_BYTES;
     const uint32_t turn = nd_background_begin_turn();
     nd_walk w;
-    int rc = nd_walk_open(&w, t->io, t->txn, slice, *hash);
+    int rc = nd_walk_open_ahead(&w, t->io, t->txn, slice, *hash, true);
     for (uint32_t n = 0; rc == 0 && w.more && ((n < BATCH_ROWS && t->bytes < bytes_max) || w.row.hash == *hash); n++) {
         *hash = w.row.hash;
         rc = tally_row(t, slice, over, &w.row);
@@ -104,8 +105,13 @@ static int verify_expiry_index(const tally *t)
     for (;;) {
         nd_expiry_walk w;
         int rc = nd_expiry_walk_open(&w, t->io, t->txn, t->slice, from);
-        for (uint32_t n = 0; rc == 0 && w.more && n < BATCH_ROWS; n++)
+        nd_readahead ahead = {.view = nd_table_view_of(t->txn, "expiry")};
+        for (uint32_t n = 0; rc == 0 && w.more && n < BATCH_ROWS; n++) {
+            MDB_val key, value;
+            if (nd_mdb_cursor_get(w.cursor, &key, &value, MDB_GET_CURRENT) == 0)
+                nd_readahead_advance(&ahead, &key, &value);
             rc = nd_expiry_walk_next(&w);
+        }
         const bool more = w.more && (w.at.ms > from.ms || (w.at.ms == from.ms && w.at.hash > from.hash));
         from = w.at;
         nd_expiry_walk_close(&w);

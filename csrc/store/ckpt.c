@@ -16,8 +16,12 @@
 #define DROP_ROWS_MIN 500 /* rows deleted per transaction: txn_rows_max, clamped to these two */
 #define DROP_ROWS_MAX 10000
 #define DROP_BYTES (64u << 20)
-#define SCAN_ROWS 2000 /* read at a time for a filter or the index of expiry times */
-#define FILTER_PACE 4  /* rows read for filters per row that a checkpoint writes: enough to keep up with growth */
+#define SCAN_ROWS 2000  /* read at a time for a filter or the index of expiry times */
+#define FILTER_PACE 4   /* rows read for filters per row that a checkpoint writes: enough to keep up with growth */
+#define ROWS_AHEAD 16   /* rows whose leaves are requested before they are written */
+#define COMMIT_PAGES 10 /* what any commit writes: headers, branches and the free list */
+#define FREE_BYTES_MIN (16u << 20) /* less free space in the file is not worth its holes */
+#define READER_RETRY_US 3000000
 #define STUCK_RETRY_US 100000
 #define IOPRIO_WHO_PROCESS 1
 #define IOPRIO_BEST_EFFORT_LOWEST ((2 << 13) | 7)
@@ -72,6 +76,32 @@ static int row_write(nd_ckpt *c, nd_wtx *w, const nd_job *job, const nd_href *at
     return nd_quarantine_if_damaged(c->io, job->vshard, rc);
 }
 
+static void request_leaf(nd_ckpt *c, const nd_wtx *w, const nd_job *job, const nd_rec *r)
+{
+    const nd_arg key = {nd_rec_key(r), r->klen};
+    nd_lmdb_request_row(c->io, &w->before, nd_slice_for_row_type(job->head.slice, r->type),
+                        nd_sip13(&c->io->sip, key.ptr, key.len), &key);
+}
+
+/* Requests the leaves of a job that has too few rows to read ahead by itself. */
+static void request_leaves_if_small(nd_ckpt *c, const nd_wtx *w, const nd_job *job)
+{
+    for (uint32_t i = 0; c->reads_disk && job->rows.count <= ROWS_AHEAD && i < job->rows.count; i++)
+        request_leaf(c, w, job, *nd_vec_at(&job->rows, i));
+}
+
+static int write_sorted_rows(nd_ckpt *c, nd_wtx *w, const nd_job *job, uint32_t first, uint32_t end)
+{
+    int rc = 0;
+    uint32_t requested = c->reads_disk && job->rows.count > ROWS_AHEAD ? first : end;
+    for (uint32_t i = first; rc == 0 && i < end; i++) {
+        for (; requested < end && requested < i + ROWS_AHEAD; requested++)
+            request_leaf(c, w, job, c->sorted[requested].rec);
+        rc = row_write(c, w, job, &c->sorted[i]);
+    }
+    return rc;
+}
+
 /* Appends the sorted rows of a damaged vShard to its `damaged-N` file, unless an earlier attempt did. */
 static int spill_damaged_vshard(nd_ckpt *c, nd_wtx *w, nd_job *job)
 {
@@ -95,8 +125,8 @@ static int write_vshard_job(nd_ckpt *c, nd_wtx *w, nd_job *job)
     int rc = sort_job_rows(c, job);
     if (rc == 0 && nd_is_quarantined(c->io, job->vshard))
         rc = spill_damaged_vshard(c, w, job);
-    for (uint32_t i = 0; rc == 0 && !job->spilled && i < job->rows.count; i++)
-        rc = row_write(c, w, job, &c->sorted[i]);
+    if (rc == 0 && !job->spilled)
+        rc = write_sorted_rows(c, w, job, 0, job->rows.count);
     if (rc == 0 && job->slice_drop)
         rc = nd_lmdb_dropped_slice_put(c->io, w, job->slice_drop);
     return rc < 0 ? rc : nd_lmdb_vshard_put(c->io, w, job->vshard, &job->head);
@@ -109,6 +139,7 @@ typedef struct part {
     uint32_t first, end;
     nd_job *job;
     uint32_t row, row_end;
+    uint64_t pages; /* about how many the rows will write */
 } part;
 
 typedef int (*part_fn)(nd_ckpt *c, nd_wtx *w, const part *p);
@@ -116,32 +147,39 @@ typedef int (*part_fn)(nd_ckpt *c, nd_wtx *w, const part *p);
 /* A transaction's largest share of the free disk space: replaced pages are freed only two transactions later. */
 #define TXN_DISK_SHARE 16
 
-/* Ends a transaction. Only the commit writes to the disk, so only that takes a turn. */
-static int end_write_txn(nd_ckpt *c, nd_wtx *w, int rc)
+/* Ends a transaction that writes about so many pages of rows. Only the commit writes to the disk, so only that takes a turn. */
+static int end_write_txn(nd_ckpt *c, nd_wtx *w, uint64_t pages, int rc)
 {
-    const uint32_t turn = rc == 0 ? nd_background_begin_job_turn(&c->turns) : 0;
+    const uint32_t turn = rc == 0 && !w->paced ? nd_background_begin_job_turn(&c->turns) : 0;
     const uint64_t began_us = now_us();
     rc = nd_lmdb_write_end(c->io, w, rc);
-    if (rc == 0 && c->turn_is_full)
+    if (rc == 0 && pages)
+        nd_background_record_commit(&c->turns, w->paced, pages + COMMIT_PAGES, now_us() - began_us);
+    if (rc == 0 && c->turn_is_full && !c->paces)
         nd_background_resize_turns(&c->turns, now_us() - began_us);
     c->turn_is_full = false;
+    c->reads_disk = nd_thread_has_read_disk(&c->disk_reads);
     nd_background_end_turn(turn);
     return rc;
 }
 
 static int run_write_txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
 {
+    /* This wait may be long, so it comes before the write lock, which the loop thread needs now and then. */
+    const uint32_t paced_turn = p->pages && c->paces ? nd_background_begin_paced_turn(&c->turns, p->pages) : 0;
     int rc = -EOVERFLOW;
     for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
         nd_wtx w;
         rc = nd_lmdb_write_begin(c->io, bytes, &w);
         if (rc < 0)
-            return rc;
+            break;
+        w.paced = paced_turn != 0;
         rc = nd_lmdb_save_next_slice_number(c->io, &w, c->slice_next);
         if (rc == 0)
             rc = fn(c, &w, p);
-        rc = end_write_txn(c, &w, rc);
+        rc = end_write_txn(c, &w, p->pages, rc);
     }
+    nd_background_end_paced_turn(paced_turn);
     return rc;
 }
 
@@ -169,8 +207,14 @@ static uint64_t estimate_txn_bytes(const nd_ckpt *c, uint64_t rows, uint64_t byt
 static int write_vshard_jobs(nd_ckpt *c, nd_wtx *w, const part *p)
 {
     int rc = 0;
-    for (uint32_t i = p->first; rc == 0 && i < p->end; i++)
+    for (uint32_t i = p->first, next = i, rows_ahead = 0; rc == 0 && i < p->end; i++) {
+        for (; next < p->end && rows_ahead < c->jobs[i].rows.count + ROWS_AHEAD; next++) {
+            request_leaves_if_small(c, w, &c->jobs[next]);
+            rows_ahead += c->jobs[next].rows.count;
+        }
         rc = write_vshard_job(c, w, &c->jobs[i]);
+        rows_ahead -= c->jobs[i].rows.count;
+    }
     return rc == 0 && p->end == c->job_count ? write_group_headers(c, w) : rc;
 }
 
@@ -200,10 +244,7 @@ static int drop_staging_slice(nd_ckpt *c, nd_wtx *w, const part *p)
 
 static int merge_rows(nd_ckpt *c, nd_wtx *w, const part *p)
 {
-    int rc = 0;
-    for (uint32_t i = p->row; rc == 0 && i < p->row_end; i++)
-        rc = row_write(c, w, p->job, &c->sorted[i]);
-    return rc;
+    return write_sorted_rows(c, w, p->job, p->row, p->row_end);
 }
 
 static int finish_staged_merge(nd_ckpt *c, nd_wtx *w, const part *p)
@@ -258,24 +299,39 @@ static bool stop_requested(nd_ckpt *c)
     return stop;
 }
 
-/* Whether a transaction of this size may take more rows. */
-static bool txn_has_room(nd_ckpt *c, uint64_t rows, uint64_t bytes, uint64_t disk_bytes)
+uint64_t nd_ckpt_txn_leaves_max(const nd_ckpt *c)
 {
-    c->turn_is_full = !nd_background_turn_has_room(&c->turns, rows, bytes);
+    const uint64_t bytes = (uint64_t)c->cfg->txn_rows_max * ND_SMALL_PAGE_BYTES;
+    return (bytes > c->cfg->txn_bytes_max ? bytes : c->cfg->txn_bytes_max) / c->io->page_bytes;
+}
+
+/* Returns about how many pages a transaction writes that copies so many leaves, and has so many bytes of rows. */
+static uint64_t written_pages(const nd_ckpt *c, uint64_t leaves, uint64_t bytes)
+{
+    return leaves + bytes / c->io->page_bytes;
+}
+
+/* Whether a transaction of this size may take more rows. */
+static bool txn_has_room(nd_ckpt *c, uint64_t rows, uint64_t leaves, uint64_t bytes, uint64_t disk_bytes)
+{
+    c->turn_is_full = c->paces ? written_pages(c, leaves, bytes) >= ND_BACKGROUND_PACED_PAGES
+                               : !nd_background_turn_has_room(&c->turns, rows, bytes);
     return !c->turn_is_full && rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max &&
-           estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
+           leaves < nd_ckpt_txn_leaves_max(c) && estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
+}
+
+static struct timespec time_after_us(uint64_t us)
+{
+    const uint64_t at_us = now_us() + us;
+    return (struct timespec){(time_t)(at_us / 1000000), (long)(at_us % 1000000) * 1000};
 }
 
 /* Pauses between transactions, unless the thread is stopped. */
 static void pause_for_us(nd_ckpt *c, uint64_t us)
 {
-    struct timespec until;
     if (us == 0)
         return;
-    clock_gettime(CLOCK_MONOTONIC, &until); /* this clock never steps back */
-    uint64_t ns = (uint64_t)until.tv_nsec + us * 1000;
-    until.tv_sec += (time_t)(ns / 1000000000);
-    until.tv_nsec = (long)(ns % 1000000000);
+    const struct timespec until = time_after_us(us);
     pthread_mutex_lock(&c->lock);
     while (!c->stop && pthread_cond_timedwait(&c->wake, &c->lock, &until) == 0)
         ;
@@ -310,11 +366,14 @@ static int write_rows_in_batches(nd_ckpt *c, nd_job *job, part_fn fn, bool mergi
 {
     int rc = 0;
     for (part p = {.job = job}; rc == 0 && p.row < job->rows.count; p.row = p.row_end) {
-        uint64_t bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
-        for (p.row_end = p.row; p.row_end < job->rows.count &&
-                                (p.row_end == p.row || txn_has_room(c, p.row_end - p.row, bytes, disk_bytes));
-             p.row_end++)
+        uint64_t leaves = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
+        c->paces = nd_background_wants_pacing(&c->turns);
+        do {
             bytes += sizeof(nd_rec) + c->sorted[p.row_end].rec->klen + c->sorted[p.row_end].rec->vlen;
+            p.row_end++;
+            leaves = merging ? (uint64_t)(p.row_end - p.row) * job->leaves / job->rows.count : 0;
+        } while (p.row_end < job->rows.count && txn_has_room(c, p.row_end - p.row, leaves, bytes, disk_bytes));
+        p.pages = written_pages(c, leaves, bytes);
         uint64_t need = estimate_txn_bytes(c, p.row_end - p.row, bytes);
         if (stop_requested(c))
             return -ECANCELED;
@@ -351,12 +410,15 @@ static int write_staged_job(nd_ckpt *c, uint32_t number)
 static uint32_t write_small_jobs(nd_ckpt *c, uint32_t first, int *rc)
 {
     part p = {.first = first, .end = first};
-    uint64_t rows = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
+    uint64_t rows = 0, leaves = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
+    c->paces = nd_background_wants_pacing(&c->turns);
     while (p.end < c->job_count && !c->jobs[p.end].stage &&
-           (p.end == first || txn_has_room(c, rows, bytes, disk_bytes))) {
+           (p.end == first || txn_has_room(c, rows, leaves, bytes, disk_bytes))) {
+        leaves += c->jobs[p.end].leaves;
         rows += c->jobs[p.end].rows.count + 1;
         bytes += c->jobs[p.end++].rows.bytes;
     }
+    p.pages = written_pages(c, leaves, bytes);
     do /* each failure marks one more vShard, whose rows then avoid LMDB */
         *rc = run_write_txn(c, estimate_txn_bytes(c, rows, bytes), write_vshard_jobs, &p);
     while (*rc == ND_STORE_DAMAGED);
@@ -383,7 +445,8 @@ static int write_checkpoint(nd_ckpt *c)
         /* Release order: once the loop thread sees the count, this thread is done with the jobs' records. */
         atomic_store_explicit(&c->committed, end, memory_order_release);
         first = end;
-        build_filters(c, FILTER_PACE * (rows < c->cfg->txn_rows_max ? rows : c->cfg->txn_rows_max));
+        if (!(c->turns.urgent && c->reads_disk)) /* otherwise the filters' reads would hold up writers */
+            build_filters(c, FILTER_PACE * (rows < c->cfg->txn_rows_max ? rows : c->cfg->txn_rows_max));
         if (first < c->job_count)
             pause_for_us(c, c->cfg->pause_us);
     } while (first < c->job_count);
@@ -418,14 +481,38 @@ static int run_maintenance_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
     if (rc < 0)
         return rc;
     rc = nd_quarantine_if_damaged(c->io, ND_MARK_FILE, chore(c, &w));
-    rc = end_write_txn(c, &w, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
+    rc = end_write_txn(c, &w, 0, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
     return rc == 0 ? 1 : rc == -ENOENT ? 0 : rc == -EOVERFLOW ? 1 : rc;
+}
+
+/* Whether the file takes half as much again as its pages in use. What the next transactions will reuse does not count. */
+static bool has_too_many_free_pages(nd_ckpt *c)
+{
+    uint64_t used, allocated;
+    return nd_lmdb_file_usage(c->io, &used, &allocated) &&
+           allocated > used + used / 2 + FREE_BYTES_MIN + 3 * c->cfg->txn_bytes_max;
+}
+
+/* LMDB reuses its oldest free pages first, so holes fill again, and have to be punched again. */
+static int punch_holes_if_due(nd_ckpt *c)
+{
+    if (atomic_exchange(&c->punches, false)) {
+        c->punch_page = 0;
+    } else if (c->punch_page == 0) {
+        if (!has_too_many_free_pages(c))
+            return 0;
+        c->awaits_reader = nd_lmdb_has_old_reader(c->io);
+        if (c->awaits_reader)
+            return 0;
+    }
+    return nd_lmdb_punch_step(c->io, &c->punch_page);
 }
 
 /* Runs the next maintenance step. Free pages are released last, because only then do those of a large deletion form
  * long runs. */
 static int run_maintenance_step(nd_ckpt *c)
 {
+    c->awaits_reader = false;
     if (nd_is_quarantined(c->io, ND_MARK_FILE)) /* deleting in a damaged tree could spread the damage */
         return 0;
     int rc = run_maintenance_txn(c, delete_dropped_slices);
@@ -433,9 +520,8 @@ static int run_maintenance_step(nd_ckpt *c)
         rc = run_maintenance_txn(c, build_expiry_index_step);
     if (rc != 0 && rc != -ENOSPC)
         return rc;
-    /* An unreachable free-space target releases all free pages. */
-    return nd_lmdb_release_free_pages(c->io,
-                                      atomic_exchange(&c->punches, false) ? UINT64_MAX / 4 : c->cfg->floor_bytes);
+    rc = nd_lmdb_release_free_pages(c->io, c->cfg->floor_bytes);
+    return rc != 0 ? rc : punch_holes_if_due(c);
 }
 
 /* ---- the thread ---- */
@@ -451,6 +537,7 @@ static void run_requested_checkpoint(nd_ckpt *c)
     uint64_t start = now_us();
     c->turns.growth = 0; /* these rows may cost more than the last ones */
     c->turns.fastest_us = 0;
+    c->reads_disk = true;
     int result = nd_damage_marks_sync(c->io);
     if (result == 0)
         result = write_checkpoint(c);
@@ -495,7 +582,11 @@ static void *thread_main(void *arg)
     while (!c->stop) {
         bool wanted = c->requested, drops = c->has_drops && c->error == 0;
         if (!wanted && !drops && !has_pending_filter_builds(c)) {
-            pthread_cond_wait(&c->wake, &c->lock);
+            const struct timespec until = time_after_us(READER_RETRY_US);
+            if (!c->awaits_reader)
+                pthread_cond_wait(&c->wake, &c->lock);
+            else if (pthread_cond_timedwait(&c->wake, &c->lock, &until) != 0)
+                c->has_drops = true;
             continue;
         }
         c->requested = c->has_drops = false;

@@ -33,6 +33,7 @@ typedef struct nd_job {
     uint32_t vshard;
     uint32_t slice_drop; /* slice to delete; 0 = none */
     uint32_t stage;      /* staging slice, if the rows are too many for one transaction; else 0 */
+    uint32_t leaves;     /* about how many of the file's pages the rows will copy */
     nd_vshard_head head;
     bool slice_durable; /* set by the loop thread: the slice was in LMDB before this job */
     bool spilled;       /* set by the checkpoint thread: the rows are in the `damaged-N` file (quarantine.h) */
@@ -70,6 +71,11 @@ typedef struct nd_ckpt {
     _Atomic bool punches; /* requests that holes be punched for all free pages */
     nd_background_job turns;
     bool turn_is_full; /* the turn's size has limited the next transaction */
+    bool paces;        /* the next transaction is sized for a paced commit */
+    bool reads_disk;   /* the last transaction had to read pages, so the next asks for them ahead */
+    long disk_reads;
+    uint64_t punch_page; /* where the punching of holes goes on; 0 = none is in progress */
+    bool awaits_reader;  /* the file has too many free pages, but a reader still needs some */
     uint64_t duration_us;
     nd_href *sorted; /* the current job's rows, sorted by hash */
     size_t sorted_max;
@@ -77,6 +83,8 @@ typedef struct nd_ckpt {
     _Atomic uint32_t builds_asked, builds_done;
 } nd_ckpt;
 
+/* Returns the most pages that a transaction should copy. LMDB keeps them in memory until it commits. */
+uint64_t nd_ckpt_txn_leaves_max(const nd_ckpt *c);
 int nd_ckpt_start(nd_ckpt *c, nd_lmdb *io, const nd_store_cfg *cfg);
 void nd_ckpt_stop(nd_ckpt *c);    /* waits for the transaction in flight */
 void nd_ckpt_request(nd_ckpt *c); /* set jobs, groups and slice_next first */

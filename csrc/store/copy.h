@@ -8,7 +8,7 @@
 #include "base/nd.h"
 
 /* cffi:begin */
-/* Writes the environment in directory `path` to fd, without its free pages: 0 or -errno (-EPIPE: the reader has
+/* Writes the environment in directory `path` to the pipe fd, without its free pages: 0 or -errno (-EPIPE: the reader has
  * closed). The snapshot is taken before the first byte. Blocks. -EAGAIN: a process with the same id, in another PID
  * namespace, has it open. */
 int nd_store_copy(const char *path, int fd);

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "store/page_cache.h"
 #include "store/store_impl.h"
 
 #define MARKS 65536u             /* slots in the table of recent fetches; a power of two */
@@ -72,6 +73,7 @@ typedef struct nd_fetcher {
     request *newest;
     uint32_t fast_reads; /* consecutive fast reads, up to FAST_READS_TRUSTED */
     nd_fetch_stats stats;
+    long disk_reads; /* for nd_store_has_read_disk */
     uint16_t pages_read[ND_VSHARDS];
     uint32_t marks[MARKS]; /* what was fetched lately, by hash; a collision costs a fetch or a wait */
 } nd_fetcher;
@@ -102,18 +104,21 @@ static void request_free(request *r)
 }
 
 /* Returns true if the read did not wait for the disk. A read is also slow when its thread is preempted, so a slow one
- * counts only if the thread has had a major page fault since its last slow read. */
+ * counts only if the thread has read from disk since its last slow read. */
 static bool was_page_cache_hit(uint64_t began_ns, uint32_t rows, uint32_t bytes)
 {
-    static _Thread_local long major_faults;
-    struct rusage usage;
-    if (nd_clock_ns(CLOCK_MONOTONIC) - began_ns < FAST_READ_NS + (uint64_t)rows * FAST_ROW_NS + bytes)
-        return true;
-    if (getrusage(RUSAGE_THREAD, &usage) != 0)
-        return false;
-    const long before = major_faults;
-    major_faults = usage.ru_majflt;
-    return major_faults == before;
+    static _Thread_local long disk_reads;
+    return nd_clock_ns(CLOCK_MONOTONIC) - began_ns < FAST_READ_NS + (uint64_t)rows * FAST_ROW_NS + bytes ||
+           !nd_thread_has_read_disk(&disk_reads);
+}
+
+/* A large page would otherwise be read in several parts, one after the other. */
+static void request_large_leaf(nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t place, const nd_arg *key)
+{
+    if (io->page_bytes <= ND_SMALL_PAGE_BYTES)
+        return;
+    const nd_table_view rows = nd_table_view_of(txn, "rows");
+    nd_lmdb_request_row(io, &rows, slice, place, key);
 }
 
 /* ---- the threads ---- */
@@ -121,7 +126,7 @@ static bool was_page_cache_hit(uint64_t began_ns, uint32_t rows, uint32_t bytes)
 static void prefetch_range(nd_lmdb *io, MDB_txn *txn, const job *j)
 {
     nd_walk walk;
-    int rc = nd_walk_open(&walk, io, txn, j->slice, j->place);
+    int rc = nd_walk_open_ahead(&walk, io, txn, j->slice, j->place, false);
     for (uint32_t i = 0; rc == 0 && walk.more && i < j->rows + RANGE_ROWS_BEYOND; i++)
         rc = nd_walk_next(&walk);
     nd_walk_close(&walk);
@@ -137,8 +142,10 @@ static bool run_job(nd_lmdb *io, const request *r, job *j)
     const uint64_t began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     if (j->rows) {
         prefetch_range(io, txn, j);
-    } else if (nd_lmdb_row_get(io, txn, j->slice, j->place, &(nd_arg){r->keys + j->key_at, j->key_len}, &row) == 1) {
-        j->loads = row.len <= LOAD_BYTES_MAX;
+    } else {
+        const nd_arg key = {r->keys + j->key_at, j->key_len};
+        request_large_leaf(io, txn, j->slice, j->place, &key);
+        j->loads = nd_lmdb_row_get(io, txn, j->slice, j->place, &key, &row) == 1 && row.len <= LOAD_BYTES_MAX;
     }
     const bool fast = was_page_cache_hit(began_ns, j->rows, row.len);
     nd_lmdb_shared_read_end(io, txn);
@@ -352,10 +359,10 @@ static bool add_deferred_read(nd_fetcher *f, const nd_fetch_read *read)
     return true;
 }
 
-/* Also fetches the start of the next vShards if the scan wants more rows than its own vShard has. */
+/* Also fetches the start of the next vShards if the scan wants more rows than its own vShard has left. */
 static void prefetch_next_vshards(nd_store *s, const nd_fetch_read *scan)
 {
-    uint64_t rows = s->vs[scan->vshard].keys.count;
+    uint64_t rows = s->vs[scan->vshard].keys.count * ((~scan->place >> 48) + 1) >> 16; /* hashes are uniform */
     for (uint32_t i = scan->vshard + 1; i < ND_VSHARDS && i <= scan->vshard + VSHARDS_AHEAD && rows < scan->rows; i++) {
         const nd_vs *v = &s->vs[i];
         if (v->owned && nd_space_disk_only_rows(&v->keys) &&
@@ -417,6 +424,35 @@ bool nd_store_fetch_deferred_reads(nd_store *s, void *owner)
     pthread_mutex_unlock(&f->lock);
     pthread_cond_signal(&f->wake);
     return true;
+}
+
+bool nd_store_has_read_disk(nd_store *s) { return s->fetcher && nd_thread_has_read_disk(&s->fetcher->disk_reads); }
+
+void nd_store_request_deferred_reads(nd_store *s)
+{
+    nd_fetcher *f = s->fetcher;
+    request *r = f->noted;
+    f->began = f->defers = false;
+    f->noted = NULL;
+    if (!r)
+        return;
+    if (nd_lmdb_read_begin(&s->io) == 0) {
+        nd_table_view rows = nd_table_view_of(s->io.reader, "rows");
+        const uint32_t depth = rows.depth;
+        for (rows.depth = depth > 1 ? depth - 1 : 1; rows.depth <= depth; rows.depth++) /* the lowest branches first */
+            for (const job *j = r->jobs; j < r->jobs + r->n; j++)
+                nd_lmdb_request_row(&s->io, &rows, j->slice, j->place, &(nd_arg){r->keys + j->key_at, j->key_len});
+        nd_lmdb_read_end(&s->io);
+    }
+    request_free(r);
+}
+
+void nd_store_defer_scan(nd_store *s, uint32_t vshard, uint64_t cursor, uint32_t rows)
+{
+    const nd_vs *v = &s->vs[vshard];
+    nd_fetch_read read = {.vshard = vshard, .slice = v->slice, .place = cursor & ~ND_SCAN_FREE_BITS, .rows = rows};
+    if (v->owned)
+        (void)nd_fetch_try_defer_read(s, &read);
 }
 
 /* ---- finished requests ---- */

@@ -15,18 +15,19 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "store/quarantine.h"
 
 #define FORMAT_BYTES 52 /* u32 version, sip k0 k1, sip2 k0 k1, u64 opens, u64 indexed */
 #define MAP_BYTES_MIN ((uint64_t)1 << 20)
-#define READERS_MAX 190 /* LMDB's default, and one for each fetch thread */
+#define READERS_MAX 190        /* LMDB's default, and one for each fetch thread */
+#define PUNCH_STEP_NS 50000000 /* how long one step of punching holes keeps writers out */
 #define GROW_TRIES 16
 #define OPEN_PAGES 256 /* upper bound on the pages written when the store is opened */
 
 /* Earlier versions may split a page larger than 4 KiB so that the new row fits neither half (ITS#9806). The transaction then fails
  * with MDB_PAGE_FULL whenever it is tried. */
 #define LARGE_PAGES_VERSION (9 << 8 | 30)
-#define SMALL_PAGE_BYTES 4096
 
 static _Atomic int last_failure;
 
@@ -281,7 +282,7 @@ static int env_open(void *arg)
         rc = mdb_env_info(io->env, &info);
     if (rc != 0)
         return errno_from_lmdb(rc);
-    if (stat.ms_psize > SMALL_PAGE_BYTES && nd_lmdb_version() < LARGE_PAGES_VERSION)
+    if (stat.ms_psize > ND_SMALL_PAGE_BYTES && nd_lmdb_version() < LARGE_PAGES_VERSION)
         return -EPROTO;
     io->page_bytes = stat.ms_psize;
     io->map_bytes = info.me_mapsize;
@@ -391,7 +392,8 @@ static int foreign_env_open(void *arg)
     nd_trap_install(io->env);
     mdb_env_set_maxdbs(io->env, 3);
     mdb_env_set_maxreaders(io->env, READERS_MAX);
-    rc = errno_from_lmdb(mdb_env_open(io->env, io->path, MDB_RDONLY | MDB_NOTLS, 0600));
+    rc = errno_from_lmdb(
+        mdb_env_open(io->env, io->path, MDB_RDONLY | MDB_NOTLS | (io->salvaging ? 0 : MDB_NORDAHEAD), 0600));
     if (rc == 0)
         rc = begin_foreign_read(io, &txn);
     if (rc == 0) {
@@ -491,6 +493,8 @@ int nd_lmdb_write_begin(nd_lmdb *io, uint64_t bytes, nd_wtx *w)
         rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, 0, &w->txn));
     if (rc == 0)
         rc = as_store_corruption(errno_from_lmdb(nd_mdb_cursor_open(w->txn, io->rows, &w->rows)));
+    if (rc == 0)
+        w->before = nd_table_view_of(w->txn, "rows");
     if (rc < 0) {
         if (w->txn)
             mdb_txn_abort(w->txn);
@@ -526,10 +530,30 @@ static void punch_uncommitted_tail(const nd_lmdb *io)
         (void)fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, end, file.st_size - end);
 }
 
-/* A commit reads only LMDB's own tables, so damage there belongs to no vShard. */
-static int commit_write_txn(nd_lmdb *io, MDB_txn *txn)
+/* Commits through a descriptor with O_DSYNC in place of LMDB's own, so that each write ends before the next begins, and
+ * reports its own error. LMDB seeks before it writes, so the descriptor must not change during the commit. */
+static int commit_paced(const nd_lmdb *io, MDB_txn *txn)
 {
-    const int rc = errno_from_lmdb(nd_mdb_commit(txn));
+    char name[32];
+    int fd = -1;
+    (void)mdb_env_get_fd(io->env, &fd);
+    snprintf(name, sizeof name, "/proc/self/fd/%d", fd);
+    const int plain = fcntl(fd, F_DUPFD_CLOEXEC, 0), synced = open(name, O_RDWR | O_DSYNC | O_CLOEXEC);
+    const bool swapped = plain >= 0 && synced >= 0 && dup3(synced, fd, O_CLOEXEC) == fd;
+    const int rc = nd_mdb_commit(txn);
+    if (swapped) /* if this fails, later commits are only slower */
+        (void)dup3(plain, fd, O_CLOEXEC);
+    if (plain >= 0)
+        close(plain);
+    if (synced >= 0)
+        close(synced);
+    return rc;
+}
+
+/* A commit reads only LMDB's own tables, so damage there belongs to no vShard. */
+static int commit_write_txn(nd_lmdb *io, const nd_wtx *w)
+{
+    const int rc = errno_from_lmdb(w->paced ? commit_paced(io, w->txn) : nd_mdb_commit(w->txn));
     io->commits += rc == 0;
     if (nd_lmdb_is_damage(rc))
         nd_quarantine_vshard(io, ND_MARK_FILE);
@@ -544,7 +568,7 @@ int nd_lmdb_write_end(nd_lmdb *io, nd_wtx *w, int rc)
     if (rc < 0)
         mdb_txn_abort(w->txn);
     else
-        rc = commit_write_txn(io, w->txn);
+        rc = commit_write_txn(io, w);
     if (rc == 0 && w->version > io->version)
         io->version = w->version;
     if (io->version < FORMAT_SUMS) /* a transaction that was to raise the format has failed */
@@ -638,19 +662,33 @@ static void add_free_list_pages(page_set *set, const void *row)
             set->bits[word_at(row, i) / 8] |= 1 << word_at(row, i) % 8;
 }
 
-/* Punches holes until the disk has `bytes` free. Even a small hole may take 1 ms, so each is as long as possible. */
-static int punch_holes_until_free(const nd_lmdb *io, const page_set *set, uint64_t bytes)
+typedef struct punching {
+    nd_lmdb *io;
+    uint64_t free_bytes, ns; /* it stops when the disk has so much free, or after so long */
+    uint64_t page;           /* where it goes on; 0 once it has ended */
+    MDB_txn *txn;
+    page_set set;
+} punching;
+
+/* Even a small hole may take 1 ms, so each is as long as possible, and none is punched twice. */
+static int punch_holes(punching *p)
 {
-    int fd, rc = errno_from_lmdb(mdb_env_get_fd(io->env, &fd));
-    for (size_t first = 0, end; rc == 0 && first < set->pages; first = end + 1) {
-        for (end = first; has_page(set, end);)
+    const uint64_t began_ns = nd_clock_ns(CLOCK_MONOTONIC);
+    int fd, rc = errno_from_lmdb(mdb_env_get_fd(p->io->env, &fd));
+    size_t first = p->page;
+    p->page = 0;
+    for (size_t end; rc == 0 && !p->page && first < p->set.pages; first = end + 1) {
+        for (end = first; has_page(&p->set, end);)
             end++;
         if (end == first)
             continue;
-        if (!is_free_space_below(io, bytes))
+        if (!is_free_space_below(p->io, p->free_bytes))
             break;
-        const off_t off = (off_t)(first * io->page_bytes), len = (off_t)((end - first) * io->page_bytes);
-        rc = fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, off, len) == 0 ? 0 : -errno;
+        const off_t off = (off_t)(first * p->io->page_bytes), len = (off_t)((end - first) * p->io->page_bytes);
+        if (lseek(fd, off, SEEK_DATA) < off + len)
+            rc = fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, off, len) == 0 ? 0 : -errno;
+        if (rc == 0 && nd_clock_ns(CLOCK_MONOTONIC) - began_ns > p->ns)
+            p->page = end;
     }
     return rc == -EOPNOTSUPP ? 0 : rc;
 }
@@ -667,56 +705,102 @@ static int track_oldest_reader(const char *line, void *oldest)
 
 /* Collects the free pages that LMDB could overwrite in its next transaction: those freed before the last transaction
  * and before the oldest open reader. */
-static int free_pages_find(nd_lmdb *io, MDB_txn *txn, page_set *set)
+static int free_pages_find(void *arg)
 {
-    size_t oldest = mdb_txn_id(txn);
+    punching *p = arg;
+    size_t oldest = mdb_txn_id(p->txn);
     MDB_cursor *c;
     MDB_val key, row;
-    mdb_reader_list(io->env, track_oldest_reader, &oldest);
-    int rc = mdb_cursor_open(txn, 0, &c); /* the free list is database 0; its keys are the transactions that freed */
+    mdb_reader_list(p->io->env, track_oldest_reader, &oldest);
+    int rc = mdb_cursor_open(p->txn, 0, &c); /* the free list is database 0; its keys are the transactions that freed */
     if (rc != 0)
         return errno_from_lmdb(rc);
     while ((rc = mdb_cursor_get(c, &key, &row, MDB_NEXT)) == 0 && word_at(key.mv_data, 0) < oldest)
-        add_free_list_pages(set, row.mv_data);
+        add_free_list_pages(&p->set, row.mv_data);
     mdb_cursor_close(c);
     return rc == MDB_NOTFOUND ? 0 : errno_from_lmdb(rc);
 }
 
 /* Punches holes for free pages, unless memory is short. The caller holds write_lock, so that no page is reused
  * meanwhile. */
-static int free_pages_punch(nd_lmdb *io, uint64_t bytes)
+static int free_pages_punch(punching *p)
 {
-    MDB_txn *txn;
     MDB_envinfo info;
-    int rc = errno_from_lmdb(mdb_env_info(io->env, &info));
+    int rc = errno_from_lmdb(mdb_env_info(p->io->env, &info));
     if (rc < 0)
         return rc;
-    page_set set = {calloc(info.me_last_pgno / 8 + 1, 1), info.me_last_pgno + 1};
-    if (!set.bits)
+    p->set = (page_set){calloc(info.me_last_pgno / 8 + 1, 1), info.me_last_pgno + 1};
+    if (!p->set.bits) {
+        p->page = 0;
         return 0;
-    rc = nd_lmdb_snapshot(io, &txn);
+    }
+    rc = nd_lmdb_snapshot(p->io, &p->txn);
     if (rc == 0) {
-        rc = free_pages_find(io, txn, &set);
-        mdb_txn_abort(txn);
+        rc = nd_quarantine_if_damaged(p->io, ND_MARK_FILE, call_with_fault_trap(free_pages_find, p));
+        mdb_txn_abort(p->txn);
     }
     if (rc == 0)
-        rc = punch_holes_until_free(io, &set, bytes);
-    free(set.bits);
+        rc = punch_holes(p);
+    free(p->set.bits);
+    return rc;
+}
+
+static int write_nothing_new(nd_lmdb *io, nd_wtx *w, void *unused)
+{
+    (void)unused;
+    return nd_lmdb_save_next_slice_number(io, w, 0);
+}
+
+static int run_punching(punching *p)
+{
+    /* An empty transaction makes the most recently freed pages eligible. */
+    int rc = p->page ? 0 : nd_lmdb_write(p->io, OPEN_PAGES * (uint64_t)p->io->page_bytes, write_nothing_new, NULL);
+    if (rc < 0 && rc != -ENOSPC)
+        return rc;
+    pthread_mutex_lock(&p->io->write_lock);
+    rc = free_pages_punch(p);
+    pthread_mutex_unlock(&p->io->write_lock);
     return rc;
 }
 
 int nd_lmdb_release_free_pages(nd_lmdb *io, uint64_t floor_bytes)
 {
-    nd_wtx w;
     if (!is_free_space_below(io, 2 * floor_bytes)) /* waiting for the floor itself would let writes be refused first */
         return 0;
-    int rc = nd_lmdb_write_begin(io, OPEN_PAGES * (uint64_t)io->page_bytes, &w);
-    if (rc == 0) /* an empty transaction makes the most recently freed pages eligible */
-        rc = nd_lmdb_write_end(io, &w, nd_lmdb_save_next_slice_number(io, &w, 0));
-    if (rc < 0 && rc != -ENOSPC)
-        return rc == -EOVERFLOW ? 1 : rc;
-    pthread_mutex_lock(&io->write_lock);
-    rc = free_pages_punch(io, 4 * floor_bytes);
-    pthread_mutex_unlock(&io->write_lock);
-    return rc;
+    return run_punching(&(punching){.io = io, .free_bytes = 4 * floor_bytes, .ns = UINT64_MAX});
+}
+
+int nd_lmdb_punch_step(nd_lmdb *io, uint64_t *page)
+{
+    punching p = {.io = io, .free_bytes = UINT64_MAX, .ns = PUNCH_STEP_NS, .page = *page};
+    const int rc = run_punching(&p);
+    *page = p.page;
+    return rc < 0 ? rc : p.page != 0;
+}
+
+bool nd_lmdb_file_usage(nd_lmdb *io, uint64_t *used, uint64_t *allocated)
+{
+    MDB_txn *txn;
+    struct stat file;
+    if (nd_lmdb_shared_read_begin(io, &txn) < 0)
+        return false;
+    const nd_table_view meta = nd_table_view_of(txn, "meta");
+    *used = (meta.pages + nd_table_view_of(txn, "rows").pages + nd_table_view_of(txn, "expiry").pages) * io->page_bytes;
+    nd_lmdb_shared_read_end(io, txn);
+    if (!meta.map || fstat(meta.fd, &file) != 0)
+        return false;
+    *allocated = (uint64_t)file.st_blocks * 512;
+    return true;
+}
+
+bool nd_lmdb_has_old_reader(nd_lmdb *io)
+{
+    MDB_txn *txn;
+    if (nd_lmdb_shared_read_begin(io, &txn) < 0)
+        return false;
+    const size_t newest = mdb_txn_id(txn);
+    size_t oldest = newest;
+    mdb_reader_list(io->env, track_oldest_reader, &oldest);
+    nd_lmdb_shared_read_end(io, txn);
+    return oldest < newest;
 }

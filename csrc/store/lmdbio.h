@@ -15,8 +15,10 @@
 
 #include "base/database.h"
 #include "base/hash.h"
+#include "store/readahead.h"
 #include "store/rowhash.h"
 
+#define ND_SMALL_PAGE_BYTES 4096
 #define ND_ROW_KEY_SHORT_MAX 400 /* longer keys are stored under a second hash */
 #define ND_ROW_KEY_BYTES_MAX 415
 #define ND_SLICE_PAGES 0x80000000u    /* flag in a slice number: selects its pages */
@@ -84,8 +86,10 @@ typedef struct nd_vshard_head {
 typedef struct nd_wtx {
     MDB_txn *txn;
     MDB_cursor *rows;
-    uint64_t bytes;   /* upper bound on the disk space that the transaction needs */
-    uint32_t version; /* the format version that its rows need */
+    uint64_t bytes;       /* upper bound on the disk space that the transaction needs */
+    uint32_t version;     /* the format version that its rows need */
+    nd_table_view before; /* the rows as they were when the transaction began */
+    bool paced;           /* the commit keeps only one write in flight */
 } nd_wtx;
 
 /* A row whose key and head are verified. */
@@ -103,6 +107,7 @@ typedef struct nd_walk {
     bool more; /* row is valid, but its value only after nd_walk_verify */
     nd_disk_row row;
     nd_found found;
+    nd_readahead ahead;
 } nd_walk;
 
 /* A position in a slice's index of expiry times. */
@@ -177,8 +182,15 @@ void nd_lmdb_shared_read_end(nd_lmdb *io, MDB_txn *txn);
 /* Reads and verifies a row. If it is absent, verifies the keys on both sides, because a damaged key must not read as
  * absent. */
 int nd_lmdb_row_get(nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash, const nd_arg *key, nd_disk_row *out);
+/* Requests the row's leaf from the kernel (readahead.h). */
+void nd_lmdb_request_row(const nd_lmdb *io, const nd_table_view *rows, uint32_t slice, uint64_t hash,
+                         const nd_arg *key);
+/* Calls nd_request_range for a walk from `hash` on. Large values are requested whole if `bytes` limits the range. */
+uint64_t nd_lmdb_request_rows(MDB_txn *txn, uint32_t slice, uint64_t hash, uint64_t rows, uint64_t bytes);
 /* Walk the rows of a slice in order of their hash, from `hash` on. */
 int nd_walk_open(nd_walk *w, nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash);
+/* Like nd_walk_open, for a long walk in a read transaction: it requests the pages ahead, with large values if `values`. */
+int nd_walk_open_ahead(nd_walk *w, nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash, bool values);
 int nd_walk_next(nd_walk *w);
 int nd_walk_verify(const nd_walk *w); /* reads the row's whole value */
 /* Move to the row after `key` (of this hash), or to the first row of a higher hash when it is gone. */
@@ -198,8 +210,13 @@ int nd_lmdb_write_end(nd_lmdb *io, nd_wtx *w, int rc);
 /* Runs fn in a write transaction, and again if the map was too small. */
 int nd_lmdb_write(nd_lmdb *io, uint64_t bytes, int (*fn)(nd_lmdb *, nd_wtx *, void *), void *ctx);
 uint64_t nd_lmdb_disk_bytes(const nd_lmdb *io); /* free disk space, or UINT64_MAX if unknown */
-/* If less than 2 × floor_bytes of the disk is free, punches holes for free pages until 4 × is. 1 = call again. */
+/* If less than 2 × floor_bytes of the disk is free, punches holes for free pages until 4 × is. */
 int nd_lmdb_release_free_pages(nd_lmdb *io, uint64_t floor_bytes);
+/* Punches holes for the free pages from *page on, which is 0 at first and at the end, for a bounded time. 1 = call again. */
+int nd_lmdb_punch_step(nd_lmdb *io, uint64_t *page);
+/* Tells the bytes of the tables' pages, and those that the file takes on disk. Returns false if they are unknown. */
+bool nd_lmdb_file_usage(nd_lmdb *io, uint64_t *used, uint64_t *allocated);
+bool nd_lmdb_has_old_reader(nd_lmdb *io); /* whether a reader keeps freed pages from being reused */
 /* Put and delete also update the expiry index. With `fresh`, put returns -EEXIST if the key exists. */
 int nd_lmdb_row_put(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_disk_row *row, bool fresh);
 int nd_lmdb_row_del(nd_lmdb *io, nd_wtx *w, uint32_t slice, uint64_t hash, const nd_arg *key);

@@ -66,6 +66,34 @@ static void encode_long_key(row_key *k, const nd_lmdb *io, uint32_t slice, uint6
     k->len = 24;
 }
 
+/* ---- reading ahead ---- */
+
+/* Returns the key before all rows of this hash. */
+static MDB_val encode_position(row_key *k, uint32_t slice, uint64_t hash)
+{
+    encode_key_prefix(k, slice, hash, 0);
+    return (MDB_val){12, k->bytes};
+}
+
+void nd_lmdb_request_row(const nd_lmdb *io, const nd_table_view *rows, uint32_t slice, uint64_t hash, const nd_arg *key)
+{
+    row_key rk;
+    if (key->len > ND_ROW_KEY_SHORT_MAX)
+        encode_long_key(&rk, io, slice, hash, key, 0);
+    else
+        encode_short_key(&rk, io, slice, hash, key);
+    const MDB_val k = {rk.len, rk.bytes};
+    nd_request_leaf(rows, &k);
+}
+
+uint64_t nd_lmdb_request_rows(MDB_txn *txn, uint32_t slice, uint64_t hash, uint64_t rows, uint64_t bytes)
+{
+    row_key rk;
+    const MDB_val from = encode_position(&rk, slice, hash);
+    const nd_table_view view = nd_table_view_of(txn, "rows");
+    return nd_request_range(&view, &from, rows, bytes, bytes != UINT64_MAX);
+}
+
 /* ---- verified reads ---- */
 
 /* The checksum of LMDB's key, the length of LMDB's value, and the first head_len bytes of that. */
@@ -364,22 +392,33 @@ int nd_lmdb_row_del(nd_lmdb *io, nd_wtx *w, uint32_t slice, uint64_t hash, const
 static int update_walk_state(nd_walk *w, int found)
 {
     w->more = found == 1 && w->found.slice == w->slice;
+    if (w->more && w->ahead.view.map)
+        nd_readahead_advance(&w->ahead, &w->found.k, &w->found.v);
     return found < 0 ? found : 0;
 }
 
 int nd_walk_open(nd_walk *w, nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash)
 {
-    uint8_t from[12];
+    row_key from;
     *w = (nd_walk){.io = io, .slice = slice};
     int rc = errno_from_lmdb(nd_mdb_cursor_open(txn, io->rows, &w->cursor));
     if (rc < 0)
         return rc;
-    put_big_endian(from, slice, 4);
-    put_big_endian(from + 4, hash, 8);
-    const MDB_val k = {sizeof from, from};
+    const MDB_val k = encode_position(&from, slice, hash);
     rc = update_walk_state(w, seek_row_at_or_after(io, w->cursor, &k, &w->found, &w->row));
     if (rc < 0)
         nd_walk_close(w);
+    return rc;
+}
+
+int nd_walk_open_ahead(nd_walk *w, nd_lmdb *io, MDB_txn *txn, uint32_t slice, uint64_t hash, bool values)
+{
+    row_key rk;
+    const MDB_val from = encode_position(&rk, slice, hash);
+    const nd_table_view view = nd_table_view_of(txn, "rows");
+    nd_request_leaf(&view, &from);
+    const int rc = nd_walk_open(w, io, txn, slice, hash);
+    w->ahead = (nd_readahead){.view = view, .values = values};
     return rc;
 }
 
@@ -420,7 +459,7 @@ int nd_lmdb_scan_key_hashes(nd_lmdb *io, uint32_t slice, uint64_t *hash, uint64_
     int rc = nd_lmdb_shared_read_begin(io, &txn);
     if (rc < 0)
         return rc;
-    for (rc = nd_walk_open(&w, io, txn, slice, *hash); rc == 0 && w.more && *rows; rc = nd_walk_next(&w)) {
+    for (rc = nd_walk_open_ahead(&w, io, txn, slice, *hash, false); rc == 0 && w.more && *rows; rc = nd_walk_next(&w)) {
         fn(ctx, w.row.hash);
         --*rows;
     }

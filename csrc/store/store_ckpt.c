@@ -7,9 +7,11 @@
 #include <errno.h>
 #include <unistd.h>
 
+#include "store/debt.h"
 #include "store/store_impl.h"
 
-#define EVICT_HUGE 32 /* rows examined per call */
+#define EVICT_HUGE 32         /* rows examined per call */
+#define ROW_OVERHEAD_BYTES 36 /* what a row takes in a leaf besides its key and value */
 
 /* ---- freeze ---- */
 
@@ -59,6 +61,15 @@ static const nd_store_group *group_find(const nd_ckpt *c, const uint16_t at[ND_G
 
 static bool vshard_is_dirty(const nd_vs *v) { return v->owned && (v->dirty.count > 0 || v->slice_drop != 0); }
 
+/* Each changed row copies a leaf, until all leaves of the vShard are copied. Leaves are about two thirds full. */
+static uint32_t estimate_copied_leaves(const nd_store *s, const nd_vs *v)
+{
+    const uint64_t rows = v->keys.count + v->pages.count;
+    const uint64_t all =
+        1 + (nd_store_vshard_bytes(s, (uint32_t)(v - s->vs)) + rows * ROW_OVERHEAD_BYTES) * 3 / 2 / s->io.page_bytes;
+    return all < v->dirty.count ? (uint32_t)all : v->dirty.count;
+}
+
 static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g)
 {
     if (v->slice == 0) {
@@ -67,12 +78,16 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
     }
     /* Rows that a split took from their group may be ahead of a new group that has applied nothing. */
     const uint64_t index = g->applied_index > v->applied_index ? g->applied_index : v->applied_index;
-    const bool staged = v->dirty.count > 1 && v->dirty.bytes > s->cfg.txn_bytes_max;
+    const uint32_t leaves = estimate_copied_leaves(s, v);
+    const bool has_large_pages = s->io.page_bytes > ND_SMALL_PAGE_BYTES;
+    const bool staged = v->dirty.count > 1 && (v->dirty.bytes > s->cfg.txn_bytes_max ||
+                                               (has_large_pages && leaves > nd_ckpt_txn_leaves_max(&s->ckpt)));
     *job = (nd_job){
         .rows = v->dirty,
         .vshard = (uint32_t)(v - s->vs),
         .slice_drop = v->slice_drop,
         .stage = staged ? s->slice_next++ | (v->slice & ND_SLICE_ADJACENT) : 0,
+        .leaves = leaves,
         .slice_durable = v->slice_durable,
         .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
                  v->pages.count, v->orphans, v->numbered},
@@ -132,6 +147,13 @@ int nd_store_checkpoint_fd(nd_store *s) { return s->ckpt.event_fd; }
 int nd_store_checkpoint_thread(nd_store *s) { return s->ckpt.thread_id; }
 
 void nd_store_set_checkpoint_urgent(nd_store *s, bool urgent) { s->ckpt.turns.urgent = urgent; }
+
+void nd_store_set_checkpoint_debt(nd_store *s, uint32_t percent)
+{
+    const uint64_t limit = s->room < s->cfg.memory_bytes_max ? s->room : s->cfg.memory_bytes_max;
+    const uint64_t own = (s->dirty_bytes + s->frozen_bytes) / (limit / 100 + 1);
+    s->ckpt.turns.debt_percent = own > 100 ? 100 : own > percent ? (uint32_t)own : percent;
+}
 
 /* Raises each vShard's applied index to its group's after a checkpoint, even if it had nothing to write. */
 static void advance_applied_indexes(nd_store *s)

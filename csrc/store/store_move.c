@@ -5,11 +5,10 @@
  * install never ended; commit is one transaction that names it and drops the old slice.
  */
 #include <errno.h>
-#include <sys/mman.h>
-#include <unistd.h>
 
 #include "base/clock.h"
 #include "store/install.h"
+#include "store/page_cache.h"
 #include "store/store_impl.h"
 #include "store/tree_tail.h"
 
@@ -17,10 +16,7 @@
 #define GROW_TRIES 16
 #define RUN_TXN_BYTES_MAX (16u << 20) /* the log's syncs may wait behind a transaction's */
 #define RUN_TXN_DISK_SHARE 32         /* a transaction's largest share of the free disk space */
-#define TAIL_SHARE 16            /* an install moves at most 1/16 as many bytes aside as it appends (tree_tail.h) */
-#define NEARBY_BYTES (64u << 10) /* rows that are this close in the file count as a sequential read */
-#define READAHEAD_STEP_BYTES (64u << 10)
-#define READAHEAD_BYTES_MAX (1u << 20)
+#define TAIL_SHARE 16 /* an install moves at most 1/16 as many bytes aside as it appends (tree_tail.h) */
 
 struct nd_vshard_export {
     nd_store *s;
@@ -29,10 +25,10 @@ struct nd_vshard_export {
     uint32_t vshard;
     uint64_t rows_left, sum_left; /* what remains of the header's count and state hash */
     uint32_t slice;               /* the slice being read, keys and then pages; 0 = no rows */
+    uint64_t pages;               /* how many of the rows are pages of collections */
     bool started;
-    uintptr_t read_end, readahead_end; /* addresses in the map: the ends of the last row and of the readahead */
-    uint64_t sequential_bytes;         /* size of the rows since the last jump in the file */
-    uint64_t hash;                     /* hash of the last row returned */
+    nd_page_wait wait;
+    uint64_t hash; /* hash of the last row returned */
     uint32_t key_len;
     uint8_t key[ND_KEY_BYTES_MAX];
 };
@@ -99,6 +95,7 @@ int nd_vshard_export_open(nd_store *s, uint32_t vshard, nd_vshard_export **out, 
     }
     c->slice = head.slice;
     c->rows_left = head.count + head.pages;
+    c->pages = head.pages;
     c->sum_left = head.hash;
     *applied_index = head.applied_index;
     *count = head.count;
@@ -118,21 +115,17 @@ static void chunk_encode_row(uint8_t *buf, const nd_disk_row *row)
         memcpy(buf + CHUNK_ROW_BYTES + row->key.len, row->val, row->len);
 }
 
-/* Reads ahead while the rows lie in sequence in the file. The map has no readahead of its own, so every uncached page would
- * wait for the disk. The window grows with the sequence, so scattered rows cause few needless reads. */
-static void export_read_ahead(nd_vshard_export *c, const nd_disk_row *row, uint64_t bytes)
+bool nd_vshard_export_is_cached(nd_vshard_export *c, uint64_t bytes)
 {
-    const uintptr_t at = (uintptr_t)row->val;
-    if (at + NEARBY_BYTES < c->read_end || at > c->read_end + NEARBY_BYTES)
-        c->sequential_bytes = c->readahead_end = 0;
-    const uint64_t window =
-        4 * c->sequential_bytes < READAHEAD_BYTES_MAX ? 4 * c->sequential_bytes : READAHEAD_BYTES_MAX;
-    c->read_end = at + row->len;
-    c->sequential_bytes += bytes;
-    if (c->readahead_end < at)
-        c->readahead_end = at & ~((uintptr_t)getpagesize() - 1);
-    for (; c->readahead_end + READAHEAD_STEP_BYTES <= at + window; c->readahead_end += READAHEAD_STEP_BYTES)
-        (void)madvise((void *)c->readahead_end, READAHEAD_STEP_BYTES, MADV_WILLNEED);
+    const uint64_t keys_left = c->rows_left > c->pages ? c->rows_left - c->pages : 0;
+    const uint32_t slice = keys_left ? c->slice : c->slice | ND_SLICE_PAGES;
+    if (c->rows_left == 0)
+        return true;
+    pthread_mutex_lock(&c->io->map_lock);
+    const uint64_t missing = nd_lmdb_request_rows(c->txn, slice, slice == c->slice ? c->hash : 0,
+                                                  2 + (keys_left ? keys_left : c->rows_left), bytes);
+    pthread_mutex_unlock(&c->io->map_lock);
+    return nd_page_wait_is_over(c->s, &c->wait, missing);
 }
 
 static int64_t export_fill_chunk(nd_vshard_export *c, nd_walk *w, uint8_t *buf, uint64_t cap)
@@ -143,7 +136,6 @@ static int64_t export_fill_chunk(nd_vshard_export *c, nd_walk *w, uint8_t *buf, 
         const uint64_t bytes = CHUNK_ROW_BYTES + (uint64_t)w->row.key.len + w->row.len;
         if (bytes > cap - used)
             return used > 0 ? (int64_t)used : -ENOBUFS;
-        export_read_ahead(c, &w->row, bytes);
         if ((rc = nd_walk_verify(w)) < 0)
             break;
         chunk_encode_row(buf + used, &w->row);
@@ -164,7 +156,7 @@ static int64_t export_next_rows(nd_vshard_export *c, uint8_t *buf, uint64_t cap)
     nd_walk w;
     int64_t rc = 0;
     pthread_mutex_lock(&c->io->map_lock);
-    rc = nd_walk_open(&w, c->io, c->txn, c->slice, c->hash);
+    rc = nd_walk_open_ahead(&w, c->io, c->txn, c->slice, c->hash, true);
     if (rc == 0) {
         nd_arg key = {c->key, c->key_len};
         if (c->started)

@@ -10,6 +10,7 @@
 
 #define RANDOM_TRIES 100
 #define RANDOM_ROWS_MAX 100000 /* most hidden rows to skip, about 10 ms of work */
+#define LONG_SCAN_ROWS 1024    /* shorter scans are fetched beforehand, or are samples */
 #define DUE_AGAIN_MS 1000
 #define CURSOR_STEP (ND_SCAN_FREE_BITS + 1) /* 2^24 steps in a vShard */
 
@@ -73,7 +74,7 @@ static void merge_close(merge *m)
     m->cold = false;
 }
 
-static int merge_open(merge *m, nd_store *s, nd_vs *v, uint64_t hash)
+static int merge_open(merge *m, nd_store *s, nd_vs *v, uint64_t hash, bool reads_ahead)
 {
     m->s = s;
     m->v = v;
@@ -88,7 +89,8 @@ static int merge_open(merge *m, nd_store *s, nd_vs *v, uint64_t hash)
     if (rc < 0)
         return rc;
     m->cold = true;
-    rc = nd_walk_open(&m->disk, &s->io, s->io.reader, v->slice, hash);
+    rc = reads_ahead ? nd_walk_open_ahead(&m->disk, &s->io, s->io.reader, v->slice, hash, false)
+                     : nd_walk_open(&m->disk, &s->io, s->io.reader, v->slice, hash);
     if (rc == 0)
         rc = skip_shadowed_disk_rows(m);
     if (rc < 0)
@@ -146,7 +148,7 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
     nd_fetch_read read = {.vshard = vshard, .slice = v->slice, .place = from, .rows = rows_max ? rows_max : 1};
     if (nd_space_disk_only_rows(&v->keys) && nd_fetch_try_defer_read(s, &read))
         return ND_STORE_DEFERRED;
-    int rc = merge_open(&m, s, v, from);
+    int rc = merge_open(&m, s, v, from, rows_max >= LONG_SCAN_ROWS);
     if (rc < 0)
         return rc;
     while ((rc = merge_next(&m, &next)) == 1) {
@@ -184,7 +186,7 @@ static int first_visible_key_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t 
 {
     merge m;
     merged next;
-    int rc = merge_open(&m, s, v, hash);
+    int rc = merge_open(&m, s, v, hash, false);
     if (rc < 0)
         return rc;
     uint32_t rows = 0;

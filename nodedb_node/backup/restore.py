@@ -25,6 +25,9 @@ from nodedb_node.backup.members import PART as PART_NAME
 from nodedb_node.backup.newdir import new_data_dir
 from nodedb_node.backup.targets import Member, write_and_sync_file
 from nodedb_node.host.datadir import make_dirs, sync_dir
+from nodedb_node.lmdb_format import PAGE_SIZES, read_page_bytes
+from nodedb_node.native.salvage import copy_with_page_size
+from nodedb_node.native.store import supports_large_pages
 
 Writer = Callable[[str, bytes], None]
 
@@ -77,6 +80,13 @@ def with_head_checked(members: Iterator[Member], judge: Callable[[BackupHeader],
         yield name, data
 
 
+def _shrink_unsupported_pages(store: str) -> None:
+    """Converts a store whose pages this host's LMDB can read, but not write."""
+    if not supports_large_pages() and read_page_bytes(store) in PAGE_SIZES[1:]:
+        copy_with_page_size(store, os.path.join(store, "data.mdb"), PAGE_SIZES[0])
+        os.remove(os.path.join(store, "lock.mdb"))
+
+
 def restore(
     members: Iterator[Member], data_dir: str, finish: Callable[[str, BackupHeader], None] = lambda directory, head: None
 ) -> tuple[BackupHeader, Manifest]:
@@ -95,6 +105,8 @@ def restore(
             if not file.parts:
                 write(file.path, b"")
             os.truncate(place, file.length)
+            if file.path.endswith("/store/data.mdb"):
+                _shrink_unsupported_pages(os.path.dirname(place))
         for base, _, _ in os.walk(partial):
             sync_dir(base)
         finish(partial, head)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 from contextlib import suppress
+from functools import partial
 
 import click
 
@@ -15,7 +16,10 @@ from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import settings_from_flags
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import locked, read_current_layout, read_node_identity, sync_dir
+from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.native.copy import StoreCopy
+from nodedb_node.native.salvage import copy_with_page_size
+from nodedb_node.native.store import require_page_size
 
 MIB = 1 << 20
 
@@ -26,32 +30,40 @@ MIB = 1 << 20
 def command(config_file: str | None, data_dir: str | None) -> int:
     """Shrink the files of a stopped node to the size of its data.
 
-    The disk needs room for a copy of one worker's data. In a cluster, compact one node at a time."""
-    path = os.path.abspath(load_config(config_file, settings_from_flags({"data_dir": data_dir})).node.data_dir)
+    It also converts them to [store] page_bytes, if that is set. The disk needs room for a copy of one worker's data. In
+    a cluster, compact one node at a time."""
+    config = load_config(config_file, settings_from_flags({"data_dir": data_dir}))
+    path = os.path.abspath(config.node.data_dir)
+    page_bytes = 0 if config.store.page_bytes == "auto" else config.store.page_bytes
+    if page_bytes:
+        require_page_size(page_bytes)
     read_node_identity(path)
     with locked(path):
         layout = read_current_layout(path)
         for worker in range(layout.workers):
             store = os.path.join(path, f"layout-{layout.number}", f"worker-{worker}", "store")
             try:
-                before, after = _compact_store(store)
+                before, after = _compact_store(store, page_bytes)
             except OSError as error:
                 raise StartError(ExitCode.IO, f"{store} stays as it was: {error.strerror or error}") from error
             click.echo(f"worker {worker}: {before / MIB:.1f} MiB -> {after / MIB:.1f} MiB")
     return ExitCode.OK.value
 
 
-def _compact_store(store: str) -> tuple[int, int]:
-    """Rewrites a store's file, and returns its size before and after."""
+def _compact_store(store: str, page_bytes: int) -> tuple[int, int]:
+    """Rewrites a store's file, and returns its size before and after. With page_bytes 0, its page size stays."""
     data, copied = os.path.join(store, "data.mdb"), os.path.join(store, "data.mdb.compact")
     before = os.stat(data)
     try:
-        with open(copied, "wb") as file, StoreCopy(store) as copy:
+        if page_bytes and page_bytes != read_page_bytes(store):
+            copy_with_page_size(store, copied, page_bytes)
+        else:
+            with open(copied, "wb", opener=partial(os.open, mode=0o600)) as target, StoreCopy(store) as copy:
+                shutil.copyfileobj(copy.stream, target, MIB)
+                copy.end()
+        with open(copied, "rb") as file:
             os.fchmod(file.fileno(), before.st_mode)
             os.fchown(file.fileno(), before.st_uid, before.st_gid)
-            shutil.copyfileobj(copy.stream, file, MIB)
-            copy.end()
-            file.flush()
             os.fsync(file.fileno())
         os.remove(os.path.join(store, "lock.mdb"))  # the lock file describes the old file, which a backup may have open
         os.replace(copied, data)

@@ -390,7 +390,11 @@ class Engine:
         """Applies log entries. Returns {group: index} for the groups that stopped at an entry that this version cannot
         apply. Calls `make_room` whenever dirty rows fill the store's memory; without it, the replay ends there."""
         done = 0
-        while (done := done + check(lib.nd_engine_replay(self.handle, records + done, n - done), "replay")) < n:
+        while done < n:
+            count = lib.nd_engine_prepare_replay(self.handle, records + done, n - done)
+            done += check(lib.nd_engine_replay(self.handle, records + done, count), "replay")
+            if done == n or not self.is_store_full():
+                continue
             if make_room is None:
                 break
             make_room()

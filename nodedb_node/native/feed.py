@@ -71,6 +71,10 @@ class ChangeFeed:
         """Sends the scanned rows again, for a second process. Their vShards still count as scanned."""
         lib.nd_engine_feed_start_copy(self._handle, self.number)
 
+    def awaits_disk(self) -> bool:
+        """Whether the scan has paused until its next rows arrive from disk."""
+        return bool(lib.nd_engine_feed_awaits_disk(self._handle, self.number))
+
     def is_copying(self) -> bool:
         return bool(lib.nd_engine_feed_is_copying(self._handle, self.number))
 

@@ -44,6 +44,10 @@ class VShardSnapshot:
     def __exit__(self, *_: object) -> None:
         lib.nd_vshard_export_close(self._handle)
 
+    def is_cached(self, size_bytes: int) -> bool:
+        """Whether `read` would not wait for the disk. Otherwise it requests pages; ask again after PAGE_POLL_S."""
+        return bool(lib.nd_vshard_export_is_cached(self._handle, size_bytes))
+
     def read(self, size_bytes: int) -> bytes:
         """Returns the next whole rows, b"" after the last. They take more than size_bytes only if the first one does:
         a row has no bound of its own, since a reply that ONCE keeps may hold any number of values."""

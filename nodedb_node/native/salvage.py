@@ -1,12 +1,16 @@
 """csrc/store/salvage.h: copies what is readable of a damaged store. Does I/O."""
 
+import errno
 import os
 import re
+import shutil
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
+from nodedb_node.lmdb_format import PAGE_SIZES, create_empty_file, read_page_bytes
 from nodedb_node.native.shm import check
+from nodedb_node.native.store import supports_large_pages
 from nodedb_node.partition import VSHARDS
 
 
@@ -48,8 +52,11 @@ def _add_failed_writes(saved: SalvageResult, source: str, target: str | None) ->
     return saved._replace(doubtful=sorted(keys.difference(saved.lost).union(saved.doubtful)), has_failed_writes=True)
 
 
-def salvage(source: str, target: str, accepts_loss: bool) -> list[SalvageResult]:
-    """Fills the empty directory `target`. Unless the loss is accepted, damaged vShards stay marked in it."""
+def salvage(source: str, target: str, accepts_loss: bool, page_bytes: int | None = None) -> list[SalvageResult]:
+    """Fills the empty directory `target`. Unless the loss is accepted, damaged vShards stay marked in it. By default
+    it gets the source's page size."""
+    if page_bytes := page_bytes or read_page_bytes(source):
+        create_empty_file(target, page_bytes if supports_large_pages() else PAGE_SIZES[0])
     out, found, what = ffi.new("nd_salvage **"), ffi.new("nd_salvaged *"), f"copy of the store {source}"
     check(lib.nd_salvage_open(os.fsencode(source), os.fsencode(target), accepts_loss, out), what)
     try:
@@ -64,3 +71,17 @@ def salvage(source: str, target: str, accepts_loss: bool) -> list[SalvageResult]
         return damaged
     finally:
         lib.nd_salvage_close(out[0])
+
+
+def copy_with_page_size(store: str, file: str, page_bytes: int) -> None:
+    """Replaces `file` by a synced copy of the store's file with other pages. Each vShard is verified against its count
+    and hash. Raises OSError, and changes nothing, if one is damaged."""
+    scratch = f"{store}.new"  # a worker's start deletes it after an interruption
+    shutil.rmtree(scratch, ignore_errors=True)
+    os.mkdir(scratch)
+    try:
+        if damaged := salvage(store, scratch, accepts_loss=False, page_bytes=page_bytes):
+            raise OSError(errno.EUCLEAN, f"{len(damaged)} vShards are damaged, so the page size cannot change", store)
+        os.replace(os.path.join(scratch, "data.mdb"), file)
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)

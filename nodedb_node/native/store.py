@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.lmdb_format import ForeignFormat, refuse_foreign_format
+from nodedb_node.lmdb_format import PAGE_SIZES, ForeignFormat, refuse_foreign_format
 from nodedb_node.native.shm import check, last_lmdb_error_text
 from nodedb_node.partition import VSHARDS
 
@@ -42,6 +42,7 @@ class GroupCut(NamedTuple):
 
 
 GROUP_STATE_BYTES_MAX = 1 << 20
+PAGE_POLL_S = 0.002  # how often a walk looks for the pages that it has requested (csrc/store/page_cache.h)
 FENCE_OPEN: int = lib.ND_FENCE_OPEN
 FENCE_LOADING: int = lib.ND_FENCE_LOADING
 SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # the pseudo group number under which the splits are stored
@@ -72,6 +73,26 @@ def require_own_lmdb() -> None:
     if (version := lmdb_version()) >= (0, 9, 90):  # the prerelease of 1.0
         line = f"LMDB {'.'.join(map(str, version))} is loaded, whose file format is not that of the stores"
         raise StartError(ExitCode.CONFIG, f"{line}; install LMDB 0.9, or name its directory in LD_LIBRARY_PATH")
+
+
+def supports_large_pages() -> bool:
+    return lmdb_version() >= (0, 9, 30)
+
+
+def require_page_size(page_bytes: int) -> None:
+    """Raises StartError if the loaded library cannot write pages of this size."""
+    if page_bytes not in PAGE_SIZES:
+        raise StartError(ExitCode.CONFIG, f"[store] page_bytes must be a power of two, not {page_bytes}")
+    if page_bytes > PAGE_SIZES[0] and not supports_large_pages():
+        line = (
+            f"[store] page_bytes = {page_bytes} needs LMDB 0.9.30, but {'.'.join(map(str, lmdb_version()))} is loaded"
+        )
+        raise StartError(ExitCode.CONFIG, f"{line}; see docs/deploy.md, Large pages")
+
+
+def load_into_page_cache(fd: int, at: int, end: int) -> None:
+    """Reads a part of a file, in turns with the node's other background work. It blocks."""
+    lib.nd_page_cache_load(fd, at, end)
 
 
 class WriterThread(Protocol):
@@ -114,6 +135,8 @@ class Store:
         self.handle: Any = out[0]
         self.txn_bytes_max = config.txn_bytes_max
         self.writer: WriterThread | None = None  # the thread that writes an install's rows
+        self.checkpoint_is_awaited = False  # an install or a copy waits for the running checkpoint, or for the next
+        self.snapshot_awaits_pages = False
         self.stats: Any = ffi.new("nd_store_stats *")
         self._data, self._length = ffi.new("const uint8_t **"), ffi.new("uint32_t *")
 
@@ -312,6 +335,10 @@ class Store:
         """An urgent checkpoint does not take turns with the node's other background work."""
         lib.nd_store_set_checkpoint_urgent(self.handle, urgent)
 
+    def set_checkpoint_debt(self, debt: float) -> None:
+        """Sets how much of its limit the log has used. The checkpoint's share of the disk rises with it."""
+        lib.nd_store_set_checkpoint_debt(self.handle, round(100 * min(1.0, debt)))
+
     def checkpoint_fd(self) -> int:
         return int(lib.nd_store_checkpoint_fd(self.handle))
 
@@ -319,6 +346,7 @@ class Store:
         """Polls the checkpoint: True if it is durable, False if it is running, None if the disk is full (retry
         later)."""
         code = lib.nd_store_checkpoint_end(self.handle)
+        self.checkpoint_is_awaited &= code == 0
         if code == -errno.ENOSPC:
             return None
         return check(code, "checkpoint") == 1

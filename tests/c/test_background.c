@@ -42,6 +42,21 @@ static uint64_t settled_turn_us(uint64_t sync_us, uint64_t row_us)
     return us;
 }
 
+/* Returns the percentage of its time that a job with this debt spends in bursts, on a disk with these costs. */
+static uint64_t burst_share(uint32_t debt_percent, uint64_t pages, uint64_t burst_page_us)
+{
+    nd_background_job job = {.debt_percent = debt_percent};
+    uint64_t us[2] = {0};
+    for (int i = 0; i < 20000; i++) {
+        const uint32_t turn = nd_background_begin_paced_turn(&job, pages);
+        const uint64_t took_us = pages * (turn ? 1000 : burst_page_us);
+        nd_background_record_commit(&job, turn != 0, pages, took_us);
+        nd_background_end_paced_turn(turn);
+        us[turn != 0] += took_us;
+    }
+    return (100 * us[0] + (us[0] + us[1]) / 2) / (us[0] + us[1]);
+}
+
 int main(void)
 {
     nd_background_job job = {0};
@@ -61,6 +76,12 @@ int main(void)
     ND_ASSERT(settled_turn_us(4000, 5) > 15000 && settled_turn_us(4000, 5) < 25000); /* rows that share pages */
     ND_ASSERT(settled_turn_us(4000, 333) < 200000);                                  /* a request for each row */
     ND_ASSERT(settled_turn_us(50000, 5) > 90000);                                    /* a costly sync */
+
+    ND_ASSERT(burst_share(0, 256, 333) == 1);
+    for (uint32_t debt = 60; debt <= 100; debt += 10)
+        ND_ASSERT(burst_share(debt, 256, 333) == 2 * (debt - 50));
+    ND_ASSERT(burst_share(0, 256, 10) >= 94);    /* the disk empties a queue quickly */
+    ND_ASSERT(burst_share(0, 5000, 333) == 100); /* a paced commit would take too long */
 
     ND_ASSERT(nd_background_begin_turn() != 0); /* its holder dies */
     ND_ASSERT(pthread_create(&threads[0], NULL, take_turns, &job) == 0);

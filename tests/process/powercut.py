@@ -22,6 +22,7 @@ from tests.process.node import Node
 from tests.process.recorder import Outcome, Recorder, longest_gap, shared_targets, worker_targets
 from tests.process.scene import new_node
 from tests.seeds import run_seed
+from tests.storage.rows import PAGE_BYTES
 
 IMAGE_MIB = 768
 """The image holds the log segments of only a few starts, so the checkpoint after each restart must free old ones."""
@@ -37,7 +38,7 @@ def run(cuts: int, seed: int, workers: int = 2, settings: dict[str, object] | No
     rng = random.Random(seed)
     disk = LoopFilesystem(IMAGE_MIB)
     node = new_node(disk.path / "node", workers, wal__segment_bytes=20 << 20, store__dirty_bytes_max=1 << 20)
-    node.settings |= settings or {}
+    node.settings |= {"store.page_bytes": PAGE_BYTES or "auto"} | (settings or {})
     past: list[Recorder] = []
     pauses = []
     try:

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from nodedb_node.lmdb_format import read_page_bytes
+from nodedb_node.native.store import supports_large_pages
 from tests.process.node import Node, wait_for
 
 pytestmark = pytest.mark.process
@@ -36,3 +38,12 @@ def test_a_node_returns_what_deleted_keys_took_and_compact_shortens_its_file(tmp
         link = node.start().client()
         assert link.dbsize() == KEYS // KEPT_EVERY + 1
         assert all(link.get(n) == bytes([n % 256]) * VALUE_BYTES for n in range(0, KEYS, KEPT_EVERY))
+        node.stop()
+        node.settings["store.page_bytes"] = "32KiB"
+        done = node.run("compact")
+        if supports_large_pages():
+            assert done.returncode == 0 and read_page_bytes(str(file.parent)) == 32768, done.stderr
+            link = node.start().client()
+            assert all(link.get(n) == bytes([n % 256]) * VALUE_BYTES for n in range(0, KEYS, KEPT_EVERY))
+        else:
+            assert done.returncode and "needs LMDB 0.9.30" in done.stderr

@@ -1,11 +1,13 @@
 """A store with rows in it, without a node around: entries are made by hand and replayed."""
 
+import os
 import select
 import struct
 from contextlib import closing
 from pathlib import Path
 
 from nodedb_node._native import ffi
+from nodedb_node.lmdb_format import create_empty_file
 from nodedb_node.native import wal
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.kernels import slot_of_key
@@ -13,6 +15,7 @@ from nodedb_node.native.store import GroupCut, Store, StoreConfig
 from workers.commands.table import build_cmdtab
 
 GROUPS = 256  # four vShards each
+PAGE_BYTES = int(os.environ.get("STORE_PAGE_BYTES", "0"))  # of new stores; 0 leaves it to LMDB
 SET = 1  # id of the command
 
 
@@ -22,6 +25,8 @@ def vshards_of(group: int) -> list[int]:
 
 def open_store(path: Path, groups: list[int], txn_bytes_max: int = 1 << 20, pause_us: int = 0) -> Store:
     path.mkdir(exist_ok=True)
+    if PAGE_BYTES and not (path / "data.mdb").exists():
+        create_empty_file(str(path), PAGE_BYTES)
     config = StoreConfig(
         path=str(path),
         map_bytes=1 << 20,

@@ -89,6 +89,16 @@ def test_changed_rows_begin_one_at_a_time_and_the_log_learns_of_it_when_it_is_du
     assert one.on_thread_wakeup(9_000) == 4 and not one.running and kept.compacted == [{3: 30, 4: 40}]
 
 
+def test_the_debt_is_the_growth_of_the_log_during_a_checkpoint() -> None:
+    kept = FakeLog(closed=3 * LOG_BYTES_MAX)
+    one = checkpointer(FakeRows(), kept)
+    assert one.log_debt(0) == 0 and one.maybe_begin(0)
+    kept.closed += LOG_BYTES_MAX
+    assert (one.log_debt(0), one.log_debt(4 * LOG_BYTES_MAX)) == (1, 0.25)
+    kept.spare = 4 * LOG_BYTES_MAX
+    assert one.log_debt(4 * LOG_BYTES_MAX) == 1
+
+
 def test_a_start_that_applied_entries_is_followed_by_one_checkpoint() -> None:
     one = checkpointer(FakeRows(), FakeLog(replayed=1))
     assert one.maybe_begin(0)

@@ -13,6 +13,8 @@ from typing import NamedTuple
 import lmdb
 from cffi import FFI
 
+from nodedb_node.lmdb_format import read_page_bytes
+
 PAGES_BIT = 1 << 31  # set in the slice number of an LMDB key if the row is a collection's page
 NAME = slice(14, -1)  # a short name in an LMDB key: docs/internals/formats/store.md
 VALUE_SUMS = 0xA8
@@ -95,9 +97,13 @@ def flip_bit(store: str | Path, rng: random.Random, vshards: Container[int] | No
         return row.vshard
 
 
+def _page_bytes(store: str | Path) -> int:
+    return read_page_bytes(str(store)) or os.sysconf("SC_PAGE_SIZE")
+
+
 def keys_by_page(store: str | Path) -> dict[int, list[bytes]]:
     """Maps the offset of each of LMDB's pages of rows, in key order, to the names of its rows."""
-    pages, size = dict[int, list[bytes]](), os.sysconf("SC_PAGE_SIZE")
+    pages, size = dict[int, list[bytes]](), _page_bytes(store)
     with list_row_locations(store) as rows:
         data = Path(store, "data.mdb").read_bytes()
         for row in rows:
@@ -107,7 +113,7 @@ def keys_by_page(store: str | Path) -> dict[int, list[bytes]]:
 
 def zero_page(store: str | Path, rng: random.Random, vshards: Container[int] | None = None) -> list[int]:
     """Zeroes a page with a row of one of these vShards. Returns all vShards that have a row on it or next to it."""
-    size = os.sysconf("SC_PAGE_SIZE")
+    size = _page_bytes(store)
     with list_row_locations(store) as rows:
         if not (live := _live_rows(rows, vshards)):
             return []

@@ -32,7 +32,7 @@ from nodedb_node.multiraft.snapshot.files import SPOOL
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.move import VShardSnapshot
 from nodedb_node.native.splits import SplitEngine
-from nodedb_node.native.store import Store
+from nodedb_node.native.store import PAGE_POLL_S, Store
 from workers import resp
 from workers.frontend.sessions import CommandDispatcher
 from workers.frontend.shared_documents import can_read_from_leader
@@ -160,21 +160,23 @@ class MirrorRequestHandler:
         held = self.store.group(at.group).applied_index
         if held < asked.floor or (self.log.children is not None and not self.log.children.settled):
             self.checkpointer.requested |= not self.checkpointer.running
+            self.store.checkpoint_is_awaited = True
             self.committed()
             return ""
         path = os.path.join(boot.worker_dir, "snapshots", f"{SPOOL}mirror-{next(self._numbers)}")
         try:
             with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
                 for piece in self._read_row_batches(range(asked.first, min(asked.stop, at.stop)), held):
+                    if piece is None:
+                        await self._pause_while_leading(at, PAGE_POLL_S)
+                        continue
                     disk, data = os.fstatvfs(file.fileno()), msgspec.msgpack.encode(piece)
                     if piece.rows and disk.f_bavail * disk.f_frsize < boot.config.wal.floor_bytes + len(data):
                         raise OSError(errno.ENOSPC, "the source has no disk space for a copy")
                     file.write(LENGTH.pack(len(data)) + data)
                     if not piece.rows and file.tell() >= SPOOL_BYTES:
                         break
-                    await asyncio.sleep(0)
-                    if not self.engine.is_closed(at.group) or self._splits.stored_vshards(at.group).stop != at.stop:
-                        raise Refused(f"group {at.group} has changed its leader or was split")
+                    await self._pause_while_leading(at, 0)
         except (OSError, Refused) as error:
             _remove_spool_file(path)
             if isinstance(error, OSError) and error.errno == errno.EAGAIN:
@@ -183,11 +185,21 @@ class MirrorRequestHandler:
         asyncio.get_running_loop().call_later(UNCLAIMED_S, _remove_spool_file, path)
         return path
 
-    def _read_row_batches(self, vshards: range, held: int) -> Iterator[RowBatch]:
+    async def _pause_while_leading(self, at: wire.LogPosition, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        if not self.engine.is_closed(at.group) or self._splits.stored_vshards(at.group).stop != at.stop:
+            raise Refused(f"group {at.group} has changed its leader or was split")
+
+    def _read_row_batches(self, vshards: range, held: int) -> Iterator[RowBatch | None]:
+        """Yields None while the next rows come from disk."""
         for vshard in vshards:
             with VShardSnapshot(self.store, vshard) as cut:
                 index = max(held, cut.seal.applied_index)
-                while rows := cut.read(STEP_BYTES):
+                while True:
+                    while not cut.is_cached(STEP_BYTES):
+                        yield None
+                    if not (rows := cut.read(STEP_BYTES)):
+                        break
                     yield RowBatch(vshard, index, rows)
             yield RowBatch(vshard, index)
 

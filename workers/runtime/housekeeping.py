@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from nodedb_node.native.store import Store
 from workers.runtime.checkpoint_thread import CheckpointThread
 from workers.runtime.expiry import KeyExpirer
+from workers.shard.preload import Preloader
 from workers.shard.reclaim import Reclaimer
 
 ROWS = 2_000
@@ -16,6 +17,7 @@ class Housekeeping:
     checkpoint_thread: CheckpointThread
     expiry: KeyExpirer
     reclaimer: Reclaimer
+    preloader: Preloader
 
     def step(self, now_us: int) -> bool:
         """Runs one step of expiry and memory reclamation. Returns true if there may be more to do."""
@@ -23,6 +25,8 @@ class Housekeeping:
         expiring = stats.rows_with_expiry + stats.answers
         self.checkpoint_thread.update_boost()
         self.checkpoint_thread.publish_progress(now_us, stats.dirty_bytes)
+        self.checkpoint_thread.bound_replay(stats)
+        self.preloader.start_if_needed(stats.cold_reads)
         if expiring:
             self.expiry.sweep()
         self.reclaimer.reclaim_if_due(now_us, stats.memory_bytes, self.store.data_bytes())

@@ -118,9 +118,15 @@ class Checkpointer:
         return bool(self._cut)
 
     def is_awaited(self) -> bool:
-        """Whether writes wait for disk space, or an operation or an oversized log for the running checkpoint."""
-        log_is_full = self._kept.closed_bytes() - self._closed_cut > self._limits.log_bytes_max
-        return self._kept.nospace() or (self.running and (log_is_full or self._kept.wants_checkpoint()))
+        """Whether writes wait for disk space, or an operation for the running checkpoint."""
+        return self._kept.nospace() or (self.running and self._kept.wants_checkpoint())
+
+    def log_debt(self, allowed_bytes: int) -> float:
+        """Returns how much of its limit the log has grown during the running checkpoint. The limit is the larger of
+        log_bytes_max and allowed_bytes, as far as the disk has room."""
+        spare = self._kept.spare_bytes() // (2 * self._limits.workers)
+        limit = min(max(self._limits.log_bytes_max, allowed_bytes), spare)
+        return (self._kept.closed_bytes() - self._closed_cut) / max(1, limit) if self.running else 0.0
 
     def maybe_begin(self, now_us: int) -> bool:
         """Starts a checkpoint if one is due and none is running. Returns whether it did."""

@@ -19,6 +19,7 @@ from nodedb_node.host.boot import BootParams
 from nodedb_node.host.budget import WorkerMemoryBudget, compute_worker_limits
 from nodedb_node.host.datadir import make_dirs
 from nodedb_node.ids import Group, GroupId, NodeNumber
+from nodedb_node.lmdb_format import create_empty_file
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.multiraft import start
@@ -29,11 +30,20 @@ from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.splits import SplitEngine
-from nodedb_node.native.store import SPLITS_HEADER, GroupCut, GroupHeader, Store, StoreConfig, StoreDamaged
+from nodedb_node.native.store import (
+    SPLITS_HEADER,
+    GroupCut,
+    GroupHeader,
+    Store,
+    StoreConfig,
+    StoreDamaged,
+    require_page_size,
+)
 from nodedb_node.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
 from nodedb_node.system import process_data_limit_bytes, read_text
 from workers.shard.checkpoint import Checkpointer, Limits
+from workers.shard.preload import Preloader
 from workers.shard.rebuild import rebuild_store, store_path
 from workers.shard.shared_disk import SharedDisk
 
@@ -49,6 +59,10 @@ def open_store(boot: BootParams, splits: Mapping[int, int] | None = None) -> Sto
     config, memory = boot.config.store, worker_memory_budget(boot)
     path = store_path(boot.worker_dir)
     os.makedirs(path, exist_ok=True)
+    if config.page_bytes != "auto":
+        require_page_size(config.page_bytes)
+        if not os.path.exists(os.path.join(path, "data.mdb")):
+            create_empty_file(path, config.page_bytes)
     store = Store(
         StoreConfig(
             path=path,
@@ -140,6 +154,12 @@ def build_checkpointer(boot: BootParams, store: Store, kept: RaftLog, engine: En
     return Checkpointer(store, kept, kept.groups, engine.applied, limits, make_room, kept.children.table)
 
 
+def build_preloader(boot: BootParams) -> Preloader:
+    """By default, the file may take the memory that is meant for rows or is spare, since both are free at a start."""
+    wanted, memory = boot.config.store.preload_bytes_max, worker_memory_budget(boot)
+    return Preloader(store_path(boot.worker_dir), memory.rows + memory.spare if wanted == "auto" else wanted)
+
+
 def log_segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
     """Returns the log's segment size for this disk. Each worker keeps three or four, and the store needs space too."""
     return min(wanted, max(SEGMENT_BYTES_MIN, disk_bytes // (SEGMENT_DISK_SHARE * workers) // 4096 * 4096))
@@ -185,6 +205,7 @@ def open_log(
     now_us: Callable[[], int],
     sync_us: Any,
     shared: SharedDisk | None = None,
+    preloader: Preloader | None = None,
 ) -> RaftLog:
     """Opens the worker's log, replays it into the store, and returns it ready for writing."""
     held, table, split = {}, read_checkpointed_splits(store), SplitEngine(engine.handle)
@@ -222,6 +243,8 @@ def open_log(
             may_write = may_write and checkpoint_during_replay(list(groups), store, engine, table)
 
     def apply(records: Any, n: int) -> dict[int, int]:
+        if preloader is not None and starting and any(records[i].len for i in range(n)):
+            preloader.start()
         return engine.replay(records, n, make_room if starting else None)
 
     directory, checkpoint = LogDirectory(path), partial(_checkpoint_new_histories, boot, store, engine, table)

@@ -27,7 +27,7 @@ from nodedb_node.native.index import PLACES
 from nodedb_node.native.metrics import EngineState
 from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.shm import SharedMemory
-from nodedb_node.native.store import Store
+from nodedb_node.native.store import PAGE_POLL_S, Store
 from workers.shard.turn import TurnRunner
 from workers.sidecar.acceptor import Acceptor
 from workers.sidecar.dependencies import load_failure_message
@@ -485,7 +485,10 @@ class Sidecar(Generic[D]):
         self._release_ready_requests()
         if not self._again and (self.unsent_changes or self._feed.unscanned_vshards() or self._feed.is_copying()):
             self._again = True
-            self._host.loop.call_soon(self._continue_sending_changes)
+            if self._feed.awaits_disk() and not self.unsent_changes:
+                self._host.loop.call_later(PAGE_POLL_S, self._continue_sending_changes)
+            else:
+                self._host.loop.call_soon(self._continue_sending_changes)
 
     def _publish_backlog(self) -> None:
         """Has the writers of lagging indexes slowed down, unless the process could not answer queries anyway."""

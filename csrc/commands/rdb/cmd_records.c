@@ -1,5 +1,6 @@
 /* cmd_records.c: nd.records returns keys as dump.rdb records, in bounded parts that Python joins into a file. */
 #include "base/database.h"
+#include "commands/cmd_node.h"
 #include "commands/rdb/dump.h"
 #include "commands/rdb/rdb.h"
 #include "commands/typed.h"
@@ -7,7 +8,6 @@
 #define PART_BYTES (1u << 20)      /* target size of one reply */
 #define STEP_ROWS 16u              /* rows between checks of that size */
 #define STEP_BYTES_MAX (16u << 20) /* if a step's values exceed this, its rows are taken one by one */
-#define PART_ROWS 4096u            /* row limit of one reply, for rows that produce no output */
 #define VALUE_BYTES_MAX (1u << 30) /* lengths of replies have 32 bits */
 #define OP_EXPIRE_MS 0xFC
 #define OP_SELECT 0xFE
@@ -111,7 +111,7 @@ static bool write_record_batch(nd_cmd *c, part *p, uint32_t vshard, uint64_t *ha
 /* nd.records vshard hash: [next vShard, next hash, keys, series left out, records] of one group. A next vShard beyond
  * the group marks the end. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some
  * keys and repeat others. */
-static void cmd_nd_records(nd_cmd *c)
+void cmd_nd_records(nd_cmd *c)
 {
     part p = {.db = ND_DATABASES};
     uint64_t vshard = 0, hash = 0;
@@ -126,7 +126,7 @@ static void cmd_nd_records(nd_cmd *c)
     nd_reply_init(&p.records);
     nd_reply_init(&p.value);
     while (!cmd_stopped(c) && vshard <= c->vshard_last && p.records.len < PART_BYTES &&
-           steps++ < PART_ROWS / STEP_ROWS) {
+           steps++ < ND_RECORDS_PART_ROWS / STEP_ROWS) {
         if (!write_record_batch(c, &p, (uint32_t)vshard, &hash, STEP_ROWS))
             write_record_batch(c, &p, (uint32_t)vshard, &hash, 1);
         vshard += hash == 0;

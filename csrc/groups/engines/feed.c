@@ -604,18 +604,20 @@ static bool has_rows_to_copy(const feed *d)
     return false;
 }
 
-/* Scans the next rows of a vShard. Returns the number of rows visited, at least 1, or 0 if no scan is pending. */
+/* Scans the next rows of a vShard. Returns the number of rows visited, at least 1, or 0 if no scan is pending or its
+ * rows have yet to arrive from disk. */
 static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
 {
     found_keys k = {.feed = d};
-    if (d->uncopied) {
-        d->scanning = e->vshard_last + 1 - d->uncopied;
-    } else if (d->cursor == 0) {
-        const uint32_t next = next_vshard_to_scan(d);
-        if (next == ND_VSHARDS)
-            return 0;
-        begin_scan(d, next);
-    }
+    const uint32_t vshard = d->uncopied ? e->vshard_last + 1 - d->uncopied
+                            : d->cursor ? d->scanning
+                                        : next_vshard_to_scan(d);
+    if (vshard == ND_VSHARDS || !nd_store_scan_is_cached(e->store, vshard, d->cursor, SCAN_ROWS, &d->wait))
+        return 0;
+    if (d->uncopied)
+        d->scanning = vshard;
+    else if (d->cursor == 0)
+        begin_scan(d, vshard);
     /* Skip a vShard that is still being copied from a mirror's source cluster, because its collections may be
      * incomplete. The vShard is scanned again when the copy is complete. */
     const bool skips =
@@ -652,6 +654,8 @@ void nd_engine_feed_start_copy(nd_engine *e, uint32_t of)
 }
 
 bool nd_engine_feed_is_copying(const nd_engine *e, uint32_t of) { return e->feed[of].uncopied != 0; }
+
+bool nd_engine_feed_awaits_disk(const nd_engine *e, uint32_t of) { return e->feed[of].wait.page != 0; }
 
 /* ---- handing records to Python ---- */
 

@@ -9,6 +9,7 @@
 #ifndef ND_FEED_H
 #define ND_FEED_H
 #include "engine/engine.h"
+#include "store/page_cache.h"
 
 /* cffi:begin */
 #define ND_FEED_INDEXES_MAX 1000
@@ -49,6 +50,8 @@ bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t plac
  * Their vShards still count as scanned. Other scans pause until the copy ends. */
 void nd_engine_feed_start_copy(nd_engine *e, uint32_t of);
 bool nd_engine_feed_is_copying(const nd_engine *e, uint32_t of);
+/* Whether the last call for records has paused its scan until rows arrive from disk. */
+bool nd_engine_feed_awaits_disk(const nd_engine *e, uint32_t of);
 /* cffi:end */
 
 #define FEED_WAITING_MAX 1048576 /* most changed keys in all queues; beyond that, the key's vShard is rescanned */
@@ -70,6 +73,7 @@ typedef struct feed {
     uint32_t scanning; /* the vShard being scanned */
     uint32_t uncopied; /* the number of vShards that a copy has left, which are the worker's last */
     uint64_t cursor;
+    nd_page_wait wait;
     bool sees_graphs; /* the feed's indexes may cover the internal keys that store graphs */
 } feed;
 

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/database.h"
+#include "base/num.h"
 #include "base/slot.h"
 #include "commands/cmd_node.h"
 #include "engine/group.h"
@@ -12,6 +13,7 @@
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
+#include "store/page_cache.h"
 #include "store/pages.h"
 
 #define HITS_TRUSTED 255         /* a command's dry runs stop after this many in a row needed no disk read */
@@ -301,6 +303,15 @@ static bool group_may_read_from_disk(const probe *p, uint32_t vshard)
     return false;
 }
 
+/* Fetches the rows for one part of a dump. A dry run would find only a few in each round. */
+static void probe_dump_part(const probe *p, const nd_arg *argv)
+{
+    uint64_t vshard, cursor;
+    if (p->progress->rounds == 0 && nd_parse_u64(argv[1].ptr, argv[1].len, &vshard) && vshard < ND_VSHARDS &&
+        nd_parse_u64(argv[2].ptr, argv[2].len, &cursor))
+        nd_store_defer_scan(p->e->store, (uint32_t)vshard, cursor, ND_RECORDS_PART_ROWS);
+}
+
 void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     uint32_t at = 0;
@@ -317,6 +328,9 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
             nd_coll_read_ahead_orphan(p->e->store, vshard, ORPHAN_PAGES);
     } else if (row == p->e->coordinator->export_row) {
         probe_numbered_pages(p, &argv[1], &argv[2]);
+    } else if (row->fn == cmd_nd_records) {
+        if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
+            probe_dump_part(p, argv);
     } else if (row->fn == cmd_nd_dropkeys) {
         for (uint32_t i = 1; i < argc; i++)
             (void)prefetch_row(p, vshard, &argv[i]);

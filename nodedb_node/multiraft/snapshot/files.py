@@ -96,6 +96,8 @@ class SnapshotFiles:
         return self._waiting
 
     def is_blocked(self) -> bool:
+        if self._store.snapshot_awaits_pages:
+            return True
         if (writer := self._store.writer) is not None and writer.awaited and writer.running:
             return True
         return self._waiting or not self._are_splits_checkpointed() or not self._store.wants_checkpoint(True)

@@ -13,6 +13,7 @@ import errno
 import hashlib
 import os
 import struct
+import time
 from collections.abc import Container, Generator, Iterable, Iterator, Sequence
 
 import msgspec
@@ -22,7 +23,7 @@ from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
 from nodedb_node.multiraft.snapshot.write_back import PacedWriteBack
 from nodedb_node.native import kernels
 from nodedb_node.native.move import GroupInstaller, VShardSnapshot, VShardSummary
-from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
+from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, PAGE_POLL_S, GroupHeader, Store
 
 # The two formats differ only in the manifest's digest, which covers all bytes or only the checksum of each chunk.
 MAGIC_BYTES_DIGEST, MAGIC = b"NDSNAP01", b"NDSNAP02"
@@ -299,9 +300,21 @@ def _encode_snapshot(
             yield b""
         with opened as cut:
             yield SECTION.pack(vshard, *cut.seal)
-            while rows := cut.read(STEP_BYTES):
+            while rows := (yield from _read_when_cached(store, cut)):
                 yield PIECE.pack(len(rows)) + rows
             yield PIECE.pack(0)
+
+
+def _read_when_cached(store: Store, cut: VShardSnapshot) -> Generator[bytes, None, bytes]:
+    """Yields b"" while the next rows come from disk, and then returns them."""
+    try:
+        while not cut.is_cached(STEP_BYTES):
+            store.snapshot_awaits_pages, until_s = True, time.monotonic() + PAGE_POLL_S
+            while time.monotonic() < until_s:
+                yield b""
+    finally:
+        store.snapshot_awaits_pages = False
+    return cut.read(STEP_BYTES)
 
 
 def _try_open_vshard(store: Store, vshard: int) -> VShardSnapshot | None:
@@ -418,7 +431,9 @@ def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
     """Yields until no checkpoint is running. The store has a single writer, so a commit during a checkpoint would block
     the whole process until the checkpoint ends."""
     while not store.wants_checkpoint(True):
+        store.checkpoint_is_awaited = True
         yield
+    store.checkpoint_is_awaited = False
 
 
 def _read_manifest(fd: int) -> Manifest | None:

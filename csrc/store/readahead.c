@@ -1,0 +1,313 @@
+/* readahead.c: see readahead.h. The structures are those of LMDB 0.9's file format on 64-bit hosts. */
+#define _GNU_SOURCE
+#include "store/readahead.h"
+
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "store/lmdb_impl.h"
+
+#define MAIN_TABLE 1 /* LMDB's table of tables */
+#define PAGE_BRANCH 1
+#define PAGE_LEAF 2
+#define NODE_OVERFLOW 1 /* the value has pages of its own, and the node holds the first one's number */
+#define DEPTH_MAX 32
+#define REQUEST_BYTES 131072u /* the kernel reads no more than its readahead window for one call */
+#define WINDOW_RUNS 16        /* runs of adjacent pages in flight; the log's appends may wait behind them */
+#define WINDOW_BYTES (1u << 20)
+#define VISITS_MAX 4096 /* damaged branches may form a cycle */
+
+typedef struct page_head { /* the offsets of the page's nodes follow */
+    uint64_t number;
+    uint16_t unused, flags, offsets_end, nodes_begin;
+} page_head;
+
+typedef struct node_head { /* the key follows, and in a leaf then the value */
+    uint32_t size;         /* of the value; in a branch, the low bits of the child's number */
+    uint16_t flags;        /* in a branch, the high bits of the child's number */
+    uint16_t key_bytes;
+} node_head;
+
+typedef struct table_record {
+    uint32_t unused;
+    uint16_t flags, depth;
+    uint64_t branch_pages, leaf_pages, overflow_pages, rows, root;
+} table_record;
+
+_Static_assert(sizeof(page_head) == 16 && sizeof(node_head) == 8 && sizeof(table_record) == 48, "LMDB's layout");
+
+bool nd_thread_has_read_disk(long *reads)
+{
+    struct rusage usage;
+    if (getrusage(RUSAGE_THREAD, &usage) != 0)
+        return true;
+    const long before = *reads;
+    *reads = usage.ru_majflt + usage.ru_inblock; /* a requested page causes no major fault */
+    return *reads != before;
+}
+
+void nd_request_file_bytes(int fd, uint64_t at, uint64_t bytes)
+{
+    for (const uint64_t end = at + bytes; at < end; at += REQUEST_BYTES)
+        (void)posix_fadvise(fd, (off_t)at, end - at < REQUEST_BYTES ? (off_t)(end - at) : REQUEST_BYTES,
+                            POSIX_FADV_WILLNEED);
+}
+
+/* ---- views ---- */
+
+typedef struct view_call {
+    MDB_txn *txn;
+    MDB_val name;
+    nd_table_view view;
+} view_call;
+
+/* LMDB does not tell where its map is. But the few tables' records lie at the end of one page, which begins with its number. */
+static int read_view(void *arg)
+{
+    view_call *c = arg;
+    MDB_env *env = mdb_txn_env(c->txn);
+    MDB_val value;
+    MDB_stat stat;
+    MDB_envinfo info;
+    table_record table;
+    int fd;
+    if (mdb_env_stat(env, &stat) || mdb_env_info(env, &info) || mdb_env_get_fd(env, &fd) ||
+        mdb_get(c->txn, MAIN_TABLE, &c->name, &value) || value.mv_size != sizeof table)
+        return -1;
+    memcpy(&table, value.mv_data, sizeof table);
+    const uintptr_t page = ((uintptr_t)value.mv_data | (ND_SMALL_PAGE_BYTES - 1)) + 1 - stat.ms_psize;
+    const uint64_t number = ((const page_head *)page)->number, mapped = info.me_mapsize / stat.ms_psize;
+    if (number > info.me_last_pgno || table.depth == 0 || table.depth > DEPTH_MAX)
+        return -1;
+    c->view = (nd_table_view){.map = (const uint8_t *)(page - number * stat.ms_psize),
+                              .root = table.root,
+                              .pages = table.branch_pages + table.leaf_pages + table.overflow_pages,
+                              .branch_pages = table.branch_pages,
+                              .file_pages = info.me_last_pgno < mapped ? info.me_last_pgno + 1 : mapped,
+                              .depth = table.depth,
+                              .page_bytes = stat.ms_psize,
+                              .fd = fd};
+    return 0;
+}
+
+nd_table_view nd_table_view_of(MDB_txn *txn, const char *table)
+{
+    view_call c = {.txn = txn, .name = {strlen(table), (void *)table}};
+    return nd_call_trapping_faults(read_view, &c) == 0 ? c.view : (nd_table_view){0};
+}
+
+/* ---- pages; no offset is followed beyond its page ---- */
+
+typedef struct node {
+    node_head head;
+    MDB_val key;
+    uint64_t page; /* the child of a branch's node, or the first page of a large value; 0 = none */
+} node;
+
+static const page_head *page_at(const nd_table_view *v, uint64_t number)
+{
+    return (const page_head *)(v->map + number * v->page_bytes);
+}
+
+/* Returns the number of the page's nodes, or 0 if it is not of this kind. */
+static uint32_t node_count(const nd_table_view *v, const page_head *page, uint16_t kind)
+{
+    const bool fits = (page->flags & kind) && page->offsets_end >= sizeof *page && page->offsets_end <= v->page_bytes;
+    return fits ? (page->offsets_end - sizeof *page) / 2 : 0;
+}
+
+static node node_at(const nd_table_view *v, const page_head *page, uint32_t index)
+{
+    const uint8_t *bytes = (const uint8_t *)page;
+    const uint32_t at = ((const uint16_t *)(page + 1))[index], key_at = at + sizeof(node_head);
+    node n = {.key = {0, (void *)bytes}};
+    if (key_at <= v->page_bytes)
+        memcpy(&n.head, bytes + at, sizeof n.head);
+    const uint32_t key_end = key_at + n.head.key_bytes;
+    if (key_end > v->page_bytes)
+        return n;
+    n.key = (MDB_val){n.head.key_bytes, (void *)(bytes + key_at)};
+    if (page->flags & PAGE_BRANCH)
+        n.page = (uint64_t)n.head.flags << 32 | n.head.size;
+    else if ((n.head.flags & NODE_OVERFLOW) && key_end + sizeof n.page <= v->page_bytes)
+        memcpy(&n.page, bytes + key_end, sizeof n.page);
+    return n;
+}
+
+/* Returns the last node whose key is not after `key`, or the first. */
+static uint32_t find_node(const nd_table_view *v, const page_head *page, uint32_t count, const MDB_val *key)
+{
+    uint32_t low = 0;
+    for (uint32_t high = count; high - low > 1;) {
+        const uint32_t middle = (low + high) / 2;
+        const node n = node_at(v, page, middle);
+        *(key_order(&n.key, key) <= 0 ? &low : &high) = middle;
+    }
+    return low;
+}
+
+/* Bytes that cannot be examined count as cached, so that nobody waits for them. Only the first REQUEST_BYTES are examined. */
+static bool is_cached(const nd_table_view *v, uint64_t at, uint64_t bytes)
+{
+    unsigned char cached[REQUEST_BYTES / ND_SMALL_PAGE_BYTES + 1];
+    const uint64_t unit = (uint64_t)getpagesize(), length = at % unit + (bytes < REQUEST_BYTES ? bytes : REQUEST_BYTES);
+    if (mincore((void *)(v->map + at - at % unit), length, cached) != 0)
+        return true;
+    for (uint64_t i = 0; i * unit < length; i++)
+        if (!(cached[i] & 1))
+            return false;
+    return true;
+}
+
+/* ---- one key ---- */
+
+typedef struct search {
+    const nd_table_view *view;
+    const MDB_val *key;
+} search;
+
+static int request_path(void *arg)
+{
+    const search *s = arg;
+    const nd_table_view *v = s->view;
+    uint64_t number = v->root;
+    for (uint32_t level = 1; number < v->file_pages; level++) {
+        if (level == v->depth || (level > 1 && v->page_bytes > ND_SMALL_PAGE_BYTES))
+            nd_request_file_bytes(v->fd, number * v->page_bytes, v->page_bytes);
+        const page_head *page = page_at(v, number);
+        const uint32_t count = level < v->depth ? node_count(v, page, PAGE_BRANCH) : 0;
+        if (count == 0)
+            break;
+        number = node_at(v, page, find_node(v, page, count, s->key)).page;
+    }
+    return 0;
+}
+
+void nd_request_leaf(const nd_table_view *view, const MDB_val *key)
+{
+    if (view->map)
+        (void)nd_call_trapping_faults(request_path, &(search){view, key});
+}
+
+/* ---- ranges ---- */
+
+typedef struct range {
+    const nd_table_view *view;
+    const MDB_val *from;
+    uint64_t rows_max, bytes_max;
+    bool values;
+    bool counts_cached;     /* cached pages take room in the window too */
+    uint64_t rows, bytes;   /* of the cached leaves so far */
+    uint32_t visits, steps; /* all pages seen; the leaves and large values among them */
+    uint32_t window_runs;
+    uint64_t window_bytes, window_end;
+    uint64_t run_at, run_end; /* the bytes of the file that are to be requested together */
+    uint64_t first_missing;
+} range;
+
+static bool is_range_full(const range *r)
+{
+    return r->rows >= r->rows_max || r->bytes >= r->bytes_max || r->window_runs >= WINDOW_RUNS ||
+           r->window_bytes >= WINDOW_BYTES || r->visits >= VISITS_MAX;
+}
+
+/* Returns whether these bytes from a page's beginning are cached, and requests them otherwise. */
+static bool need_bytes(range *r, uint64_t number, uint64_t bytes)
+{
+    const nd_table_view *v = r->view;
+    r->visits++;
+    if (number >= v->file_pages || bytes > (v->file_pages - number) * v->page_bytes)
+        return false;
+    const uint64_t at = number * v->page_bytes;
+    const bool cached = is_cached(v, at, bytes);
+    if (!cached || r->counts_cached) {
+        r->window_runs += at != r->window_end;
+        r->window_bytes += bytes;
+        r->window_end = at + bytes;
+    }
+    if (cached)
+        return true;
+    if (at != r->run_end) {
+        nd_request_file_bytes(v->fd, r->run_at, r->run_end - r->run_at);
+        r->run_at = at;
+    }
+    r->run_end = at + bytes;
+    r->first_missing = r->first_missing ? r->first_missing : number;
+    return false;
+}
+
+static uint64_t overflow_bytes(const nd_table_view *v, uint64_t value_bytes)
+{
+    return (sizeof(page_head) + value_bytes + v->page_bytes - 1) / v->page_bytes * v->page_bytes;
+}
+
+static void visit_row(range *r, const node *n)
+{
+    r->rows++;
+    r->bytes += r->rows > 1 ? n->head.size + n->head.key_bytes : 0; /* a walk may resume after its first row */
+    if (n->page == 0)
+        return;
+    r->steps++;
+    need_bytes(r, n->page, r->values ? overflow_bytes(r->view, n->head.size) : ND_SMALL_PAGE_BYTES);
+}
+
+/* Visits a page's rows from the key `from` on, or all if that is NULL. */
+static void visit_page(range *r, uint64_t number, uint32_t level, const MDB_val *from)
+{
+    const nd_table_view *v = r->view;
+    const bool is_leaf = level == v->depth;
+    r->steps += is_leaf;
+    if (!need_bytes(r, number, v->page_bytes)) {
+        if (!is_leaf) /* the pages after this branch are too far ahead */
+            r->visits = VISITS_MAX;
+        return;
+    }
+    const page_head *page = page_at(v, number);
+    const uint32_t count = node_count(v, page, is_leaf ? PAGE_LEAF : PAGE_BRANCH);
+    for (uint32_t i = from ? find_node(v, page, count, from) : 0; i < count && !is_range_full(r); i++, from = NULL) {
+        const node n = node_at(v, page, i);
+        if (is_leaf)
+            visit_row(r, &n);
+        else
+            visit_page(r, n.page, level + 1, from);
+    }
+}
+
+static int request_range(void *arg)
+{
+    range *r = arg;
+    visit_page(r, r->view->root, 1, r->from);
+    nd_request_file_bytes(r->view->fd, r->run_at, r->run_end - r->run_at);
+    return 0;
+}
+
+uint64_t nd_request_range(const nd_table_view *view, const MDB_val *from, uint64_t rows, uint64_t bytes, bool values)
+{
+    range r = {.view = view, .from = from, .rows_max = rows, .bytes_max = bytes, .values = values};
+    return view->map && nd_call_trapping_faults(request_range, &r) == 0 ? r.first_missing : 0;
+}
+
+uint64_t nd_readahead_advance(nd_readahead *ahead, const MDB_val *key, const MDB_val *value)
+{
+    const nd_table_view *v = &ahead->view;
+    if (!v->map)
+        return 0;
+    const uint64_t leaf = ((uintptr_t)key->mv_data - (uintptr_t)v->map) / v->page_bytes;
+    const bool is_large = (uintptr_t)value->mv_data != (uintptr_t)key->mv_data + key->mv_size;
+    const uint64_t bytes =
+        (leaf != ahead->leaf ? v->page_bytes : 0) + (is_large ? overflow_bytes(v, value->mv_size) : 0);
+    ahead->leaf = leaf;
+    if (bytes && ahead->steps_left-- == 0) {
+        range r = {.view = v,
+                   .from = key,
+                   .rows_max = UINT64_MAX,
+                   .bytes_max = UINT64_MAX,
+                   .values = ahead->values,
+                   .counts_cached = true};
+        (void)nd_call_trapping_faults(request_range, &r);
+        ahead->steps_left = r.steps / 2;
+    }
+    return bytes;
+}
