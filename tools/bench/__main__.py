@@ -16,6 +16,7 @@ from typing import Any
 import click
 from rich.console import Console
 
+from tools.bench import aged as aged_run
 from tools.bench import applications as application_run
 from tools.bench import catchup as catchup_run
 from tools.bench import checkpoint as checkpoint_run
@@ -274,6 +275,32 @@ def volume(
     console.print(volume_run.results_table(found))
     if json_path:
         report.write_json(json_path, {"facts": report.machine_facts(), "results": [one._asdict() for one in found]})
+
+
+@main.command()
+@directory_option
+@json_option
+@click.option("--workers", multiple=True, type=click.IntRange(1), default=(1, 15), help="Repeat; default: 1, 15.")
+@click.option("--page-bytes", "sizes", multiple=True, default=("auto",), help="Repeat; default: auto.")
+@click.option("--kvrocks", metavar="PROGRAM", help="Measures this Kvrocks too.")
+@click.option("--keys", default=4_000_000, show_default=True, type=click.IntRange(1000))
+@click.option("--seconds", default=300.0, show_default=True, type=click.FloatRange(1), help="Of sustained writes.")
+def aged(
+    base: Path,
+    json_path: Path | None,
+    workers: tuple[int, ...],
+    sizes: tuple[str, ...],
+    kvrocks: str | None,
+    keys: int,
+    seconds: float,
+) -> None:
+    """Measures sustained writes, a reboot and cold reads of an aged store on a cloud volume. Needs root."""
+    if unavailable():
+        raise click.ClickException(unavailable())
+    found = dict(aged_run.measure(base, workers, sizes, kvrocks, keys, seconds))
+    console.print(aged_run.results_table(found))
+    if json_path:
+        report.write_json(json_path, {"facts": report.machine_facts(), "results": found})
 
 
 @main.command()
