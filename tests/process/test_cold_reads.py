@@ -2,6 +2,7 @@
 
 import select
 import socket
+import subprocess
 import uuid
 
 import pytest
@@ -167,6 +168,12 @@ def test_a_pipeline_that_progresses_outlasts_the_deadline(tmp_path):
 
 def test_scan(client):
     assert sorted(client.scan_iter("inline:*", count=1000)) == sorted(name.encode() for name in names("inline"))
+
+
+def test_a_dump_waits_for_its_rows(node, client, tmp_path):
+    subprocess.run(["redis-cli", "-p", str(node.port), "--rdb", tmp_path / "dump.rdb"], check=True, capture_output=True)
+    dump = (tmp_path / "dump.rdb").read_bytes()
+    assert all(name.encode() in dump for name in names("inline"))
 
 
 def test_info_and_flushdb_do_not_block_the_worker(tmp_path):
