@@ -44,14 +44,11 @@ class WatchedShard(Shard):
                 world.points.on_yield(executor._steps)
             return goes_on
 
-        executor.step = watched_step
+        def watched_append(on_durable=self.log._on_append_durable):
+            world.points.reach(DURABLE)
+            return on_durable()
 
-    def finish_appends(self) -> None:
-        while self.log.busy:
-            select.select([self.log.fd], [], [], 30)
-            if self.number == VICTIM:
-                self.shards.points.reach(DURABLE)
-            self.turns.on_log()
+        executor.step, self.log._on_append_durable = watched_step, watched_append
 
     def finish_checkpoint(self) -> None:
         while self.checkpointer.running and (self.number != VICTIM or self.shards.released.is_set()):
