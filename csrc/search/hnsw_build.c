@@ -60,7 +60,7 @@ void index_renumber_nodes(nd_index *x, const uint32_t *to)
         column *c = &x->columns[f];
         if (!c->hnsw)
             continue;
-        if (x->live_count < EXACT_MAX / 2 || !hnsw_renumber(c->hnsw, to)) {
+        if (x->live_count < x->graph_min / 2 || !hnsw_renumber(c->hnsw, to)) {
             drop_graph(x, f);
             continue;
         }
@@ -84,15 +84,17 @@ static uint32_t sample_vectors(const nd_index *x, uint32_t field, float *out)
     return n;
 }
 
+void nd_index_set_graph_min(nd_index *x, uint32_t vectors) { x->graph_min = vectors; }
+
 /* Starts a graph. Returns false if there are too few vectors, or no room for twice its size: it would be dropped as
  * soon as documents needed the memory. */
 static bool begin_graph(nd_index *x, uint32_t field, uint64_t room)
 {
     const nd_index_field *f = &x->fields[field];
-    if (x->live_count < EXACT_MAX || 2 * hnsw_bytes_for(f->dimension, f->links, x->live_count) > room)
+    if (x->live_count < x->graph_min || 2 * hnsw_bytes_for(f->dimension, f->links, x->live_count) > room)
         return false;
     const uint32_t n = sample_vectors(x, field, NULL);
-    if ((uint64_t)n * (x->documents_n / SAMPLE + 1) < EXACT_MAX)
+    if ((uint64_t)n * (x->documents_n / SAMPLE + 1) < x->graph_min)
         return false;
     float *sample = malloc(SAMPLE * sizeof(float) * f->dimension);
     ND_ASSERT(sample);

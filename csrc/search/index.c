@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/hash.h"
+#include "base/slot.h"
 #include "search/query.h"
 #include "search/record.h"
 
@@ -46,6 +47,7 @@ nd_index *nd_index_new(const nd_index_field *fields, uint32_t n)
     if (n)
         memcpy(x->fields, fields, n * sizeof *fields);
     x->fields_n = n;
+    x->graph_min = ND_INDEX_EXACT_MAX;
     for (uint32_t i = 0, texts = 0; i < n; i++) {
         if (fields[i].kind == ND_INDEX_VECTOR && fields[i].flags & ND_INDEX_MULTI)
             x->columns[i].copied = realloc_counted(x, NULL, 0, fields[i].dimension * sizeof(float));
@@ -452,8 +454,19 @@ static bool parse_multi_values(nd_index *x, column *c, const value *v)
     return true;
 }
 
+static bool tag_hashes_to_vshard(const nd_index_field *f, const value *v, uint32_t vshard)
+{
+    uint8_t *tag = malloc(1 + (uint64_t)ND_TEXT_GROWTH * v->len);
+    ND_ASSERT(tag);
+    uint32_t at = 0;
+    const uint32_t len = text_next_tag(v->p, v->len, &at, 0, f->flags, tag);
+    const bool hashes = !len || nd_vshard_of_slot(nd_crc16(tag, len) % ND_SLOTS) == vshard;
+    free(tag);
+    return hashes;
+}
+
 /* Stores the next document's column values. Returns false if one does not fit its field. */
-static bool store_column_values(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
+static bool store_column_values(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at, uint32_t vshard)
 {
     const uint32_t n = x->documents_n;
     uint32_t field;
@@ -482,7 +495,7 @@ static bool store_column_values(nd_index *x, const uint8_t *record, uint32_t siz
                           : f->kind == ND_INDEX_NUMERIC ? parse_number(&v, &c->number[n])
                           : f->kind == ND_INDEX_GEO     ? parse_location(&v, &c->number[n], &c->latitude[n])
                                                         : v.kind == RECORD_TEXT;
-        if (!fits)
+        if (!fits || (f->flags & ND_INDEX_PARTITIONS && !tag_hashes_to_vshard(f, &v, vshard)))
             return false;
     }
     return true;
@@ -598,7 +611,7 @@ static int apply_record(nd_index *x, const uint8_t *p, uint32_t size)
     if (x->documents_n == x->documents_cap)
         index_resize(x, x->documents_cap + x->documents_cap / 4 + 4ull);
     const uint64_t kept = x->kept.len;
-    if (!store_column_values(x, p, size, fields)) {
+    if (!store_column_values(x, p, size, fields, vshard)) {
         x->bytes -= x->kept.len - kept;
         x->kept.len = kept;
         x->refused_in_vshard[vshard]++;

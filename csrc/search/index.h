@@ -20,13 +20,14 @@
 #define ND_INDEX_FIELDS_MAX 250
 #define ND_INDEX_TEXTS_MAX 64 /* most text fields, since a set of them is a bit mask */
 /* A field's flags are these and the rules of text.h. */
-#define ND_INDEX_SILENT 1    /* the field is sortable, but not searchable */
-#define ND_INDEX_KEPT 4      /* the field's texts are stored, for sorting and grouping */
-#define ND_INDEX_CASELESS 32 /* the field's texts sort case-insensitively */
-#define ND_INDEX_MULTI 64    /* a document may have several numbers, locations or vectors in the field */
-#define ND_METRIC_L2 0       /* the square of the distance */
-#define ND_METRIC_IP 1       /* 1 - the inner product */
-#define ND_METRIC_COSINE 2   /* 1 - the cosine */
+#define ND_INDEX_SILENT 1       /* the field is sortable, but not searchable */
+#define ND_INDEX_KEPT 4         /* the field's texts are stored, for sorting and grouping */
+#define ND_INDEX_CASELESS 32    /* the field's texts sort case-insensitively */
+#define ND_INDEX_MULTI 64       /* a document may have several numbers, locations or vectors in the field */
+#define ND_INDEX_PARTITIONS 128 /* a document is indexed only if the tag hashes to its vShard */
+#define ND_METRIC_L2 0          /* the square of the distance */
+#define ND_METRIC_IP 1          /* 1 - the inner product */
+#define ND_METRIC_COSINE 2      /* 1 - the cosine */
 /* The types of a vector's numbers in a hash or a query. The index keeps floats, whatever the type. */
 #define ND_VECTOR_FLOAT32 0
 #define ND_VECTOR_FLOAT64 1
@@ -49,6 +50,8 @@ typedef struct nd_index_field {
 typedef struct nd_index nd_index;
 nd_index *nd_index_new(const nd_index_field *fields, uint32_t n);
 void nd_index_free(nd_index *x);
+#define ND_INDEX_EXACT_MAX 10000 /* by default, a graph is built, or used after a filter, only for so many vectors */
+void nd_index_set_graph_min(nd_index *x, uint32_t vectors);
 /* Adds a stop word. */
 void nd_index_add_stop_word(nd_index *x, const uint8_t *word, uint32_t len);
 /* Applies concatenated records to the indexes in `places`, where unused slots are NULL. If they then exceed bytes_max,

@@ -8,8 +8,6 @@
 #define TERMS_MIN 64u /* the initial capacity for terms */
 #define SKIP_EVERY 128
 #define NONE UINT32_MAX
-/* Limit of exact search: a graph is built, or used after a filter, only for more vectors. */
-#define EXACT_MAX 10000u
 #define TAG_MARK 1 /* a tag's text begins with this and the field's number + 1 */
 
 typedef struct buffer {
@@ -96,6 +94,7 @@ struct nd_index {
     uint64_t bytes, compactions;
     uint64_t missed_writes, missed_deletions;
     uint32_t old_terms; /* the terms that nd_index_take_new_terms has reported */
+    uint32_t graph_min; /* fewer vectors get no graph */
     bool full;
 };
 

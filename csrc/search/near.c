@@ -4,10 +4,12 @@
 
 #include "search/query_impl.h"
 
+static uint32_t exact_max(const nd_query *q) { return q->wanted.exact_max ? q->wanted.exact_max : ND_INDEX_EXACT_MAX; }
+
 bool is_knn_query(const nd_query *q)
 {
     const hnsw *g = q->wanted.by == ND_BY_DISTANCE ? q->x->columns[q->wanted.field].hnsw : NULL;
-    return g && q->wanted.tries && q->wanted.hits_max && hnsw_size(g) >= EXACT_MAX;
+    return g && q->wanted.tries && q->wanted.hits_max && hnsw_size(g) >= exact_max(q);
 }
 
 /* Counts the set bits before `end`. */
@@ -34,7 +36,7 @@ static void search_graph(nd_query *q)
     const uint32_t wanted = q->wanted.hits_max, tries = q->wanted.tries > wanted ? q->wanted.tries : wanted;
     const uint64_t left = count_set_bits(q->matches, c->drawn);
     const hnsw_near *found;
-    if (left < EXACT_MAX || (double)tries * HNSW_COMPARED_EACH * hnsw_size(c->hnsw) / (double)left > (double)left)
+    if (left < exact_max(q) || (double)tries * HNSW_COMPARED_EACH * hnsw_size(c->hnsw) / (double)left > (double)left)
         return;
     const int64_t n = hnsw_search(c->hnsw, q->wanted.vector, tries, is_graph_candidate, q, left, &found);
     if (n < wanted)
@@ -47,6 +49,7 @@ static void search_graph(nd_query *q)
     }
     if (q->hits_n < wanted)
         return;
+    q->found = left;
     memset(q->matches, 0, c->drawn / 64 * sizeof *q->matches);
     q->matches[c->drawn / 64] &= ~((1ull << c->drawn % 64) - 1);
 }

@@ -53,9 +53,10 @@ typedef struct nd_query_options {
     uint32_t by, field, down; /* down: the largest first; documents without a value come last either way */
     uint32_t hits_max;
     const float *vector;
-    uint32_t tries; /* candidates of a graph search (ef); 0 = exact search */
-    double average; /* average document length in words */
-    int64_t now_ms; /* the time that decides expiry */
+    uint32_t tries;     /* candidates of a graph search (ef); 0 = exact search */
+    uint32_t exact_max; /* fewer matches are searched exactly; 0 = ND_INDEX_EXACT_MAX */
+    double average;     /* average document length in words */
+    int64_t now_ms;     /* the time that decides expiry */
 } nd_query_options;
 
 typedef struct nd_hit {

@@ -100,6 +100,8 @@ RDB_15 = 11  # RESTORE of format 15, and refusals that name the type: csrc/comma
 SCRIPT_CURSORS = 11  # SCAN in distributed scripts, a page at a time: csrc/groups/scripts/keyspace.h
 RECONNAISSANCE = 11  # scripts that find their keys by reads: csrc/groups/scripts/reconnaissance.h
 SPARSE_COPIES = 11  # strings and documents are copied in part too: csrc/groups/txn/partial.h
+
+PARTITION_KEYS = 12  # PARTITIONKEY in search indexes: workers/engines/search/partitions.py
 COMPARISON = 12  # replicas that compare their hashes all the time: workers/shard/replica_comparison.py
 
 SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: workers/engines/sql/schema/claims.py

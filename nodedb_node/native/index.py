@@ -17,6 +17,7 @@ from nodedb_node.partition import VSHARDS
 PLACES: int = lib.ND_FEED_INDEXES_MAX
 TEXTS_MAX: int = lib.ND_INDEX_TEXTS_MAX
 FIELDS_MAX: int = lib.ND_INDEX_FIELDS_MAX
+EXACT_MAX: int = lib.ND_INDEX_EXACT_MAX
 TAG_MARK = 1  # csrc/search/index_impl.h: a tag's term begins with this and the field's number + 1
 WINDOWS = 64  # windows of 4096 documents between deadline checks: a millisecond or two
 PLAIN = 16  # a query with more conditions than this checks its deadline more often
@@ -133,13 +134,15 @@ class OutOfTime(Exception):
 class SearchIndex:
     """A search index in C. This object owns the nd_index."""
 
-    def __init__(self, fields: Sequence[FieldSpec], stopwords: Iterable[bytes]) -> None:
+    def __init__(self, fields: Sequence[FieldSpec], stopwords: Iterable[bytes], graph_min: int = EXACT_MAX) -> None:
+        """graph_min: the number of vectors from which an HNSW field gets its graph."""
         rows = ffi.new("nd_index_field[]", len(fields) + 1)
         for row, spec in zip(rows, fields, strict=False):
             row.kind, row.flags, row.separator, row.type = spec.kind, spec.flags, spec.separator, spec.type
             row.dimension, row.metric, row.weight = spec.dimension, spec.metric, spec.weight
             row.links, row.tries = spec.links, spec.tries
         self.handle: Any = ffi.gc(lib.nd_index_new(rows, len(fields)), lib.nd_index_free)
+        lib.nd_index_set_graph_min(self.handle, graph_min)
         for word in stopwords:
             lib.nd_index_add_stop_word(self.handle, word, len(word))
         self._stats, self._text = ffi.new("nd_index_stats *"), ffi.new("const uint8_t **")
@@ -230,16 +233,23 @@ class SearchIndex:
         return hits.total, hits.to_list()
 
     def hits(
-        self, tree: Sequence[QueryCondition], wanted: ResultOptions, in_time: Any, tries: int, scorer: int
+        self,
+        tree: Sequence[QueryCondition],
+        wanted: ResultOptions,
+        in_time: Any,
+        tries: int,
+        scorer: int,
+        exact_max: int = EXACT_MAX,
     ) -> SearchHits:
         """Runs a query. It calls `in_time` periodically, and raises OutOfTime if that returns False.
 
-        tries: the number of candidates in an HNSW search; 0 selects an exact search.
+        tries: the number of candidates in an HNSW search; 0 selects an exact search, as do fewer than `exact_max`
+        matches.
         """
         nodes, keep = _to_c_nodes(tree)
         w = ffi.new("nd_query_options *")
         vector = ffi.from_buffer(wanted.vector)
-        w.scorer = scorer
+        w.scorer, w.exact_max = scorer, exact_max
         w.by, w.field, w.down, w.hits_max = wanted.by, wanted.field, wanted.down, wanted.hits_max
         w.vector, w.tries = ffi.cast("const float *", vector), tries
         w.average, w.now_ms = wanted.average, wanted.now_ms

@@ -311,6 +311,19 @@ def test_many_vectors_get_a_graph_that_hides_nothing_new(node: Node) -> None:
 
 
 # Proves: M16
+def test_a_partition_key_finds_each_tenant_through_every_worker(node: Node) -> None:
+    client = node.client()
+    client.execute_command(*"FT.CREATE tenants PREFIX 1 tenants: SCHEMA t TAG PARTITIONKEY g GEO".split())  # noqa: SIM905
+    for number in range(20):
+        client.hset(f"tenants:{{T{number}}}", "t", f"T{number}")
+    client.hset("tenants:{T1}:misplaced", "t", "T2")
+    for number in range(20):
+        found = patiently(partial(node.client().ft("tenants").search, f"@t:{{T{number}}}"))
+        assert keys(found) == {f"tenants:{{T{number}}}"}
+    assert int(client.ft("tenants").info()["hash_indexing_failures"]) == 1
+    client.ft("tenants").dropindex(delete_documents=True)
+
+
 def test_shapes_and_fences(node: Node) -> None:
     client, listener = node.client(decode_responses=True), node.client(decode_responses=True).pubsub()
     shape = GeoShapeField("shape", GeoShapeField.FLAT)

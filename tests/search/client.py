@@ -28,6 +28,10 @@ from workers.sidecar.wire import Begin, Share
 NOBODY, EVERYBODY = bytes(128), b"\xff" * 128
 
 
+def vshard_of(key: bytes) -> int:
+    return lib.nd_hash_slot(key, len(key)) // 16 if b"{" in key else sum(key) % 1024
+
+
 class Client:
     """Runs search commands on several index processes, and stands in for their workers."""
 
@@ -49,7 +53,10 @@ class Client:
         self.records = dict[bytes, bytes]()
         self.before_request = lambda: None  # lets a test write between the rounds of a query
         self.processes = [Process(Begin("index", 1, n, 60_000, "info", "text", 1 << 40, [])) for n in range(processes)]
+        bitmaps = (sum(1 << vshard for vshard in range(n, 1024, processes)) for n in range(processes))
+        self.shares = [Share(1, n, bits.to_bytes(128, "little")) for n, bits in enumerate(bitmaps)]
         for process in self.processes:
+            process.indexes.workers = processes
             process.indexes.open({0: self.schema})
             process.lexicon = lexicon or Lexicon()
             process.link = self
@@ -63,7 +70,7 @@ class Client:
             for number, field in enumerate(self.schema.fields)
             if field.path in raw
         )
-        vshard = sum(key.encode()) % 1024
+        vshard = vshard_of(key.encode())
         head = struct.pack("<IHHqI", 20 + len(key.encode()) + len(body), 0, vshard, 0, len(key.encode()))
         self.records[key.encode()] = head + key.encode() + body
         self.processes[vshard % len(self.processes)].indexes.apply_changes(head + key.encode() + body)
@@ -88,7 +95,7 @@ class Client:
 
     def fingerprint(self, key: bytes) -> float:
         question = FindHits(1, [QueryCondition(lib.ND_NODE_KEYS, text=length_prefixed([key]))], ResultOptions())
-        indexes = self.processes[sum(key) % 1024 % len(self.processes)].indexes
+        indexes = self.processes[vshard_of(key) % len(self.processes)].indexes
         return indexes.answer(question, 1 << 62, EVERYBODY).hits[0].fingerprint
 
     def content(self, key: bytes, names: list[bytes] | None) -> list[bytes | None] | None:
@@ -100,8 +107,8 @@ class Client:
     def ask(self, *words: str | bytes, version: int = 2) -> Any:
         """Runs a search command, given without the index's name, and returns its reply."""
         argv = [word.encode() if isinstance(word, str) else word for word in words]
-        others = [Share(1, number, EVERYBODY) for number in range(1, len(self.processes))]
-        asked = RunCommand(1, [argv[0], b"idx", *argv[1:]], version, 60_000, self.level, 0, EVERYBODY, others)
+        own, *others = self.shares
+        asked = RunCommand(1, [argv[0], b"idx", *argv[1:]], version, 60_000, self.level, 0, own.vshards, others)
         reply = asyncio.run(self.processes[0]._run_command(asked))
         return resp.decode(reply) if version == 2 else reply
 

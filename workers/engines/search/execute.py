@@ -23,7 +23,7 @@ from workers.engines.search.plan import QueryPlan, merge_term_stats, query_vecto
 from workers.engines.search.query import KnnClause, Node, QueryError, has_words
 from workers.engines.search.recheck import CHANGED, ChangedDocuments, Fingerprints, QueryContext
 from workers.engines.search.request import Request, field_path
-from workers.engines.search.schema import Schema, to_bytes, to_str
+from workers.engines.search.schema import REACH, Schema, to_bytes, to_str
 from workers.engines.search.wire import (
     HITS_MAX,
     TERMS_MAX,
@@ -56,8 +56,8 @@ async def nearest_neighbours(
     plan = QueryPlan(schema, tree, scored=False, verbatim=verbatim, language=language)
     totals = await collect_term_stats(others, schema, plan)
     wanted = build_hit_selection(schema, Request("", count=HITS_MAX), nearest, totals, others.now_ms())
-    question = FindHits(schema.number, plan.conditions(totals), wanted, -1, ef_runtime(schema, nearest))
-    parts = await others.query_all(question, TopHits)
+    question = FindHits(schema.number, plan.conditions(totals), wanted)
+    parts = await others.query_all(with_search_effort(question, schema, nearest), TopHits)
     if not nearest.count and sum(part.total for part in parts) > HITS_MAX:
         raise QueryError(TOO_MANY)
     hits = merge_hits(parts, wanted, caseless=False)
@@ -91,12 +91,15 @@ def build_hit_selection(
     return ResultOptions(by, number, request.down, count, b"", totals.average_length, now_ms)
 
 
-def ef_runtime(schema: Schema, nearest: KnnClause | None) -> int:
-    """Returns the number of candidates for each process's HNSW search, or 0 for an exact search."""
+def with_search_effort(question: FindHits, schema: Schema, nearest: KnnClause | None) -> FindHits:
+    """Sets the number of candidates for an HNSW search, unless the search is exact."""
     if nearest is None or nearest.exact or not nearest.count:
-        return 0
+        return question
     field = schema.fields[schema.field_number(nearest.field)]
-    return (nearest.reach or field.reach) if field.uses_hnsw else 0
+    if not field.uses_hnsw:
+        return question
+    is_explicit = nearest.reach or field.reach != REACH or "EF_RUNTIME" in field.tuning
+    return structs.replace(question, reach=nearest.reach or field.reach, may_divide=not is_explicit)
 
 
 def sortable_field_number(schema: Schema, name: str) -> int:
@@ -251,8 +254,8 @@ class SearchExecution:
         totals = await collect_term_stats(others, schema, plan)
         wanted = build_hit_selection(schema, request, nearest, totals, others.now_ms())
         how = scorers.BY_WORDS.get(request.scorer, 0)
-        question = FindHits(schema.number, plan.conditions(totals), wanted, beside, ef_runtime(schema, nearest), how)
-        parts = await others.query_all(question, TopHits)
+        question = FindHits(schema.number, plan.conditions(totals), wanted, beside, scorer=how)
+        parts = await others.query_all(with_search_effort(question, schema, nearest), TopHits)
         hits = merge_hits(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
         others.fingerprints.note(hits)
         if request.scorer != scorers.USUAL:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from nodedb_node._native import lib
 from nodedb_node.native import index as native
 from nodedb_node.native.index import DictionaryColumn, FieldGraph, OutOfTime, QueryCondition, SearchHits, SearchIndex
+from workers.engines.search.partitions import divided_reach, exact_search_limit, vshards_of_index
 from workers.engines.search.schema import Fence, Schema, to_bytes
 from workers.engines.search.stems import StemIndex
 from workers.engines.search.wire import (
@@ -70,11 +71,14 @@ class Eviction(NamedTuple):
 class LoadedIndex:
     """One index, with its declaration, the stems of its words, and the shapes and fences of its documents."""
 
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: Schema, workers: int) -> None:
         self.schema, self.stems = schema, StemIndex(schema.language)
         self.index = SearchIndex(
-            [field.native_spec(schema) for field in schema.fields], map(schema.fold_word, schema.stopwords)
+            [field.native_spec(schema) for field in schema.fields],
+            map(schema.fold_word, schema.stopwords),
+            exact_search_limit(workers),
         )
+        self.vshards = vshards_of_index(schema)
         self.places: Geofences | None = None
         self.lacks = ""  # the error for clients if a package that the index needs is missing
         self.rescanning = False  # the index ran out of memory, and its rows are being sent again
@@ -125,6 +129,7 @@ class IndexManager:
         self._evicted = list[LoadedIndex]()
         self._newest = dict[str, LoadedIndex]()  # by name; during FT.ALTER, the earlier index has the same
         self.on_replaced: Callable[[], None] = lambda: None  # called when indexes have been added, freed or dropped
+        self.workers = 1  # the number of workers among which the node divides an index
         self.graphed = False  # some index has an HNSW field
 
     def open(self, wanted: dict[int, Schema], fences: Sequence[Fence] = ()) -> None:
@@ -140,7 +145,7 @@ class IndexManager:
 
     def _find_or_create(self, schema: Schema) -> LoadedIndex:
         held = self.find(schema.number)
-        return held if held is not None and held.schema == schema else LoadedIndex(schema)
+        return held if held is not None and held.schema == schema else LoadedIndex(schema, self.workers)
 
     def open_for_guest(self, vshards: bytes, wanted: dict[int, Schema]) -> None:
         """Like `open`, for another worker (guests.py). It has its own slots, and may know a newer or older catalog."""
@@ -215,7 +220,7 @@ class IndexManager:
         self._empty(victim, Eviction(victim.index.stats().held, self._now_ms() + victim.retry_ms))
 
     def _empty(self, old: LoadedIndex, eviction: Eviction | None) -> None:
-        held = LoadedIndex(old.schema)
+        held = LoadedIndex(old.schema, self.workers)
         held.eviction, held.rescanning, held.retry_ms = eviction, old.rescanning, old.retry_ms
         held.needed_bytes = old.needed_bytes
         if eviction:
@@ -338,10 +343,11 @@ class IndexManager:
 
     def _run_query(self, held: LoadedIndex, question: FindHits | ListMatches | Aggregate, until_ms: int) -> SearchHits:
         conditions = held.resolve_shape_conditions(question.conditions)
-        reach = question.reach if isinstance(question, FindHits) else 0
+        reach, processes = (question.reach, question.divided_among) if isinstance(question, FindHits) else (0, 1)
+        reach, exact_max = divided_reach(reach, processes), exact_search_limit(processes)
         try:
             return held.index.hits(
-                conditions, question.wanted, lambda: self._now_ms() < until_ms, reach, question.scorer
+                conditions, question.wanted, lambda: self._now_ms() < until_ms, reach, question.scorer, exact_max
             )
         except OutOfTime:
             raise Refused(LATE) from None

@@ -38,7 +38,7 @@ def describe_field(field: Field) -> list[Value]:
                     told += [name.lower(), int(value) if value.isdecimal() else value]
     as_is = field.sortable and field.kind in ("TEXT", "TAG") and not (field.caseless or field.exact)
     words = {"SORTABLE": field.sortable, "UNF": as_is, "CASESENSITIVE": field.exact, "NOSTEM": field.nostem}
-    words |= {"NOINDEX": field.silent} | dict.fromkeys(field.hints, True)
+    words |= {"NOINDEX": field.silent, "PARTITIONKEY": field.partitions} | dict.fromkeys(field.hints, True)
     return told + [word for word, holds in words.items() if holds]
 
 

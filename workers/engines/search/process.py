@@ -32,6 +32,7 @@ from workers.engines.search.guests import Guests
 from workers.engines.search.indexes import LATE, IndexManager, MatchedColumns
 from workers.engines.search.lexicon import Lexicon, Synonyms
 from workers.engines.search.page import Document, Page
+from workers.engines.search.partitions import ALL_VSHARDS, crowded_parts, vshards_of_matches
 from workers.engines.search.plan import QueryPlan, with_synonyms
 from workers.engines.search.query import QueryError
 from workers.engines.search.recheck import Fetched, Fingerprints, records_by_key
@@ -67,7 +68,7 @@ from workers.engines.search.wire import (
 from workers.sidecar.allowance import DataAllowance
 from workers.sidecar.hnsw_files import INDEXES, GraphFiles
 from workers.sidecar.link import Link, Refused, decode
-from workers.sidecar.wire import Begin
+from workers.sidecar.wire import Begin, Share
 from workers.tasks import Tasks
 
 BATCHES = list[tuple[list[int], DocumentBatch]]
@@ -140,6 +141,7 @@ class Process:
 
     def _open_indexes(self, asked: OpenIndexes) -> None:
         self.indexes.on_replaced = lambda: self._files.set_graphs(self.indexes.hnsw_fields())
+        self.indexes.workers = asked.workers
         self.indexes.open(asked.indexes, asked.fences)
         self.lexicon = asked.lexicon
         self._request_index_rebuilds()
@@ -298,7 +300,7 @@ class GuestSession(Process):
             self.guests.check_room()
 
     def _open_indexes(self, asked: OpenIndexes) -> None:
-        self._vshards, self.lexicon = asked.vshards, asked.lexicon
+        self._vshards, self.lexicon, self.indexes.workers = asked.vshards, asked.lexicon, asked.workers
         shared = {place: schema for place, schema in asked.indexes.items() if not schema.has_locations}
         self.indexes.open_for_guest(asked.vshards, shared)
 
@@ -346,18 +348,44 @@ class DistributedQuery:
         return wall_ms()
 
     async def query_all(self, question: Question, answer: Any) -> list[Any]:
-        """Runs a request in this process and all others concurrently, and returns the replies."""
-        if not self._asked.others:
+        """Runs a request concurrently in all processes that may have matches, and returns the replies."""
+        is_local, others = self._processes_to_ask(question)
+        if not (isinstance(question, FindHits) and question.may_divide and is_local + len(others) > 1):
+            return await self._query(question, answer, is_local, others)
+        divided = msgspec.structs.replace(question, divided_among=is_local + len(others))
+        parts = await self._query(divided, answer, is_local, others)
+        if crowded := crowded_parts(parts, question.wanted.hits_max):
+            others = [share for at, share in enumerate(others, is_local) if at in crowded]
+            parts = [part for at, part in enumerate(parts) if at not in crowded]
+            parts += await self._query(question, answer, is_local and 0 in crowded, others)
+        return parts
+
+    def _processes_to_ask(self, question: Question) -> tuple[bool, list[Share]]:
+        """Whether this process is asked, and which others are. At least one is, since it may have an error."""
+        asked, held = self._asked, self._process.indexes.find(self._index)
+        wanted = ALL_VSHARDS
+        if held is not None and asked.others:
+            wanted = held.vshards
+            if isinstance(question, FindHits | ListMatches | Aggregate):
+                wanted = wanted & vshards_of_matches(held.schema, question.conditions) or wanted
+        others = [share for share in asked.others if wanted & int.from_bytes(share.vshards, "little")]
+        return bool(wanted & int.from_bytes(asked.vshards, "little")), others
+
+    async def _query(self, question: Question, answer: Any, is_local: bool, others: list[Share]) -> list[Any]:
+        """Returns this process's reply first."""
+        if not others:
             return self._query_local(question)
         if self._asked.level < SCORERS and isinstance(question, FindHits | ListMatches):
             held = self._process.indexes.find(self._index)
             if held is not None and any(needs_newer_nodes(condition, held.schema) for condition in question.conditions):
                 raise Refused(Kind.NEWER.value)
+        if not is_local:
+            return await self._query_remote(question, answer, others)
 
         async def query_local_async() -> list[Any]:
             return self._query_local(question)
 
-        parts, own = await asyncio.gather(self._query_remote(question, answer), query_local_async())
+        parts, own = await asyncio.gather(self._query_remote(question, answer, others), query_local_async())
         return own + parts
 
     async def offload(self, rows: int, work: Callable[[Check], T]) -> T:
@@ -379,23 +407,25 @@ class DistributedQuery:
             return [await self.offload(matches.total, partial(work, matches)) for matches in found]
 
         async def reduce_local_matches() -> list[aggregate.PartialResult]:
-            return await reduce_matches(self._query_local(question))
+            return await reduce_matches(self._query_local(question) if is_local else [])
 
-        if not self._asked.others:
+        is_local, others = self._processes_to_ask(question)
+        if not others:
             return await reduce_local_matches()
         if not self.supports_columnar:
             listing = ListMatches(
                 question.index, question.conditions, question.wanted, question.fields, question.scorer
             )
             return await reduce_matches(await self.query_all(listing, MatchList))
-        theirs, mine = await asyncio.gather(self._query_remote(question, PartialAggregate), reduce_local_matches())
+        remote = self._query_remote(question, PartialAggregate, others)
+        theirs, mine = await asyncio.gather(remote, reduce_local_matches())
         return mine + await self.offload(
             sum(part.table.size for part in theirs),
             lambda _: [aggregate.PartialResult(part.total, table.unpack_table(part.table)) for part in theirs],
         )
 
-    async def _query_remote(self, question: Question, answer: Any) -> list[Any]:
-        scatter = Scatter(self._index, msgspec.msgpack.encode(question), self._asked.others, self._asked.since_us)
+    async def _query_remote(self, question: Question, answer: Any, others: list[Share]) -> list[Any]:
+        scatter = Scatter(self._index, msgspec.msgpack.encode(question), others, self._asked.since_us)
         parts = await self._process.link.call(scatter, list[bytes])
         return [msgspec.msgpack.decode(part, type=answer) for part in parts]
 

@@ -46,7 +46,7 @@ class QueryContext(Protocol):
     until_ms: int  # the query's deadline
 
     async def query_all(self, question: Question, answer: Any) -> list[Any]:
-        """Sends a request to all index processes, including this one, and returns their replies."""
+        """Sends a request to all index processes that may have matches, and returns their replies."""
 
     async def fetch_documents(
         self, keys: list[bytes], fingerprints: list[float], *selections: list[bytes] | None

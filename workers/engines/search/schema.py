@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from typing import Self
 
 from msgspec import Struct, structs
@@ -49,6 +49,7 @@ FIELD_OPTIONS = {  # each option, with the field types that accept it
     "PHONETIC": ("TEXT",),
     "SEPARATOR": ("TAG",),
     "CASESENSITIVE": ("TAG",),
+    "PARTITIONKEY": ("TAG",),
     **dict.fromkeys(("WITHSUFFIXTRIE", "INDEXEMPTY"), ("TEXT", "TAG")),
     **dict.fromkeys(("SORTABLE", "UNF", "NOINDEX", "INDEXMISSING"), tuple(KINDS)),
 }
@@ -86,6 +87,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
     splits: bool = False  # SEPARATOR was named, so it also splits the strings of JSON documents
     hints: tuple[str, ...] = ()  # accepted options that have no effect here; FT.INFO reports them
     tuning: dict[str, str] = {}  # the optional vector attributes that were given, for FT.INFO
+    partitions: bool = False  # PARTITIONKEY: the value is the hash tag of the document's key
 
     @property
     def is_spherical(self) -> bool:
@@ -110,12 +112,13 @@ class Field(Struct, frozen=True, omit_defaults=True):
         """Returns the field's definition for the C index."""
         json = schema.is_json
         flags = schema.tokenizer_flags | self.silent * lib.ND_INDEX_SILENT | self.caseless * lib.ND_INDEX_CASELESS
-        flags |= (self.exact and self.kind == "TAG") * lib.ND_TEXT_EXACT
+        flags |= (self.exact and self.kind == "TAG") * lib.ND_TEXT_EXACT | self.partitions * lib.ND_INDEX_PARTITIONS
         if self.kind == "TAG" or (self.kind == "TEXT" and self.sortable):
             flags |= lib.ND_INDEX_KEPT
         if json and (self.kind == "VECTOR" or (self.kind in ("NUMERIC", "GEO") and not schema.legacy)):
             flags |= lib.ND_INDEX_MULTI
-        separator = 0 if json and self.separator == "," and not self.splits else ord(self.separator)
+        is_one_tag = self.partitions or (json and self.separator == "," and not self.splits)
+        separator = 0 if is_one_tag else ord(self.separator)
         return FieldSpec(
             KINDS[self.kind],
             flags,
@@ -360,9 +363,7 @@ def parse_create(argv: list[bytes]) -> Schema:
                     raise SchemaError("ERR INDEXALL must be followed by ENABLE or DISABLE")
             case _:
                 raise SchemaError(f"ERR FT.CREATE does not support {option[:64]}")
-    fields = []
-    while words:
-        fields.append(parse_field(words))
+    fields = parse_fields(words.take_rest())
     check_fields(fields, [name, *prefixes, *stopwords])
     return Schema(name, 0, kind, prefixes or [""], fields, stopwords, language, tuple(hints))
 
@@ -399,16 +400,29 @@ def check_fields(fields: list[Field], others: Sequence[str] = ()) -> None:
 
 def parse_alter(argv: list[bytes]) -> list[Field]:
     """Parses the new fields from the arguments after FT.ALTER's index name."""
-    words, fields = ArgumentReader(map(to_str, argv)), list[Field]()
+    words = ArgumentReader(map(to_str, argv))
     words.accept_keyword("SKIPINITIALSCAN")  # ignored: an index always covers existing documents
     if words.take("SCHEMA").upper() != "SCHEMA" or words.take("ADD").upper() != "ADD":
         raise SchemaError("ERR FT.ALTER expects SCHEMA ADD, followed by fields")
-    while words:
-        fields.append(parse_field(words))
-    return fields
+    return parse_fields(words.take_rest())
 
 
-def parse_field(words: ArgumentReader) -> Field:
+def parse_fields(arguments: list[str]) -> list[Field]:
+    """Redis does not reserve the word PARTITIONKEY, so it is a field's name if the arguments can be read that way."""
+
+    def parse(options: Collection[str]) -> list[Field]:
+        words, fields = ArgumentReader(arguments), list[Field]()
+        while words:
+            fields.append(parse_field(words, options))
+        return fields
+
+    try:
+        return parse(FIELD_OPTIONS.keys() - {"PARTITIONKEY"})
+    except SchemaError:
+        return parse(FIELD_OPTIONS)
+
+
+def parse_field(words: ArgumentReader, options: Collection[str]) -> Field:
     path = words.take("a field's name")
     name = words.take("the name after AS") if words.accept_keyword("AS") else path
     kind = words.take(f"the type of the field {name}").upper()
@@ -419,7 +433,7 @@ def parse_field(words: ArgumentReader) -> Field:
         found = parse_vector(words, found)
     if kind == "GEOSHAPE":
         found = structs.replace(found, flat=words.accept_keyword("FLAT", "SPHERICAL") == "FLAT")
-    return parse_options(words, found)
+    return parse_options(words, found, options)
 
 
 def parse_vector(words: ArgumentReader, found: Field) -> Field:
@@ -451,9 +465,9 @@ def parse_vector(words: ArgumentReader, found: Field) -> Field:
     return structs.replace(found, links=links, tries=tries, reach=reach)
 
 
-def parse_options(words: ArgumentReader, found: Field) -> Field:
+def parse_options(words: ArgumentReader, found: Field, options: Collection[str]) -> Field:
     changed, hints = dict[str, object](), dict[str, None]()
-    while option := words.accept_keyword(*FIELD_OPTIONS):
+    while option := words.accept_keyword(*options):
         if found.kind not in FIELD_OPTIONS[option]:
             raise SchemaError(f"ERR {option} does not apply to the {found.kind} field {found.name[:64]}")
         match option:
@@ -461,6 +475,8 @@ def parse_options(words: ArgumentReader, found: Field) -> Field:
                 changed["sortable"] = True
             case "CASESENSITIVE":
                 changed["exact"] = True
+            case "PARTITIONKEY":
+                changed |= {"partitions": True, "exact": True}
             case "NOINDEX":
                 changed["silent"] = True
             case "NOSTEM":
@@ -477,5 +493,7 @@ def parse_options(words: ArgumentReader, found: Field) -> Field:
             case _:
                 hints[option] = None
     found = structs.replace(found, **changed, hints=tuple(hints))
+    if found.partitions and (found.splits or found.silent):
+        raise SchemaError("ERR a PARTITIONKEY has one indexed value, so it takes neither SEPARATOR nor NOINDEX")
     caseless = found.sortable and found.kind in ("TEXT", "TAG") and not found.exact and "UNF" not in hints
     return structs.replace(found, caseless=caseless)

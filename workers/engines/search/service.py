@@ -131,7 +131,7 @@ class SearchService:
 
     def _build_open_index_request(self, indexes: dict[int, Schema]) -> OpenIndexes:
         own = worker_shares(self._host.boot)[self._host.boot.worker]
-        return OpenIndexes(indexes, self.schemas.fences, self.schemas.lexicon, own.vshards)
+        return OpenIndexes(indexes, self.schemas.fences, self.schemas.lexicon, own.vshards, self._host.boot.workers)
 
     # ---- requests ----
 

@@ -28,6 +28,7 @@ class OpenIndexes(Struct, frozen=True, tag="open"):
     fences: list[Fence] = []
     lexicon: Lexicon = Lexicon()
     vshards: bytes = b""  # all that the worker can have
+    workers: int = 1  # of this node
 
 
 class RunCommand(Struct, frozen=True, tag="ask"):
@@ -231,6 +232,8 @@ class FindHits(Struct, frozen=True, tag="find"):
     beside: int = -1  # a field whose values come with the hits
     reach: int = 0  # the number of candidates in an HNSW search; 0 = exact search
     scorer: int = 0  # ND_SCORER_…, which versions before apply level 7 do not know
+    may_divide: bool = False  # `reach` is the default, and not the user's choice
+    divided_among: int = 1  # the processes that share the effort; older versions each make the full one
 
 
 SHAPE = 100  # the op of a shape condition, which each process resolves to keys; its `low` indexes RELATIONS

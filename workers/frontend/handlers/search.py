@@ -86,6 +86,8 @@ def _fields_supported_by_cluster(ctx: HandlerContext, fields: list[Field]) -> li
         field.has_new_vector_type for field in fields
     ):
         raise SchemaError(Kind.NEWER.value)
+    if ctx.search.sidecar.cluster_apply_level < levels.PARTITION_KEYS and any(field.partitions for field in fields):
+        raise SchemaError(Kind.NEWER.value)
     return (
         [field.for_older_nodes() for field in fields]
         if ctx.search.sidecar.cluster_apply_level < levels.SEARCH_RULES
