@@ -56,7 +56,7 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     "split-8-early-votes-dropped": Mutation(
         "a member drops the child's messages that come before it has applied the split",
         (),
-        ((CHILDREN, "self._early[message.group, type(message)] = member, message", "pass"),),
+        (("nodedb_node.multiraft.replicas", "self._deferred[group, type(message)] = member, message", "pass"),),
         f"{SCENARIO}the_child_needs_no_election_timeout",
     ),
     "split-9-size-not-checked": Mutation(
