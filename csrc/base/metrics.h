@@ -140,6 +140,7 @@ typedef struct nd_metrics {
     uint64_t store_hidden_rows;
     uint64_t store_filter_bytes, store_filter_builds, store_filter_skips, store_absent_reads;
     uint64_t graphs, graph_nodes, graph_edges; /* totals of the graphs whose home this worker leads */
+    uint64_t graph_ghosts, graph_ghost_references;
     uint64_t graph_requests, graph_errors, graph_commits, graph_conflicts, graph_cache_bytes, graph_starts;
     uint64_t vector_sets, vector_set_bytes, vector_set_linked, vector_set_queries, vector_set_refusals, vector_starts;
     uint64_t ring_tx_full;

@@ -333,6 +333,10 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_gauge("graphs", "graphs", "graphs", "Graphs whose name is in a group that this worker leads."),
     _define_gauge("graph_nodes", "graph_nodes", "nodes", "Nodes of the graphs led here."),
     _define_gauge("graph_edges", "graph_edges", "edges", "Relationships of the graphs led here."),
+    _define_gauge("graph_ghosts", "graph_ghosts", "nodes", "Deleted nodes whose relationships are still stored."),
+    _define_gauge(
+        "graph_ghost_references", "graph_ghost_references", "edges", "Relationships of deleted nodes left to sweep."
+    ),
     _define_counter(
         "graph_requests", "graph_requests", "commands", "Graph queries, loads and other changes from clients."
     ),

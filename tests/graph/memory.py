@@ -184,6 +184,10 @@ class Process:
             raise outcome
         return work.result
 
+    def finish_deferred_work(self):
+        while self.read(lambda graph: graph.has_unfilled_indexes() or graph.has_ghosts()):
+            self.write(StoredGraph.run_deferred_step)
+
     def view(self):
         """Opens a view of the graph's newest version. The caller must close it."""
         return GraphSnapshot.open(self.store, self.caches, self.name, read_anchor(self.store, self.name))

@@ -56,7 +56,10 @@ class Session:
     def result(self, text, /, **parameters):
         query, header = prepare(text)
         run = self.process.write if query.writes else self.process.read
-        return run(lambda graph: query.run(graph, header | parameters, self.host))
+        result = run(lambda graph: query.run(graph, header | parameters, self.host))
+        if query.creates_index:
+            self.process.finish_deferred_work()
+        return result
 
     def __call__(self, text, /, **parameters):
         return self.result(text, **parameters).rows

@@ -23,7 +23,7 @@ from workers.engines.graph.model import (
     Node,
     Vector,
 )
-from workers.engines.graph.storage import commits, layout, lists, trees
+from workers.engines.graph.storage import commits, ghosts, layout, lists, trees
 from workers.engines.graph.storage.lifetime import sweep_deleted_graph
 from workers.engines.graph.storage.store import CommitOutcome, read_anchor
 
@@ -48,6 +48,8 @@ class Model:
         nodes, entities, draw = list(self.labels), list(self.properties), rng.random()
         values = {key: rng.choice(VALUES) for key in rng.sample("xyz", rng.randrange(3))}
         present = {key: value for key, value in values.items() if value is not None}
+        if rng.random() < 0.1:
+            graph.run_deferred_step()
         if draw < 0.2 or not nodes:
             if rng.random() < 0.05:  # Reaches other parts, and the next level of the indexes.
                 graph._counters.next_node += -graph._counters.next_node % PART_NODES
@@ -70,14 +72,16 @@ class Model:
         elif draw < 0.97:
             doomed = rng.choices(entities, k=2)
             edges = {edge for edge in self.types if edge in doomed or edge.source in doomed or edge.target in doomed}
-            assert sorted(graph.delete(doomed)) == sorted(edges)
+            before = graph.statistics.relationships_deleted
+            graph.delete(doomed)
+            assert graph.statistics.relationships_deleted - before == len(edges)
             for entity in {*doomed, *edges}:
                 del self.properties[entity], (self.types if type(entity) is Edge else self.labels)[entity]
         elif (index := rng.choice(INDEXES)) in self.indexes:
-            graph.drop_index(graph.indexes()[self.indexes.index(index)])
+            graph.drop_index(graph.declared_indexes()[self.indexes.index(index)])
             self.indexes.remove(index)
         else:
-            graph.create_index(index)
+            graph.create_index(index, in_steps=rng.random() < 0.7)
             self.indexes.append(index)
 
     def covered(self, index):
@@ -106,8 +110,9 @@ class Model:
                 [e for e in edges if e.source == n] for n in nodes[:2]
             ]
             assert graph.count_edges(*types or [None]) == len(edges)
+        assert graph.degrees(nodes, Direction.IN) == [sum(e.target == n for e in self.types) for n in nodes]
         assert list(filter(None, graph.edges_by_id(range(graph.edge_id_limit())))) == sorted(self.types)
-        assert [replace(index, ordered=False) for index in graph.indexes()] == self.indexes
+        assert [replace(index, ordered=False) for index in graph.declared_indexes()] == self.indexes
         for index in graph.indexes():
             if index.ordered:
                 held = {one: self.properties[one].get(index.key) for one in self.covered(index)}
@@ -163,9 +168,12 @@ def disturbance(rng, late):
     return before_commit
 
 
-@pytest.mark.parametrize("round_", range(2))
-def test_random_histories_agree_with_a_model(small_limits, round_):
-    rng, rows, model, late, readers = random.Random(f"{run_seed()} {round_}"), Rows(), Model(), [], []
+@pytest.mark.parametrize("ghost_edges", [1, 4])
+def test_random_histories_agree_with_a_model(small_limits, monkeypatch, ghost_edges):
+    monkeypatch.setattr(ghosts, "EDGES_MIN", ghost_edges)
+    monkeypatch.setattr(ghosts, "STEP_EDGES", 2)
+    monkeypatch.setattr("workers.engines.graph.storage.graph.FILL_STEP", 5)
+    rng, rows, model, late, readers = random.Random(f"{run_seed()} {ghost_edges}"), Rows(), Model(), [], []
     processes = [Process(rows, size) for size in (30_000, 200_000, 64 << 20)]
     processes[0].write(lambda graph: None)
     for process in processes:

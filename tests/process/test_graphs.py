@@ -289,6 +289,18 @@ def test_a_killed_process_loses_nothing_and_others_go_on_meanwhile(server, clien
     wait_for(lambda: server.metric("graph_commits_total") > before, "commits to be counted")
 
 
+def test_indexes_are_filled_and_ghosts_are_swept_in_steps(server, client):
+    query(client, "CREATE (h:Hub) WITH h UNWIND range(1, 5100) AS k CREATE (h)-[:R]->(:P {k: k})-[:R]->(h)")
+    assert b"Indices created: 1" in query(client, "CREATE INDEX FOR (p:P) ON (p.k)")
+    assert query(client, "CALL db.indexes() YIELD status") == [[b"OPERATIONAL"]]
+    swept = client.execute_command("GRAPH.MEMORY", "USAGE", "g")[-1] - 10200 * 50
+    assert b"Relationships deleted: 10200" in query(client, "MATCH (h:Hub) DELETE h")
+    assert query(client, "MATCH (p:P) WHERE p.k > 5000 RETURN count(p), max(indegree(p))") == [[100, 0]]
+    wait_for(lambda: client.execute_command("GRAPH.MEMORY", "USAGE", "g")[-1] < swept, "the sweeper", 120)
+    wait_for(lambda: server.metric("graph_ghosts") == 0, "the ghost to go", 120)
+    assert query(client, "MATCH (p:P) RETURN max(indegree(p) + outdegree(p))") == [[0]]
+
+
 def test_maxmemory_is_not_used_up_by_a_refused_write_or_by_former_values(server, client):
     query(client, "UNWIND range(1, 20) AS i CREATE (:Doc {t: 'apple'})")
     query(client, "CREATE FULLTEXT INDEX FOR (d:Doc) ON (d.t)")

@@ -2,7 +2,7 @@
 
 Invariant: whatever happens to the cluster, the accounts keep their total, a client's counter has every write that was
 answered and none that was refused, MERGE makes no duplicates, each edge is seen from both ends, and a write of several
-commits is seen whole or not at all.
+commits is seen whole or not at all. A hub has so many edges that its deletion leaves a ghost, whose edges nobody sees.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from nodedb_node.errors import NOT_APPLIED
 from tools.drilling.histories import RECONNECT_S, call_with_retries
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
+from workers.engines.graph.storage import ghosts
 
 GRAPH = "drill-graph"
 NODES, ACCOUNT_EVERY, BALANCE = 9000, 500, 100  # The nodes fill three parts.
 ACCOUNTS, TAGS = NODES // ACCOUNT_EVERY, 10
+HUB_EDGES = ghosts.EDGES_MIN // ACCOUNTS + 1  # A hub has this many edges to each account.
 REPLY_S = 60.0
 PATIENCE_S = 120.0
 THINK_S_MAX = 0.1
@@ -38,6 +40,12 @@ WRITES = {  # The weight and the query of each kind of write.
     "merges": (25, "MATCH (a:Account {id: $a}) MERGE (t:Tag {id: $tag}) MERGE (a)-[:HAS]->(t)"),
     "deletions": (8, "MATCH (t:Tag {id: $tag}) DETACH DELETE t"),
     "large writes": (1, "MATCH (n:Item) SET n.round = n.round + 1, n.text = $text"),
+    "hub creations": (
+        1,
+        f"""OPTIONAL MATCH (old:Hub) WITH count(old) AS found WHERE found = 0 CREATE (h:Hub)
+        WITH h MATCH (a:Account) UNWIND range(1, {HUB_EDGES}) AS i CREATE (h)-[:FEEDS]->(a)""",
+    ),
+    "hub deletions": (3, "MATCH (h:Hub) DETACH DELETE h"),
 }
 AUDIT = """
     MATCH (a:Account) WITH count(a) AS accounts, sum(a.balance) AS total
@@ -45,9 +53,13 @@ AUDIT = """
     CALL { MATCH (a:Account) WITH a MATCH (a)-[e]->() RETURN count(e) AS outgoing }
     CALL { MATCH (t:Tag) WITH t MATCH (t)<-[e]-() RETURN count(e) AS incoming }
     CALL { MATCH (n:Account) RETURN count(DISTINCT n.round) AS rounds }
+    CALL { MATCH (h:Hub) RETURN count(h) AS hubs }
+    CALL { MATCH (a:Account) RETURN sum(indegree(a)) AS listed }
+    CALL { MATCH ()-[e:FEEDS]->() RETURN count(e) AS counted }
     OPTIONAL MATCH (c:Client {id: $client})
-    RETURN accounts, total, duplicates, outgoing - incoming, rounds, coalesce(c.writes, 0)"""
-EXPECTED = [ACCOUNTS, ACCOUNTS * BALANCE, 0, 0, 1]
+    RETURN accounts, total, duplicates, outgoing - incoming, rounds,
+        listed - counted, listed - hubs * $hub_edges, coalesce(c.writes, 0)"""
+EXPECTED = [ACCOUNTS, ACCOUNTS * BALANCE, 0, 0, 1, 0, 0]
 # No edge joins two items, so each has the same rank. The parts are read by several processes, whichever of them die.
 RANKS = f"CALL algo.pageRank('Item', null) YIELD score RETURN count(*), sum(toInteger(round(score * {NODES})))"
 
@@ -58,6 +70,7 @@ class GraphWriter:
     def __init__(self, number: int, rng: random.Random) -> None:
         self.number, self.rng = number, rng
         self.answered = self.unknown = 0
+        self.audit = f"CYPHER client={number} hub_edges={ACCOUNTS * HUB_EDGES} {AUDIT}"
 
     def write(self, link: Connection) -> tuple[str, Reply]:
         (kind,) = self.rng.choices(list(WRITES), [weight for weight, _ in WRITES.values()])
@@ -70,7 +83,7 @@ class GraphWriter:
         return kind, reply
 
     def read(self, link: Connection) -> Reply:
-        return link.call("GRAPH.RO_QUERY", GRAPH, f"CYPHER client={self.number} {AUDIT}")
+        return link.call("GRAPH.RO_QUERY", GRAPH, self.audit)
 
     def find_violations(self, reply: Reply) -> list[str]:
         assert isinstance(reply, list) and isinstance(reply[1], list)
@@ -97,7 +110,7 @@ class GraphClients(ClientThreads):
     def read_all(self) -> None:
         """After the faults, every client must find the graph as it left it."""
         for writer in self._writers:
-            if reply := self._query_with_retries("GRAPH.RO_QUERY", f"CYPHER client={writer.number} {AUDIT}"):
+            if reply := self._query_with_retries("GRAPH.RO_QUERY", writer.audit):
                 self.strange += writer.find_violations(reply)
 
     def _query_with_retries(self, command: str, query: str) -> Reply:

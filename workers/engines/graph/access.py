@@ -41,8 +41,11 @@ class Graph(Protocol):
     def key_names(self) -> Sequence[str]: ...
 
     def indexes(self) -> Sequence[Index]:
-        """Returns the graph's indexes. Each query looks up its plan by this object, so it should stay the same while
+        """Returns the usable indexes. Each query looks up its plan by this object, so it should stay the same while
         the indexes do not change."""
+
+    def declared_indexes(self) -> Sequence[Index]:
+        """Returns all indexes, including those that are still being filled."""
 
     def constraints(self) -> Sequence[Constraint]: ...
 
@@ -83,7 +86,7 @@ class Graph(Protocol):
         """Yields one node's edges in pages, which are fetched on demand."""
 
     def degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
-        """Returns each node's number of edges of any type, without reading the edges."""
+        """Returns each node's number of edges of any type. It reads the edges only while there are ghosts."""
 
     def count_edges(self, type_name: str | None) -> int: ...
 
@@ -136,8 +139,8 @@ class Graph(Protocol):
 
     def set_label(self, node: Node, label: str, present: bool) -> None: ...
 
-    def delete(self, entities: Collection[Entity], remember: bool = False) -> list[Edge]:
-        """Deletes the entities that still exist, and all edges of the deleted nodes. Returns the deleted edges.
+    def delete(self, entities: Collection[Entity], remember: bool = False) -> None:
+        """Deletes the entities that still exist, and all edges of the deleted nodes.
 
         With `remember`, their labels and properties are kept for the reply.
         """
@@ -145,8 +148,11 @@ class Graph(Protocol):
     def request_index(self, index: Index) -> None:
         """Schedules the creation of an automatic index after the query, if it is still missing then."""
 
-    def create_index(self, index: Index) -> None:
-        """Checks the options and fills the index. Raises "Attribute 'key' is already indexed"."""
+    def create_index(self, index: Index, in_steps: bool = False) -> None:
+        """Checks the options and fills the index. Raises "Attribute 'key' is already indexed".
+
+        With `in_steps`, most of a large range index is left for later writes to fill.
+        """
 
     def drop_index(self, index: Index) -> None:
         """Drops one of the graph's indexes. Raises GraphError if a constraint needs it."""

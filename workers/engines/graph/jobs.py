@@ -16,6 +16,7 @@ from workers.engines.graph.storage.graph import StoredGraph
 from workers.engines.graph.wire import ChangeConstraint, Configure, Load, Mode, RunQuery
 
 LOAD_TIMEOUTS = 10  # GRAPH.BULK has no TIMEOUT option, so it may take this many times as long as a query.
+INDEXES_LEFT, GHOSTS_LEFT = b"indexes", b"ghosts"  # What a deferred step replies if there is more to do.
 READ_ONLY = "ERR graph.RO_QUERY is to be executed only on read-only queries"
 
 
@@ -41,6 +42,8 @@ class Job:
         self.check_deadline = host.check_deadline
         self.began: float | None = None  # The monotonic time at which the job first ran.
         self.missing_indexes: list[Index] = []  # The indexes that the last run requested but did not create.
+        # CREATE INDEX sets this if steps remain. It returns the reply to send after them.
+        self.deferred_reply: Callable[[], bytes] | None = None
 
     def run(self, graph: StoredGraph) -> bytes:
         self.began = self.began or time.monotonic()
@@ -69,16 +72,26 @@ def query_job(request: RunQuery, settings: Configure) -> Job:
     if request.mode is Mode.READ_ONLY and query.writes:
         raise GraphError(READ_ONLY)
 
-    def run(graph: StoredGraph) -> bytes:
+    def execute(graph: StoredGraph) -> Callable[[], bytes]:
         if request.mode is Mode.PROFILE:
-            return resp.array(list(map(replies.bulk, query.profile(graph, parameters, host, time.monotonic))))
-        began = time.monotonic()
+            lines = query.profile(graph, parameters, host, time.monotonic)
+            return lambda: resp.array(list(map(replies.bulk, lines)))
+        began, statistics = time.monotonic(), graph.statistics
         result = query.run(graph, parameters, host)
         limit = settings.reply_bytes_max
         table = replies.encode_table(result, graph, request.compact, request.protocol, limit, host.check_deadline)
-        return resp.array([*table, replies.encode_statistics(graph.statistics, (time.monotonic() - began) * 1000)])
+        return lambda: resp.array([*table, replies.encode_statistics(statistics, (time.monotonic() - began) * 1000)])
 
-    return Job(host, run, query.writes)
+    if not query.creates_index:
+        return Job(host, lambda graph: execute(graph)(), query.writes)
+
+    def declare_index(graph: StoredGraph) -> bytes:
+        reply = execute(graph)
+        job.deferred_reply = reply if graph.has_unfilled_indexes() else None
+        return reply()
+
+    job = Job(host, declare_index, writes=True)
+    return job
 
 
 def constraint_job(request: ChangeConstraint, settings: Configure) -> Job:
@@ -102,8 +115,16 @@ def index_job(index: Index, settings: Configure) -> Job:
 
     def run(graph: StoredGraph) -> bytes:
         if graph.schema.index_position(index) is None:
-            graph.create_index(index)
+            graph.create_index(index, in_steps=True)
         return b""
+
+    return Job(QueryHost(LOAD_TIMEOUTS * settings.timeout_ms, settings.rows_max), run, writes=True, creates=False)
+
+
+def deferred_step_job(settings: Configure) -> Job:
+    def run(graph: StoredGraph) -> bytes:
+        graph.run_deferred_step()
+        return INDEXES_LEFT if graph.has_unfilled_indexes() else GHOSTS_LEFT if graph.has_ghosts() else b""
 
     return Job(QueryHost(LOAD_TIMEOUTS * settings.timeout_ms, settings.rows_max), run, writes=True, creates=False)
 

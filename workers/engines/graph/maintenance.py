@@ -1,7 +1,7 @@
 """Periodic maintenance of the graphs whose home vShard this worker leads: reports their sizes, and cleans up.
 
-It runs only while the worker holds rows of graphs, and needs the graph process only to sweep a deleted graph or to
-take back an abandoned write. Does I/O: it waits.
+It runs only while the worker holds rows of graphs, and needs the graph process only to sweep a deleted graph, to
+take back an abandoned write, or for deferred work (deferred.py). Does I/O: it waits.
 """
 
 from __future__ import annotations
@@ -76,7 +76,12 @@ class GraphMaintenance:
             metrics.graphs = len(rows)
             metrics.graph_nodes, metrics.graph_edges = sum(row.nodes for row in rows), sum(row.edges for row in rows)
             publish_graph_metrics(metrics, sorted(rows, key=lambda row: -row.nodes - row.edges))
+            metrics.graph_ghosts = sum(anchor.ghosts for anchor in living.values())
+            metrics.graph_ghost_references = sum(anchor.ghost_references for anchor in living.values())
             await self._clean_idle_graphs(living)
+            for name, anchor in living.items():
+                if anchor.ghosts or anchor.unfilled_indexes:
+                    await (await self._ready()).call(wire.RunDeferred(name), None)
             for sweep in dead:
                 await (await self._ready()).call(sweep, None)
         except resp.ReplyError as error:  # For example, a leader has changed. The next pass retries.

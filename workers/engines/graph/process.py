@@ -28,6 +28,7 @@ from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import SuperstepServer
 from workers.engines.graph.connection import WorkerStore
+from workers.engines.graph.deferred import DeferredWork
 from workers.engines.graph.host import TIMED_OUT, ClusterAccess, QueryHost
 from workers.engines.graph.jobs import Job
 from workers.engines.graph.model import EMPTY_KEY, GraphError, Index
@@ -75,6 +76,7 @@ class Process:
         self._queries: dict[Job, tuple[wire.RunQuery, float]] = {}  # The unanswered queries, with their arrival times.
         self._indexing: set[tuple[bytes, str | None, str]] = set()
         self._tasks = Tasks()
+        self._deferred = DeferredWork(lambda name: self._queue_write(name, jobs.deferred_step_job(self._settings)))
         self._shares = SuperstepServer()
         self._commits = self._conflicts = 0
         self._write_ns = Counter[int]()
@@ -103,6 +105,9 @@ class Process:
             case wire.TakeBack():
                 is_writing = request.name in self._queues  # A write that is still running must not be rolled back.
                 return b"" if is_writing else self._queue_write(request.name, jobs.empty_job(self._settings))
+            case wire.RunDeferred():
+                self._tasks.start(self._deferred.run_in_background(request.name))
+                return None
             case wire.Delete():
                 return self._run_for_reply(self._readers, self._delete_graph, request.name)
             case wire.Copy():
@@ -172,7 +177,12 @@ class Process:
             )
             if reply is None and request.mode in (wire.Mode.READ_ONLY, wire.Mode.EXPLAIN):
                 return replies.error(EMPTY_KEY)
-            return reply or await self._queue_write(request.name, job)  # Any GRAPH.QUERY creates the graph.
+            reply = reply or await self._queue_write(request.name, job)  # Any GRAPH.QUERY creates the graph.
+            if job.deferred_reply is None or reply.startswith(b"-"):
+                return reply
+            timeout_ms = request.timeout_ms or jobs.LOAD_TIMEOUTS * self._settings.timeout_ms
+            deadline = self._queries[job][1] + timeout_ms / 1000
+            return await self._deferred.fill_indexes(request.name, deadline) or job.deferred_reply()
         finally:
             del self._queries[job]
 

@@ -120,6 +120,12 @@ class TakeBack(Message, frozen=True):
     name: bytes
 
 
+class RunDeferred(Message, frozen=True):
+    """Starts to fill a graph's unfinished indexes and to sweep its ghosts. Reply: null, at once."""
+
+    name: bytes
+
+
 class Measure(Message, frozen=True):
     """Requests the metrics of the graph process."""
 
@@ -134,7 +140,7 @@ class ProcessMetrics(Struct, frozen=True, array_like=True):
 
 
 Work = RunQuery | ChangeConstraint | Load | Delete | Copy | MeasureMemory | Step
-ToProcess = Configure | Conditions | Work | ListQueries | Sweep | TakeBack | Measure
+ToProcess = Configure | Conditions | Work | ListQueries | Sweep | TakeBack | RunDeferred | Measure
 
 
 # ---- to the worker ----

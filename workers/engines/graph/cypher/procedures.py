@@ -65,7 +65,8 @@ def _check_options(given: Mapping[str, Value] | None, allowed: Mapping[str, Type
 def _list_indexes(context: Context) -> Rows:
     """Implements db.indexes, with one row per label or type. An automatic index on all nodes has the empty label."""
     by_label: dict[tuple[EntityKind, str | None], list[Index]] = {}
-    for index in context.graph.indexes():
+    usable = context.graph.indexes()
+    for index in context.graph.declared_indexes():
         by_label.setdefault((index.entity, index.label), []).append(index)
     for (entity, label), indexes in by_label.items():
         kinds: dict[str, list[str]] = {}
@@ -76,7 +77,8 @@ def _list_indexes(context: Context) -> Rows:
         text = next((index.options for index in indexes if index.kind is IndexKind.FULLTEXT), {})
         language, stopwords = text.get("language", "english"), text.get("stopwords", [])
         info = {"automatic": [index.key for index in indexes if index.automatic]}
-        yield label or "", list(kinds), kinds, options, language, stopwords, entity.value, "OPERATIONAL", info
+        status = "OPERATIONAL" if all(index in usable for index in indexes) else "UNDER CONSTRUCTION"
+        yield label or "", list(kinds), kinds, options, language, stopwords, entity.value, status, info
 
 
 def _list_constraints(context: Context) -> Rows:

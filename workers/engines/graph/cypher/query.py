@@ -17,6 +17,7 @@ from workers.engines.graph.cypher.parser import parse
 from workers.engines.graph.cypher.planner import Plan, modifies_graph, plan_query
 from workers.engines.graph.cypher.profile import Profile
 from workers.engines.graph.cypher.runtime import Batch, Context, Operator, collect_rows, run_plan
+from workers.engines.graph.cypher.syntax import IndexCommand
 from workers.engines.graph.model import GraphError, Index, IndexKind, Result, Value
 
 CACHED_QUERIES = 512
@@ -40,6 +41,8 @@ class Query:
             raise GraphError(_TOO_DEEP) from None
         self._plans: list[tuple[Sequence[Index], Plan]] = []
         self.writes = modifies_graph(self._tree)
+        first = self._tree.branches[0][0]
+        self.creates_index = isinstance(first, IndexCommand) and first.create
 
     def _cached_plan(self, graph: Graph) -> Plan:
         indexes = graph.indexes()

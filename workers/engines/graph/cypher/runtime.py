@@ -15,7 +15,7 @@ from typing import TypeAlias, TypeVar
 
 from workers.engines.graph.access import Graph, QueryEnvironment
 from workers.engines.graph.cypher.profile import Profile
-from workers.engines.graph.model import Entity, GraphError, Path, Value
+from workers.engines.graph.model import Edge, Entity, GraphError, Path, Value
 
 BATCH_ROWS = 4096
 FIRST_BATCH_ROWS = 256  # Batches start small, so that a LIMIT ends the query before it has read much.
@@ -34,7 +34,7 @@ class Context:
     graph: Graph
     parameters: Mapping[str, Value]
     host: QueryEnvironment
-    deleted: set[Entity] = field(default_factory=set)
+    deleted: set[Entity] = field(default_factory=set)  # What DELETE has named, without the edges of its nodes.
     returns_entities: bool = False  # The result may hold nodes or edges, so it must show deleted ones as they were.
     unindexed_merges: int = 0  # The number of rows that MERGE has processed without an index.
     profile: Profile | None = None
@@ -47,8 +47,12 @@ class Context:
                 "narrow it or add a LIMIT"
             )
 
+    def is_deleted(self, entity: Entity) -> bool:
+        deleted = self.deleted
+        return entity in deleted or (type(entity) is Edge and (entity.source in deleted or entity.target in deleted))
+
     def check_not_deleted(self, entities: Iterable[Entity]) -> None:
-        if self.deleted and not self.deleted.isdisjoint(entities):
+        if self.deleted and any(map(self.is_deleted, entities)):
             raise GraphError("The query uses the properties or labels of a node or relationship that it has deleted")
 
 

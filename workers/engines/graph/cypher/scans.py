@@ -51,7 +51,7 @@ def existence_predicate(name: str, kind: type) -> Evaluator:
     def evaluate(context: Context, rows: Batch) -> list[Value]:
         column = [row[name] for row in rows]
         values.require_types(column, (kind,))
-        return [value is not None and (kind is list or value not in context.deleted) for value in column]
+        return [value is not None and (kind is list or not context.is_deleted(value)) for value in column]
 
     return evaluate
 

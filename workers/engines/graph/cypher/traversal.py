@@ -139,7 +139,7 @@ def follow_bound_edges(hop: Hop, hops: tuple[int, int], properties: Evaluator | 
         if None in edges or not hops[0] <= len(edges) <= hops[1]:
             return None
         values.require_types(edges, (Edge,))
-        if len(set(edges).difference(hop.used_edges(row), context.deleted)) < len(edges):
+        if len(set(edges).difference(hop.used_edges(row))) < len(edges) or any(map(context.is_deleted, edges)):
             return None
         if properties and len(_edges_with_properties(context, list(edges), properties(context, [row])[0])) < len(edges):
             return None

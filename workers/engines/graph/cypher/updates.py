@@ -210,7 +210,8 @@ def plan_delete(compiler: Compiler, clause: syntax.Delete, scope: Scope) -> Oper
             for value in (value for target in targets for value in target(context, batch) if value is not None):
                 doomed.update(dict.fromkeys((*value.edges, *value.nodes) if type(value) is Path else (value,)))
         for some in batched(context, doomed):
-            context.deleted.update(some, context.graph.delete(some, context.returns_entities))
+            context.graph.delete(some, context.returns_entities)
+            context.deleted.update(some)
         return batched(context, rows)
 
     return Operator("Delete", run)
@@ -232,7 +233,7 @@ def plan_foreach(
 
 
 def _find_index(context: Context, like: Index) -> Index | None:
-    for index in context.graph.indexes():
+    for index in context.graph.declared_indexes():
         if (index.key, index.label, index.kind, index.entity) == (like.key, like.label, like.kind, like.entity):
             return index
     return None
@@ -248,7 +249,7 @@ def plan_index_command(compiler: Compiler, clause: syntax.IndexCommand) -> Opera
             existing = _find_index(context, index)
             if clause.create:
                 if not (clause.lenient and existing and not existing.automatic):
-                    context.graph.create_index(index)
+                    context.graph.create_index(index, in_steps=True)
             elif existing:
                 context.graph.drop_index(existing)
             elif not clause.lenient:

@@ -194,6 +194,9 @@ class CommitAttempt:
                 "nodes": counters.nodes,
                 "edges": counters.edges,
                 "node_parts": -(-counters.next_node // PART_NODES),
+                "ghosts": len(counters.ghosts),
+                "ghost_references": sum(counters.ghosts.values()),
+                "unfilled_indexes": len(counters.unfilled),
             }
             anchor = replace(anchor, visible=anchor.version, **sizes)
         # The journal already has the original of a staged document. Rolling back to a later value would expose it to

@@ -8,19 +8,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+import numpy as np
 from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from workers.engines.graph.model import Constraint, Edge, Entity, EntityKind, GraphError, Index, IndexKind
+from workers.engines.graph.model import (
+    PART_BITS,
+    PART_NODES,
+    Constraint,
+    Direction,
+    Edge,
+    Entity,
+    EntityKind,
+    GraphError,
+    Index,
+    IndexKind,
+    Node,
+)
 from workers.engines.graph.storage import layout, lists, postings, search
 from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.reading import GraphReader, owning_node_and_edge_id
 from workers.engines.graph.storage.schema import RangeIndex, SearchIndex
-from workers.engines.graph.storage.values import Counters, decode_cells
+from workers.engines.graph.storage.values import FILLED, Counters, Unfilled, decode_cells
 from workers.engines.graph.storage.view import GraphSnapshot
 from workers.engines.graph.storage.writing import BATCH, GraphWriter, postings_entry_for_entity
 
 DECLARATIONS_MAX = 4096  # The maximum number of indexes, and of constraints, in one graph.
+FILL_STEP = 2048  # One step of filling a range index reads about this many nodes and edges.
 
 _SIZE_NAMES = {
     **dict.fromkeys((layout.LABEL, layout.MARK, layout.SCHEMA, layout.COUNTERS), "label_matrices"),
@@ -102,8 +116,11 @@ class StoredGraph(GraphWriter):
         if index not in self.requested_indexes:
             self.requested_indexes.append(index)
 
-    def create_index(self, index: Index) -> None:
+    def create_index(self, index: Index, in_steps: bool = False) -> None:
         at = self.schema.index_position(index)
+        if at is not None and index.automatic and self.schema.numbers[at] in self._counters.unfilled:
+            self._complete_index(self.schema.numbers[at])  # MERGE cannot wait for the remaining steps.
+            return
         if at is not None and (index.automatic or not self.schema.indexes[at].automatic):
             raise GraphError(f"ERR Attribute '{index.key}' is already indexed")
         if len(self.schema.indexes) >= DECLARATIONS_MAX:
@@ -117,21 +134,74 @@ class StoredGraph(GraphWriter):
         self.schema = self.schema.with_index(index) if at is None else self.schema.with_index_at(at, index)
         if index.kind is not IndexKind.RANGE:
             self._rewrite_search_documents(index, self.schema.index_number(index), before)
-        elif at is None or index.ordered:
-            self._fill_index(index, has_postings=at is not None)
+        elif (at is None or index.ordered) and self.node_id_limit():
+            number, unfilled, all_ids = (
+                self.schema.index_number(index),
+                self._counters.unfilled,
+                (0, self.node_id_limit()),
+            )
+            unfilled[number] = Unfilled(
+                postings=all_ids if at is None else unfilled.get(number, FILLED).postings,
+                order=all_ids if index.ordered else FILLED.order,
+            )
+            self._fill_step(number)
+            if not in_steps or self._level < levels.GRAPH_DEFERRED:
+                self._complete_index(number)
 
     def _range_index(self, index: Index, number: int) -> RangeIndex:
         return RangeIndex(number, self.schema.key_numbers[index.key], index.ordered)
 
-    def _fill_index(self, index: Index, has_postings: bool) -> None:
-        declared = self._range_index(index, self.schema.index_number(index))
-        for entities in self._scan_entities(index.entity, index.label):
-            for entity, record in zip(entities, self._read_records(entities), strict=True):
-                word, id_ = postings_entry_for_entity(entity)
-                if not has_postings and (cell := record and self._postings_list_key(entity, record, declared)):
+    def has_unfilled_indexes(self) -> bool:
+        return bool(self._counters.unfilled)
+
+    def run_deferred_step(self) -> None:
+        """Does a part of the work that earlier writes have left, if any. Indexes go first, since clients wait."""
+        if self.has_unfilled_indexes():
+            self._fill_step(min(self._counters.unfilled))
+        elif self.has_ghosts():
+            self.sweep_ghost()
+
+    def _complete_index(self, number: int) -> None:
+        while number in self._counters.unfilled:
+            self._fill_step(number)
+
+    def _fill_step(self, number: int) -> None:
+        index, unfilled = self.schema.indexes[self.schema.numbers.index(number)], self._counters.unfilled.pop(number)
+        declared = self._range_index(index, number)
+        entities, end = self._entities_of_step(index, unfilled.span())
+        for first in range(0, len(entities), BATCH):
+            self._check_deadline()
+            some = entities[first : first + BATCH]
+            for entity, record in zip(some, self._read_records(some), strict=True):
+                (word, id_), owner = postings_entry_for_entity(entity), owning_node_and_edge_id(entity)[0]
+                if (
+                    record
+                    and unfilled.lacks_posting(owner)
+                    and (cell := self._postings_list_key(entity, record, declared))
+                ):
                     self._postings.buffer_change(cell, id_, word)
-                if index.ordered and (key := self._range_index_key(entity, record, declared)):
-                    self._trees.buffer_edit(declared.number, (key, id_, word), True)
+                if unfilled.lacks_order(owner) and (key := self._range_index_key(entity, record, declared)):
+                    self._trees.buffer_edit(number, (key, id_, word), True)
+        if (rest := unfilled.filled_below(end)) != FILLED:
+            self._counters.unfilled[number] = rest
+
+    def _entities_of_step(self, index: Index, span: range) -> tuple[Sequence[Entity], int]:
+        """The index's entities that belong to the first node ids of the span, and the id at which those end."""
+        of_nodes, end, nodes = index.entity is EntityKind.NODE, span.start, list[int]()
+        while end < span.stop and len(nodes) <= FILL_STEP:
+            self._check_deadline()
+            (ids,) = self.node_ids_by_part([end >> PART_BITS], index.label if of_nodes else None)
+            nodes += ids[(ids >= end) & (ids < span.stop)].tolist()
+            end += PART_NODES - end % PART_NODES
+        count = FILL_STEP
+        if not of_nodes:
+            totals = np.cumsum(self._stored_degrees(nodes[:count], Direction.OUT))
+            count = max(1, int(np.searchsorted(totals, FILL_STEP, "right")))
+        if count < len(nodes):
+            nodes, end = nodes[:count], nodes[count]
+        if of_nodes:
+            return list(map(Node, nodes)), end
+        return [edge for some in self.edges(nodes, Direction.OUT, [index.label or ""]) for edge in some], end
 
     def drop_index(self, index: Index) -> None:
         number, at = self.schema.index_number(index), self.schema.index_position(index)
@@ -142,6 +212,7 @@ class StoredGraph(GraphWriter):
                 raise GraphError("ERR Index supports constraint: drop the constraint first")
         before = self.schema.search_indexes.get(number)
         self.schema = self.schema.without_index_at(at)
+        self._counters.unfilled.pop(number, None)
         self.statistics.indices_deleted += 1
         if index.kind is not IndexKind.RANGE:
             self._rewrite_search_documents(index, number, before)
@@ -184,6 +255,8 @@ class StoredGraph(GraphWriter):
         indexes = [self.schema.index_position(_index_for_constraint(constraint, key)) for key in constraint.keys]
         if constraint.kind == "UNIQUE" and None in indexes:
             raise GraphError("ERR missing supporting exact-match index")
+        for key in constraint.keys if constraint.kind == "UNIQUE" else ():
+            self._complete_index(self.schema.index_number(_index_for_constraint(constraint, key)))
         self._register_schema_names(constraint.entity, constraint.label, constraint.keys)
         self.schema = replace(self.schema, constraints=(*self.schema.constraints, constraint))
         for entities in self._scan_entities(constraint.entity, constraint.label):

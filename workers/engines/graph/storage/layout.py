@@ -104,7 +104,7 @@ def derived_values_key(part: int) -> Cell:
 
 
 class Anchor(msgspec.Struct, frozen=True, array_like=True):
-    """The value under a graph's name. Every commit replaces it."""
+    """The value under a graph's name. Every commit replaces it. UID_AT in cmd_graph.c allows for 15 fields."""
 
     uid: bytes  # A random id, which distinguishes the graph from a later one with the same name.
     version: int = 0  # The number of commits.
@@ -117,6 +117,9 @@ class Anchor(msgspec.Struct, frozen=True, array_like=True):
     journal_bytes: int = 0  # The size of all journal entries so far, including those that were trimmed.
     mark: tuple[int, int, int] = (0, 0, 0)  # Version, time and journal_bytes at which the next trim will cut.
     exposed: int = 0  # The last staged commit that has changed documents. Search shows them before they are visible.
+    ghosts: int = 0  # This field and the next two tell maintenance of the visible version's deferred work.
+    ghost_references: int = 0
+    unfilled_indexes: int = 0
 
 
 class Registration(msgspec.Struct, frozen=True, array_like=True):

@@ -158,6 +158,25 @@ def clear_list(changes: UncommittedChanges, cell: Cell) -> None:
         changes.replace(cell, head, None)
 
 
+def pop_entries(changes: UncommittedChanges, cell: Cell, wanted: int) -> bytes:
+    """Removes and returns about `wanted` of the newest entries of an edge list, in whole chunks."""
+    if (head := changes.get(cell)) is None:
+        return b""
+    count, chunks = ENTRY.unpack_from(head)
+    kept = max(0, chunks - max(1, wanted // CHUNK_ENTRIES))
+    cells = [list_chunk_key(cell, chunk) for chunk in range(kept, chunks)]
+    bodies = changes.get_many(cells, keep=False)
+    for chunk, body in zip(cells, bodies, strict=True):
+        changes.replace(chunk, body, None)
+    if needs_type_map(head):
+        changes.put(edge_type_map_key(cell), None)
+    entries = b"".join([body[SIZE:] for body in (*bodies, head)])
+    changes.replace(cell, head, ENTRY.pack(count - len(entries) // SIZE, kept))
+    if count == len(entries) // SIZE:
+        clear_list(changes, cell)
+    return entries
+
+
 def _entries_without(body: bytes, ids: Collection[int]) -> bytes:
     """The entries of a head or chunk, except those with these ids."""
     kept = [at for at, id_ in enumerate(unpack_words(body)[3::2], 1) if id_ not in ids]

@@ -24,12 +24,12 @@ from workers.engines.graph.model import (
     Value,
 )
 from workers.engines.graph.ordering import KeyRange
-from workers.engines.graph.storage import layout, lists, postings, search, sources, trees
+from workers.engines.graph.storage import ghosts, layout, lists, postings, search, sources, trees
 from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import ALL_NODES, EDGE, IN, NODE, OUT, Cell, cell_of, edge_cell
 from workers.engines.graph.storage.lists import TYPE_BITS, TYPE_MASK
 from workers.engines.graph.storage.schema import Schema
-from workers.engines.graph.storage.values import LONG, Counters, Record
+from workers.engines.graph.storage.values import FILLED, LONG, Counters, Record
 
 SLICE_BYTES = 1 << 18  # The deadline is checked after each such slice of a long list.
 LONG_LIST_BYTES = 2048  # numpy filters a longer list faster than Python does.
@@ -72,6 +72,15 @@ class GraphReader:
         return self.schema.keys
 
     def indexes(self) -> Sequence[Index]:
+        if not (unfilled := self._counters.unfilled):
+            return self.schema.indexes
+        return tuple(
+            replace(index, ordered=False) if number in unfilled else index
+            for index, number in zip(self.schema.indexes, self.schema.numbers, strict=True)
+            if unfilled.get(number, FILLED).postings == FILLED.postings
+        )
+
+    def declared_indexes(self) -> Sequence[Index]:
         return self.schema.indexes
 
     def constraints(self) -> Sequence[Constraint]:
@@ -174,9 +183,21 @@ class GraphReader:
         self, nodes: Sequence[int], direction: Direction, types: set[int] | None, keep: bool = True
     ) -> list[bytes]:
         side = OUT if direction is Direction.OUT else IN
-        return lists.read_entries(self._changes, [cell_of(side, node) for node in nodes], keep, types)
+        found = lists.read_entries(self._changes, [cell_of(side, node) for node in nodes], keep, types)
+        return ghosts.visible_entries(self._counters.ghosts, nodes, found)
+
+    def _touches_ghost(self, source: int, target: int) -> bool:
+        return source in self._counters.ghosts or target in self._counters.ghosts
 
     def degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
+        if not self._counters.ghosts:
+            return self._stored_degrees(nodes, direction)
+        distinct = list(dict.fromkeys(nodes))
+        sizes = dict(zip(distinct, map(len, self._read_edge_lists(distinct, direction, None)), strict=True))
+        return [sizes[node] // lists.SIZE for node in nodes]
+
+    def _stored_degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
+        """The lengths of the nodes' lists, including the edges of ghosts."""
         side = OUT if direction is Direction.OUT else IN
         return list(map(lists.entry_count, self._changes.get_many([cell_of(side, node) for node in nodes])))
 
@@ -184,7 +205,8 @@ class GraphReader:
         wanted, outgoing = self._edge_type_filter(types), direction is Direction.OUT
         for entries in lists.read_pages(self._changes, cell_of(OUT if outgoing else IN, node), wanted):
             self._check_deadline()
-            yield _decode_edges(int(node), entries, outgoing, wanted)
+            (visible,) = ghosts.visible_entries(self._counters.ghosts, [node], [entries])
+            yield _decode_edges(int(node), visible, outgoing, wanted)
 
     def edges(self, nodes: Sequence[int], direction: Direction, types: Collection[str]) -> list[list[Edge]]:
         wanted, outgoing = self._edge_type_filter(types), direction is Direction.OUT
@@ -218,7 +240,8 @@ class GraphReader:
         for (source, target), out, entries in zip(pairs, outgoing, shorter, strict=True):
             node, other = (source, target) if out else (target, source)
             matching = _entries_leading_to(entries, other)
-            found.append(self._decode_edge_list(int(node), matching, out, wanted) if matching else [])
+            visible = matching and not self._touches_ghost(source, target)
+            found.append(self._decode_edge_list(int(node), matching, out, wanted) if visible else [])
         return found
 
     def _outgoing_entries(self, nodes: Ids) -> tuple[Ids, Ids, Ids]:
@@ -258,10 +281,11 @@ class GraphReader:
             owners.update(zip(held[kept].tolist(), nodes[kept].tolist(), strict=True))
         self._changes.get_many([cell_of(OUT, node) for node in owners.values()])
         words = {id_: lists.find_entry(self._changes, cell_of(OUT, node), id_) for id_, node in owners.items()}
-        return [
+        edges = [
             None if (word := words.get(id_)) is None else Edge(id_, word & TYPE_MASK, owners[id_], word >> TYPE_BITS)
             for id_ in ids
         ]
+        return [None if edge is None or self._touches_ghost(edge.source, edge.target) else edge for edge in edges]
 
     def edge_arrays(self, nodes: Ids, types: Collection[str]) -> tuple[Ids, Ids]:
         owners, words, _ = self._outgoing_entries(nodes)

@@ -34,6 +34,28 @@ _LONG_EXT = msgspec.msgpack.Ext(_LONG, b"")
 Record: TypeAlias = tuple[Any, dict[int, Value]]
 
 
+class Unfilled(NamedTuple):
+    """The ranges of node ids that a range index does not cover yet. An edge goes by its source."""
+
+    postings: tuple[int, int] = (0, 0)
+    order: tuple[int, int] = (0, 0)
+
+    def lacks_posting(self, node: int) -> bool:
+        return self.postings[0] <= node < self.postings[1]
+
+    def lacks_order(self, node: int) -> bool:
+        return self.order[0] <= node < self.order[1]
+
+    def span(self) -> range:
+        return range(min(start for start, end in self if end), max(end for _, end in self))
+
+    def filled_below(self, node: int) -> Unfilled:
+        return Unfilled(*((max(start, node), end) if node < end else (0, 0) for start, end in self))
+
+
+FILLED = Unfilled()
+
+
 class Counters(msgspec.Struct, array_like=True):
     next_node: int = 0
     next_edge: int = 0
@@ -42,6 +64,9 @@ class Counters(msgspec.Struct, array_like=True):
     # Versions before apply level 9 do not maintain the following fields, and drop them when they write this cell.
     sourced: int | None = None  # The sources of the edges from this id on are recorded: sources.py
     by_type: dict[int, int] | None = None  # The number of edges of each type, if known.
+    # These two are empty below apply level 12.
+    ghosts: dict[int, int] = {}  # The reference count of each ghost: ghosts.py
+    unfilled: dict[int, Unfilled] = {}  # The range indexes that are being filled, by number.
 
 
 class DerivedValues(NamedTuple):

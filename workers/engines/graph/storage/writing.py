@@ -1,6 +1,7 @@
 """The changes of nodes and edges in workers.engines.graph.access.Graph, on cells. The protocol documents its methods.
 
 Invariant: every change of a record goes through `_update_record`, which keeps long values and all indexes in step.
+Only the edges of ghosts, which are in no index, are removed without it.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from workers.engines.graph.model import (
     Statistics,
     Value,
 )
-from workers.engines.graph.storage import layout, lists, postings, search, sources
+from workers.engines.graph.storage import ghosts, layout, lists, postings, search, sources
 from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.layout import ALL_NODES, IN, NODE, OUT, Cell, cell_of
 from workers.engines.graph.storage.lists import TYPE_BITS
 from workers.engines.graph.storage.reading import GraphReader, entity_record_key, owning_node_and_edge_id
 from workers.engines.graph.storage.schema import NameKind, RangeIndex, Scope, SearchIndex
-from workers.engines.graph.storage.values import LONG, Record, has_temporal_value, needs_separate_storage
+from workers.engines.graph.storage.values import FILLED, LONG, Record, has_temporal_value, needs_separate_storage
 
 PROPERTIES_MAX = 8192  # The limit for one entity, so that its record fits into a commit.
 BATCH = 4096
@@ -53,6 +54,7 @@ class GraphWriter(GraphReader):
         self._level = level
         if self._counters.by_type is not None:  # Copy the dict, which is shared with the cache.
             self._counters.by_type = dict(self._counters.by_type)
+        self._counters.ghosts, self._counters.unfilled = dict(self._counters.ghosts), dict(self._counters.unfilled)
         self.statistics = Statistics()
         self._deleted_edges: set[int] = set()  # Needed because an edge without properties has no record to delete.
         self._constrained: dict[Entity, None] = {}  # Changed entities to which constraints apply.
@@ -150,11 +152,14 @@ class GraphWriter(GraphReader):
         found: _Followed = {}
         if record is None or not self.schema.indexes:
             return found
+        owner = owning_node_and_edge_id(entity)[0]
         for scope in self._index_scopes(entity, record):
             for index in self.schema.range_indexes_by_scope.get(scope, ()):
-                if cell := self._postings_list_key(entity, record, index):
+                unfilled = self._counters.unfilled.get(index.number, FILLED)
+                if not unfilled.lacks_posting(owner) and (cell := self._postings_list_key(entity, record, index)):
                     found[cell] = None
-                if index.ordered and (key := self._range_index_key(entity, record, index)):
+                has_order = index.ordered and not unfilled.lacks_order(owner)
+                if has_order and (key := self._range_index_key(entity, record, index)):
                     found[index.number, key] = None
             for declared in self.schema.search_indexes_by_scope.get(scope, ()):
                 if document := self._build_search_document(entity, record, declared):
@@ -298,14 +303,17 @@ class GraphWriter(GraphReader):
         self.statistics.labels_added += present
         self.statistics.labels_removed += not present
 
-    def delete(self, entities: Collection[Entity], remember: bool = False) -> list[Edge]:
+    def delete(self, entities: Collection[Entity], remember: bool = False) -> None:
         named = [one for one in dict.fromkeys(entities) if not isinstance(one, Edge)]
         nodes = [node for node, exists in zip(named, self.nodes_exist(named), strict=True) if exists]
-        edges = {one.id: one for one in entities if isinstance(one, Edge)}
-        for first in range(0, len(nodes), BATCH):
+        if self._level >= levels.GRAPH_DEFERRED and not remember:
+            self._make_ghosts(nodes)
+        edges = {one.id: one for one in entities if isinstance(one, Edge) and not self._touches_ghost(*one[2:])}
+        ordinary = [node for node in nodes if node not in self._counters.ghosts]
+        for first in range(0, len(ordinary), BATCH):
             for direction in Direction:
                 self._check_deadline()
-                found = self.edges(nodes[first : first + BATCH], direction, ())
+                found = self.edges(ordinary[first : first + BATCH], direction, ())
                 edges.update((edge.id, edge) for some in found for edge in some)
         doomed = [edge for edge in edges.values() if edge.id not in self._deleted_edges]
         if remember:
@@ -313,7 +321,6 @@ class GraphWriter(GraphReader):
         self._delete_edges(doomed, set(nodes))
         for first in range(0, len(nodes), BATCH):
             self._delete_nodes(nodes[first : first + BATCH])
-        return doomed
 
     def _delete_edges(self, edges: list[Edge], doomed_nodes: set[Node]) -> None:
         """Deletes the edges. Skips the edge lists of `doomed_nodes`, which are deleted with those nodes."""
@@ -332,6 +339,11 @@ class GraphWriter(GraphReader):
                     removals.setdefault(cell_of(OUT, edge.source), []).append(edge.id)
                 if edge.target not in doomed_nodes:
                     removals.setdefault(cell_of(IN, edge.target), []).append(edge.id)
+        self._remove_list_entries(removals)
+        self._deleted_edges.update(edge.id for edge in edges)
+        self.statistics.relationships_deleted += len(edges)
+
+    def _remove_list_entries(self, removals: Mapping[Cell, list[int]]) -> None:
         cells = sorted(removals)  # Sorted by part, so that a commit locks few vShards.
         for first in range(0, len(cells), BATCH):
             self._check_deadline()
@@ -342,8 +354,6 @@ class GraphWriter(GraphReader):
                     self._changes.get(cell)
                 ):  # The list may have been rewritten without its type map.
                     self._grown_lists.add(cell)
-        self._deleted_edges.update(edge.id for edge in edges)
-        self.statistics.relationships_deleted += len(edges)
 
     def _delete_nodes(self, nodes: list[Node]) -> None:
         self._check_deadline()
@@ -352,7 +362,57 @@ class GraphWriter(GraphReader):
             self._update_record(node, None, {}, replace=True)
             for label in (ALL_NODES, *labels):
                 self._set_label_bits(node, label, False)
-            lists.clear_list(self._changes, cell_of(OUT, node))
-            lists.clear_list(self._changes, cell_of(IN, node))
+            if node not in self._counters.ghosts:
+                lists.clear_list(self._changes, cell_of(OUT, node))
+                lists.clear_list(self._changes, cell_of(IN, node))
         self._counters.nodes -= len(nodes)
         self.statistics.nodes_deleted += len(nodes)
+
+    # ---- ghosts ----
+
+    def _make_ghosts(self, nodes: list[Node]) -> None:
+        """Hides the edges of those nodes that have many, unless an index or a constraint covers one of the edges."""
+        schema, counters = self.schema, self._counters
+        covered = {*schema.range_indexes_by_scope, *schema.search_indexes_by_scope, *schema.constrained_scopes}
+        for node, *degrees in zip(nodes, *(self._stored_degrees(nodes, way) for way in Direction), strict=True):
+            if sum(degrees) < ghosts.EDGES_MIN or len(counters.ghosts) >= ghosts.GHOSTS_MAX:
+                continue
+            self._check_deadline()
+            outgoing, incoming = (self._read_edge_lists([node], way, None, keep=False)[0] for way in Direction)
+            by_type = ghosts.count_by_type(node, outgoing, incoming)
+            if covered.isdisjoint((True, number) for number in by_type):
+                counters.ghosts[int(node)] = sum(degrees)
+                for number, count in by_type.items():
+                    self._adjust_edge_count(number, -count)
+                    self.statistics.relationships_deleted += count
+
+    def has_ghosts(self) -> bool:
+        return bool(self._counters.ghosts)
+
+    def sweep_ghost(self) -> None:
+        """Removes some edges of the oldest ghost, and the ghost with its last edge."""
+        references = self._counters.ghosts
+        ghost = next(iter(references))
+        outgoing = self._changes.get(cell_of(OUT, ghost)) is not None
+        entries = lists.pop_entries(self._changes, cell_of(OUT if outgoing else IN, ghost), ghosts.STEP_EDGES)
+        edges = self._decode_edge_list(ghost, entries, outgoing, None)
+        self._sources.set_sources((edge.id, sources.NONE) for edge in edges)
+        self._delete_unindexed_records(edges)
+        others = [edge.target if outgoing else edge.source for edge in edges]
+        removals: dict[Cell, list[int]] = {}
+        for edge, other, exists in zip(edges, others, self.nodes_exist(others), strict=True):
+            if exists:  # Otherwise its list is gone, or is a ghost's and will be swept too.
+                removals.setdefault(cell_of(IN if outgoing else OUT, other), []).append(edge.id)
+        self._remove_list_entries(removals)
+        references[ghost] -= len(edges)
+        if not references[ghost]:
+            del references[ghost]
+
+    def _delete_unindexed_records(self, edges: list[Edge]) -> None:
+        cells: list[Cell] = []
+        for edge, record in zip(edges, self._read_records(edges), strict=True):
+            if record:
+                long = [key for key, value in record[1].items() if value is LONG]
+                cells += entity_record_key(edge), *(layout.long_property_key(edge.source, edge.id, key) for key in long)
+        for cell, former in zip(cells, self._changes.get_many(cells, keep=False), strict=True):
+            self._changes.replace(cell, former, None)
