@@ -27,9 +27,10 @@ SHAPES = OptionalDependency("shapes", "search", ("shapely",))
 SQL = OptionalDependency("sql", "SQL", ("duckdb", "numpy", "postgast", "pyarrow"))
 STORAGE = OptionalDependency("storage", "object storage", ("obstore",))
 GRAPH = OptionalDependency("graph", "Cypher", ("numpy", "re2", "scipy"))
+PARTITION = OptionalDependency("partition", "the partitioning of graphs", ("pymetis",))
 ARRAYS = OptionalDependency("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
 XLSX = OptionalDependency("xlsx", "the import of workbooks", ("openpyxl",))
-EXTRAS = (GRAPH, SHAPES, SQL, STORAGE, ARRAYS, XLSX)
+EXTRAS = (GRAPH, PARTITION, SHAPES, SQL, STORAGE, ARRAYS, XLSX)
 
 
 class MissingPackages(NamedTuple):

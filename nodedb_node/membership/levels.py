@@ -105,6 +105,7 @@ PARTITION_KEYS = 12  # PARTITIONKEY in search indexes: workers/engines/search/pa
 COMPARISON = 12  # replicas that compare their hashes all the time: workers/shard/replica_comparison.py
 
 SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: workers/engines/sql/schema/claims.py
+GRAPH_LOCALITY = 12  # GRAPH.COPY … PARTITION, and PageRank on gathered edges: engines/graph/algorithms/whole_graph.py
 GRAPH_DEFERRED = 12  # ghosts, and range indexes that are filled in steps: workers/engines/graph/deferred.py
 SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clients: csrc/groups/scripts/keyspace.h
 DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/scripts/speculate.h

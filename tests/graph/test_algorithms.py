@@ -20,8 +20,10 @@ def restricted(model, label, kind):
 
 
 @pytest.mark.parametrize(("label", "kind"), [(None, None), ("A", "R")])
-@pytest.mark.parametrize("deaths", [(), (0,), (3, 4), (1, 1, 2)], ids=str)
-def test_page_rank_and_components(label, kind, deaths):
+@pytest.mark.parametrize(
+    ("deaths", "gathers"), [((), True), ((0,), True), ((0,), False), ((3, 4), False), ((1, 1, 2), False)], ids=str
+)
+def test_page_rank_and_components(label, kind, deaths, gathers):
     """`deaths` are the supersteps before which a process dies."""
     graph, model = random_graph(random.Random(run_seed()), nodes=160, edges=220, parts=8, peers=3)
     model, steps, host = restricted(model, label, kind), itertools.count(), graph.host
@@ -31,9 +33,11 @@ def test_page_rank_and_components(label, kind, deaths):
             host.peers.popitem()
 
     host.before_exchange = kill
+    host.gathered_bytes_max *= gathers
     ranks = graph("CALL algo.pageRank($label, $kind) YIELD node, score RETURN id(node), score", label=label, kind=kind)
     assert dict(ranks) == pytest.approx(nx.pagerank(model, weight=None, tol=1e-12, max_iter=1000), abs=1e-5)
     assert len(host.peers) == 3 - len(deaths) and host.answered > 0
+    assert (next(steps) <= 2) == gathers
     assert all(not shares._kept for _, shares in host.peers.values())
 
     host.before_exchange = lambda: deaths and host.peers and host.peers.popitem()

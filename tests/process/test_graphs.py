@@ -181,6 +181,7 @@ def test_fields_that_expire_do_not_hide_keys(client):
     ("command", "error"),
     [
         (["GRAPH.RO_QUERY", "none", "RETURN 1"], "Invalid graph operation on empty key"),
+        (["GRAPH.COPY", "g", "other", "PARTITIONS"], "syntax error"),
         (["GRAPH.COPY", "none", "other"], "Invalid graph operation on empty key"),
         (["GRAPH.MEMORY", "USAGE", "none"], "Invalid graph operation on empty key"),
         (["RENAME", "g", "{g}" + "x" * 1024], "may have 1024 bytes"),
@@ -299,6 +300,14 @@ def test_indexes_are_filled_and_ghosts_are_swept_in_steps(server, client):
     wait_for(lambda: client.execute_command("GRAPH.MEMORY", "USAGE", "g")[-1] < swept, "the sweeper", 120)
     wait_for(lambda: server.metric("graph_ghosts") == 0, "the ghost to go", 120)
     assert query(client, "MATCH (p:P) RETURN max(indegree(p) + outdegree(p))") == [[0]]
+
+
+def test_a_partitioned_copy_reports_its_cut(client):
+    tables = table(b"P", [b"n"], [[at] for at in range(4500)]), table(b"K", [], [[at, at + 4100] for at in range(400)])
+    client.execute_command("GRAPH.BULK", "g", "BEGIN", 4500, 400, 1, 1, *tables)
+    *reply, cut = client.execute_command("GRAPH.COPY", "g", "copy", "PARTITION")
+    assert reply == [b"relationships", 400, b"cut_before", 400, b"cut_after"] and cut < 40
+    assert query(client, "MATCH (a)-->(b) RETURN b.n - a.n, count(*)", name="copy") == [[4100, 400]]
 
 
 def test_maxmemory_is_not_used_up_by_a_refused_write_or_by_former_values(server, client):

@@ -21,7 +21,7 @@ ROWS = (
     row("graph.config", 949, -3, "readonly", "1.0.0", "Returns the limits of graph queries."),
     row("graph.profile", 1012, -3, "write denyoom", "1.0.0", "Runs a Cypher query, and returns its measured plan.",
         keys="RW access update"),
-    row("graph.copy", 1013, 3, "write denyoom", "1.0.0", "Copies a graph to a new key.",
+    row("graph.copy", 1013, -3, "write denyoom", "1.0.0", "Copies a graph to a new key.",
         specs=(KeySpec(1, 1, 1, "RO access"), KeySpec(2, 2, 1, "OW insert"))),
     row("graph.memory", 1014, -3, "readonly", "1.0.0", "Returns the size of a graph.", keys="RO", at=(2, 2, 1)),
     row("graph.info", 1015, -1, "readonly", "1.0.0", "Returns the graph queries that run or wait on this node."),

@@ -162,6 +162,7 @@ class QueryEnvironment(Protocol):
     """The process that runs one query: its clock, its limits, and the other graph processes."""
 
     rows_max: int  # The maximum number of rows that a query may hold to sort, group, change or return.
+    gathered_bytes_max: int  # The memory that an algorithm may use for the edges of other processes.
 
     def check_deadline(self) -> None:
         """Raises GraphError("Query timed out") once the query's time is over. Called for each batch."""

@@ -25,6 +25,9 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.clocks.system import wall_ms
+from nodedb_node.host import extras
+from nodedb_node.membership import levels
+from workers import resp
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import SuperstepServer
 from workers.engines.graph.connection import WorkerStore
@@ -42,6 +45,7 @@ from workers.engines.graph.storage.store import read_anchor
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
 from workers.sidecar import client
+from workers.sidecar.dependencies import missing_package_error
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 from workers.tasks import Tasks
@@ -55,6 +59,7 @@ SHORT_TEXT_BYTES = 2048  # Queries up to this length are parsed on the event loo
 SHOWN_TEXT_BYTES = 1024  # GRAPH.INFO shows this much of a query.
 EXPIRE_S = 0.1
 INDEX_AGAIN_S = 60.0
+GATHERED_SHARE = 4  # The edges that PageRank gathers may use the caches' memory limit divided by this.
 READ_ATTEMPTS = 3  # A query starts again if the journal no longer reaches its version.
 
 T = TypeVar("T")
@@ -110,7 +115,7 @@ class Process:
                 return None
             case wire.Delete():
                 return self._run_for_reply(self._readers, self._delete_graph, request.name)
-            case wire.Copy():
+            case wire.Copy() | wire.CopyPartitioned():
                 return self._run_for_reply(self._writers, self._copy_graph, request)
             case wire.MeasureMemory():
                 return self._measure_memory(request.name)
@@ -262,6 +267,8 @@ class Process:
         """Runs a read-only job and returns its reply, or None if the graph does not exist."""
         store, own = self._thread_connection(), (self._begin.node, self._begin.worker)
         attempts = READ_ATTEMPTS
+        if self.level >= levels.GRAPH_LOCALITY:
+            job.host.gathered_bytes_max = self._caches.bytes_max // GATHERED_SHARE
         while (anchor := read_anchor(store, name)) is not None:
             job.check_deadline()
             try:
@@ -302,11 +309,18 @@ class Process:
         self._sweeps.submit(self._sweep_deleted_graph, name, uid).add_done_callback(_log_failed_sweep)
         return b"+OK\r\n"
 
-    def _copy_graph(self, request: wire.Copy) -> bytes:
+    def _copy_graph(self, request: wire.Copy | wire.CopyPartitioned) -> bytes:
         timeout_ms = jobs.LOAD_TIMEOUTS * self._settings.timeout_ms
         copy = GraphCopy(self._thread_connection(), self._caches, self, QueryHost(timeout_ms, 0).check_deadline)
-        copy.run(request.name, request.destination, timeout_ms)
-        return b"+OK\r\n"
+        if isinstance(request, wire.Copy):
+            copy.run(request.name, request.destination, timeout_ms)
+            return b"+OK\r\n"
+        if why := missing_package_error(always=extras.PARTITION.modules):
+            raise GraphError(why)
+        split = copy.run_partitioned(request.name, request.destination, timeout_ms, self._settings.rows_max)
+        return resp.encode(
+            [b"relationships", split.edges, b"cut_before", split.cut_before, b"cut_after", split.cut_after], 2
+        )
 
     def _sweep_deleted_graph(self, name: bytes, uid: bytes) -> None:
         lifetime.sweep_deleted_graph(self._thread_connection(), name, uid)

@@ -43,7 +43,7 @@ class Mode(enum.IntEnum):
 
 
 class RunQuery(Message, frozen=True):
-    """Runs a Cypher query. Like the next five requests, it returns the encoded reply for the client."""
+    """Runs a Cypher query. Like the next six requests, it returns the encoded reply for the client."""
 
     name: bytes
     text: bytes
@@ -78,6 +78,11 @@ class Delete(Message, frozen=True):
 
 
 class Copy(Message, frozen=True):
+    name: bytes
+    destination: bytes
+
+
+class CopyPartitioned(Message, frozen=True):
     name: bytes
     destination: bytes
 
@@ -139,7 +144,7 @@ class ProcessMetrics(Struct, frozen=True, array_like=True):
     write_ns: dict[int, int] = {}  # The CPU time of writes since that request, by the graph's home vShard.
 
 
-Work = RunQuery | ChangeConstraint | Load | Delete | Copy | MeasureMemory | Step
+Work = RunQuery | ChangeConstraint | Load | Delete | Copy | CopyPartitioned | MeasureMemory | Step
 ToProcess = Configure | Conditions | Work | ListQueries | Sweep | TakeBack | RunDeferred | Measure
 
 

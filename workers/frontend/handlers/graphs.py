@@ -72,8 +72,13 @@ async def graph_delete_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 
 async def graph_copy_command(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    """GRAPH.COPY graph destination"""
-    request = wire.Copy(_check_graph_usable(ctx, argv[1]), _check_graph_usable(ctx, argv[2]))
+    """GRAPH.COPY graph destination [PARTITION]"""
+    names, options = (_check_graph_usable(ctx, argv[1]), _check_graph_usable(ctx, argv[2])), argv[3:]
+    if [option.lower() for option in options] not in ([], [b"partition"]):
+        return resp.error(SYNTAX)
+    if options and ctx.graphs.cluster_apply_level < levels.GRAPH_LOCALITY:
+        return resp.error(f"ERR PARTITION works only {AFTER_UPGRADE}")
+    request = wire.CopyPartitioned(*names) if options else wire.Copy(*names)
     if ctx.graphs.cluster_apply_level < levels.GRAPH_RENAME:
         return resp.error(f"ERR GRAPH.COPY works only {AFTER_UPGRADE}")
     return await ctx.graphs.run(request, may_write=True)

@@ -39,6 +39,12 @@ class Connect(_Request, frozen=True):
     subgraph: Subgraph
 
 
+class Gather(_Request, frozen=True):
+    """Requests the parts' edges. The reply is a source and a target for each, as little-endian 32-bit ids."""
+
+    subgraph: Subgraph
+
+
 class Summarize(_Request, frozen=True):
     """Requests a column scan of the parts. The reply is a packed Summary."""
 
@@ -46,7 +52,7 @@ class Summarize(_Request, frozen=True):
     parameters: bytes
 
 
-Request = Spread | Release | Connect | Summarize
+Request = Spread | Release | Connect | Gather | Summarize
 
 encode = msgspec.msgpack.encode
 decode = msgspec.msgpack.Decoder(Request).decode

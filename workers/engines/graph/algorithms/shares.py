@@ -35,6 +35,8 @@ class SuperstepServer:
                     if key[0] == message.run:
                         self._kept.pop(key, None)
                 return b""
+            case messages.Gather():
+                return EdgePartition(graph, message.subgraph, message.parts, host.check_deadline).pack_edges()
             case messages.Connect():
                 return pack_node_values(
                     EdgePartition(graph, message.subgraph, message.parts, host.check_deadline).find_components()

@@ -1,7 +1,8 @@
 """PageRank and weakly connected components, as supersteps over the parts of a graph.
 
 Each process reads the edges that leave its parts. The coordinator holds a few numbers for each node and no edges but
-those of its own share. All read the same version of the graph, so the result does not depend on who did which part.
+those of its own share, except that PageRank gathers all edges once if they fit into memory. All read the same version
+of the graph, so the result does not depend on who did which part.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from workers.engines.graph.access import Graph, Ids, QueryEnvironment
-from workers.engines.graph.algorithms.messages import Connect, Release, Spread, Subgraph, encode
+from workers.engines.graph.algorithms.messages import Connect, Gather, Release, Spread, Subgraph, encode
 from workers.engines.graph.algorithms.supersteps import Share, SuperstepCoordinator
 from workers.engines.graph.model import PART_BITS, PART_NODES
 
 DAMPING = 0.85
 TOLERANCE = 1e-6  # PageRank ends when all ranks together change by less than this.
 NODES_PER_READ = 8 * PART_NODES
+GATHERED_EDGE_BYTES = 32  # The most memory that an edge takes while PageRank gathers and uses it.
 
 Ranks = NDArray[np.float64]
 Mask = NDArray[np.bool_]  # Selects nodes: one flag for each node id.
@@ -88,6 +90,10 @@ class EdgePartition:
         flows = np.repeat(ranks / np.maximum(self._degrees, 1), self._degrees)
         return self._touched, np.bincount(self._targets, flows, self._count).astype("<f8", copy=False)
 
+    def pack_edges(self) -> bytes:
+        ends = np.repeat(self.nodes, self._degrees), np.flatnonzero(self._touched)[self._targets]
+        return np.column_stack(ends).astype("<u4").tobytes()
+
     def find_components(self) -> Pairs:
         ids = np.flatnonzero(self._touched).astype("<i8")
         if not self._count:
@@ -101,35 +107,71 @@ def page_rank(graph: Graph, host: QueryEnvironment, subgraph: Subgraph) -> tuple
     nodes = np.flatnonzero(inside)
     if not len(nodes):
         return nodes, np.zeros(0)
-    supersteps, run = SuperstepCoordinator(host, np.unique(nodes >> PART_BITS).tolist()), int(host.random() * (1 << 53))
-    ranks = np.zeros(graph.node_id_limit())
-    ranks[nodes] = 1 / len(nodes)
+    supersteps = SuperstepCoordinator(host, np.unique(nodes >> PART_BITS).tolist())
+    fits = graph.count_edges(None) * GATHERED_EDGE_BYTES < host.gathered_bytes_max and len(inside) <= 1 << 32
+    return nodes, (_rank_gathered if fits else _rank_distributed)(graph, host, subgraph, supersteps, inside)[nodes]
+
+
+def _iterate_ranks(inside: Mask, spread: Callable[[Ranks], Ranks]) -> Ranks:
+    """Iterates until the ranks settle. `spread` returns the rank that flows to each node along its edges."""
+    count, change = np.count_nonzero(inside), 1.0
+    ranks: Ranks = inside / count
+    while change >= TOLERANCE:
+        following = spread(ranks) * DAMPING
+        # What did not flow along an edge, because of damping or because a node has none, goes to all nodes alike.
+        following += inside * ((1 - following.sum()) / count)
+        change, ranks = np.abs(following - ranks).sum(), following
+    return ranks
+
+
+def _rank_gathered(
+    graph: Graph, host: QueryEnvironment, subgraph: Subgraph, supersteps: SuperstepCoordinator, inside: Mask
+) -> Ranks:
+    """Fetches the edges in one superstep, and iterates in this process."""
+    packed = supersteps.run_superstep(
+        lambda share: encode(Gather(share, subgraph)),
+        lambda reply: reply,
+        lambda share: EdgePartition(graph, subgraph, share, host.check_deadline).pack_edges(),
+    )
+    sources, targets = np.frombuffer(b"".join(packed), "<u4").reshape(-1, 2).T.astype(np.intp, order="C")
+    degrees = np.maximum(np.bincount(sources, minlength=len(inside)), 1)
+
+    def spread(ranks: Ranks) -> Ranks:
+        host.check_deadline()
+        return np.bincount(targets, (ranks / degrees)[sources], len(ranks)).astype(np.float64, copy=False)
+
+    return _iterate_ranks(inside, spread)
+
+
+def _rank_distributed(
+    graph: Graph, host: QueryEnvironment, subgraph: Subgraph, supersteps: SuperstepCoordinator, inside: Mask
+) -> Ranks:
+    """Leaves the edges with their processes, and exchanges the ranks in each iteration."""
+    nodes, run = np.flatnonzero(inside), int(host.random() * (1 << 53))
     own: dict[Share, EdgePartition] = {}
     dealt: dict[Share, Ids] = {}
 
-    def request(share: Share) -> bytes:
-        if share not in dealt:
-            dealt[share] = _nodes_in_parts(nodes, share)
-        return encode(Spread(share, run, subgraph, ranks[dealt[share]].astype("<f8").tobytes()))
+    def spread(ranks: Ranks) -> Ranks:
+        def request(share: Share) -> bytes:
+            if share not in dealt:
+                dealt[share] = _nodes_in_parts(nodes, share)
+            return encode(Spread(share, run, subgraph, ranks[dealt[share]].astype("<f8").tobytes()))
 
-    def local(share: Share) -> Pairs:
-        if share not in own:
-            own[share] = EdgePartition(graph, subgraph, share, host.check_deadline)
-        return own[share].spread_ranks(ranks[own[share].nodes])
+        def local(share: Share) -> Pairs:
+            if share not in own:
+                own[share] = EdgePartition(graph, subgraph, share, host.check_deadline)
+            return own[share].spread_ranks(ranks[own[share].nodes])
 
-    change = 1.0
-    while change >= TOLERANCE:
-        following = np.zeros_like(ranks)
+        flows = np.zeros_like(ranks)
         for targets, sums in supersteps.run_superstep(
             request, lambda reply: _unpack_node_values(reply, len(inside), "<f8"), local
         ):
-            following[targets] += sums
-        following *= DAMPING
-        # What did not flow along an edge, because of damping or because a node has none, goes to all nodes alike.
-        following += inside * ((1 - following.sum()) / len(nodes))
-        change, ranks = np.abs(following - ranks).sum(), following
+            flows[targets] += sums
+        return flows
+
+    settled = _iterate_ranks(inside, spread)
     supersteps.notify_other_processes(lambda share: encode(Release(share, run)))
-    return nodes, ranks[nodes]
+    return settled
 
 
 def connected_components(graph: Graph, host: QueryEnvironment, subgraph: Subgraph) -> tuple[Ids, Ids]:

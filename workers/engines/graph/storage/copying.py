@@ -6,14 +6,17 @@ if the process dies.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 
 from workers.engines.graph.model import EMPTY_KEY, GraphError
-from workers.engines.graph.storage import layout
+from workers.engines.graph.storage import layout, partitioning
 from workers.engines.graph.storage.cache import CacheManager
+from workers.engines.graph.storage.changes import UncommittedChanges
 from workers.engines.graph.storage.commits import Environment, UnknownOutcomeError
 from workers.engines.graph.storage.graph import StoredGraph
+from workers.engines.graph.storage.reading import GraphReader
 from workers.engines.graph.storage.store import CommitOutcome, Store, read_anchor
 from workers.engines.graph.storage.view import DeletedError, GraphSnapshot
 from workers.engines.graph.storage.writer import Writer
@@ -32,6 +35,23 @@ class GraphCopy:
 
     def run(self, name: bytes, destination: bytes, timeout_ms: int) -> None:
         """Copies the graph `name` to `destination`. Raises GraphError."""
+        with self._drafting(name, destination, timeout_ms) as (source, draft):
+            self._write_draft(draft, lambda graph: graph.copy_from(source))
+
+    def run_partitioned(
+        self, name: bytes, destination: bytes, timeout_ms: int, rows_max: int
+    ) -> partitioning.GraphSplit:
+        """As `run`, but gives the nodes new ids that keep neighbours together."""
+        check = self._check_deadline
+        with self._drafting(name, destination, timeout_ms) as (source, draft):
+            reader = GraphReader(UncommittedChanges(source), check)
+            split = partitioning.plan_graph_split(reader, layout.GraphKeys(destination, b""), rows_max, check)
+            self._write_draft(draft, partial(partitioning.copy_renumbered, reader, split, check))
+        return split
+
+    @contextmanager
+    def _drafting(self, name: bytes, destination: bytes, timeout_ms: int) -> Iterator[tuple[GraphSnapshot, bytes]]:
+        """Gives the source and the name of an empty draft, which becomes the destination if the block succeeds."""
         anchor = read_anchor(self._store, name)
         if anchor is None:
             raise GraphError(EMPTY_KEY)
@@ -41,7 +61,7 @@ class GraphCopy:
             self._write_draft(draft, None)
             self._store.execute([(b"PEXPIRE", draft, 2 * timeout_ms)])
             with closing(GraphSnapshot.open(self._store, self._caches, name, anchor, exact=True)) as source:
-                self._write_draft(draft, source)
+                yield source, draft
             self._rename_draft(draft, destination)
         except GraphError:
             with suppress(GraphError):
@@ -52,8 +72,8 @@ class GraphCopy:
         if self._store.execute([(b"UNWATCH",), (b"WATCH", destination), (b"EXISTS", destination)])[-1]:
             raise GraphError(TAKEN)
 
-    def _write_draft(self, draft: bytes, source: GraphSnapshot | None) -> None:
-        job = _CopyJob(source, self._check_deadline)
+    def _write_draft(self, draft: bytes, fill: Callable[[StoredGraph], None] | None) -> None:
+        job = _CopyJob(fill, self._check_deadline)
         (outcome,) = Writer(self._store, self._caches, self._environment).run(draft, [job])
         if isinstance(outcome, GraphError):
             raise outcome
@@ -69,19 +89,19 @@ class GraphCopy:
 
 
 class _CopyJob:
-    """The job that copies the source into the temporary graph. Without a source, it only creates that graph."""
+    """The job that fills the temporary graph. Without `fill`, it only creates that graph."""
 
-    def __init__(self, source: GraphSnapshot | None, check_deadline: Callable[[], None]) -> None:
-        self._source, self._check_deadline = source, check_deadline
-        self.creates = source is None
+    def __init__(self, fill: Callable[[StoredGraph], None] | None, check_deadline: Callable[[], None]) -> None:
+        self._fill, self._check_deadline = fill, check_deadline
+        self.creates = fill is None
 
     def check_deadline(self) -> None:
         self._check_deadline()
 
     def run(self, graph: StoredGraph) -> bytes:
-        if self._source is not None:
+        if self._fill is not None:
             try:
-                graph.copy_from(self._source)
+                self._fill(graph)
             except DeletedError as error:  # The writer would assume that the destination was deleted, and retry.
                 raise GraphError(str(error)) from None
             graph.finish_query()
