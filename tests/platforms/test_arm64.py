@@ -42,7 +42,7 @@ def install_wheels(root):
     ]
     wanted = [*project["dependencies"], *extras, "setuptools", "pytest", "hypothesis", "redis"]
     wanted.remove("hdrhistogram")
-    wanted = [one for one in wanted if "x86_64" not in one]  # pip would judge the marker by this machine.
+    wanted = [one for one in wanted if "platform_machine" not in one]  # pip would judge the marker by this machine.
     pip = [sys.executable, "-m", "pip", "install", *options, "-c", roots.CHECKOUT / "constraints.txt"]
     roots.run(*pip, "--target", root / SITE, *wanted)
 
