@@ -8,14 +8,15 @@ from nodedb_node.loadtest.charts import format_duration, format_number
 from nodedb_node.loadtest.result import RateStepResult, Result
 from nodedb_node.loadtest.text import step_warnings
 
-ASKED = ("mix", "commands", "clients", "pipeline", "keys", "data", "order", "cluster")
+ASKED = ("mix", "commands", "clients", "pipeline", "keys", "data", "order", "cluster", "checkpoints")
 SHOWN = ("50", "99", "99.9")
 
 
 def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
     """Compares result B with result A: for each rate that both have, throughput and latencies with their ratio."""
-    yield f"A  {a.target}  {a.made}"
-    yield f"B  {b.target}  {b.made}"
+    for name, result in (("A", a), ("B", b)):
+        yield "  ".join(filter(None, (name, describe_workers(result), result.target, result.made)))
+        yield from (f"   {note}" for note in result.notes)
     for name in ASKED:
         if a.plan.get(name) != b.plan.get(name):
             yield f"NOT ALIKE: {name} is {a.plan.get(name, 'the default')} in A, {b.plan.get(name, 'the default')} in B"
@@ -43,6 +44,20 @@ def format_result_comparison(a: Result, b: Result) -> Iterator[str]:
                 yield _format_comparison(f"p99 of {op.name}", *values, format_duration)
         yield _format_comparison("errors, no answer", _count_failures(one), _count_failures(two), format_number)
         yield from (f"  {name}: {text}" for name, step in (("A", one), ("B", two)) for text in step_warnings(step))
+
+
+def describe_workers(result: Result) -> str:
+    """Describes the node as in "2 workers, pinned to CPUs 2, 3". Returns "" for other servers."""
+    cores = [cores for name, cores in result.pins if name.startswith("worker-")]
+    if not (count := result.server.get("nodedb_workers")):
+        return ""
+    workers = "1 worker" if count == "1" else f"{count} workers"
+    if not cores:
+        return f"{workers}, pins unknown"
+    if not (pins := [one for one in cores if one.isdecimal()]):
+        return f"{workers}, not pinned"
+    some = "" if len(pins) == len(cores) else f"{len(pins)} "
+    return f"{workers}, {some}pinned to {'CPU' if len(pins) == 1 else 'CPUs'} {', '.join(pins)}"
 
 
 def steps_at_same_rate(a: Result, b: Result) -> Iterator[tuple[RateStepResult, RateStepResult]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from nodedb_node.admin.status import StatusDocument
@@ -16,6 +17,12 @@ ServerEvent = tuple[str, str]
 """An event's kind (restart, checkpoint or leader) and its description."""
 
 
+def finished_checkpoints(before: StatusDocument, now: StatusDocument) -> Counter[int]:
+    """Counts the checkpoints that ended between two status documents, by worker."""
+    earlier, later = (Counter({one.worker: one.checkpoints for one in status.workers}) for status in (before, now))
+    return later - earlier
+
+
 def events_from_status(before: StatusDocument, now: StatusDocument) -> Iterator[ServerEvent]:
     """Yields the events between two status documents of a node."""
     if now.generation != before.generation:
@@ -25,8 +32,7 @@ def events_from_status(before: StatusDocument, now: StatusDocument) -> Iterator[
     for process in now.processes:
         if process.restarts > known.get(process.name, 0):
             yield "restart", f"{process.name} died and was started again"
-    done = {worker.worker: worker.checkpoints for worker in before.workers}
-    busy = [str(worker.worker) for worker in now.workers if worker.checkpoints > done.get(worker.worker, 0)]
+    busy = [str(worker) for worker in finished_checkpoints(before, now)]
     if busy:
         yield "checkpoint", f"checkpoint finished (worker {', '.join(busy)})"
     led = {group.group: (group.leader, group.term) for group in before.replicas}

@@ -94,6 +94,12 @@ load_options = combine_click_options(
     click.option("-s", "--seconds", type=click.FloatRange(0.1, 86_400), default=10.0, show_default=True),
     click.option("--rate", "rates", metavar="N,...", help="Send this many requests per second, regardless of replies."),
     click.option("--knee", is_flag=True, help="Find the highest rate that the server sustains."),
+    click.option(
+        "--checkpoints",
+        type=click.IntRange(1),
+        metavar="N",
+        help="Fill the node's store, and run until it has finished N checkpoints per worker.",
+    ),
     click.option("--poisson", is_flag=True, help="Send at random intervals instead of evenly."),
     click.option(
         "--warm-up",

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from nodedb_node.native.load import DATA, INT, KEY, OPS_MAX, TEXT, RequestPart, WeightedCommand
 
 KEY_DIGITS = 12
+OVERHEAD_BYTES = 64  # roughly what a key or an element takes besides its value
 END = RequestPart(TEXT, b"\r\n")
 MARKS = re.compile(r"__(?:key|data|int|rand_int)__")
 
@@ -119,6 +120,12 @@ def prefill_ops(mix: WorkloadMix, prefix: str) -> tuple[WeightedCommand, ...]:
     families = {COMMANDS[name].family for name in mix.shares if COMMANDS[name].text != "PING"}
     names = [FILLS[family] for family in sorted(families) if family in FILLS]
     return tuple(compile_template(f"fill {name}", COMMANDS[name], 1, prefix) for name in names)
+
+
+def estimate_stored_bytes(ops: tuple[WeightedCommand, ...], sizes: tuple[int, ...]) -> int:
+    """Estimates how much the server stores for one request of each op, with values of these sizes."""
+    values = sum(piece.kind == DATA for op in ops for piece in op.pieces)
+    return len(ops) * OVERHEAD_BYTES + values * sum(sizes) // len(sizes)
 
 
 def mark_for_verification(ops: tuple[WeightedCommand, ...]) -> tuple[WeightedCommand, ...]:

@@ -17,6 +17,7 @@ from nodedb_node.loadtest.text import format_waits, step_warnings
 CURVE = (0, 25, 50, 75, 90, 95, 99, 99.5, 99.9, 99.95, 99.99, 99.999)
 CURVE_TICKS = (0, 90, 99, 99.9, 99.99, 99.999)
 STYLES = "abcdef"
+MARK_STYLES = {"checkpoint": "e", "leader": "d"}
 
 
 def render_page(result: Result, style: str) -> str:
@@ -122,12 +123,11 @@ def render_timeline(result: Result) -> str:
     if not points:
         return "<p>It was over before there was anything to draw.</p>"
     x = Axis(0, max(points[-1].at, 1.0), lambda value: f"{value:g} s")
-    marks = [
-        (mark.at, "bad" if mark.kind in ("broken", "restart") else "e", f"{mark.at:.1f} s: {mark.text}")
-        for mark in result.marks
-    ]
+    marks = [(mark.at, MARK_STYLES.get(mark.kind, "bad"), f"{mark.at:.1f} s: {mark.text}") for mark in result.marks]
     most = max(point.per_second for point in points) or 1
     up = Line("requests per second", "a", [(point.at, point.per_second) for point in points])
+    has_checkpoints = any(mark.kind == "checkpoint" for mark in result.marks)
+    legend = [Line("checkpoint", MARK_STYLES["checkpoint"], [])] if has_checkpoints else []
     lines = [
         Line("p50", "a", [(point.at, point.p50_ms) for point in points]),
         Line("p99", "b", [(point.at, point.p99_ms) for point in points]),
@@ -137,7 +137,7 @@ def render_timeline(result: Result) -> str:
     told = "".join(f"<li>{mark.at:.1f} s: {escape(mark.text)}</li>" for mark in result.marks[:50])
     return (
         "<small>requests per second</small>"
-        + render_chart(x, Axis(0, most * 1.05, format_number, title="requests per second"), [up], 180, marks)
+        + render_chart(x, Axis(0, most * 1.05, format_number, title="requests per second"), [up, *legend], 180, marks)
         + "<small>latency</small>"
         + render_chart(x, y, lines, 220, marks)
         + (f"<ul class=soft>{told}</ul>" if told else "")

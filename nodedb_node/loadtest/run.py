@@ -42,6 +42,8 @@ VERIFY_TRIES = 10
 KNEE_SHARES = (0.1, 0.3, 0.5, 0.7, 0.85, 1.0, 1.2)
 KNEE_KEPT = 0.97
 KNEE_SLOWER = 10.0
+FILL_CHECKPOINTS = 4  # --checkpoints fills the store with so many times the data that starts a checkpoint
+CHECKPOINTS_SECONDS_MAX = 3600.0  # how long a step waits for its checkpoints
 
 
 class Plan(Struct, frozen=True, kw_only=True):
@@ -56,6 +58,7 @@ class Plan(Struct, frozen=True, kw_only=True):
     warm_up: float = 1.0
     rates: tuple[float, ...] = ()
     knee: bool = False
+    checkpoints: int = 0
     poisson: bool = False
     mix: str = "cache"
     commands: tuple[str, ...] = ()
@@ -97,7 +100,9 @@ class _LoadTest:
             self._prepare_workload(mixes.WorkloadMix({}) if plan.commands else mixes.parse_mix(plan.mix))
         except (mixes.MixError, sizes.SizeError) as error:
             raise LoadError(str(error), ExitCode.USAGE) from error
-        server.check_commands(link, (*self._ops, *self._fills), self._prefix)
+        self._writing_ops = server.check_commands(link, self._ops, self._prefix)
+        server.check_commands(link, self._fills, self._prefix)
+        self._checkpoints_per_step = 0
         self._timeline: list[TimelinePoint] = []
         self._marks: list[ServerEvent] = []
         self._notes: list[str] = []
@@ -118,6 +123,22 @@ class _LoadTest:
             if self._keys < 4 * plan.clients * plan.pipeline:
                 raise mixes.MixError("--verify needs four times as many keys as requests in flight")
 
+    def _prepare_for_checkpoints(self) -> None:
+        """Chooses the keys that fill the store, and the checkpoints to wait for. Raises LoadError."""
+        plan, node = self._plan, self._watch.document
+        if plan.requests:
+            raise LoadError("--checkpoints and --requests both say when to stop: choose one", ExitCode.USAGE)
+        if not self._writing_ops:
+            raise LoadError("--checkpoints needs a workload that writes, such as --mix write-heavy", ExitCode.USAGE)
+        if node is None:
+            raise LoadError("--checkpoints needs a nodedb-node whose status needs no token: run it on the node's host")
+        self._checkpoints_per_step = plan.checkpoints * len(node.workers)
+        self._fills = self._fills or self._writing_ops
+        store_bytes = FILL_CHECKPOINTS * node.dirty_bytes_max * len(node.workers)
+        key_bytes = self._each * mixes.estimate_stored_bytes(self._fills, self._sizes)
+        self._keys = plan.keys or max(self._keys, store_bytes // key_bytes)
+        self._plan = replace(plan, keys=self._keys)
+
     def run(self) -> Result:
         plan, verified, steps = self._plan, None, list[RateStepResult]()
         facts, around = server.fetch_info(self._link), machine.describe_machine()
@@ -125,6 +146,8 @@ class _LoadTest:
         watch = self._watch = ServerMonitor(
             self._fetch_server_info, (plan.door.host, int(http)) if http.isdecimal() else None
         )
+        if plan.checkpoints:
+            self._prepare_for_checkpoints()
         crew = self._start_generators(plan.clients, plan.pipeline)
         try:
             with stop_on_interrupt(crew):
@@ -146,8 +169,10 @@ class _LoadTest:
             else:
                 self._delete_keys(used)
         for when, (kind, text) in happened:
-            if 0 <= when - self._began <= self._at + 1:
-                self._marks.append(ServerEvent(round(when - self._began, 2), kind, text))
+            if when >= self._began:
+                self._marks.append(ServerEvent(round(min(when - self._began, self._at), 2), kind, text))
+        if steps and self._writing_ops and "nodedb_version" in facts:
+            self._notes.append(self._describe_checkpoints())
         knee = highest_sustained_rate(steps) if plan.knee else None
         if plan.knee and knee is None:
             self._notes.append("no knee was found: it kept up with none of the offered rates")
@@ -168,6 +193,14 @@ class _LoadTest:
             verified=verified,
             notes=tuple(self._notes),
         )
+
+    def _describe_checkpoints(self) -> str:
+        """Says whether the figures of a writing test include the cost of checkpoints."""
+        if self._watch.document is None:
+            return "warning: the node's status cannot be read, so these figures may include no checkpoint"
+        if not self._watch.checkpoints:
+            return "warning: no checkpoint ended during this test, so sustained writes may be slower: see --checkpoints"
+        return f"checkpoints that ended during this test of {self._keys:,} keys: {self._watch.checkpoints}"
 
     def _fetch_server_info(self) -> dict[str, str]:
         """Runs INFO on a new connection, since the first one may have been lost."""
@@ -207,6 +240,7 @@ class _LoadTest:
                 crew, "warm up", self._ops, self._phase_template(seconds=plan.warm_up, rate=min(plan.rates, default=0))
             )
         self._at, self._began, self._measuring = 0.0, time.monotonic(), True
+        self._watch.forget_checkpoints()
 
     def _measure_each_request_rate(self, crew: GeneratorPool, rates: tuple[float, ...]) -> Iterator[RateStepResult]:
         """Measures each rate; 0 is a closed loop."""
@@ -217,11 +251,31 @@ class _LoadTest:
             at, stage = self._at, f"{rate:,.0f}/s" if rate else "load"
             seconds = 0.0 if plan.requests else plan.seconds
             waited = self._watch.waited_seconds()
-            done = self._run_phase(
-                crew, stage, self._ops, self._phase_template(requests=plan.requests, seconds=seconds, rate=rate)
-            )
+            bounds = self._phase_template(requests=plan.requests, seconds=seconds, rate=rate)
+            if plan.checkpoints:
+                done = self._run_through_checkpoints(crew, stage, bounds)
+            else:
+                done = self._run_phase(crew, stage, self._ops, bounds)
             step = step_from_phase_result(done, self._ops, at, rate or None)
             yield msgspec.structs.replace(step, waits=self._watch.wait_shares_since(waited))
+
+    def _run_through_checkpoints(self, crew: GeneratorPool, stage: str, bounds: LoadPhase) -> PhaseResult:
+        """Runs a step for at least its seconds, and until its checkpoints have ended."""
+        goal, is_complete = self._watch.checkpoints + self._checkpoints_per_step, False
+
+        def stop_if_complete(elapsed: float) -> None:
+            nonlocal is_complete
+            if elapsed >= bounds.seconds and self._watch.checkpoints >= goal and not crew.common.stopped:
+                is_complete = True
+                crew.common.stop()
+
+        longest = replace(bounds, seconds=max(bounds.seconds, CHECKPOINTS_SECONDS_MAX))
+        done = self._run_phase(crew, stage, self._ops, longest, stop_if_complete)
+        if is_complete:
+            crew.common.resume()
+        elif (missing := goal - self._watch.checkpoints) > 0:
+            self._notes.append(f"warning: “{stage}” ended with {missing} of its checkpoints still to come")
+        return done
 
     def _find_saturation_rate(self, crew: GeneratorPool) -> Iterator[RateStepResult]:
         """Measures rising fractions of the closed-loop throughput, until the server falls behind."""
@@ -254,7 +308,12 @@ class _LoadTest:
         )
 
     def _run_phase(
-        self, crew: GeneratorPool, stage: str, ops: tuple[WeightedCommand, ...], bounds: LoadPhase
+        self,
+        crew: GeneratorPool,
+        stage: str,
+        ops: tuple[WeightedCommand, ...],
+        bounds: LoadPhase,
+        after_slice: Callable[[float], None] = lambda _: None,
     ) -> PhaseResult:
         begun = at = self._at
         silent = 0.0
@@ -273,6 +332,7 @@ class _LoadTest:
                 self._notes.append(f"stopped at “{stage}”: no answer for {PATIENCE_SECONDS:.0f} s")
                 crew.common.stop()
             self._listener(Progress(stage, point.at - begun, point))
+            after_slice(at - begun)
 
         done = crew.run(replace(bounds, ops=ops), record_slice)
         if self._measuring:

@@ -76,8 +76,10 @@ def fetch_info(link: Connection) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
 
 
-def check_commands(link: Connection, ops: tuple[WeightedCommand, ...], prefix: str) -> None:
-    """Raises LoadError unless the server knows the commands, and they write only keys with the prefix."""
+def check_commands(link: Connection, ops: tuple[WeightedCommand, ...], prefix: str) -> tuple[WeightedCommand, ...]:
+    """Returns the ops that may write. Raises LoadError unless the server knows the commands, and they use only keys
+    with the prefix."""
+    writing = []
     for op in ops:
         words = _example_command_for_op(op)
         name = words[0].decode(errors="replace").upper()
@@ -98,6 +100,9 @@ def check_commands(link: Connection, ops: tuple[WeightedCommand, ...], prefix: s
             raise LoadError(line, ExitCode.USAGE)
         if not keys and (b"fast" not in flags or b"write" in flags or b"admin" in flags):
             raise LoadError(f"{name} is about the whole server, not about keys of the load test", ExitCode.USAGE)
+        if keys and b"readonly" not in flags:
+            writing.append(op)
+    return tuple(writing)
 
 
 def _command_keys(link: Connection, words: list[bytes]) -> list[bytes]:

@@ -8,6 +8,7 @@ from nodedb_node.errors import ExitCode
 from nodedb_node.loadtest.compare import format_result_comparison
 from nodedb_node.loadtest.crew import LoadError
 from nodedb_node.loadtest.report import render_headline, render_page
+from nodedb_node.loadtest.result import Result
 from nodedb_node.loadtest.run import Plan, run
 from nodedb_node.loadtest.server import Door
 from nodedb_node.loadtest.text import format_text_report
@@ -48,6 +49,30 @@ def test_every_form_of_a_result_gives_its_knee_and_its_warnings():
     other = replace(result, steps=(closed,), knee=696.0)  # two searches for a knee share no offered rate
     compared = "\n".join(format_result_comparison(result, other))
     assert "0.50" in compared and "A at 1,392/s: the load itself" in compared
+
+
+def test_a_comparison_names_each_run_by_its_workers_and_pins():
+    redis = Result(made="today", target="db:1", plan={}, server={}, machine={}, steps=(), timeline=(), marks=())
+    for cores, name in [
+        (("2", "3"), "2 workers, pinned to CPUs 2, 3"),
+        (("2", "0, 1"), "2 workers, 1 pinned to CPU 2"),
+        (("0, 1", "0, 1"), "2 workers, not pinned"),
+        ((), "2 workers, pins unknown"),
+    ]:
+        pins = (("control", "0"), *((f"worker-{number}", one) for number, one in enumerate(cores)))
+        node = replace(redis, server={"nodedb_workers": "2"}, pins=pins, notes=("a warning",))
+        lines = list(format_result_comparison(redis, node))
+        assert lines[:3] == ["A  db:1  today", f"B  {name}  db:1  today", "   a warning"]
+
+
+def test_checkpoints_are_not_awaited_where_none_can_be_seen():
+    with forgetful_server(lambda key: False) as server:
+        plan = Plan(door=Door(host="127.0.0.1", port=server.server_address[1]), checkpoints=1)
+        with pytest.raises(LoadError, match="needs a nodedb-node"):
+            run(plan)
+        with pytest.raises(LoadError, match="choose one"):
+            run(replace(plan, requests=5))
+        assert server.values == {}
 
 
 def test_a_stall_is_charged_to_all_who_were_due_meanwhile():

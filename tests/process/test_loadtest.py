@@ -1,4 +1,4 @@
-"""nodedb-bench against a real node that dies meanwhile, as a user sees it."""
+"""nodedb-bench against a real node, as a user sees it."""
 
 # Proves: M46
 
@@ -7,6 +7,15 @@ import subprocess
 import sys
 import threading
 
+import pytest
+from msgspec.structs import replace
+
+from nodedb_node.loadtest.compare import describe_workers
+from nodedb_node.loadtest.crew import LoadError
+from nodedb_node.loadtest.mixes import MIXES
+from nodedb_node.loadtest.report import render_page
+from nodedb_node.loadtest.run import Plan, run
+from nodedb_node.loadtest.server import Door
 from tests.process.node import node, wait_for
 
 BENCH = [sys.executable, "-m", "nodedb_node.loadtest"]
@@ -36,6 +45,27 @@ def test_a_load_test_survives_the_death_of_a_worker_and_loses_nothing(tmp_path):
         assert any("worker-1 died" in mark["text"] for mark in found["marks"])
         assert "worker-1 died" in page.read_text() and "<script" not in page.read_text()
         assert one.client().dbsize() == 0
+
+
+def test_a_writing_test_warns_unless_it_runs_through_checkpoints(tmp_path):
+    with node(tmp_path, {"store.dirty_bytes_max": 1 << 18}, workers=2) as one:
+        plan = Plan(door=Door(host="127.0.0.1", port=one.port), mix="write-heavy", seconds=0.5, warm_up=0, processes=1)
+        brief = run(replace(plan, keys=10, requests=20))
+        assert "no checkpoint ended" in render_page(brief, "")
+        assert describe_workers(brief).startswith("2 workers, ")
+        assert run(replace(plan, mix="get=1", keys=10, requests=20)).notes == ()
+        with pytest.raises(LoadError, match="a workload that writes"):
+            run(replace(plan, mix="get=1", checkpoints=1))
+
+        sustained = run(replace(plan, checkpoints=2, data="1000", keys=2000, rates=(1000.0, 2000.0), verify=True))
+        assert len(sustained.steps) == 2 and sustained.verified.wrong == sustained.verified.unread == 0
+        (note,) = sustained.notes
+        assert int(note.split()[-1]) >= 2 * 2 * 2
+        assert '<g class="mark e">' in render_page(sustained, "")
+        assert one.client().dbsize() == 0
+
+        filled = run(replace(plan, mix="queue", data="100", pipeline=8, checkpoints=1, keep=True))
+        assert int(filled.plan["keys"]) >= one.client().dbsize() > MIXES["queue"].keys
 
 
 def test_what_cannot_be_done_is_one_line(tmp_path):
