@@ -32,7 +32,6 @@ from tools.bench import pauses as pause_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
 from tools.bench import report
-from tools.bench import rest as rest_run
 from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
@@ -744,7 +743,7 @@ def lanes(
 @json_option
 def rest(nodes: int, seconds: float, base: Path, json_path: Path | None) -> None:
     """Measures the CPU and memory use of each node of an idle local cluster."""
-    found = rest_run.run(str(base), nodes, seconds, console.print)
+    found = start_run.measure_idle_cluster(str(base), nodes, seconds, console.print)
     for name, figures in found.items():
         console.print(f"{name:20} median {figures['median']:7.2f}  largest {figures['largest']:7.2f}")
     if json_path:

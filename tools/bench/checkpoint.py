@@ -1,7 +1,7 @@
 """Measures what checkpoints cost clients: the p99 of SET and the event loop's delay, during and between checkpoints.
 
 Invariant: both figures come from one run of one process under one schedule; a request counts as disturbed when it was
-scheduled while a checkpoint ran. When checkpoints ran is taken from the node's counters: each ends between two scrapes
+answered while a checkpoint ran. When checkpoints ran is taken from the node's counters: each ends between two scrapes
 and lasted what the node says, so a window is at most one scrape interval too long.
 """
 
@@ -11,10 +11,11 @@ import itertools
 import time
 from dataclasses import dataclass
 
-from tools.bench import pace
+from nodedb_node.loadtest.latency import quantile_ms, sum_histograms
+from nodedb_node.native.load import IntervalCounts
 from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark, wait_for_idle_machine
 from tools.bench.scrape import ScrapedMetrics, bound_of_percentile, scrape
-from tools.bench.servers import NodeServer
+from tools.bench.servers import SLICE_S, NodeServer, send_paced_sets
 
 SCRAPE_EVERY_S = 0.1
 WARM_UP_SECONDS = 2.0
@@ -33,7 +34,7 @@ class CheckpointCost:
     ratio_p99: float
     lateness_p99_ms: dict[str, float]
     """For each worker, the histogram bound of its event loop's p99 delay over the whole run."""
-    generator_lateness_p99_ms: float
+    generator_lateness_max_ms: float
     unanswered: int
     errors: int
 
@@ -46,39 +47,52 @@ def measure(node: NodeServer, fraction: float, seconds: float, load: LoadSetting
     full = run_redis_benchmark(node, BenchCommand("set", 1), load, int(full * load.seconds))["rps"]
     wait_for_idle_machine()
     scrapes: list[ScrapedMetrics] = []
+    slices: list[IntervalCounts] = []
+    started = 0.0
 
     def scrape_periodically(begun: float) -> None:
+        nonlocal started
+        started = begun
         while time.monotonic() < begun + seconds:
             scrapes.append(scrape(node.http_port))
             time.sleep(SCRAPE_EVERY_S)
 
-    load_run = pace.run(node.port, full * fraction, seconds, scrape_periodically, load.connections)
+    load_run = send_paced_sets(node.port, full * fraction, seconds, scrape_periodically, slices.append, load.keys)
     scrapes.append(scrape(node.http_port))
     busy = checkpoint_periods(scrapes)
     begun = scrapes[0].moment + WARM_UP_SECONDS
     quiet = periods_between(busy, begun, scrapes[-1].moment)
-    disturbed, undisturbed = (
-        load_run.restrict_to_periods([one for one in busy if one[0] >= begun]),
-        load_run.restrict_to_periods(quiet),
-    )
+    disturbed = latencies_during([one for one in busy if one[0] >= begun], slices, started)
+    undisturbed = latencies_during(quiet, slices, started)
+    (sets,) = load_run.counts
     return CheckpointCost(
         rate=full * fraction,
         checkpoints=len(busy),
         checkpoint_seconds=sum(ended - started for started, ended in busy),
-        disturbed_share=len(disturbed.due_s) / max(1, len(load_run.due_s)),
-        undisturbed_p50_ms=undisturbed.percentile_ms(50),
-        undisturbed_p99_ms=undisturbed.percentile_ms(99),
-        disturbed_p50_ms=disturbed.percentile_ms(50),
-        disturbed_p99_ms=disturbed.percentile_ms(99),
-        ratio_p99=disturbed.percentile_ms(99) / undisturbed.percentile_ms(99),
+        disturbed_share=sum(disturbed) / max(1, sets.done),
+        undisturbed_p50_ms=percentile_ms(undisturbed, 50),
+        undisturbed_p99_ms=percentile_ms(undisturbed, 99),
+        disturbed_p50_ms=percentile_ms(disturbed, 50),
+        disturbed_p99_ms=percentile_ms(disturbed, 99),
+        ratio_p99=percentile_ms(disturbed, 99) / percentile_ms(undisturbed, 99),
         lateness_p99_ms={
             core: 1e3 * bound
             for core, bound in bound_of_percentile(scrapes[0], scrapes[-1], "loop_stall_seconds", 99).items()
         },
-        generator_lateness_p99_ms=load_run.own_lateness_p99_s * 1e3,
-        unanswered=load_run.unanswered,
-        errors=load_run.errors,
+        generator_lateness_max_ms=load_run.late_seconds_max * 1e3,
+        unanswered=sets.lost + sets.unsent,
+        errors=sets.failed,
     )
+
+
+def latencies_during(periods: list[tuple[float, float]], slices: list[IntervalCounts], started: float) -> list[int]:
+    """Returns the histogram of the time slices that began in these periods."""
+    timed = zip(itertools.count(started, SLICE_S), slices, strict=False)
+    return sum_histograms([one.latency for at, one in timed if any(first <= at < last for first, last in periods)])
+
+
+def percentile_ms(histogram: list[int], percent: float) -> float:
+    return quantile_ms(histogram, percent / 100) or float("nan")
 
 
 def checkpoint_periods(scrapes: list[ScrapedMetrics]) -> list[tuple[float, float]]:

@@ -19,8 +19,8 @@ from pathlib import Path
 import numpy
 import redis
 
-from tools.bench import pace, proc
-from tools.bench.servers import NodeServer
+from tools.bench import proc
+from tools.bench.servers import NodeServer, send_paced_sets
 from tools.support.cluster import READY_S, run_verb, wait_for
 from tools.support.ports import free_ports
 
@@ -94,10 +94,10 @@ def _cpu_us_per_set(
 ) -> float:
     (worker,) = node.worker_pids()
     before = proc.process_cpu_seconds(worker)
-    load = pace.run(node.port, rate, seconds, meanwhile)
-    if load.errors or load.unanswered:
-        raise RuntimeError(f"{node.name} refused {load.errors} SETs, and did not answer {load.unanswered}")
-    return (proc.process_cpu_seconds(worker) - before) / len(load.due_s) * 1e6
+    (sets,) = send_paced_sets(node.port, rate, seconds, meanwhile).counts
+    if sets.failed or sets.lost or sets.unsent:
+        raise RuntimeError(f"{node.name} refused {sets.failed} SETs, and did not answer {sets.lost + sets.unsent}")
+    return (proc.process_cpu_seconds(worker) - before) / sets.done * 1e6
 
 
 def _measure_lags(source: NodeServer, mirror: NodeServer, end_s: float) -> Iterator[float]:

@@ -13,9 +13,10 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 
-import hiredis
 import uvloop
 
+from nodedb_node.async_client import AsyncConnection
+from nodedb_node.client import ErrorReply, Refused
 from tools.support.cluster import HOST, READY_S, LocalCluster, down, wait_for
 from tools.support.delays import InjectedDelays
 from tools.support.ports import free_ports
@@ -32,27 +33,13 @@ SETTINGS = {
 Command = tuple[str | int, ...]
 
 
-class Client:
-    """A connection with one pipeline under way."""
-
-    def __init__(self, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter]) -> None:
-        self._input, self._output = streams
-        self._parser = hiredis.Reader()
-
+class Client(AsyncConnection):
     async def send(self, *commands: Command) -> object:
         """Returns the last reply. Raises the first error."""
-        self._output.write(b"".join(map(hiredis.pack_command, commands)))
-        for _ in commands:
-            while (reply := self._parser.gets()) is False:
-                if not (data := await self._input.read(65536)):
-                    raise ConnectionResetError("the node closed the connection")
-                self._parser.feed(data)
-            if isinstance(reply, hiredis.ReplyError):
-                raise reply
+        for reply in await self.run_pipeline(commands):
+            if isinstance(reply, ErrorReply):
+                raise Refused(str(reply))
         return reply
-
-    def close(self) -> None:
-        self._output.close()
 
 
 def random_key(prefix: str = "key") -> str:
@@ -114,7 +101,7 @@ PIPELINES: dict[str, Callable[[str], list[Command]]] = {  # the commands of one 
 
 
 async def connect(port: int) -> Client:
-    return Client(await asyncio.open_connection(HOST, port))
+    return (await asyncio.get_running_loop().create_connection(Client, HOST, port))[1]
 
 
 async def measure_rate(ports: Sequence[int], operation: Operation, count: int, seconds: float) -> float:

@@ -8,14 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import shutil
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from nodedb_node.loadtest.crew import ClientOptions, GeneratorPool, PhaseResult, TargetServer
+from nodedb_node.loadtest.mixes import CommandTemplate, compile_template
+from nodedb_node.native.load import IntervalCounts, LoadPhase
 from tools.bench import proc
 from tools.support import raw
 from tools.support.node import HOST, Node
@@ -23,6 +29,7 @@ from tools.support.ports import free_ports
 
 READY_DEADLINE_S = 30.0
 STOP_DEADLINE_S = 12.0
+SLICE_S = 0.05
 
 
 def benchmark_key(number: int) -> bytes:
@@ -32,6 +39,30 @@ def benchmark_key(number: int) -> bytes:
 
 def fill_keys(port: int, keys: int, value_bytes: int) -> None:
     raw.set_all(port, map(benchmark_key, range(keys)), b"v" * value_bytes)
+
+
+def send_paced_sets(
+    port: int,
+    rate: float,
+    seconds: float,
+    meanwhile: Callable[[float], None],
+    on_slice: Callable[[IntervalCounts], None] = lambda _: None,
+    keys: int = 1_000_000,
+) -> PhaseResult:
+    """Has the load test's generator send `rate` SETs of 64 bytes a second to the keys of `fill_keys`, while a thread
+    runs `meanwhile(start time)`. `on_slice` gets the replies of every SLICE_S."""
+    ops = (compile_template("set", CommandTemplate("SET __key__ __data__", family="key"), 1, prefix=""),)
+    phase = LoadPhase(
+        ops=ops, order="uniform", keys=keys, sizes=(64,), seconds=seconds, rate=rate, slice_seconds=SLICE_S
+    )
+    clients = ClientOptions(
+        targets=(TargetServer("127.0.0.1", port),), count=50, pipeline=64, processes=1, seed=random.getrandbits(32)
+    )
+    with contextlib.closing(GeneratorPool(clients)) as generator, ThreadPoolExecutor(1) as pool:
+        observer = pool.submit(meanwhile, time.monotonic())
+        result = generator.run(phase, on_slice)
+        observer.result()
+    return result
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""Measures a node's start times and its CPU use when idle.
+"""Measures a node's start times and what an idle node or cluster uses.
 
 Start times run from the process's birth to the first PONG on the shared port. Idle CPU is what each process used, in
 percent of one core.
@@ -9,11 +9,24 @@ from __future__ import annotations
 import shutil
 import statistics
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
 
+from nodedb_node.admin.sources import read_process_resource_usage
+from nodedb_node.control.reports import LINGER_S
 from tools.bench import proc
 from tools.bench.cells import LoadSettings
 from tools.bench.servers import NodeServer, fill_keys
+from tools.support.cluster import LocalCluster, down
+from tools.support.ports import free_ports
+
+CLUSTER_SETTINGS = {"NODEDB_WAL_SEGMENT_BYTES": str(20 << 20)}
+SETTLE_S = 20.0  # the time allowed for balancing, per node
+POLL_S = 2.0
+
+Name = TypeVar("Name")
 
 
 @dataclass(frozen=True)
@@ -47,17 +60,45 @@ def measure(node: NodeServer, load: LoadSettings, starts: int, idle_seconds: flo
     after_kill = node.start_seconds
     time.sleep(idle_seconds / 2)  # lets the background work of the start finish
     return StartupResults(
-        statistics.median(times), restart, after_kill, load.keys, measure_idle_cpu(node, idle_seconds)
+        statistics.median(times), restart, after_kill, load.keys, measure_idle_cpu(node.pids_by_role(), idle_seconds)
     )
 
 
-def measure_idle_cpu(node: NodeServer, seconds: float) -> dict[str, float]:
-    before = cpu_by_process(node)
+def measure_idle_cpu(pids: dict[Name, int], seconds: float) -> dict[Name, float]:
+    before = {name: proc.process_cpu_seconds(pid) for name, pid in pids.items()}
     time.sleep(seconds)
-    after = cpu_by_process(node)
-    return {name: 100 * (after[name] - before[name]) / seconds for name in after if name in before}
+    return {name: 100 * (proc.process_cpu_seconds(pid) - before[name]) / seconds for name, pid in pids.items()}
 
 
-def cpu_by_process(node: NodeServer) -> dict[str, float]:
-    """Returns the CPU seconds of each of the node's processes, by role."""
-    return {role: proc.process_cpu_seconds(pid) for role, pid in node.pids_by_role().items()}
+def measure_idle_cluster(
+    directory: str, nodes: int, seconds: float, say: Callable[[str], None]
+) -> dict[str, dict[str, float]]:
+    """Starts a cluster, and returns the median and the maximum of each figure over its nodes. It measures through
+    /proc only, because a status request would open lanes."""
+    cluster = LocalCluster(directory, nodes, 1, free_ports(100 * (nodes + 2)) - 100, "mtls", CLUSTER_SETTINGS)
+    try:
+        cluster.up()
+        say(f"{nodes} nodes serve; waiting for their groups to spread")
+        deadline = time.monotonic() + SETTLE_S * nodes
+        while not cluster.overview(1).status.settled:
+            if time.monotonic() > deadline:
+                raise RuntimeError("the planner does not come to rest")
+            time.sleep(POLL_S)
+        pids = [cluster.pids(node) for node in cluster.numbers]
+        time.sleep(2 * LINGER_S)
+        percent = measure_idle_cpu({pid: pid for row in pids for pid in row}, seconds)
+        controls = [pid for pid in percent if b"control" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+        figures = {
+            "node, % of a core": [sum(percent[pid] for pid in row) for row in pids],
+            "control, % of a core": [percent[pid] for pid in controls],
+            "node, MiB (PSS)": [sum(map(_pss_mib, row)) for row in pids],
+        }
+    finally:
+        down(cluster)
+    return {name: {"median": statistics.median(values), "largest": max(values)} for name, values in figures.items()}
+
+
+def _pss_mib(pid: int) -> float:
+    if (usage := read_process_resource_usage(pid)) is None:
+        raise RuntimeError(f"process {pid} ended during the measurement")
+    return usage.pss_bytes / (1 << 20)
