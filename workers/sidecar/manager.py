@@ -11,7 +11,6 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -34,7 +33,6 @@ from workers.sidecar.dependencies import load_failure_message
 from workers.sidecar.health import ENDED_AT_START, SidecarHealth, Watchdog
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
-from workers.sidecar.sharing import Sharing
 from workers.sidecar.spawn import SpawnedProcess, spawn
 
 ROWS = 256  # rows sent per batch, which takes under a millisecond
@@ -44,7 +42,6 @@ MOVED_S = 0.05  # delay before the leaders are looked up again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
 AGAIN_S = 0.5  # delay before a dead sidecar is restarted
 AGAIN_S_MAX = 30.0  # the longest delay, for one that keeps dying before its first reply
-SUCCESSOR_S = 30.0  # the longest wait for a reply of the process that is to replace a shared one
 FAILURES_MAX = 3  # a process that ends so many times without finishing its first scan has failed
 
 
@@ -112,17 +109,15 @@ class Sidecar(Generic[D]):
         program: SidecarSpec,
         answer: Callable[[bytes], Any],
         opened: Callable[[dict[int, D]], msgspec.Struct],
-        sharing: Sharing | None = None,
     ) -> None:
         """answer: handles the process's requests; opened: builds the message that maps feed places to declarations."""
         self._host, self._feed, self._program, self._answer = host, feed, program, answer
-        self._open, self._sharing, self.is_guest = opened, sharing, False
+        self._open = opened
         self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
         self._declared: dict[int, D] = {}  # the indexes or tables, by number
         self._acceptor: Acceptor | None = None
         self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
         self._link: Link | None = None
-        self._successor: Link | None = None  # a guest's own process, while it is being filled
         self._opened = False  # the process has its declarations; rows sent earlier would be lost
         self._up = asyncio.Event()  # set together with _opened
         self._waiting: list[WaitingRequest] = []
@@ -186,8 +181,6 @@ class Sidecar(Generic[D]):
         self._publish_backlog()
         if self._link is None or not self._opened:
             return
-        if self._sharing is not None and self._host.store.damaged():  # queries must ask, and get the error
-            self._sharing.withdraw_confirmation()
         if self.is_stalled:
             self._fail_waiting_requests(self._silence_message)
             self._link.fail_calls(self._silence_message, only_repeatable=not self._program.only_reads)
@@ -232,8 +225,6 @@ class Sidecar(Generic[D]):
                 place = self._places[number] = next(free)
                 if not self._feed.open(place, one.feed()):
                     log.error("a field has an invalid path", name=one.name)
-        if self._sharing is not None:
-            self._sharing.set_catalog(hash(frozenset(self._declared)))
         if self._link is None and self.active:
             self._start()
         elif self._opened:
@@ -264,9 +255,8 @@ class Sidecar(Generic[D]):
         self.send_changes()
 
     def _send_declarations(self) -> None:
-        assert self._link is not None
         opened = self._open({self._places[number]: one for number, one in self._declared.items()})
-        for link in filter(None, (self._link, self._successor)):
+        for link in self._followers():
             self.spawn(self._reset_backoff_after(link.call(opened, None)))
 
     async def _reset_backoff_after(self, opened: Awaitable[None]) -> None:
@@ -288,80 +278,12 @@ class Sidecar(Generic[D]):
     # ---- the process ----
 
     def _start(self) -> None:
-        if (sharing := self._sharing) is None:
-            self._start_process(self.shared)
-        elif stream := sharing.join():
-            link = Link(self._answer, lambda _: None, self._on_dismissal, self._program.buffer_bytes)
-            self.is_guest = True
-            self._attach(link, sharing.host_pid)
-            self.spawn(self._connect(link, stream))
-        else:
-            self._start_process(sharing.listener.fileno() if sharing.listener else -1)
-            sharing.close_listener()
+        self._start_process(self.shared)
 
-    def stop_sharing(self) -> None:
-        """Makes the next start that of a process of its own."""
-        if self._sharing is not None:
-            self._sharing.leave()
-        if self.is_guest:
-            self.is_guest = False
-            self.require_link().close()
-            self._detach()
-        if self._successor is not None:
-            self._successor.close()
-            self._successor = None
-
-    def start_own_process(self) -> None:
-        """Like `stop_sharing`, but a shared process that can answer does so until this worker's own is filled."""
-        if not self.is_guest:
-            self.stop_sharing()
-        elif self._successor is None:
-            with suppress(Refused, OSError):  # the ordinary start reports the reason
-                if self._opened and self.active and not self._rebuilding:
-                    self._successor, process = self._spawn_process(-1)
-                    self.spawn(self._fill_successor(self._successor, process))
-                    return
-            self.stop_sharing()
-            self._restart()
-
-    async def _fill_successor(self, link: Link, process: SpawnedProcess) -> None:
-        """Copies the rows to a guest's own process, and then switches to it. If that fails, it starts another."""
-        await self._host.loop.create_unix_connection(lambda: link, sock=process.stream)
-        if link is not self._successor:
-            return
-        self._send_declarations()
-        self._feed.start_copy()
-        self.send_changes()
-        try:
-            await asyncio.wait_for(link.ping(), SUCCESSOR_S)
-            while self._feed.is_copying():
-                await asyncio.sleep(MOVED_S)
-                await asyncio.wait_for(link.ping(), SUCCESSOR_S)
-            await asyncio.wait_for(link.ping(), SUCCESSOR_S)
-        except (Refused, TimeoutError):
-            link.close()
-        if link is not self._successor:
-            return
-        if not link.is_closed:
-            self.is_guest, self._successor = False, None
-            self.require_link().close()
-            self._attach(link, lambda: process.pid)
-        self.stop_sharing()
-        self._restart()
-        self.send_changes()
-
-    async def wait_for_own_process(self) -> None:
-        """Returns when no process is being filled to replace a shared one."""
-        while self._successor is not None:
-            await asyncio.sleep(MOVED_S)
-
-    def _on_dismissal(self) -> None:
-        """Starts this guest's own process: at once if the data has grown, and else only if the node keeps running."""
-        if self.is_guest:
-            has_grown = bool(self.require_link().why)
-            self.stop_sharing()
-            self._rebuilding |= not has_grown and self.active
-            self._host.loop.call_later(0 if has_grown else AGAIN_S, self._restart)
+    def _followers(self) -> list[Link]:
+        """The links that get the declarations and the changed rows."""
+        assert self._link is not None
+        return [self._link]
 
     def _spawn_process(self, inherited: int) -> tuple[Link, SpawnedProcess]:
         """Raises Refused or OSError."""
@@ -421,13 +343,14 @@ class Sidecar(Generic[D]):
             self._link.close()
 
     def _on_process_exit(self, link: Link, pid: int) -> None:
-        """Reaps the process after its stream has closed, resets the feed, and schedules a restart."""
+        """Reaps the process after its stream has closed."""
         os.kill(pid, 9)
         os.waitpid(pid, 0)
-        if link is not self._link:  # it was to replace a shared one
-            return
+        self._on_link_lost(link)
+
+    def _on_link_lost(self, link: Link) -> None:
+        """Resets the feed, and schedules a restart."""
         self._detach()
-        self.stop_sharing()
         self._rebuilding = True
         self._failures += self.active or not link.heard
         keeps_crashing = not link.heard and self._failures > 1
@@ -478,9 +401,8 @@ class Sidecar(Generic[D]):
             self._publish_backlog()
             return
         if records := self._feed.take(ROWS, self._host.time_ms()):
-            link.send_records(records)
-            if self._successor is not None:
-                self._successor.send_records(records)
+            for follower in self._followers():
+                follower.send_records(records)
         self._publish_backlog()
         self._release_ready_requests()
         if not self._again and (self.unsent_changes or self._feed.unscanned_vshards() or self._feed.is_copying()):

@@ -24,6 +24,7 @@ from workers.engines.search.documents import DocumentReader
 from workers.engines.search.info import Progress
 from workers.engines.search.page import Page
 from workers.engines.search.schema import IndexCatalog, Schema, to_bytes
+from workers.engines.search.shared_sidecar import SharedSidecar
 from workers.engines.search.wire import (
     UNKNOWN,
     UNSHARED,
@@ -52,7 +53,7 @@ from workers.sidecar import hnsw_files
 from workers.sidecar.copies import has_other_copies
 from workers.sidecar.health import SILENT_S
 from workers.sidecar.link import Link, Refused, decode
-from workers.sidecar.manager import MOVED_S, OwningWorker, Sidecar, SidecarSpec
+from workers.sidecar.manager import MOVED_S, OwningWorker, SidecarSpec
 from workers.sidecar.metrics import MetricsPoller, index_state, metrics_row_or_down
 from workers.sidecar.router import ClusterClient
 from workers.sidecar.sharing import Sharing
@@ -83,7 +84,7 @@ class SearchService:
         self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
         self._feed, self._replicas, self._require_loaded = feed, peers.replicas, peers.require_loaded
         self._sharing = Sharing(host.boot, host.shm, feed)
-        self.sidecar = Sidecar[Schema](
+        self.sidecar = SharedSidecar[Schema](
             host, feed, INDEXES, self._on_process_request, self._build_open_index_request, self._sharing
         )
         self._graph_directory = f"{host.boot.worker_dir}/{hnsw_files.INDEXES}"
