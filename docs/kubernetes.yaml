@@ -110,6 +110,8 @@ spec:
           resources:
             requests: {cpu: "2", memory: 2Gi}
             limits: {cpu: "2", memory: 2Gi}  # without a CPU limit, all pods of a host would pin the same cores
+          resizePolicy:  # the node reads its memory limit only when it starts
+            - {resourceName: memory, restartPolicy: RestartContainer}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secrets, mountPath: /secrets, readOnly: true}
