@@ -16,6 +16,9 @@ SELECT CASE WHEN id = 1 THEN '0' ELSE number END FROM bills ORDER BY number
 SELECT DISTINCT ON (made) made::date FROM bills ORDER BY made
 SELECT shop, count(*) FROM bills GROUP BY shop ORDER BY count DESC, shop
 SELECT lower(shop), max(id) FROM bills GROUP BY lower ORDER BY max
+SELECT trim(shop), count(*) FROM bills GROUP BY btrim ORDER BY btrim
+SELECT (number COLLATE "C")::int FROM bills ORDER BY number DESC
+SELECT shop FROM (SELECT shop COLLATE "C" FROM bills) AS shops ORDER BY shop
 SELECT max(count) FROM (SELECT count(*) FROM bills GROUP BY shop) AS shops
 SELECT count(*) FROM bills UNION SELECT 1 ORDER BY count
 SELECT (SELECT max(id) FROM bills WHERE id < max) FROM (SELECT 3 AS max) AS bound ORDER BY max

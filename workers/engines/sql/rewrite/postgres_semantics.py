@@ -85,7 +85,7 @@ CATEGORIES |= {Family.TEXT: "text", Family.BOOLEAN: "boolean"}
 T = TypeVar("T")
 UNNAMED = "?column?"
 OPERATOR_NAMES = {"OPERATOR_COALESCE": "coalesce", "ARRAY_CONSTRUCTOR": "array"}
-FUNCTION_NAMES = {"count_star": "count", "list_value": "array"}
+FUNCTION_NAMES = {"count_star": "count", "list_value": "array", "trim": "btrim"}
 CONDITIONS = ("where_clause", "having", "condition", "filter", "filter_expr", "when_expr")  # fields of nodes
 CHECKED_CONDITION = f"CASE WHEN typeof(x) = 'BOOLEAN' THEN CAST(x AS BOOLEAN) ELSE error('{NOT_BOOLEAN}') END"
 
@@ -421,7 +421,7 @@ def _inherited_name(node: Node) -> str:
             name = node.get(WRITTEN) or node["function_name"].lower()
             return str(FUNCTION_NAMES.get(name, name))
         case (
-            {"class": "CAST", "child": inner}
+            {"class": "CAST" | "COLLATE", "child": inner}
             | {"else_expr": inner}
             | {"type": "ARRAY_EXTRACT" | "ARRAY_SLICE", "children": [inner, *_]}
         ):
