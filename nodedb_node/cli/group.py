@@ -53,7 +53,7 @@ def command() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON: vShards, leader, voters, learners, pinned.")
 @with_node_options
 def list_groups(as_json: bool, **asked: str | None) -> int:
-    """List the groups: their slots, leaders, replicas, tolerated failures and state."""
+    """List the groups. Each has its slots, its leader, its replicas, how many of them may fail, and its state."""
     if as_json:
         click.echo(msgspec.json.encode(AdminClient(**asked).fetch_overview().groups).decode())
         return ExitCode.OK.value
