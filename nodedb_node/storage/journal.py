@@ -13,6 +13,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 
+from nodedb_node import log
 from nodedb_node.native import wal
 from nodedb_node.native.kernels import crc32c
 from nodedb_node.native.walio import journal_file_bytes
@@ -69,6 +70,9 @@ def prepare(path: str, workers: int) -> None:
     old, first_bad = _read(path)
     if first_bad is None and read_id(path):
         return
+    if first_bad is not None:  # the error may pass, and the file may have the only copy of some writes
+        os.link(path, aside := f"{path}.unreadable-{os.stat(path).st_ctime_ns}")
+        log.error("the journal has an unreadable sector, so it is replaced", offset=first_bad, kept_as=aside)
     size = max(journal_file_bytes(workers), len(old))
     header = _encode_header(JOURNAL_MAGIC, JOURNAL_VERSION, random_id(), size)
     unreadable.replace_file(path, (header + old[len(header) :]).ljust(size, b"\0"))

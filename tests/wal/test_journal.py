@@ -307,6 +307,7 @@ def test_an_unreadable_sector_is_damage_that_a_cut_ends(host: Host, name: str, m
         inspect.truncate_log_at_damage(directory, inspect.summarize_log(directory).damage)
     assert last_append(copy / "worker-0/wal") == host.workers[0].acknowledged
     assert not os.path.samestat((copy / name).stat(), bad)
+    assert [os.path.samestat(one.stat(), bad) for one in copy.glob("*.unreadable-*")] == [True] * (name == journal.NAME)
 
 
 def test_a_log_is_refused_by_older_versions_until_it_is_independent(host: Host) -> None:
