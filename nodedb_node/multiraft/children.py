@@ -72,6 +72,8 @@ class ChildGroups:
         # recovered before the split: it may have voted in the new group already, and forgotten that vote.
         quarantined = bool(parent.quarantine) or split.at <= self._replicas[split.parent].whole_at
         self._replicas.start(split.child, parent.replica, *splits.inherited_child_state(split, indexed, quarantined))
+        if self._replicas.state(split.parent) is State.DIVERGED:
+            self._replicas.handle(split.child, Event.DIFFER)
         if split.parent in self._outbox.shared:
             self._outbox.share(split.child)
         if parent.role is LEADER:

@@ -16,6 +16,7 @@ class ReplicaHashes(Struct, frozen=True, array_like=True):
     replica: int
     vshards: int  # how many the hashes cover, from the group's first one on
     by_index: dict[int, int]
+    installed_at: int = 0  # the index of its last snapshot since its start
 
 
 class Outcome(Enum):
@@ -46,3 +47,24 @@ def judge(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int
         if len(set(hashes.values())) > 1:
             disputed = disputed or index
     return Verdict(Outcome.DISPUTED, disputed) if disputed else Verdict(Outcome.UNKNOWN)
+
+
+class Difference(NamedTuple):
+    """What a replica knew when it first found that it differs."""
+
+    at: int
+    installed_at: Mapping[int, int]  # by member
+
+
+def judge_again(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int], known: Difference) -> Verdict:
+    """As `judge`, once a difference is known. An earlier agreement does not end it. A member that has installed a
+    snapshot since then is a copy of one side, so it counts only to agree when the others leave no dispute."""
+    independent = {
+        member: one
+        for member, one in reports.items()
+        if member == own or one.installed_at in (0, known.installed_at.get(member))
+    }
+    verdict = judge(own, independent, voters)
+    if verdict.outcome is Outcome.UNKNOWN and (of_all := judge(own, reports, voters)).outcome is Outcome.AGREES:
+        verdict = of_all
+    return Verdict(Outcome.UNKNOWN) if verdict.outcome is Outcome.AGREES and verdict.at < known.at else verdict

@@ -83,7 +83,9 @@ OBSERVATIONS = frozenset({*_BY_ROWS, Event.FOUND_DAMAGE, Event.STOP, Event.DIFFE
 NOT_STARTED = frozenset({State.ANNOUNCED, State.ORPHANED})
 TAKES_MESSAGES = frozenset(State) - NOT_STARTED - {State.DELETING, State.ABSENT}  # and so votes
 APPLIES = TAKES_MESSAGES - {State.INSTALLING}
-SERVES_AS_LEADER = frozenset({State.LIVE, State.EMPTY, State.DAMAGED})  # and so splits, and makes snapshots
+SERVES_AS_LEADER = frozenset({State.LIVE, State.EMPTY, State.DAMAGED})  # and so splits
+# An incomplete leader needs a commit to become complete, and its only follower may need a snapshot for that.
+SENDS_SNAPSHOTS = SERVES_AS_LEADER | {State.INCOMPLETE}
 SERVES_AS_FOLLOWER = frozenset({State.LIVE, State.EMPTY, State.REMOVED})
 REPORTS_HASH = frozenset({State.LIVE, State.DIVERGED})
 WANTS_REFILL = frozenset({State.DAMAGED, State.STOPPED})
@@ -97,6 +99,7 @@ class Replica:
     since_us: Micros = 0  # when it entered that state
     tombstone_turn: int = 0  # the log write that has its tombstone
     has_job: bool = False  # the executor is deleting its rows
+    installed_at: LogIndex = 0  # the index of the last snapshot that this process has installed
     whole_at: LogIndex = 0  # its last log index when it left quarantine
 
     def allows(self, event: Event) -> bool:

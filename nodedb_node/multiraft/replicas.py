@@ -245,10 +245,10 @@ class Replicas:
     # ---- snapshots ----
 
     def enqueue(self, work: Iterable[Work]) -> None:
-        """Passes work to the executor. Rows that may not be served are not sent to other replicas either."""
+        """Passes work to the executor. Rows that are not trusted are not sent to other replicas."""
         assert self._log.executor is not None, "snapshots need a store"
         for job in work:
-            if isinstance(job, BuildSnapshot) and self.state(job.group) not in life.SERVES_AS_LEADER:
+            if isinstance(job, BuildSnapshot) and self.state(job.group) not in life.SENDS_SNAPSHOTS:
                 self._multi.transfers.on_snapshot_built(self._log.now_us(), GroupId(job.group), None)
                 continue
             if isinstance(job, InstallReceivedSnapshot):
@@ -259,6 +259,7 @@ class Replicas:
         """A failed install may have replaced some vShards, so the engine is told of that too."""
         assert self._machine is not None
         self.handle(group, Event.END_INSTALL)
+        self._all[group].installed_at = self._machine.reach(group) if installed is None else installed[0]
         if self._multi.peek(group).halted:
             return  # its log does not follow, and no checkpoint may be ahead of the log
         if installed is None and self._machine.stopped_at(group):

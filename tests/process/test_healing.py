@@ -226,5 +226,5 @@ def test_a_replica_that_differs_heals_and_fails_the_cluster_that_had_it(tmp_path
         wait_for(lambda: "group has a new replica here" in cluster.log_of(3), "a refill", 120)
         wait_healed(cluster, 3)
         assert run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1))) == EQUAL
-        assert [wrong in one.read_bytes() for one in find("differing/*")] == [True]
+        assert [wrong in one.read_bytes() for one in find("differing/*.snapshot")] == [True]
         assert any("replicas differ" in line for line in cluster.document(3).warnings)

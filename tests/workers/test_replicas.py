@@ -40,7 +40,7 @@ class ComparingShard(Shard):
         return self.log.replicas.state(0)
 
     def saved(self):
-        return list(self.directory.glob("differing/*"))
+        return list(self.directory.glob("differing/*.snapshot"))
 
     def corrupt(self):
         self.store.put_document(3, 1, b"only on node %d" % self.number)
@@ -137,6 +137,78 @@ def test_without_a_majority_there_is_only_an_alert(three):
     let_pass(three)
     for one in three.running.values():
         assert (one.state, one.metrics.replicas_differing, one.saved()) == (State.LIVE, 1, [])
+
+
+def leave_behind_the_log(shards, number):
+    """Stops a node, and compacts node 1's log beyond what it has."""
+    shards.crash(number)
+    for _ in range(3):
+        for _ in range(12):
+            run(shards, b"set", KEY, b"x" * 900_000)
+        checkpoint(shards, shards[1])
+    shards.now_us += 600_000_000
+    lead(shards, shards[1])
+    run(shards, b"set", KEY, b"1")
+    checkpoint(shards, shards[1])
+
+
+def checkpoint(shards, one):
+    one.checkpointer.begin(shards.now())
+    one.finish_checkpoint()
+    let_pass(shards, 10)
+
+
+def lead(shards, one):
+    let_pass(shards, 200)
+    shards.leader(0).log.transfer(0, one.member)
+    let_pass(shards)
+
+
+@pytest.mark.slow
+def test_an_incomplete_leader_fills_the_follower_that_it_needs_for_a_commit(three):
+    leave_behind_the_log(three, 3)
+    one = three[1]
+    one.checkpoints, header = False, one.store.group(0)
+    run(three, b"incr", KEY)
+    recovery.checkpoint_during_replay([0, 1], one.store, one.engine, one.children.table)
+    write_group_header(one.store, 0, header)
+    three.crash(1, 2)
+    assert three.start(1).state is State.INCOMPLETE
+    three.start(3)
+    three.until(lambda: three[1].state is State.LIVE, "a commit")
+    assert run(three, b"incr", KEY) == b":3\r\n"
+
+
+@pytest.mark.slow
+def test_a_copy_that_is_made_during_a_dispute_does_not_decide_it(three):
+    leave_behind_the_log(three, 3)
+    three[1].corrupt()
+    run(three, b"incr", KEY)
+    checkpoint(three, three[1])
+    three.crash(1)
+    lead(three, three.start(1))
+    three.start(3)
+    three.until(lambda: three[3].store.hash(0) == three[1].store.hash(0), "the copy")
+    let_pass(three)
+    assert [(three[n].state, three[n].metrics.replicas_differing) for n in (1, 2)] == [(State.LIVE, 1)] * 2
+
+
+def test_a_replica_stays_diverged_through_a_split_and_a_restart(three):
+    one = three[3]
+    (one.directory / "differing").mkdir()
+    (one.directory / "differing/group-0.replica-999.snapshot").touch()
+    one.corrupt()
+    run(three, b"incr", KEY)
+    let_pass(three)
+    three.split(0, 2, 100)
+    three.until(lambda: 2 in one.children.table.own, "the split")
+    assert one.log.replicas.state(2) is State.DIVERGED
+    three.until(lambda: one.log.replicas.state(2) is State.LIVE, "the child, whose rows are right, agrees")
+    checkpoint(three, one)
+    three.crash(2, 3)
+    three.start(3)
+    let_pass(three)
+    assert three[3].state is State.DIVERGED
 
 
 def test_replicas_that_are_never_at_the_same_entry_have_an_index_in_common(three):

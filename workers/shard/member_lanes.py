@@ -519,7 +519,8 @@ class MemberLanes:
             for kind, what in news.items():
                 if told.get(kind) == what or (kind is Type.DOCUMENTS and worker_number_of_lane(member)):
                     continue
-                if self._send(member, Kind.CONTROL, kind, _encode(what)):
+                body = self.comparison.report_for(member) if kind is Type.HASH_REPORT and self.comparison else what
+                if self._send(member, Kind.CONTROL, kind, _encode(body)):
                     told[kind] = what
                 else:
                     self._told_all = {}

@@ -2,9 +2,11 @@
 
 Invariant: a replica counts as damaged only if a majority agrees on other rows, and only once its own rows are saved in
 the directory `differing`. Only an operator deletes that file. Until then it keeps the alert raised, and keeps a later
-replica of the group from being refilled in turn, so a difference that returns causes no loop.
+replica of the group from being refilled in turn, so a difference that returns causes no loop. An empty file
+beside it keeps a replica diverged across a restart.
 """
 
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +16,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.membership.cluster import node_of
-from nodedb_node.multiraft.comparison import Outcome, ReplicaHashes, Verdict, judge
+from nodedb_node.multiraft.comparison import Difference, Outcome, ReplicaHashes, judge, judge_again
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.replica import REPORTS_HASH, Event, State
 from nodedb_node.multiraft.snapshot.work import SaveReplicaRows
@@ -37,9 +39,16 @@ class ReplicaComparison:
         self._vshards = SplitEngine(engine.handle).stored_vshards
         self._directory, self._metrics = Path(data_dir, DIRECTORY), metrics
         self._peers: dict[NodeNumber, Report] = {}  # by lane
-        self._disputed: set[GroupId] = set()
+        self._differences: dict[GroupId, Difference] = {}
+        self._outvoted: set[GroupId] = set()
         self._compare_us = self._save_us = 0
         self._is_saving = False
+        self._sync_marks()
+
+    def report_for(self, lane: NodeNumber) -> Report:
+        """Returns the hashes of the groups of which the lane's node is a member."""
+        node, raft = node_of(lane), self._log.raft
+        return {group: one for group, one in self.report.items() if node in map(node_of, raft(group).members)}
 
     def on_report(self, lane: NodeNumber, report: Report) -> None:
         self._peers[lane] = report
@@ -50,21 +59,24 @@ class ReplicaComparison:
         self._compare_us = now_us + COMPARE_US
         groups = filter(self._log.has_member_replica, self._replicas.in_states(*REPORTS_HASH))
         self.report = {group: self._own_hashes(group) for group in groups}
-        self._disputed &= self.report.keys()
+        self._differences = {group: one for group, one in self._differences.items() if group in self.report}
         for group in self.report:
-            self._follow_verdict(group, self._judge(group))
+            self._compare(group)
+        self._sync_marks()
         saved = {path: path.name.split(".")[0] for path in self._directory.glob("*.snapshot")}
         diverged = self._replicas.in_states(State.DIVERGED)
-        for group in diverged:
+        self._outvoted.intersection_update(diverged)
+        for group in sorted(self._outvoted):
             if all(path == self._path(group) for path, name in saved.items() if name == f"group-{group}"):
                 self._save_rows(group, now_us)
         healed = [group for group in self._log.groups if f"group-{group}" in saved.values()] if saved else []
-        self._metrics.replicas_differing = len({*diverged, *self._disputed, *healed})
+        self._metrics.replicas_differing = len({*diverged, *self._differences, *healed})
 
     def _own_hashes(self, group: GroupId) -> ReplicaHashes:
-        return ReplicaHashes(self._log.raft(group).replica, len(self._vshards(group)), self._engine.state_hashes(group))
+        replica, installed_at = self._log.raft(group).replica, self._replicas[group].installed_at
+        return ReplicaHashes(replica, len(self._vshards(group)), self._engine.state_hashes(group), installed_at)
 
-    def _judge(self, group: GroupId) -> Verdict:
+    def _compare(self, group: GroupId) -> None:
         raft = self._log.raft(group)
         configuration, ids = raft.configs[-1][1], {node_of(member): one for member, one in raft.members.items()}
         reports = {
@@ -73,19 +85,40 @@ class ReplicaComparison:
             if group in report and report[group].replica == ids.get(node_of(lane))
         }
         voters = {node_of(member.node) for member in (*configuration.voters, *configuration.outgoing)}
-        return judge(node_of(raft.node), reports | {node_of(raft.node): self.report[group]}, voters)
-
-    def _follow_verdict(self, group: GroupId, verdict: Verdict) -> None:
-        is_live = self._replicas.state(group) is State.LIVE
-        if verdict.outcome is Outcome.AGREES:
-            self._disputed.discard(group)
-            self._replicas.handle(group, Event.AGREE)
-        elif verdict.outcome is Outcome.OUTVOTED and is_live:
-            log.error("replicas differ, and this one is outvoted and stops serving", group=group, index=verdict.at)
+        own, known = node_of(raft.node), self._differences.get(group)
+        reports[own] = self.report[group]
+        outcome, index = judge_again(own, reports, voters, known) if known else judge(own, reports, voters)
+        if outcome is Outcome.AGREES:
+            self._differences.pop(group, None)
+            if self._replicas.state(group) is State.DIVERGED:
+                with suppress(OSError):
+                    self._mark(group).unlink()
+                self._replicas.handle(group, Event.AGREE)
+        elif outcome is not Outcome.UNKNOWN and not known:
+            self._differences[group] = Difference(index, {node: one.installed_at for node, one in reports.items()})
+        if outcome is Outcome.OUTVOTED and group not in self._outvoted:
+            log.error("replicas differ, and this one is outvoted and stops serving", group=group, index=index)
+            self._outvoted.add(group)
             self._replicas.handle(group, Event.DIFFER)
-        elif verdict.outcome is Outcome.DISPUTED and is_live and group not in self._disputed:
-            log.error("replicas differ, and no majority is known to agree", group=group, index=verdict.at)
-            self._disputed.add(group)
+        elif outcome is Outcome.DISPUTED and not known:
+            log.error("replicas differ, and no majority is known to agree", group=group, index=index)
+
+    def _sync_marks(self) -> None:
+        """Marks the diverged replicas, and makes the marked ones diverged. A sole voter has nobody to agree with."""
+        with suppress(OSError):  # the next comparison tries again
+            marks = {*self._directory.glob("*.diverged")}
+            for group in self._log.groups if marks else ():
+                for path in (path for path in marks if path.name.startswith(f"group-{group}.")):
+                    if path == self._mark(group) and len(self._log.raft(group).configs[-1][1].voters) > 1:
+                        self._replicas.handle(group, Event.DIFFER)
+                    else:
+                        path.unlink()
+            for path in {*map(self._mark, self._replicas.in_states(State.DIVERGED))} - marks:
+                self._directory.mkdir(0o750, exist_ok=True)
+                path.touch()
+
+    def _mark(self, group: GroupId) -> Path:
+        return self._path(group).with_suffix(".diverged")
 
     def _path(self, group: GroupId) -> Path:
         return self._directory / f"group-{group}.replica-{self._log.raft(group).replica}.snapshot"
