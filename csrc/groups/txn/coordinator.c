@@ -227,7 +227,8 @@ static void on_independent_reply(nd_engine *e, dist_txn *s, participant *p, cons
         return;
     bytes_add(&s->reply, "+", 1);
     for (p = s->parts; p < s->parts + s->n; p++) {
-        bytes_add(&s->reply, &(uint32_t){(uint32_t)p->results.len}, 4);
+        const uint32_t len = (uint32_t)p->results.len;
+        bytes_add(&s->reply, &len, sizeof len);
         bytes_add(&s->reply, p->results.p, p->results.len);
     }
     deliver_reply(e, &s->to, s->reply.p, s->reply.len);
