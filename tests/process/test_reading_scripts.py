@@ -16,6 +16,8 @@ FINDS = "return redis.call('get', redis.call('hget', KEYS[1], ARGV[1]))"
 # The keys a and b belong to different workers.
 READS = {
     "return redis.call('mget', 'a', 'b', 'none')": [b"1", b"2", None],
+    "redis.call('mget', 'a', 'a') return redis.call('mget', 'name:1', 'name:2', 'name:3', 'b')[4]": b"2",
+    "redis.call('mget', 'b', 'b') return redis.call('mget', 'a', 'b')": [b"1", b"2"],
     "local n = 0 for i = 0, 299 do n = n + redis.call('get', 'name:' .. i) end return n": sum(range(300)),
     "local n = 0 while redis.call('exists', 'name:' .. n) == 1 do n = n + 1 end return n": 300,
     "local n = 0 for _ = 1, 40 do n = redis.call('get', 'name:' .. n) + 1 end return n": 40,

@@ -23,8 +23,9 @@
 typedef struct script_read {
     bytes command, reply; /* the command is encoded as in a log entry */
     uint64_t hash, keys_hash;
-    uint64_t seen[3]; /* what the validating read must find again (txn/locks.c) */
-    uint32_t draw;    /* the number of a command that chooses at random, or 0 */
+    uint64_t seen[3];    /* what the validating read must find again (txn/locks.c) */
+    uint32_t draw;       /* the number of a command that chooses at random, or 0 */
+    uint32_t split_argc; /* the arguments of a command that can be split by key, or 0 */
     uint16_t vshard;
     uint8_t resp;
     bool sent, awaited;
@@ -227,6 +228,7 @@ static const script_read *find_or_add_read(optimistic_script *o, const command *
     attempt *a = &o->a;
     script_read r = {
         .draw = strstr(c->row->name, "rand") ? ++o->draws : 0, .vshard = (uint16_t)c->vshard, .resp = resp};
+    r.split_argc = c->row->flags & ND_CMD_SPLIT ? c->argc : 0;
     log_encode(&r.command, c->row->id, r.vshard, c->argv, c->argc);
     r.hash = nd_rowhash_key(r.command.p, (uint32_t)r.command.len) + r.draw;
     if (a->n == a->cap)
@@ -249,14 +251,16 @@ static const script_read *find_or_add_read(optimistic_script *o, const command *
     return &a->reads[a->n - 1];
 }
 
-/* Returns an answered read whose reply may stand in for that of `wanted`, or NULL. */
+/* Returns an answered read whose reply may stand in for that of `wanted`, or NULL. The replies of a split command
+ * are joined by their shape, so its guess must have as many keys. */
 static const script_read *find_guess(optimistic_script *o, const script_read *wanted)
 {
     const attempt *a = &o->a;
     if (++o->guesses > GUESSES_MIN + GUESSES_PER_REPLY * o->replies)
         return NULL;
     for (uint32_t i = a->answered; i > 0 && i + GUESS_DISTANCE > a->answered; i--)
-        if (get16(a->reads[i - 1].command.p) == get16(wanted->command.p) && a->reads[i - 1].resp == wanted->resp)
+        if (get16(a->reads[i - 1].command.p) == get16(wanted->command.p) && a->reads[i - 1].resp == wanted->resp &&
+            a->reads[i - 1].split_argc == wanted->split_argc)
             return &a->reads[i - 1];
     return NULL;
 }
