@@ -1,8 +1,8 @@
 /* costs.h: times commands, and charges the time to their names, vShards, keys and clients.
  *
- * Scripts, transactions and commands with the flag TIMED are always timed. Of the others, a run is timed after a random
- * number of runs, and stands for those. Keys and clients are charged only while somebody watches, in tables of a fixed
- * size that keep the costliest. Python empties those at each tick.
+ * Scripts, transactions and commands with the flag TIMED are always timed. Other commands are sampled at random
+ * intervals, and each sample stands for its interval. Keys and clients are charged only while somebody watches, in
+ * tables of a fixed size that keep the costliest. Python empties those at each tick.
  */
 #ifndef ND_COSTS_H
 #define ND_COSTS_H

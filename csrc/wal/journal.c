@@ -43,7 +43,7 @@ _Static_assert(sizeof(record) == 32, "file format");
 
 enum { EMPTY, POSTED, TAKEN, DURABLE, DECLINED, FAILED, STATES };
 
-/* Who may take a slot from one state to another: its owner, or the leader of the batch that has its append. */
+/* The table says who may change a slot's state: its owner, or the leader of the batch that has its append. */
 enum { OWNER = 1, LEADER = 2 };
 static const uint8_t TRANSITIONS[STATES][STATES] = {
     [EMPTY] = {[EMPTY] = OWNER, [POSTED] = OWNER},

@@ -313,7 +313,7 @@ def test_many_vectors_get_a_graph_that_hides_nothing_new(node: Node) -> None:
 # Proves: M16
 def test_a_partition_key_finds_each_tenant_through_every_worker(node: Node) -> None:
     client = node.client()
-    client.execute_command(*"FT.CREATE tenants PREFIX 1 tenants: SCHEMA t TAG PARTITIONKEY g GEO".split())  # noqa: SIM905
+    client.execute_command("FT.CREATE tenants PREFIX 1 tenants: SCHEMA t TAG PARTITIONKEY g GEO")
     for number in range(20):
         client.hset(f"tenants:{{T{number}}}", "t", f"T{number}")
     client.hset("tenants:{T1}:misplaced", "t", "T2")
