@@ -105,6 +105,13 @@ enum range { WITHIN, SUBNORMAL, BEYOND }; /* relative to doubles; SUBNORMAL lose
 /* Returns true if the whole text is a number. */
 static bool parse_whole_double(const nd_arg *arg, double *out, enum range *range)
 {
+    int64_t integer;
+    if (nd_parse_i64(arg->ptr, arg->len,
+                     &integer)) { /* most scores are timestamps; the conversion rounds as strtod does */
+        *out = (double)integer;
+        *range = WITHIN;
+        return true;
+    }
     char small[256], *end, *text = arg->len < sizeof small ? small : malloc((size_t)arg->len + 1);
     ND_ASSERT(text);
     if (arg->len)

@@ -13,6 +13,7 @@
 #include "store/rowhash.h"
 
 #define KEPT_BYTES_MAX (64u << 20)
+#define COMPACTED_BYTES_MIN 1024 /* the parser leaves little behind for a shorter text */
 
 nd_script *nd_script_ref(nd_script *s)
 {
@@ -193,6 +194,37 @@ static void load_body(nd_vm *vm)
     vm->status = luaL_loadbuffer(vm->L, (const char *)vm->body.ptr, vm->body.len, "@user_script");
 }
 
+/* Loads vm->body, and sets vm->status. Returns false if that takes too much time. */
+static bool load_into_fresh_interpreter(nd_vm *vm)
+{
+    memcpy(vm->arena, vm->base, vm->base_len);
+    lua_gc(vm->L, LUA_GCSTOP, 0);
+    vm->over = NULL;
+    return vm_run_with_cpu_limit(vm, load_body);
+}
+
+static int append_bytecode(lua_State *L, const void *p, size_t n, void *code)
+{
+    if (n)
+        nd_reply_raw(code, p, n);
+    return 0;
+}
+
+/* Loads the compiled script again from its own bytecode. Each run copies the image, which the parser's freed tables
+ * would make much larger. Returns false if the script must be compiled again. */
+static bool reload_from_bytecode(nd_vm *vm)
+{
+    const nd_arg text = vm->body;
+    nd_reply code;
+    nd_reply_init(&code);
+    lua_dump(vm->L, append_bytecode, &code);
+    vm->body = (nd_arg){code.buf, (uint32_t)code.len};
+    const bool loaded = load_into_fresh_interpreter(vm) && vm->status == 0;
+    vm->body = text;
+    nd_reply_free(&code);
+    return loaded;
+}
+
 /* Compiles the text onto the interpreter's stack. Returns NULL or an error. */
 static const char *compile_script(nd_vm *vm, const nd_arg *text, uint32_t *flags)
 {
@@ -201,12 +233,12 @@ static const char *compile_script(nd_vm *vm, const nd_arg *text, uint32_t *flags
     const char *error = parse_shebang(vm, text, &vm->body, flags);
     if (error)
         return error;
-    memcpy(vm->arena, vm->base, vm->base_len);
-    lua_gc(vm->L, LUA_GCSTOP, 0);
-    vm->over = NULL;
     if (vm->body.len && vm->body.ptr[0] == LUA_SIGNATURE[0])
         return "ERR Error compiling script (new function): bytecode is not accepted, only source text";
-    if (!vm_run_with_cpu_limit(vm, load_body))
+    bool in_time = load_into_fresh_interpreter(vm);
+    if (in_time && vm->status == 0 && vm->body.len >= COMPACTED_BYTES_MIN && !reload_from_bytecode(vm))
+        in_time = load_into_fresh_interpreter(vm);
+    if (!in_time)
         return "ERR Error compiling script (new function): it takes too much time";
     if (vm->status == 0)
         return NULL;

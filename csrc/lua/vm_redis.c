@@ -41,7 +41,7 @@ static void build_argv(lua_State *L, nd_vm *vm, uint32_t n)
         }
         char *text = vm->numbers[i];
         double v = lua_tonumber(L, (int)i + 1);
-        bool whole = v >= -1e15 && v <= 1e15 && v == (double)(int64_t)v;
+        bool whole = fabs(v) < 1e17 && v == (double)(int64_t)v;
         int k = whole ? (int)nd_print_i64(text, (int64_t)v) : snprintf(text, sizeof *vm->numbers, "%.17g", v);
         vm->argv[i] = (nd_arg){(const uint8_t *)text, (uint32_t)k};
     }

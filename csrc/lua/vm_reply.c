@@ -1,6 +1,7 @@
 /* vm_reply.c: replies of commands become values of Lua, and a script's value becomes its reply, both as Redis has it. */
 #include <string.h>
 
+#include "base/num.h"
 #include "lua/vm_int.h"
 
 #define DEPTH_MAX 1000
@@ -54,7 +55,9 @@ static void push_verbatim(lua_State *L, const uint8_t *p, size_t n)
 static const uint8_t *push_value(lua_State *L, const uint8_t *p, const uint8_t *end)
 {
     const uint8_t *eol = line_end(p, end), *next = eol + 2;
-    const int64_t n = strchr("$*:%~=", *p) ? strtoll((const char *)p + 1, NULL, 10) : 0;
+    int64_t n = 0; /* the value, length or count, if the type has one */
+    if (!nd_parse_i64(p + 1, (uint32_t)(eol - p - 1), &n) && *p == ':')
+        n = strtoll((const char *)p + 1, NULL, 10);
     luaL_checkstack(L, 6, "the reply is nested too deeply");
     switch (*p) {
     case ':':

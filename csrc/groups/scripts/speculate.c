@@ -476,6 +476,8 @@ static nd_called dispatch_call(nd_engine *e, const nd_arg *argv, uint32_t argc, 
         monitor_record_script_call(e, t->db, argv, argc);
     list_push(&t->called, row->id);
     nd_called done = ND_CALL_DONE;
+    if (nd_cmdrow_has_keys(row) && !(row->flags & ND_CMD_PUBSUB) && is_allowed_in_scripts(row))
+        return run_keyed_command(e, row, argv, argc, reply, error);
     if (strcmp(row->name, "time") == 0)
         reply_time(e, reply);
     else if (strcmp(row->name, "wait") == 0 || strcmp(row->name, "waitaof") == 0)
