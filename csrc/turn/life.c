@@ -229,6 +229,7 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->lock_row = find_command_by_name(tab, "nd.claim");
     e->slice_row = find_command_by_name(tab, "nd.slice");
     e->locks->optimistic_read_row = find_command_by_name(tab, "nd.glance");
+    e->locks->worker_read_row = find_command_by_name(tab, "nd.readkeys");
     e->place_row = find_command_by_name(tab, "nd.place");
     e->locks->copy_row = find_command_by_name(tab, "nd.copy");
     e->coordinator->export_row = find_command_by_name(tab, "nd.export");

@@ -147,8 +147,9 @@ int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
     peers_report_progress(e);
     pubsub_tick(e);
     remote_changes_tick(e);
-    for (uint32_t i = 0; i < e->cfg.connections_max && e->conns_open && !catches_up; i++) {
+    for (uint32_t i = 0, left = e->conns_open; i < e->cfg.connections_max && left && !catches_up; i++) {
         conn *c = e->conns[i];
+        left -= c != NULL;
         if (c)
             conn_check_deadlines(e, c);
     }

@@ -111,6 +111,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "nd.epoch", 574, 1, writes, 0, 0, 0, "nd_epoch") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.spread", 575, 4, writes, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.fate", 576, 3, reads, 0, 0, 0, "") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.readkeys", 982, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.glance", 577, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.copy", 578, 3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_copy") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.borrow", 930, 3, ND_CMD_READ | ND_CMD_INTERNAL, 0, 0, 0, "nd_borrow") == 0);

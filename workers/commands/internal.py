@@ -79,6 +79,8 @@ ROWS = (
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
     row("nd.glance", 577, 3, "readonly", "1.0.0", "Reads one vShard, and says whether it has changed.",
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
+    row("nd.readkeys", 982, 3, "readonly", "1.0.0", "As nd.glance, for any keys of one worker of a single node.",
+        more_flags=Flag.INTERNAL | Flag.TXN, level=12),
     row("nd.closed", 770, 1, "readonly", "1.0.0", "Asks a leader how far its groups are.",
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
     row("nd.place", 771, 2, "readonly", "1.0.0", "Where the log stands at the moment of a transaction.",

@@ -1,7 +1,6 @@
 /* coordinator.c: see coordinator.h. The code that concerns a single transaction is in participants.c. */
 #include "groups/txn/coordinator.h"
 
-#include "base/clock.h"
 #include "base/slot.h"
 #include "clients/progress.h"
 #include "groups/apply.h"
@@ -15,6 +14,7 @@
 #include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
+#include "groups/txn/reads.h"
 #include "groups/txn/txn_progress.h"
 #include "groups/txn/transfer.h"
 
@@ -22,32 +22,7 @@
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
 #define READ_FAILED 4
 
-/* ---- optimistic reads ---- */
-
-static void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
-{
-    const nd_cmdrow *row = e->locks->optimistic_read_row;
-    uint8_t how[HOW_BYTES] = {what == ASK_CHECK ? HOW_CHECKS : 0};
-    const uint32_t id = s->id, n = s->n;
-    if (what == ASK_OPTIMISTIC_READ) {
-        s->timed = !e->shared_n;
-        s->seed = s->timed ? nd_clock_ns(CLOCK_MONOTONIC) : s->began_ms + s->id;
-    }
-    put64(how + 1, s->seed);
-    txn_progress_renew(e, &s->to, &s->began_ms, dist_txn_now(e));
-    s->left = n;
-    for (participant *p = s->parts; p < s->parts + n; p++) {
-        p->awaited = true;
-        if (what == ASK_OPTIMISTIC_READ)
-            p->changes = e->locks->changes[p->vshard];
-    }
-    for (uint32_t i = 0; i < n && dist_txn_find(e, id) == s; i++) /* an error reply frees the transaction */
-        participants_send_request(e, s, what, i, row, s->parts[i].vshard,
-                                  (nd_arg[]){command_name_arg(row), {how, 9}, bytes_view(&s->parts[i].reads)}, 3);
-}
-
-/* Whether this worker leads group 0 and has applied all that was committed in earlier terms. */
-static bool is_coordinator(const nd_engine *e)
+bool is_coordinator(const nd_engine *e)
 {
     const group *g = &e->groups[0];
     return e->coordinator->sequencer && (!g->shared || (g->leads && g->lease_us));
@@ -78,77 +53,6 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
     e->coordinator->due = true;
     nd_sequencer_add(e->coordinator->sequencer, s->id, vshards, s->n, dist_txn_deadline(e, s->began_ms),
                      writes_unconditionally(s));
-}
-
-/* Whether an optimistic read needs no validating second read: no vShard has changed since the read began, and all
- * results are valid for one common key-expiry time. The workers of a node share the clock. The read cannot have seen a
- * half-applied transaction: that transaction's remaining vShards were locked, so reads there waited for its writes. */
-static bool needs_no_validation(const dist_txn *s)
-{
-    int64_t earliest = INT64_MAX, latest = 0;
-    for (uint32_t i = 0; i < s->n; i++) {
-        const participant *p = &s->parts[i];
-        if (!p->quiet)
-            return false;
-        earliest = p->now_ms < earliest ? p->now_ms : earliest;
-        latest = p->now_ms > latest ? p->now_ms : latest;
-    }
-    return s->timed && latest - earliest <= QUIET_EXPIRY_MS;
-}
-
-/* Submits an optimistic read again as a transaction that takes locks, like a write. */
-static void read_under_locks(nd_engine *e, dist_txn *s)
-{
-    coordinator_submit(e, &s->ask, true, &s->to);
-    dist_txn_forget(e, s);
-}
-
-static void finish_read(nd_engine *e, dist_txn *s)
-{
-    if (s->kind != KIND_WORKSPACE) {
-        participants_merge_replies(e, s);
-        dist_txn_forget(e, s);
-    } else if (dist_txn_read_fetched_values(e, s)) {
-        dist_txn_forget(e, s);
-    } else {
-        read_under_locks(e, s);
-    }
-}
-
-static void on_optimistic_read(nd_engine *e, dist_txn *s, uint32_t what, participant *p, const uint8_t *answer,
-                               size_t n)
-{
-    uint64_t seen[3];
-    ND_ASSERT(n >= OPTIMISTIC_READ_BYTES);
-    memcpy(seen, answer + 1, sizeof seen);
-    if (what == ASK_OPTIMISTIC_READ) {
-        p->quiet = answer[0] == OPTIMISTIC_READ_QUIET;
-        if (p->quiet) { /* the reply has the read's time in the Raft term field; on a single node the term is 0 */
-            p->now_ms = (int64_t)seen[1];
-            seen[1] = 0;
-        }
-        memcpy(p->seen, seen, sizeof seen);
-        participant_results(p, answer + OPTIMISTIC_READ_BYTES, n - OPTIMISTIC_READ_BYTES);
-    }
-    if (memcmp(p->seen, seen, sizeof seen) != 0)
-        s->conflict = CONFLICT_READ;
-    if (s->left)
-        return;
-    if (what == ASK_OPTIMISTIC_READ && s->n > 1 && !needs_no_validation(s)) {
-        send_optimistic_reads(e, s, ASK_CHECK);
-    } else if (s->conflict == CONFLICT_NONE) {
-        finish_read(e, s);
-    } else {
-        s->conflict = CONFLICT_NONE;
-        if (++s->tries < OPTIMISTIC_TRIES)
-            send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
-        else if (s->kind == KIND_WORKSPACE)
-            read_under_locks(e, s);
-        else if (is_coordinator(e) && txn_batches_try_enqueue(e, &s->ask, false, &s->to, s->began_ms))
-            dist_txn_forget(e, s);
-        else
-            dist_txn_submit_to_sequencer(e, s);
-    }
 }
 
 /* ---- WATCH ---- */
@@ -337,6 +241,7 @@ void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, con
         txn_batches_try_enqueue(e, asked, writes, to, dist_txn_now(e)))
         return;
     dist_txn *s = dist_txn_begin(e, asked, writes, to);
+    s->by_worker = !writes && !asked->watches.len && reads_may_group_by_worker(e, asked);
     size_t size = participants_assign_commands(e, s);
     if (size > TXN_BYTES_MAX || s->error[0]) {
         dist_txn_fail(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);

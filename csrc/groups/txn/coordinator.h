@@ -66,6 +66,7 @@ void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clie
 #define LOCK_REPLY_BYTES 17       /* header size of the reply to a lock request; the read results follow */
 
 #define SCRIPT_HISTORIES 1024
+#define SPARE_ARRAYS 8
 
 /* For how many more calls a script is expected to behave as it recently did (scripts/distributed.c). */
 typedef struct script_history {
@@ -105,6 +106,12 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     key_cache key_cache;                        /* cached copies of keys' values, on which distributed scripts run */
     workspace workspace;                        /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
+    /* The participants of finished transactions, whose buffers are used again. */
+    struct spare_array {
+        struct participant *parts;
+        uint32_t cap;
+    } spares[SPARE_ARRAYS];
+    uint32_t spares_n;
     list due_scripts;        /* ids of the optimistic scripts that can go on */
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */

@@ -8,7 +8,7 @@
  *   f   As h, but the vShard is a read-only mirror (mirror.h).
  *   w   The lock is held, but a watched key has changed. i64 time, u64 version. Batches never get this.
  *   o   The transaction does not hold the lock, and can no longer take it. The time is 0 if it was not kept.
- *   b   An earlier transaction still holds the lock: retry.
+ *   b   An earlier transaction still holds the lock: retry. To nd.readkeys: ask each vShard instead.
  *   d   The transaction's commands for this vShard (its slice) were applied. Results follow as for h.
  *   g   An optimistic read. u64 change count of its keys, u64 leader's term, u64 hash of the results, then the
  *       results unless the request was only a check.
@@ -460,8 +460,9 @@ static bool is_cached_copy_current(const nd_engine *e, const nd_cmdrow *row, uin
 /* Runs the commands and appends each reply after its u32 length. Unless `writes` is set, all must be reads. The
  * internal command `nd.time ms [counts]` sets the key-expiry time for the commands after it. A batch gives `counts`: the
  * number of commands of each member, as u32 values, so that each has its own limit on results. Without them, the
- * commands are script writes that the coordinator has already made in its key cache. */
-static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, const entry_time *at_all, bool writes,
+ * commands are script writes that the coordinator has already made in its key cache. If `common` is
+ * ND_VSHARD_NONE, each command runs in the vShard that it names. */
+static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, const entry_time *at_all, bool writes,
                          nd_reply *reply)
 {
     uint32_t number = 0, left = 0; /* left: how many commands the current member still has */
@@ -470,6 +471,7 @@ static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, 
     int64_t now_ms = at_all->now_ms;
     for (size_t at = 0; at < commands->len && !e->fatal; number++) {
         const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        const uint32_t vshard = common == ND_VSHARD_NONE ? get16(commands->ptr + at + 2) : common;
         at += 4;
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
         ND_ASSERT(row && row->fn && argc);
@@ -509,15 +511,12 @@ static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, 
 }
 
 /* Sends keymiss notifications for the keys that these reads did not find. */
-static void notify_key_misses(nd_engine *e, uint32_t vshard, const nd_arg *commands)
+static void notify_key_misses(nd_engine *e, const nd_arg *commands)
 {
-    for (size_t at = 0; at < commands->len;) {
-        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
-        at += 4;
-        uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
-        if (row->flags & ND_CMD_READ)
-            notify_missed_keys(e, row, vshard, e->argv, argc);
-    }
+    command c;
+    for (size_t at = 0; next_command(e, &(txn_request){.commands = *commands}, &at, &c);)
+        if (c.row->flags & ND_CMD_READ)
+            notify_missed_keys(e, c.row, c.vshard, c.argv, c.argc);
 }
 
 /* Whether no write has been applied to the vShard since began_ns. Writes do not read the clock; instead this function
@@ -574,6 +573,31 @@ static uint32_t key_change_count(nd_engine *e, uint32_t vshard, const nd_arg *re
     return sum;
 }
 
+/* Sends the results in e->reply. `is_quiet`: they need no second read. */
+static void finish_optimistic_read(nd_engine *e, const nd_arg *reads, bool checks, bool is_quiet, const dest *to)
+{
+    nd_reply *r = &e->reply;
+    if (__builtin_expect(!checks && e->notify->classes & ND_NOTIFY_MISS, 0))
+        notify_key_misses(e, reads);
+    put64(r->buf + 17, nd_rowhash_key(r->buf + OPTIMISTIC_READ_BYTES, (uint32_t)(r->len - OPTIMISTIC_READ_BYTES)));
+    if (is_quiet) {
+        r->buf[0] = OPTIMISTIC_READ_QUIET;
+        put64(r->buf + 9, e->stamp >> 16);
+    }
+    deliver_reply(e, to, r->buf, checks ? OPTIMISTIC_READ_BYTES : r->len);
+}
+
+static nd_reply *begin_optimistic_reply(nd_engine *e, uint32_t changes, uint64_t term, const dest *to)
+{
+    nd_reply *r = &e->reply;
+    const uint64_t header[3] = {changes | (uint64_t)e->life << 32, term, 0};
+    r->len = 0;
+    r->resp = to->resp;
+    nd_reply_raw(r, "g", 1);
+    nd_reply_raw(r, header, sizeof header);
+    return r;
+}
+
 /* Serves an optimistic read: `nd.glance how reads`. The coordinator sends it twice to verify that nothing changed in
  * between, unless no vShard was written since the read began. `how` is a u8 of HOW_* flags and a u64 random
  * seed. On a single node, the seed is the monotonic time at which the read began. */
@@ -594,27 +618,56 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     }
     const bool checks = asked[1].ptr[0] & HOW_CHECKS;
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(asked[1].ptr + 1)};
-    nd_reply *r = &e->reply;
-    r->len = 0;
-    r->resp = to->resp;
-    nd_reply_raw(r, "g", 1);
-    const uint64_t changes = key_change_count(e, vshard, &reads) | (uint64_t)e->life << 32;
-    nd_reply_raw(r, (uint64_t[3]){changes, g ? g->term : 0, 0}, 24);
+    nd_reply *r = begin_optimistic_reply(e, key_change_count(e, vshard, &reads), g ? g->term : 0, to);
     e->place = vshard_group(e, vshard)->applied;
     run_commands(e, vshard, &reads, &when, false, r);
     if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
         forward_enqueue(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
-    if (__builtin_expect(!checks && e->notify->classes & ND_NOTIFY_MISS, 0))
-        notify_key_misses(e, vshard, &reads);
-    put64(r->buf + 17, nd_rowhash_key(r->buf + OPTIMISTIC_READ_BYTES, (uint32_t)(r->len - OPTIMISTIC_READ_BYTES)));
-    if (!checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
-        is_unaffected_by_expiry(e, vshard, &reads, when, r)) {
-        r->buf[0] = OPTIMISTIC_READ_QUIET;
-        put64(r->buf + 9, (uint64_t)when.now_ms);
+    const bool is_quiet = !checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
+                          is_unaffected_by_expiry(e, vshard, &reads, when, r);
+    finish_optimistic_read(e, &reads, checks, is_quiet, to);
+}
+
+static bool can_read_at_once(const nd_engine *e, const command *c)
+{
+    if (e->shared_n || !vshard_group(e, c->vshard)->mine || halted_vshard_error(e, c->vshard))
+        return false;
+    return !e->locked_n || !blocks_commands(e, c->vshard) ||
+           locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, NULL);
+}
+
+/* Serves `nd.readkeys how reads`, an optimistic read of any vShards of this worker (reads.h). Each command reads the one
+ * key that is its first argument. */
+static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
+{
+    locks *k = e->locks;
+    const txn_request ask = {.commands = argv[2]};
+    const bool checks = argv[1].ptr[0] & HOW_CHECKS;
+    const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(argv[1].ptr + 1)};
+    bool is_quiet = !checks;
+    uint32_t changes = 0, keys = 0;
+    command c;
+    k->counting = COUNTING_TICKS;
+    for (size_t at = 0; next_command(e, &ask, &at, &c); keys++) {
+        if (!can_read_at_once(e, &c)) {
+            reply_status(e, to, LOCK_BUSY);
+            return;
+        }
+        __builtin_prefetch(locks_key_change_counter(k, &c.argv[1]));
+        nd_store_prefetch(e->store, c.vshard, &c.argv[1]);
     }
-    deliver_reply(e, to, r->buf, checks ? OPTIMISTIC_READ_BYTES : r->len);
+    for (size_t at = 0; next_command(e, &ask, &at, &c);) {
+        changes += k->unkeyed[c.vshard] + *locks_key_change_counter(k, &c.argv[1]);
+        is_quiet = is_quiet && is_unchanged_since(e, c.vshard, when.seed);
+    }
+    nd_reply *r = begin_optimistic_reply(e, changes, 0, to);
+    const uint64_t hits = e->m->keyspace_hits;
+    run_commands(e, ND_VSHARD_NONE, &ask.commands, &when, false, r);
+    const bool found_all = e->m->keyspace_hits - hits == keys; /* so none had expired earlier either */
+    is_quiet = is_quiet && (found_all || is_unaffected_by_expiry(e, ND_VSHARD_NONE, &ask.commands, when, r));
+    finish_optimistic_read(e, &ask.commands, checks, is_quiet, to);
 }
 
 /* Whether the commands are validly encoded, as in a log entry, and all belong to this vShard. */
@@ -656,7 +709,7 @@ bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
                           const dest *to)
 {
     const locks *k = e->locks;
-    if (row != e->lock_row && row != e->slice_row && row != k->optimistic_read_row)
+    if (row != e->lock_row && row != e->slice_row && row != k->optimistic_read_row && row != k->worker_read_row)
         return false;
     if (!k->known)
         locks_load(e);
@@ -664,6 +717,8 @@ bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
         handle_lock_request(e, vshard, argv, argc, to);
     else if (row == e->slice_row)
         handle_slice_request(e, vshard, argv, argc, to);
+    else if (row == k->worker_read_row)
+        handle_worker_read(e, argv, to);
     else
         handle_optimistic_read(e, vshard, argv, argc, to);
     return true;

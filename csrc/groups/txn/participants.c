@@ -4,6 +4,7 @@
 #include "groups/parking.h"
 
 #include "base/database.h"
+#include "base/num.h"
 #include "base/slot.h"
 #include "groups/apply.h"
 #include "groups/mirror.h"
@@ -12,6 +13,9 @@
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/transfer.h"
+
+#define SPARE_PARTICIPANTS_MAX 64
+#define SPARE_BYTES_MAX 4096 /* of the buffers that a spare participant keeps */
 
 static const char WITH_ONCE[] =
     "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys span vShards: send them separately";
@@ -26,16 +30,38 @@ void coordinator_init(nd_engine *e)
         e->coordinator->sequencer = nd_sequencer_new();
 }
 
+static void free_buffers(participant *p)
+{
+    free(p->watches.p);
+    free(p->reads.p);
+    free(p->commands.p);
+    free(p->counts.p);
+    free(p->results.p);
+    *p = (participant){0};
+}
+
+static void free_array(participant *parts, uint32_t cap)
+{
+    for (uint32_t i = 0; i < cap; i++)
+        free_buffers(&parts[i]);
+    free(parts);
+}
+
+static void recycle_array(coordinator *all, dist_txn *s)
+{
+    if (!s->cap || s->cap > SPARE_PARTICIPANTS_MAX || all->spares_n == SPARE_ARRAYS) {
+        free_array(s->parts, s->cap);
+        return;
+    }
+    for (participant *p = s->parts; p < s->parts + s->n; p++)
+        if (p->watches.cap + p->reads.cap + p->commands.cap + p->counts.cap + p->results.cap > SPARE_BYTES_MAX)
+            free_buffers(p);
+    all->spares[all->spares_n++] = (struct spare_array){s->parts, s->cap};
+}
+
 static void free_participants(nd_engine *e, dist_txn *s)
 {
-    for (uint32_t i = 0; i < s->n; i++) {
-        free(s->parts[i].watches.p);
-        free(s->parts[i].reads.p);
-        free(s->parts[i].commands.p);
-        free(s->parts[i].counts.p);
-        free(s->parts[i].results.p);
-    }
-    free(s->parts);
+    recycle_array(e->coordinator, s);
     free(s->keys.v);
     free(s->reply.p);
     optimistic_free(s->optimistic);
@@ -51,6 +77,8 @@ void coordinator_free(nd_engine *e)
             free_participants(e, all->v[i]);
             free(all->v[i]);
         }
+    for (uint32_t i = 0; i < all->spares_n; i++)
+        free_array(all->spares[i].parts, all->spares[i].cap);
     free(all->v);
     free(all->timed.v);
     free(all->due_scripts.v);
@@ -84,7 +112,7 @@ static void grow_txn_table(coordinator *all)
 dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
     coordinator *all = e->coordinator;
-    dist_txn *s = calloc(1, sizeof *s + ask->commands.len + ask->watches.len);
+    dist_txn *s = malloc(sizeof *s + ask->commands.len + ask->watches.len);
     ND_ASSERT(s);
     if (2 * all->n >= all->cap)
         grow_txn_table(all);
@@ -94,6 +122,10 @@ dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, cons
     *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_now(e)};
     s->ask = txn_request_copy(ask, (uint8_t *)(s + 1));
     s->size = ask->commands.len + ask->watches.len;
+    if (all->spares_n) {
+        s->parts = all->spares[--all->spares_n].parts;
+        s->cap = all->spares[all->spares_n].cap;
+    }
     all->v[s->id & (all->cap - 1)] = s;
     all->n++;
     e->gathered_bytes += s->size;
@@ -121,15 +153,24 @@ void dist_txn_forget(nd_engine *e, dist_txn *s)
 
 /* ---- participants ---- */
 
+static bytes emptied(const bytes *b) { return (bytes){b->p, 0, b->cap}; }
+
 participant *participant_new(dist_txn *s, uint32_t vshard)
 {
     if (s->n == s->cap) {
         s->cap = s->cap ? 2 * s->cap : 4;
         s->parts = realloc(s->parts, s->cap * sizeof *s->parts);
         ND_ASSERT(s->parts);
+        memset(s->parts + s->n, 0, (s->cap - s->n) * sizeof *s->parts);
     }
-    s->parts[s->n] = (participant){.vshard = (uint16_t)vshard};
-    return &s->parts[s->n++];
+    participant *p = &s->parts[s->n++];
+    *p = (participant){.vshard = (uint16_t)vshard,
+                       .counts = emptied(&p->counts),
+                       .watches = emptied(&p->watches),
+                       .reads = emptied(&p->reads),
+                       .commands = emptied(&p->commands),
+                       .results = emptied(&p->results)};
+    return p;
 }
 
 participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard)
@@ -141,11 +182,17 @@ participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard)
     return &s->parts[places[vshard] - 1u];
 }
 
+/* Returns where participant_index_table has the vShard's participant. */
+static uint32_t table_position(const nd_engine *e, const dist_txn *s, uint32_t vshard)
+{
+    return s->by_worker ? nd_routing_table_lookup(e->page, vshard).here : vshard;
+}
+
 uint16_t *participant_index_table(nd_engine *e, const dist_txn *s)
 {
     uint16_t *places = memset(e->coordinator->place, 0, sizeof e->coordinator->place);
     for (uint32_t i = 0; i < s->n; i++)
-        places[s->parts[i].vshard] = (uint16_t)(i + 1);
+        places[table_position(e, s, s->parts[i].vshard)] = (uint16_t)(i + 1);
     return places;
 }
 
@@ -153,9 +200,17 @@ static void split_commands_by_vshard(nd_engine *e, dist_txn *s, uint16_t *places
 {
     command c;
     for (command_cursor at = {0}; next_vshard_command(e, &s->ask, &at, &c);) {
-        participant *p = participant_of(s, places, c.vshard);
+        participant *p = participant_of(s, places, table_position(e, s, c.vshard));
+        p->vshard = (uint16_t)c.vshard;
         log_encode(s->writes ? &p->commands : &p->reads, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
     }
+}
+
+void participants_regroup_by_vshard(nd_engine *e, dist_txn *s)
+{
+    s->by_worker = false;
+    s->n = 0;
+    split_commands_by_vshard(e, s, participant_index_table(e, s));
 }
 
 int64_t participants_latest_lock_time(const dist_txn *s)
@@ -169,17 +224,18 @@ int64_t participants_latest_lock_time(const dist_txn *s)
 void participants_set_time(const nd_engine *e, dist_txn *s)
 {
     char text[24];
-    const int n = snprintf(text, sizeof text, "%lld", (long long)participants_latest_lock_time(s));
+    const size_t n = nd_print_i64(text, participants_latest_lock_time(s));
     for (participant *p = s->parts; p < s->parts + s->n; p++) {
         if (!p->commands.len)
             continue;
         const nd_arg argv[3] = {
             command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}, bytes_view(&p->counts)};
-        bytes slice = {0};
-        log_encode(&slice, e->time_row->id, p->vshard, argv, 3);
-        bytes_add(&slice, p->commands.p, p->commands.len);
-        free(p->commands.p);
-        p->commands = slice;
+        const size_t size = logged_command_size(argv, 3), len = p->commands.len;
+        bytes_reserve(&p->commands, size);
+        memmove(p->commands.p + size, p->commands.p, len);
+        p->commands.len = 0;
+        log_append_command(&p->commands, e->time_row->id, p->vshard, argv, 3, size);
+        p->commands.len += len;
     }
     s->lacks_time = false;
 }
@@ -374,7 +430,7 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
         workspace_run(e, &e->coordinator->workspace, c->row, c->argv, c->argc, reply);
         return true;
     }
-    participant *p = &s->parts[e->coordinator->place[c->vshard] - 1u];
+    participant *p = &s->parts[e->coordinator->place[table_position(e, s, c->vshard)] - 1u];
     const nd_arg result = next_result(p);
     nd_reply_raw(reply, result.ptr, result.len);
     return true;

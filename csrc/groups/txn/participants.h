@@ -83,6 +83,7 @@ typedef struct dist_txn {
     /* The locks cover only the participants' `keys`, not their whole vShards. These keys must not grow within an attempt,
      * because a mirror applies a slice ahead of the writes that have passed its lock. */
     bool by_key;
+    bool by_worker;      /* each participant has the reads of a whole worker, and names one of its vShards (reads.h) */
     uint16_t timekeeper; /* the vShard with the latest lock, or ND_VSHARD_NONE for any (lock_times.h) */
     uint16_t tries;
     uint16_t failed_attempts; /* since it last held all its locks */
@@ -129,6 +130,7 @@ uint16_t *participant_index_table(nd_engine *e, const dist_txn *s);
 participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard);
 /* Distributes the commands and watched keys among the participants. Returns the size of the commit record. */
 size_t participants_assign_commands(nd_engine *e, dist_txn *s);
+void participants_regroup_by_vshard(nd_engine *e, dist_txn *s); /* ends s->by_worker */
 void participant_results(participant *p, const uint8_t *from, size_t n);
 nd_arg next_result(participant *p);
 bool result_is_retryable(const uint8_t *p, size_t n);     /* whether the result is a temporary error */
@@ -145,6 +147,8 @@ const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text
 void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask);
 /* Whether the transaction has a script, or another command that may use keys that it does not name. */
 bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask);
+/* Whether this worker leads group 0 and has applied all that was committed in earlier terms. */
+bool is_coordinator(const nd_engine *e);
 /* Hands the transaction to the sequencer for locking, or forwards it if this worker is not the coordinator. */
 void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s);
 /* Sends a request to the worker that owns the vShard. `s` is NULL if the request belongs to no transaction. */

@@ -281,7 +281,7 @@ static void probe_request(const probe *p, const nd_cmdrow *row, const nd_arg *ar
     } else if (row == e->lock_row) {
         probe_watches(p, &argv[3]);
         probe_commands(p, &argv[4]);
-    } else if (row == e->slice_row || row == e->locks->optimistic_read_row) {
+    } else if (row == e->slice_row || row == e->locks->optimistic_read_row || row == e->locks->worker_read_row) {
         probe_commands(p, &argv[2]);
     } else if (row == e->script->call_row && call_is_well_formed(argv, argc)) {
         probe_declared_keys(p, argv[1].ptr[4], argv + CALL_FIXED, get32(argv[1].ptr));
