@@ -174,7 +174,7 @@ void nd_wake_report_commits(nd_wake *w, uint32_t commits)
 uint32_t nd_wake_wait(nd_wake *w, int timeout_ms)
 {
     events_wait(w->engine, timeout_ms);
-    const uint32_t ready = (w->polled.sources & w->watched) | (w->polled.n ? ND_WAKE_CLIENTS : 0);
+    const uint32_t ready = (w->polled.sources & (w->watched | ND_WAKE_CLIENTS)) | (w->polled.n ? ND_WAKE_CLIENTS : 0);
     w->polled.sources = 0;
     return ready;
 }
@@ -672,6 +672,10 @@ static bool run_turns(nd_wake *w, uint32_t what)
             break;
     }
     w->polled.is_fresh = false;
+    if ((bits & w->reported_bits) == ND_TURN_MORE && (w->watched & ND_WAKE_LOOP)) {
+        w->polled.sources |= ND_WAKE_CLIENTS; /* loop.c waits next, and that wait returns at once */
+        return false;
+    }
     if (!(bits & w->reported_bits)) /* a negative error code has some of them too */
         return false;
     w->rest(w->owner, what, bits);

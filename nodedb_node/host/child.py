@@ -111,8 +111,8 @@ def cpu_wait_us() -> int:
 def _read_proc_file(path: str) -> str:
     """Returns a /proc file's text, or "" if the kernel lacks the file."""
     try:
-        with open(path) as file:
-            return file.read()
+        with open(path, "rb", buffering=0) as file:  # a text stream costs more to set up than the read
+            return file.readall().decode()
     except OSError:
         return ""
 
