@@ -355,6 +355,21 @@ static void a_read_of_unchanged_vshards_takes_one_round(void)
     end_both(ws);
 }
 
+static void a_read_of_many_vshards_asks_each_worker_once(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    lines(&c, "mset %s 1 %s 2\nmget %s %s\n", keys[1][0], keys[1][1], keys[0][0], keys[1][0]);
+    expect(ws, &c, "+OK\r\n*2\r\n$-1\r\n$1\r\n1\r\n");
+    const uint64_t before = ws[1].engine->m->commands_served_for_peers;
+    lines(&c, "mget %s %s %s %s\n", keys[1][1], keys[0][0], keys[1][0], keys[1][1]);
+    expect(ws, &c, "*4\r\n$1\r\n2\r\n$-1\r\n$1\r\n1\r\n$1\r\n2\r\n");
+    ND_ASSERT(ws[1].engine->m->commands_served_for_peers == before + 1);
+    client_end(&c);
+    end_both(ws);
+}
+
 /* Worker 1 applies a write that began after worker 0's, and only then serves the read. */
 static void a_read_sees_no_write_without_an_earlier_one(void)
 {
@@ -416,5 +431,6 @@ int main(void)
     a_read_of_unchanged_vshards_takes_one_round();
     a_read_sees_no_write_without_an_earlier_one();
     a_read_sees_keys_expire_together();
+    a_read_of_many_vshards_asks_each_worker_once();
     return 0;
 }

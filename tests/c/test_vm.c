@@ -254,6 +254,22 @@ static void scripts_are_kept_within_bounds(void)
     nd_script_unref(loaded);
 }
 
+/* Its image is made from its bytecode. */
+static void a_long_script_keeps_its_lines_and_names(void)
+{
+    char text[4096];
+    sprintf(text, "%2000s\nlocal absent\nreturn select(2, pcall(function() return absent.x end))", "");
+    ND_ASSERT(run_text(text) == ND_RAN);
+    nd_reply_raw(&reply, "", 1);
+    ND_ASSERT(strstr((const char *)reply.buf, "user_script:3: attempt to index upvalue 'absent'"));
+}
+
+static void large_numbers_become_arguments_with_17_digits(void)
+{
+    expect("return redis.call('echo', 2^56)", "$17\r\n72057594037927936\r\n");
+    expect("return redis.call('echo', 1e17)", "$5\r\n1e+17\r\n");
+}
+
 int main(void)
 {
     nd_reply_init(&reply);
@@ -271,6 +287,8 @@ int main(void)
     a_library_may_leave_little_memory();
     what_ends_a_script_is_not_caught();
     bytecode_is_refused();
+    a_long_script_keeps_its_lines_and_names();
+    large_numbers_become_arguments_with_17_digits();
     scripts_are_kept_within_bounds();
     nd_vm_free(vm);
     nd_reply_free(&reply);

@@ -100,7 +100,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "seen-once": Mutation(
         "keys of several groups are read one after the other, and nobody looks whether they have changed meanwhile",
         SPECS,
-        ((SPREAD, "s->conflict = CONFLICT_READ;", ";"),),
+        (("csrc/groups/txn/reads.c", "s->conflict = CONFLICT_READ;", ";"),),
     ),
     "transaction-read-without-a-lease": Mutation(
         "a transaction that only reads answers an error in the place of values when its lease is over",
