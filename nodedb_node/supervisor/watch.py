@@ -28,6 +28,9 @@ class Child:
     start_at_us: int | None = 0  # when to start the child; None while it runs, or if it will not run again
     failures: int = 0  # consecutive failures
     restarts: int = 0
+    turned_us: int = -1  # the last turn of its loop that on_cpu_wait has seen
+    earlier_cpu_wait_us: int = 0  # its total wait for a core when that turn was first seen
+    cpu_wait_us: int = 0  # its wait for a core since then
 
 
 @dataclass
@@ -107,13 +110,24 @@ class RestartPolicy:
         children were probably paused too."""
         self.resumed_us = now_us
 
+    def on_cpu_wait(self, process: int, beat_us: int, total_us: int) -> None:
+        """Records how long a child has waited for a core so far. Call it before `stalled_children`."""
+        child = self.children[process]
+        if (turned_us := self._last_turn_us(child, beat_us)) != child.turned_us:
+            child.turned_us, child.earlier_cpu_wait_us = turned_us, total_us
+        child.cpu_wait_us = max(0, total_us - child.earlier_cpu_wait_us)
+
+    def _last_turn_us(self, child: Child, beat_us: int) -> int:
+        return max(beat_us, child.ready_us, self.resumed_us)
+
     def stalled_children(self, now_us: int, beats_us: list[int]) -> list[int]:
-        """Processes whose loop has not turned for the stall limit; the time before a child was ready does not count."""
+        """Processes whose loop has not turned for the stall limit. The time before a child was ready does not count.
+        Nor does waiting for a core, which a restart would only make worse."""
         limit_us = self.limits.stall_ms * 1000
         return [
             p
             for p, c in enumerate(self.children)
-            if c.running and c.ready and now_us - max(beats_us[p], c.ready_us, self.resumed_us) > limit_us
+            if c.running and c.ready and now_us - self._last_turn_us(c, beats_us[p]) - c.cpu_wait_us > limit_us
         ]
 
     def stop(self, now_us: int) -> None:

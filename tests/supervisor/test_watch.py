@@ -54,6 +54,16 @@ def test_stalled_counts_from_the_last_beat_or_the_start() -> None:
     assert watch.stalled_children(2001 * MS, [0, 1500 * MS]) == [0]
 
 
+def test_time_spent_waiting_for_a_core_is_no_stall() -> None:
+    watch = running()
+    for second in range(1, 30):
+        watch.on_cpu_wait(0, 0, (50_000 + 900 * second) * MS)  # it runs for a tenth of the time
+        watch.on_cpu_wait(1, 0, 50_000 * MS)  # it sleeps
+        assert watch.stalled_children(second * 1000 * MS, [0, 0]) == [0] * (second > 11) + [1] * (second > 2)
+    watch.on_cpu_wait(0, 30_000 * MS, 80_000 * MS)  # earlier waits do not excuse a later stall
+    assert watch.stalled_children(32_001 * MS, [30_000 * MS, 32_000 * MS]) == [0]
+
+
 def test_a_child_that_recovers_is_not_stalled() -> None:
     watch = RestartPolicy(1, LIMITS)
     watch.on_start(0, 0)

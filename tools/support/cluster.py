@@ -65,7 +65,7 @@ SQL_PORT_OFFSET = 5
 SQL_PORTS = {"NODEDB_SQL_PORT": "1"}  # add this to a cluster's settings to give each node an SQL port
 SENTINEL_PORT_OFFSET = 7
 SENTINEL_PORT = "NODEDB_CLIENTS_SENTINEL_PORT"  # with this setting, each node gets its own Sentinel port
-JOIN_S = 5.0  # additional start time allowed for each node
+JOIN_S = 5.0  # additional start time allowed for each worker
 DIFFERENCES = "differences.log"  # has what the nodes reported before their logs were emptied
 STOP_S = 20.0
 SPREAD_S = 15.0
@@ -123,7 +123,7 @@ class LocalCluster:
     def up(self, *first: str) -> None:
         """Starts all nodes, and returns when the cluster serves. New nodes join the first in order, so the cluster
         gives them the numbers that they have here. `first` has further options for the first node."""
-        deadline = time.monotonic() + READY_S + JOIN_S * self.nodes
+        deadline = time.monotonic() + READY_S + JOIN_S * sum(map(self.workers_of, self.numbers))
         new = [node for node in self.numbers if not (self.data_dir(node) / "node.json").exists()]
         for node in self.numbers:
             if node == 1 or node not in new:
