@@ -22,6 +22,8 @@ ROOT = CSRC.parent
 BUILD = ROOT / "build"
 EXTENSION_OBJECTS = BUILD / "extension"
 LIBRARIES = ["lmdb", "uring", "ssl", "crypto", "lua5.1", "utf8proc", "pthread", "m"]
+NEWER_LMDB = BUILD / "lmdb"  # tools/setup builds one here if the system's fails with large pages
+LINK_FLAGS = ["-Xlinker", f"-rpath={NEWER_LMDB}"] if (NEWER_LMDB / "liblmdb.so.0").exists() else []
 QUIC_LIBRARIES = ["ngtcp2_crypto_gnutls", "ngtcp2", "gnutls"]
 MAKE_WORD = re.compile(r"(?:\\.|[^\s\\])+")
 # Replicas must compute the same bits: `char` is signed and no multiplication is fused with an addition, as on x86-64.
@@ -85,7 +87,7 @@ def compile_all(sources: Sequence[Path], command: Sequence[str], directory: Path
 def link(command: Sequence[str], objects: Sequence[Path], libraries: Sequence[str], output: Path) -> Path:
     """Brings a program or shared library up to date, and returns it. Raises BuildError."""
     inputs = [str(path) for path in objects]
-    argv = [*command, *inputs, *(f"-l{name}" for name in libraries)]
+    argv = [*command, *inputs, *LINK_FLAGS, *(f"-l{name}" for name in libraries)]
     with _locked(output.parent):
         if not _is_current(output, argv, {}):
             _record(output, argv, inputs, {}, warned=_run(argv, output))

@@ -391,8 +391,8 @@ class StoreSection(Struct, frozen=True):
         Annotated[int, Meta(ge=4 * KIB, le=32 * KIB)] | Auto,
         describe_setting(
             "bytes",
-            "Page size of new stores, and after compact: a power of two. 32 KiB suits volumes with few IOPS. "
-            "auto: that of the host's memory, and compact keeps a store's own.",
+            "Page size of new stores, and after compact: a power of two. "
+            "auto: 32 KiB where LMDB and the disk's size allow it, and compact keeps a store's own.",
         ),
     ] = "auto"
     preload_bytes_max: Annotated[

@@ -28,6 +28,7 @@ from nodedb_node.host.datadir import lock_holder
 from nodedb_node.host.ports import PortReservation
 from nodedb_node.multiraft.start import BUFFER_BYTES
 from nodedb_node.native import wal
+from nodedb_node.native.store import lmdb_version, supports_large_pages
 from nodedb_node.native.walio import IoConfig, WalWriter
 from nodedb_node.rpc.verbs import RdmaError
 from nodedb_node.storage.sectors import device_sector_sizes
@@ -89,6 +90,7 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
         syncs = {backend: measure_fsync_latency(place, backend, disk.append_bytes) for backend in ("uring", "thread")}
         yield examine.check_io_uring(syncs["uring"], config.wal.backend)
         yield examine.check_sync_times(syncs)
+    yield examine.check_lmdb(lmdb_version(), supports_large_pages())
     yield examine.check_quic_library(fastest_carrier().name)
     yield _check_rdma(config)
     if missing := extras.find_missing_dependency(config) or extras.find_load_failure():

@@ -74,6 +74,15 @@ def check_quic_library(carrier: str) -> CheckResult:
     return warning_finding("lanes", f"to other nodes on {carrier}: several times slower than on ngtcp2", advice)
 
 
+def check_lmdb(version: tuple[int, ...], has_large_pages: bool) -> CheckResult:
+    """Warns if the stores' library cannot have large pages."""
+    name = ".".join(map(str, version))
+    if has_large_pages:
+        return ok_finding("lmdb", f"{name}, which supports large pages")
+    advice = "install LMDB 0.9.30 or later, as docs/deploy.md describes under Large pages"
+    return warning_finding("lmdb", f"{name} supports only pages of 4 KiB, which are slow on cloud volumes", advice)
+
+
 def check_rdma_memlock_limit(port: str, limit: int, privileged: bool) -> CheckResult:
     """Checks that the locked-memory `limit` is high enough to use the RDMA `port`."""
     needed = LOCKED_BYTES_MIN + RDMA_LOCKED_BYTES_MIN

@@ -102,6 +102,7 @@ RECONNAISSANCE = 11  # scripts that find their keys by reads: csrc/groups/script
 SPARSE_COPIES = 11  # strings and documents are copied in part too: csrc/groups/txn/partial.h
 
 PARTITION_KEYS = 12  # PARTITIONKEY in search indexes: workers/engines/search/partitions.py
+LARGE_PAGES = 12  # by default, since an older version may have an older LMDB: workers/shard/recovery.py
 COMPARISON = 12  # replicas that compare their hashes all the time: workers/shard/replica_comparison.py
 
 SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: workers/engines/sql/schema/claims.py

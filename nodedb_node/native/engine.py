@@ -386,11 +386,18 @@ class Engine:
 
     # ---- start ----
 
-    def replay(self, records: Any, n: int, make_room: Callable[[], None] | None = None) -> dict[int, int]:
+    def replay(
+        self,
+        records: Any,
+        n: int,
+        make_room: Callable[[], None] | None = None,
+        before_step: Callable[[], None] = lambda: None,
+    ) -> dict[int, int]:
         """Applies log entries. Returns {group: index} for the groups that stopped at an entry that this version cannot
         apply. Calls `make_room` whenever dirty rows fill the store's memory; without it, the replay ends there."""
         done = 0
         while done < n:
+            before_step()
             count = lib.nd_engine_prepare_replay(self.handle, records + done, n - done)
             done += check(lib.nd_engine_replay(self.handle, records + done, count), "replay")
             if done == n or not self.is_store_full():

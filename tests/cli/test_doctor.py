@@ -90,6 +90,7 @@ READINGS = [
     (examine.check_memory("", None, None, 1, StoreSection()), Severity.WARN, "unknown"),
     (examine.check_directory("/d", True, "ext4"), Severity.OK, "/d on ext4"),
     (examine.check_directory("/d", False, "xfs"), Severity.OK, "will be created"),
+    (examine.check_lmdb((0, 9, 24), False), Severity.WARN, "0.9.24"),
     (examine.check_directory("/d", True, "tmpfs"), Severity.WARN, "tmpfs"),
     (examine.check_directory("/d", True, "overlay"), Severity.WARN, "overlay"),
     (examine.check_directory("/d", True, "fuse.sshfs"), Severity.WARN, "fuse.sshfs"),
@@ -151,7 +152,7 @@ def test_a_run_on_this_machine_leaves_nothing(tmp_path: Path) -> None:
     assert result.exception is None, result.output
     lines = {line.split()[1]: line for line in result.output.splitlines() if not line.startswith(" ")}
     wanted = "python kernel cores clock hugepages files memlock memory directory space sectors"
-    wanted += " io_uring syncs lanes rdma ports"
+    wanted += " io_uring syncs lmdb lanes rdma ports"
     assert list(lines) == wanted.split()
     assert "thread" in lines["syncs"] and "(will be created)" in lines["directory"]
     assert list(tmp_path.iterdir()) == []

@@ -16,6 +16,7 @@ from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named, verb
 from tests.process.test_check import flip as flip_value
 from tests.seeds import run_seed
+from tests.storage.rows import BOTH_PAGE_SIZES
 from tools.support.damage import flip, keys_by_page, overwrite, store_directories, zero_page
 from workers.shard.rebuild import rebuild_store
 
@@ -31,10 +32,10 @@ ANSWERS |= {("LRANGE", b"list", 0, -1): ELEMENTS, ("GET", b"counter"): b"12", ("
 DAMAGED = r"vShard \d+ is damaged"
 
 
-@pytest.fixture(scope="module")
-def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=BOTH_PAGE_SIZES)
+def original(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A stopped node's directory, with rows in the store and later writes in the log."""
-    with Node(tmp_path_factory.mktemp("original"), SETTINGS).start() as node:
+    with Node(tmp_path_factory.mktemp("original"), SETTINGS | {"store.page_bytes": request.param}).start() as node:
         pipeline = node.client().pipeline(transaction=False)
         for number, (key, value) in enumerate(STRINGS.items()):
             pipeline.set(key, value, ex=10**6 if number % 5 == 0 else None)
@@ -125,7 +126,7 @@ def test_a_node_starts_although_its_first_checkpoint_crashes_lmdb(original: Path
     with copy_of(original, tmp_path).start() as node:
         node.wait_log("msg=checkpoint ")
         (store,) = store_directories(node.data_dir)
-        (before, _), (_, keys) = list(keys_by_page(store).items())[10:12]
+        (before, _), (_, keys) = list(keys_by_page(store).items())[2:4]
         assert all(node.client().delete(key) for key in keys[1:])
         node.kill()
         overwrite(store / "data.mdb", before, bytes(4096))

@@ -40,6 +40,11 @@ def test_a_node_returns_what_deleted_keys_took_and_compact_shortens_its_file(tmp
         assert all(link.get(n) == bytes([n % 256]) * VALUE_BYTES for n in range(0, KEYS, KEPT_EVERY))
         node.stop()
         node.settings["store.page_bytes"] = "32KiB"
+        if supports_large_pages():
+            assert read_page_bytes(str(file.parent)) == 32768
+            node.settings["store.page_bytes"] = "4KiB"
+            assert node.run("compact").returncode == 0 and read_page_bytes(str(file.parent)) == 4096
+            node.settings["store.page_bytes"] = "32KiB"
         done = node.run("compact")
         if supports_large_pages():
             assert done.returncode == 0 and read_page_bytes(str(file.parent)) == 32768, done.stderr

@@ -6,15 +6,21 @@ import struct
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from nodedb_node._native import ffi
 from nodedb_node.lmdb_format import create_empty_file
 from nodedb_node.native import wal
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.kernels import slot_of_key
-from nodedb_node.native.store import GroupCut, Store, StoreConfig
+from nodedb_node.native.store import GroupCut, Store, StoreConfig, supports_large_pages
 from workers.commands.table import build_cmdtab
 
 GROUPS = 256  # four vShards each
+BOTH_PAGE_SIZES = [
+    4096,
+    pytest.param(32768, marks=pytest.mark.skipif(not supports_large_pages(), reason="needs LMDB 0.9.30")),
+]
 PAGE_BYTES = int(os.environ.get("STORE_PAGE_BYTES", "0"))  # of new stores; 0 leaves it to LMDB
 SET = 1  # id of the command
 

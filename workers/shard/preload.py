@@ -1,7 +1,7 @@
 """Reads a store's file into the page cache, in file order, if it fits in memory. Does I/O: a thread that reads.
 
 After a reboot, rows would otherwise arrive one page at a time. The file is read once, as soon as the replay or clients
-begin to need its rows. The worker serves meanwhile.
+begin to need its rows. The worker serves meanwhile, but a replay that needs many rows waits for the whole file.
 """
 
 import errno
@@ -13,6 +13,7 @@ from nodedb_node import log
 from nodedb_node.native.store import load_into_page_cache
 
 COLD_READS = 100  # more than an idle worker does
+REQUEST_BYTES = 128 << 10  # about what one disk request of the preload reads
 
 
 class Preloader:
@@ -43,6 +44,12 @@ class Preloader:
             self.thread.start()
         except RuntimeError as error:
             log.warning("store not preloaded", error=error)
+
+    def wait_if_cheaper(self, cold_reads: int) -> None:
+        """Waits for the whole file once single rows have cost as many requests as it does. More of them would only take
+        the disk from the preload."""
+        if self.thread is not None and self.thread.is_alive() and cold_reads * REQUEST_BYTES >= self._bytes_at_start:
+            self.thread.join()
 
     def _read_file(self) -> None:
         try:

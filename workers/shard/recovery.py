@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from nodedb_node import log
-from nodedb_node.config import GIB, MIB
+from nodedb_node.config import GIB, KIB, MIB
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import cgroup, child, reserve, set_aside
 from nodedb_node.host.boot import BootParams
@@ -38,6 +38,7 @@ from nodedb_node.native.store import (
     StoreConfig,
     StoreDamaged,
     require_page_size,
+    supports_large_pages,
 )
 from nodedb_node.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
@@ -49,6 +50,8 @@ from workers.shard.shared_disk import SharedDisk
 
 SEGMENT_BYTES_MIN = 20 * MIB  # large enough for the largest log entry
 SEGMENT_DISK_SHARE = 16
+LARGE_PAGE_BYTES = 32 * KIB  # 3,000 requests of this size nearly use up a cloud volume's bandwidth
+LARGE_PAGES_DISK_BYTES_MIN = GIB  # for each worker; the pages that a checkpoint copies would crowd a smaller disk
 HOUSEKEEP_ROWS = 10_000
 MAP_BYTES = 64 * GIB  # address space, not memory; the store enlarges it between transactions
 
@@ -61,8 +64,8 @@ def open_store(boot: BootParams, splits: Mapping[int, int] | None = None) -> Sto
     os.makedirs(path, exist_ok=True)
     if config.page_bytes != "auto":
         require_page_size(config.page_bytes)
-        if not os.path.exists(os.path.join(path, "data.mdb")):
-            create_empty_file(path, config.page_bytes)
+    if not os.path.exists(os.path.join(path, "data.mdb")) and (page_bytes := _new_store_page_bytes(boot, path)):
+        create_empty_file(path, page_bytes)
     store = Store(
         StoreConfig(
             path=path,
@@ -86,6 +89,16 @@ def open_store(boot: BootParams, splits: Mapping[int, int] | None = None) -> Sto
         for vshard in vshards:
             store.assign_vshard(vshard, group, group_of_vshard(vshard, boot.groups))
     return store
+
+
+def _new_store_page_bytes(boot: BootParams, path: str) -> int | None:
+    """Returns None to leave the size to LMDB, which takes that of the host's memory pages."""
+    if boot.config.store.page_bytes != "auto":
+        return boot.config.store.page_bytes
+    disk = os.statvfs(path)
+    has_room = disk.f_blocks * disk.f_frsize >= boot.workers * LARGE_PAGES_DISK_BYTES_MIN
+    may_roll_back = boot.cluster is not None and boot.cluster.level < levels.LARGE_PAGES
+    return LARGE_PAGE_BYTES if has_room and supports_large_pages() and not may_roll_back else None
 
 
 def open_or_rebuild_store(boot: BootParams) -> Store:
@@ -245,6 +258,9 @@ def open_log(
     def apply(records: Any, n: int) -> dict[int, int]:
         if preloader is not None and starting and any(records[i].len for i in range(n)):
             preloader.start()
+            return engine.replay(
+                records, n, make_room, lambda: preloader.wait_if_cheaper(store.read_stats().cold_reads)
+            )
         return engine.replay(records, n, make_room if starting else None)
 
     directory, checkpoint = LogDirectory(path), partial(_checkpoint_new_histories, boot, store, engine, table)
