@@ -1,5 +1,6 @@
 """What comes over the lanes to a group's members, in the order in which it comes."""
 
+from types import SimpleNamespace
 from typing import Any
 
 from msgspec.structs import replace
@@ -10,7 +11,7 @@ from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, GroupPlacement, Node
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
-from nodedb_node.transport.interface import PeerUp, ReceivedMessage
+from nodedb_node.transport.interface import Accepted, PeerUp, ReceivedMessage
 from workers.shard.member_lanes import MemberLanes
 
 OTHER = Node(2, "b" * 40, "127.0.0.1", 1, 2, 3, 4)
@@ -62,6 +63,26 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
     member = OTHER.member(0)
     wanted = [("remote_up", member, True), ("take_remote", member, lib.ND_REMOTE_COMMANDS, b"get")]
     assert [row for row in stage.done if row[0] in ("remote_up", "take_remote")] == wanted
+
+
+def test_a_damage_report_is_repeated_until_the_damage_is_gone() -> None:
+    stage: Any = Stage()
+    ticks, sent, report, now_us = [], [], [(3, 7)], [0]
+    stage.call_later = lambda _, call: ticks.append(call)
+    stage.send = lambda *arguments: sent.append(arguments[-1].type) or Accepted()
+    stage.replicas, stage.wanted, stage.memory = SimpleNamespace(damage_report=lambda: tuple(report)), (0, 0), (0,) * 4
+    cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER), level=levels.OWN)
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: now_us[0], lambda why: None, *[stage] * 4)
+    lanes.opened(stage, stage.defer)
+    lanes.on_peer(PeerUp(NodeId(OTHER.node_id), Process(1), 7))
+    stage.later.pop(0)()
+    for reports in (3, 1):
+        sent.clear()
+        for _ in range(3):
+            now_us[0] += 10_000_000
+            ticks.pop()()
+        assert sent.count(Type.DAMAGED) == reports
+        report.clear()
 
 
 def test_clusterdown_counts_the_voters_of_a_group() -> None:

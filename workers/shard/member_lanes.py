@@ -60,6 +60,7 @@ REMOTE_TYPES = {
 NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUMENTS, Type.DAMAGED, Type.HASH_REPORT}
 MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, *NEWS_TYPES}
 EAGER_US = 500_000  # for this long after a split, leaders are announced at once instead of on the next tick
+REPEAT_DAMAGE_US = 2_000_000
 FAREWELL_S = 1.0  # lanes to a removed node stay open this long, so that it learns of its removal
 UNSENT_MAX = 64  # beyond this queue length, pub/sub messages are dropped, as for a disconnected subscriber
 REMOTE_KINDS: dict[int, int] = {type_: kind for kind, type_ in REMOTE_TYPES.items()}
@@ -135,7 +136,7 @@ class MemberLanes:
         self._working = False  # more snapshot work is scheduled
         self._splits = raft_log.children.known if raft_log.children else {}
         self._committed: tuple[tuple[int, int], list[tuple[int, int]]] = (0, 0), []
-        self._splits_seen = self._eager_until_us = 0
+        self._splits_seen = self._eager_until_us = self._repeat_damage_us = 0
         self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
         self.carrier = SnapshotCarrier(SnapshotLimits(), self, open_pair, loop, counters, now_us)
         self.witnesses = PeerClockPoller(own, raft_log.clock, self._request_peer_clock, now_us)
@@ -525,6 +526,13 @@ class MemberLanes:
                 else:
                     self._told_all = {}
 
+    def _repeat_damage_report(self) -> None:
+        """A lane may change its session without an event here, and lose a message. Nothing else starts a refill."""
+        if self._told_all.get(Type.DAMAGED) and self._now_us() >= self._repeat_damage_us:
+            self._repeat_damage_us, self._told_all = self._now_us() + REPEAT_DAMAGE_US, {}
+            for told in self._told.values():
+                told.pop(Type.DAMAGED, None)
+
     def _committed_splits(self) -> list[tuple[int, int]]:
         """Returns the splits that are known to be committed. This worker may start with a child group before its split
         is committed; a nonzero term in that group proves the commit."""
@@ -542,6 +550,7 @@ class MemberLanes:
         if self.comparison is not None:
             self.comparison.tick(self._now_us())
         self._finish_message_batch()
+        self._repeat_damage_report()
         self.announce_state()
         self._send_queued()
         if self._cluster.is_large:
