@@ -145,7 +145,7 @@ static int drop_database(nd_cmd *c, uint32_t db)
 }
 
 /* nd.dropdb db: reads the whole vShard. It serves old logs, and clusters whose apply level lacks nd.dropkeys. */
-static void cmd_nd_dropdb(nd_cmd *c)
+void cmd_nd_dropdb(nd_cmd *c)
 {
     int rows = drop_database(c, database_arg(c, 1));
     if (rows < 0)

@@ -1,11 +1,22 @@
 /* cmd_node.h: the internal commands without declared keys whose rows a probe fetches ahead (groups/probe.h). */
 #ifndef ND_CMD_NODE_H
 #define ND_CMD_NODE_H
-#include "commands/cmd.h"
+#include "commands/cmd_util.h"
+
+static inline bool cmd_row_has_pages(const nd_row *row)
+{
+    return cmd_is_collection(row->type) && row->len && row->val[0] == ND_OWNER;
+}
 
 void cmd_nd_dbkeys(nd_cmd *c);
 void cmd_nd_dropkeys(nd_cmd *c);
+void cmd_nd_dropdb(nd_cmd *c);
 
-#define ND_RECORDS_PART_ROWS 4096u /* row limit of one reply of nd.records */
+/* One reply of nd.records ends with the step that reaches one of these limits. */
+#define ND_RECORDS_PART_ROWS 4096u
+#define ND_RECORDS_PART_BYTES (1u << 20)
+#define ND_RECORDS_PART_PAGED 64u /* collections with pages, whose size a probe cannot tell */
+#define ND_RECORDS_STEP_ROWS 16u
 void cmd_nd_records(nd_cmd *c);
+bool cmd_records_include_type(uint8_t type);
 #endif

@@ -6,8 +6,9 @@
 #include "base/database.h"
 #include "clients/backpressure.h"
 #include "clients/owned_keys.h"
-#include "commands/cmd_util.h"
+#include "commands/cmd_node.h"
 #include "groups/batch.h"
+#include "groups/parking.h"
 #include "store/rowhash.h"
 
 #define SAMPLE 64           /* keys per sample; a quarter of them are evicted */
@@ -18,6 +19,7 @@
 #define REPORT_US 1000000   /* for how long a cutoff counts, and the longest wait for one */
 #define BATCH_KEYS_MAX 2048 /* most keys that one eviction pass deletes */
 #define WAIT_US 1000000     /* longest time that an eviction pass waits for the previous pass's deletes */
+#define EXCESS_SHARE 16     /* the data may grow by 1/16 while samples wait for the disk */
 #define USES_MIN (1u << 16)
 #define TIME_BITS 24
 #define TIME_MASK ((1u << TIME_BITS) - 1)
@@ -185,19 +187,23 @@ typedef struct sample {
     nd_engine *e;
     const pass *pass;
     uint32_t vshard, wanted; /* the vShard being scanned; how many more keys to take from it */
+    uint64_t draws;
+    bool lacks_rows; /* a read was deferred */
     uint32_t n;
     evict_candidate found[SAMPLE];
 } sample;
 
+static uint64_t next_draw(sample *s) { return nd_mix64(s->e->evictor->sample_seed + ++s->draws * 0x9e3779b97f4a7c15u); }
+
 static uint64_t eviction_score(const sample *s, uint64_t hash, int64_t expire_ms)
 {
     const nd_engine *e = s->e;
-    evictor *x = e->evictor;
+    const evictor *x = e->evictor;
     const uint32_t kind = policy_without_volatile_flag(x->policy);
     if (kind == ND_EVICT_TTL)
         return UINT64_MAX - (uint64_t)expire_ms;
     if (kind == ND_EVICT_RANDOM) /* samples of larger vShards score higher, so all keys have the same chance */
-        return UINT64_MAX - next_random(x) / 2 / (s->pass->keys > SAMPLE ? s->pass->keys : SAMPLE);
+        return UINT64_MAX - nd_mix64(x->sample_seed ^ hash) / 2 / (s->pass->keys > SAMPLE ? s->pass->keys : SAMPLE);
     const uint32_t use = x->uses[hash & (x->uses_cap - 1)];
     if (use == 0)
         return UINT64_MAX;
@@ -205,12 +211,6 @@ static uint64_t eviction_score(const sample *s, uint64_t hash, int64_t expire_ms
         return INT64_MAX - (e->now_us / 1000 | 1) + (lru_clock(e) - use);
     const uint32_t now = lfu_clock(e);
     return ((uint64_t)(256 - access_frequency(use, now)) << 48) - e->now_us / TENTH_US + ((now - use) & TIME_MASK);
-}
-
-/* Whether the row is a collection stored in pages. Its size is known only after it has been deleted. */
-static bool is_paged_collection(const nd_row *row)
-{
-    return cmd_is_collection(row->type) && row->len && row->val[0] == ND_OWNER;
 }
 
 static bool is_already_chosen(const sample *s, uint64_t hash)
@@ -235,7 +235,7 @@ static void sample_row(void *ctx, const nd_arg *key, const nd_row *row)
                            .hash = hash,
                            .vshard = s->vshard,
                            .bytes = key->len + row->len,
-                           .has_pages = is_paged_collection(row),
+                           .has_pages = cmd_row_has_pages(row),
                            .len = key->len,
                            .key = malloc((size_t)key->len + 1)};
     ND_ASSERT(c->key);
@@ -247,12 +247,16 @@ static void sample_row(void *ctx, const nd_arg *key, const nd_row *row)
 static void sample_vshard(sample *s, uint32_t vshard, uint32_t wanted)
 {
     nd_engine *e = s->e;
-    uint64_t cursor = next_random(e->evictor) >> 21 << 21;
+    uint64_t cursor = next_draw(s) >> 21 << 21;
     s->vshard = vshard;
     s->wanted = wanted;
     for (int part = 0; part < 2 && s->wanted && !e->fatal; part++) {
         const uint32_t rows = 4 * (wanted > SAMPLE_RUN ? wanted : SAMPLE_RUN);
         const int rc = nd_store_scan(e->store, vshard, &cursor, rows, (int64_t)(e->stamp >> 16), sample_row, s);
+        if (rc == ND_STORE_DEFERRED) {
+            s->lacks_rows = true;
+            return;
+        }
         store_failed(e, rc);
     }
 }
@@ -274,9 +278,9 @@ static uint64_t count_sampled_positions(uint64_t end, uint64_t stride)
 static void take_sample(sample *s)
 {
     nd_engine *e = s->e;
-    const uint32_t span = e->vshard_last - e->vshard_first + 1, start = (uint32_t)(next_random(e->evictor) % span);
+    const uint32_t span = e->vshard_last - e->vshard_first + 1, start = (uint32_t)(next_draw(s) % span);
     const uint64_t stride = s->pass->keys > SAMPLE ? s->pass->keys / (SAMPLE / SAMPLE_RUN) : SAMPLE_RUN;
-    const uint64_t offset = next_random(e->evictor) % stride;
+    const uint64_t offset = (next_draw(s) >> 32) * stride >> 32; /* it hardly moves when the stride does */
     for (uint64_t round = 0; round < SAMPLE_ROUNDS && round * SAMPLE_RUN < stride; round++) {
         uint64_t at = offset + round * SAMPLE_RUN;
         for (uint32_t i = 0; i < span && s->n < SAMPLE && !e->fatal; i++) {
@@ -286,11 +290,48 @@ static void take_sample(sample *s)
                           (uint32_t)(count_sampled_positions(end, stride) - count_sampled_positions(at, stride)));
             at = end;
         }
+        if (s->lacks_rows)
+            return;
     }
     /* Few keys may be evicted, and the runs may all have hit vShards that have none. */
     for (uint32_t i = 0; stride > SAMPLE_ROUNDS * SAMPLE_RUN && i < span && s->n < SAMPLE; i++)
         sample_vshard(s, e->vshard_first + (start + i) % span, s->pass->counts[(start + i) % span] ? SAMPLE_RUN : 0);
     qsort(s->found, s->n, sizeof *s->found, compare_scores);
+}
+
+static uint32_t candidate_count(const sample *s) { return (s->n + 3) / 4; }
+
+/* Takes a sample, unless its rows or its candidates' values must first be fetched. Returns whether it did. */
+static bool take_sample_or_fetch(sample *s)
+{
+    nd_engine *e = s->e;
+    evictor *x = e->evictor;
+    probe p;
+    const uint64_t own = nd_engine_evict_counted_bytes(e);
+    if (own < x->least_bytes || !x->least_bytes)
+        x->least_bytes = own;
+    const bool keeps_up = own <= x->least_bytes + x->least_bytes / EXCESS_SHARE;
+    if (keeps_up && x->fetch.waits)
+        return false;
+    const bool probes = keeps_up && parking_begin_task_probe(e, &x->fetch, &p);
+    take_sample(s);
+    for (uint32_t i = 0; probes && !s->lacks_rows && i < candidate_count(s); i++) {
+        const evict_candidate *c = &s->found[i];
+        const nd_arg argv[2] = {command_name_arg(e->delete_row), {c->key, c->len}};
+        if (nd_store_get(e->store, c->vshard, &argv[1], INT64_MIN, false, &(nd_row){0}) == 1 && c->has_pages)
+            probe_command(&p, e->delete_row, c->vshard, argv, 2);
+    }
+    if (probes && (parking_end_task_probe(&p) || s->lacks_rows)) {
+        while (s->n)
+            free(s->found[--s->n].key);
+        if (x->fetch.waits)
+            return false;
+        s->lacks_rows = false; /* no thread could be started */
+        take_sample(s);
+    }
+    x->fetch = (fetch_progress){.waits = x->fetch.waits};
+    x->sample_seed = next_random(x);
+    return true;
 }
 
 /* ---- evicting ---- */
@@ -336,8 +377,9 @@ static bool evict_sample(nd_engine *e, pass *p)
 {
     sample s = {.e = e, .pass = p};
     bool is_known;
-    take_sample(&s);
-    const uint32_t best = (s.n + 3) / 4;
+    if (!take_sample_or_fetch(&s))
+        return false;
+    const uint32_t best = candidate_count(&s);
     nd_memory_report *own = memory_report_of(e, e->cfg.self);
     store_if_changed(&own->cutoff, best ? s.found[best - 1].score : 0);
     store_if_changed(&own->sampled_us, e->now_us);
@@ -366,7 +408,7 @@ static void run_eviction_pass(nd_engine *e)
     x->leads_keys = p.keys > 0;
     const bool has_candidates = load_shared_word(&memory_report_of(e, e->cfg.self)->cutoff) != 0;
     /* Back off, because a fruitless search is costly. */
-    x->again_us = p.deleted ? 0 : e->now_us + (has_candidates ? RETRY_US : TENTH_US);
+    x->again_us = p.deleted || x->fetch.waits ? 0 : e->now_us + (has_candidates ? RETRY_US : TENTH_US);
 }
 
 /* Evicts this worker's share. Returns true if writes must be refused, because no worker has a candidate. A worker that
@@ -382,7 +424,7 @@ static bool evict_or_refuse_writes(nd_engine *e)
         wake_other_workers(e);
     if (x->evicting || cutoff || load_shared_word(&memory_report_of(e, e->cfg.self)->cutoff))
         return false;
-    return is_known ? x->leads_keys : e->refuse == ND_TEXT_OOM;
+    return is_known && !x->fetch.rounds ? x->leads_keys : e->refuse == ND_TEXT_OOM;
 }
 
 void nd_engine_evict_set_counted_vshards(nd_engine *e, uint32_t first, uint32_t last, bool counts)
@@ -414,6 +456,8 @@ void evict_enforce_limit(nd_engine *e)
     if (x->evicting && !previous_pass_is_pending(e))
         x->evicting = 0;
     const bool is_over = x->bytes_max && bytes_over_limit(e);
+    if (!is_over)
+        x->least_bytes = 0;
     if (!is_over || !x->over_us)
         x->over_us = is_over ? e->now_us : 0;
     const bool refuses = is_over && (x->policy == ND_EVICT_NONE || evict_or_refuse_writes(e));

@@ -6,10 +6,14 @@
  * candidates that reach the cutoffs of all other workers. So the node's idlest keys go first, wherever they are. If that
  * frees too little, it wakes the others.
  *
+ * A sample's rows are fetched from disk while the worker serves. Only if writes outrun that does the worker read them by
+ * itself, which slows the writes down.
+ *
  * Access history is kept in memory only, by key hash, so a group's new leader starts without any.
  */
 #ifndef ND_EVICT_H
 #define ND_EVICT_H
+#include "engine/dest.h"
 #include "engine/engine.h"
 
 /* cffi:begin */
@@ -46,7 +50,10 @@ typedef struct evictor { /* one per worker */
     uint32_t *uses;
     uint64_t uses_cap;
     uint64_t random;
-    uint8_t *last; /* the key evicted last; the next eviction pass waits until its delete is applied */
+    uint64_t sample_seed; /* stays the same while a sample waits for the disk, so that it finds the fetched rows */
+    fetch_progress fetch; /* of that sample */
+    uint64_t least_bytes; /* this worker's smallest size since the node has exceeded the limit */
+    uint8_t *last;        /* the key evicted last; the next eviction pass waits until its delete is applied */
     uint32_t last_len, last_vshard;
     uint64_t last_us;
     uint64_t evicting; /* bytes of the keys whose deletes are under way */

@@ -21,7 +21,7 @@
 /* A client, command or log entry that waits for rows from disk. A command whose rows are in memory may also wait, to
  * stay behind an earlier queued command. */
 struct parked {
-    enum { PARKED_CLIENT, PARKED_COMMAND, PARKED_ENTRY } kind;
+    enum { PARKED_CLIENT, PARKED_COMMAND, PARKED_ENTRY, PARKED_TASK } kind;
     parked *next, **link; /* link: address of the pointer to this node in the list parking.others, for unlinking */
     dest to;
     bool own; /* a background write, such as expiry, that no client waits for (parking_submit_background) */
@@ -31,6 +31,7 @@ struct parked {
     uint8_t note[PARKING_NOTE_BYTES];
     uint32_t group; /* for PARKED_ENTRY: the log entry's group */
     uint64_t index;
+    fetch_progress *task; /* for PARKED_TASK */
 };
 
 int parking_init(nd_engine *e)
@@ -348,6 +349,34 @@ void parking_prefetch_for_log_entry(nd_engine *e, uint32_t number, uint64_t inde
         free(k);
 }
 
+/* ---- the worker's own tasks ---- */
+
+bool parking_begin_task_probe(nd_engine *e, fetch_progress *progress, probe *p)
+{
+    if (e->probes && begin_collecting_disk_reads(e, progress, p))
+        return true;
+    *progress = (fetch_progress){0};
+    return false;
+}
+
+bool parking_end_task_probe(const probe *p)
+{
+    parked *k = parked_new(&(parked){.kind = PARKED_TASK, .task = p->progress});
+    if (start_collected_disk_reads(p, k)) {
+        link_waiter(p->e->parking, k);
+        return true;
+    }
+    *p->progress = (fetch_progress){0};
+    free(k);
+    return false;
+}
+
+static void resume_task(parked *k)
+{
+    k->task->waits = false;
+    drop_waiter(k);
+}
+
 /* ---- finished fetches ---- */
 
 void parking_resume_fetched(nd_engine *e)
@@ -361,6 +390,8 @@ void parking_resume_fetched(nd_engine *e)
             resume_client(e, k);
         else if (k->kind == PARKED_COMMAND)
             reprobe_parked_command(e, k);
+        else if (k->kind == PARKED_TASK)
+            resume_task(k);
         else if (!prefetch_log_entry_rows(e, k))
             drop_waiter(k);
     }

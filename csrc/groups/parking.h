@@ -101,6 +101,11 @@ static inline bool parking_delays_command(nd_engine *e, const nd_cmdrow *row, ui
  * commands nor delays them. */
 void parking_submit_background(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 
+/* Begin and end a probe for a step of the worker's own work, such as eviction. If the second returns true, the caller
+ * repeats the step once progress->waits is cleared. `progress` begins as zeros, and must live as long as the engine. */
+bool parking_begin_task_probe(nd_engine *e, fetch_progress *progress, probe *p);
+bool parking_end_task_probe(const probe *p);
+
 /* Starts to prefetch from disk the rows needed by an entry that this follower has appended to the group's log. */
 void parking_prefetch_for_log_entry(nd_engine *e, uint32_t group, uint64_t index);
 #endif

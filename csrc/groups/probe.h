@@ -49,4 +49,6 @@ void probe_watches(const probe *p, const nd_arg *watches);
 void probe_declared_keys(const probe *p, uint32_t db, const nd_arg *keys, uint32_t n);
 /* Lists the key's row for fetching if it is only on disk. A collection's pages are not checked. */
 void probe_key(const probe *p, const nd_arg *key);
+/* Whether a row that a scan has found may need more from disk than the scan has read. */
+bool probe_row_exceeds_leaf(const nd_row *row);
 #endif

@@ -186,6 +186,9 @@ static int first_visible_key_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t 
 {
     merge m;
     merged next;
+    nd_fetch_read read = {.vshard = (uint32_t)(v - s->vs), .slice = v->slice, .place = hash, .rows = 1};
+    if (nd_space_disk_only_rows(&v->keys) && nd_fetch_try_defer_read(s, &read))
+        return ND_STORE_DEFERRED;
     int rc = merge_open(&m, s, v, hash, false);
     if (rc < 0)
         return rc;
@@ -201,6 +204,7 @@ static int first_visible_key_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t 
         *key = (nd_arg){s->random_key, next.key.len};
     }
     merge_close(&m);
+    nd_fetch_read_ended(s, &read, 0);
     return rc;
 }
 

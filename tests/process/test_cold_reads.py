@@ -10,7 +10,7 @@ import pytest
 from nodedb_node.client import command
 from tests.process.cluster import three_nodes
 from tests.process.metrics import total, values
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, retried, wait_for
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
 
@@ -193,6 +193,48 @@ def test_info_and_flushdb_do_not_block_the_worker(tmp_path):
         one.stop(60)
         with one.start().client() as client, one.client(db=1) as other:
             assert (client.exists(*keys), other.dbsize()) == (len(keys), 0)
+
+
+def test_walks_fetch_large_values_and_pages(tmp_path):
+    """Each walk needs hundreds of rows. The simulated disk counts a few of its steps as blocking too."""
+
+    def build_index(client):
+        client.execute_command("FT.CREATE", "index", "PREFIX", 1, "{a}hash", "SCHEMA", "7", "TAG", "9", "TAG")
+        assert retried(lambda: client.execute_command("FT.SEARCH", "index", "*", "LIMIT", 0, 0), "") == [100]
+        client.execute_command("FT.DROPINDEX", "index")
+
+    def dump(_):
+        subprocess.run(["redis-cli", "-p", str(one.port), "--rdb", tmp_path / "dump"], check=True, capture_output=True)
+        assert (tmp_path / "dump").read_bytes().count(b"{a}hash") == 100
+
+    def evict(client):
+        client.config_set("maxmemory-policy", "allkeys-lru", "maxmemory", 1)
+        wait_for(lambda: client.dbsize() < 100, "evictions", 120)
+        client.config_set("maxmemory", 0)
+
+    with Node(tmp_path, COMMON | {"store.fetch_delay_us": 200}, workers=2) as one:
+        with one.start().client() as client:
+            fields = [word for n in range(20) for word in (n, "v" * 200)]
+            piped(client, [("HSET", f"{{a}}hash{i}", *fields) for i in range(100)])
+            piped(client, [("SET", f"{{b}}{i}", bytes(5000)) for i in range(100)])
+        for walk in (build_index, dump, evict):
+            restart_cold(one, one.client())
+            before = settled(one, "store_blocking_reads_total")
+            walk(one.client(protocol=2))
+            blocking = settled(one, "store_blocking_reads_total") - before
+            assert one.metric("store_fetches_total") > max(100, 2 * blocking), walk.__name__
+
+
+def test_a_flush_in_a_transaction_fetches_its_vshards(tmp_path):
+    with Node(tmp_path, SLOW, workers=2) as one:
+        with one.start().client() as client, one.client(db=1) as other:
+            for database in (client, other):
+                piped(database, [("SET", name, 1) for name in names("key")])
+            restart_cold(one, client)
+        with one.client() as client, one.client(db=1) as other:
+            assert piped(other, [("FLUSHDB",)], transaction=True) == [True]
+            assert (client.dbsize(), other.dbsize()) == (KEYS + 2, 0)
+        assert settled(one, "store_fetches_total") > KEYS * 3 / 4
 
 
 def test_others_are_served_while_the_disk_does_not_answer(tmp_path):

@@ -5,8 +5,6 @@
 #include "commands/rdb/rdb.h"
 #include "commands/typed.h"
 
-#define PART_BYTES (1u << 20)      /* target size of one reply */
-#define STEP_ROWS 16u              /* rows between checks of that size */
 #define STEP_BYTES_MAX (16u << 20) /* if a step's values exceed this, its rows are taken one by one */
 #define VALUE_BYTES_MAX (1u << 30) /* lengths of replies have 32 bits */
 #define OP_EXPIRE_MS 0xFC
@@ -35,7 +33,13 @@ typedef struct part {
     nd_reply records, value; /* `value` is a scratch buffer */
     int64_t keys, left_out;  /* left_out: keys of types that Redis stores differently */
     uint32_t db;             /* the last record's database; ND_DATABASES = none */
+    uint32_t paged;          /* collections with pages */
 } part;
+
+bool cmd_records_include_type(uint8_t type)
+{
+    return !cmd_is_series(type) && type != ND_TYPE_VECTORS && type != ND_TYPE_GRAPH && type != ND_TYPE_BLOOM;
+}
 
 /* Writes the dump.rdb record of the key one->argv[1]. */
 static void put_record(nd_cmd *one, part *p)
@@ -46,8 +50,8 @@ static void put_record(nd_cmd *one, part *p)
     const nd_arg name = nd_db_strip_prefix(key);
     if (nd_key_is_hidden(key) || cmd_lookup_no_touch(one, key, &row) != 1)
         return;
-    if (cmd_is_series(row.type) || row.type == ND_TYPE_VECTORS || row.type == ND_TYPE_GRAPH ||
-        row.type == ND_TYPE_BLOOM) {
+    p->paged += cmd_row_has_pages(&row);
+    if (!cmd_records_include_type(row.type)) {
         p->left_out++;
         return;
     }
@@ -125,9 +129,9 @@ void cmd_nd_records(nd_cmd *c)
         cmd_error(c, ND_SCAN_RESTART_TEXT);
     nd_reply_init(&p.records);
     nd_reply_init(&p.value);
-    while (!cmd_stopped(c) && vshard <= c->vshard_last && p.records.len < PART_BYTES &&
-           steps++ < ND_RECORDS_PART_ROWS / STEP_ROWS) {
-        if (!write_record_batch(c, &p, (uint32_t)vshard, &hash, STEP_ROWS))
+    while (!cmd_stopped(c) && vshard <= c->vshard_last && p.records.len < ND_RECORDS_PART_BYTES &&
+           p.paged < ND_RECORDS_PART_PAGED && steps++ < ND_RECORDS_PART_ROWS / ND_RECORDS_STEP_ROWS) {
+        if (!write_record_batch(c, &p, (uint32_t)vshard, &hash, ND_RECORDS_STEP_ROWS))
             write_record_batch(c, &p, (uint32_t)vshard, &hash, 1);
         vshard += hash == 0;
     }

@@ -9,6 +9,7 @@
 #include "commands/hash.h"
 #include "engine/entry.h"
 #include "groups/apply.h"
+#include "groups/parking.h"
 #include "json/path.h"
 #include "search/record.h"
 
@@ -510,7 +511,8 @@ static void append_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard
     memcpy(p + RECORD_HEADER, key->ptr, key->len);
     d->out.len += RECORD_HEADER + key->len;
     const int rc = (f->type == ND_TYPE_JSON ? read_json : read_hash)(e, &d->out, f, vshard, key, now_ms, &expire_ms);
-    store_failed(e, rc);
+    if (rc != ND_STORE_DEFERRED) /* fetch_large_rows drops such a record */
+        store_failed(e, rc);
     p = d->out.p + begun;
     put32(p, (uint32_t)(d->out.len - begun));
     memcpy(p + 8, &expire_ms, 8);
@@ -539,6 +541,7 @@ void nd_engine_feed_changed_records(nd_engine *e, uint32_t of, uint32_t place, c
 typedef struct found_keys {
     feed *feed;
     bytes keys; /* {u32 length, key} */
+    bool has_large_rows;
 } found_keys;
 
 /* Whether the index gets the rows of the current vShard. A copy leaves out what a later scan will send. */
@@ -563,6 +566,36 @@ static void collect_indexed_key(void *ctx, const nd_arg *key, const nd_row *row)
     put32(p, key->len);
     memcpy(p + 4, key->ptr, key->len);
     k->keys.len += 4 + key->len;
+    k->has_large_rows |= probe_row_exceeds_leaf(row);
+}
+
+static void append_scanned_records(nd_engine *e, feed *d, const bytes *keys, int64_t now_ms)
+{
+    for (size_t at = 0; at < keys->len;) {
+        const nd_arg key = {keys->p + at + 4, get32(keys->p + at)};
+        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
+             i = filter_graph_key_match(d, d->prefixes[i].parent, &key)) {
+            const size_t begun = d->out.len;
+            if (!is_scanning_for(d, d->indexes[d->prefixes[i].place]))
+                continue;
+            append_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
+            put16(d->out.p + begun + 6, (uint16_t)(d->scanning | RECORD_SCANNED));
+        }
+        at += 4 + key.len;
+    }
+}
+
+/* Starts to fetch the large values and pages that the keys' records need from disk. Returns whether there are any. */
+static bool fetch_large_rows(nd_engine *e, feed *d, const found_keys *k, int64_t now_ms)
+{
+    probe p;
+    if (!k->has_large_rows || !nd_store_vshard_has_cold_data(e->store, d->scanning) ||
+        !parking_begin_task_probe(e, &d->fetch, &p))
+        return false;
+    const size_t begun = d->out.len;
+    append_scanned_records(e, d, &k->keys, now_ms);
+    d->out.len = begun;
+    return parking_end_task_probe(&p);
 }
 
 /* Returns the next vShard with a pending scan, or ND_VSHARDS if there is none. */
@@ -612,7 +645,8 @@ static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
     const uint32_t vshard = d->uncopied ? e->vshard_last + 1 - d->uncopied
                             : d->cursor ? d->scanning
                                         : next_vshard_to_scan(d);
-    if (vshard == ND_VSHARDS || !nd_store_scan_is_cached(e->store, vshard, d->cursor, SCAN_ROWS, &d->wait))
+    if (vshard == ND_VSHARDS || d->fetch.waits ||
+        !nd_store_scan_is_cached(e->store, vshard, d->cursor, SCAN_ROWS, &d->wait))
         return 0;
     if (d->uncopied)
         d->scanning = vshard;
@@ -624,21 +658,17 @@ static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
         nd_store_fence_state(e->store, d->scanning) == ND_FENCE_LOADING || (d->uncopied && !has_rows_to_copy(d));
     if (skips)
         d->cursor = 0;
+    const uint64_t from = d->cursor;
     const int looked =
         skips ? 0 : nd_store_scan(e->store, d->scanning, &d->cursor, SCAN_ROWS, now_ms, collect_indexed_key, &k);
     store_failed(e, looked);
-    for (size_t at = 0; at < k.keys.len;) {
-        const nd_arg key = {k.keys.p + at + 4, get32(k.keys.p + at)};
-        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
-             i = filter_graph_key_match(d, d->prefixes[i].parent, &key)) {
-            const size_t begun = d->out.len;
-            if (!is_scanning_for(d, d->indexes[d->prefixes[i].place]))
-                continue;
-            append_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
-            put16(d->out.p + begun + 6, (uint16_t)(d->scanning | RECORD_SCANNED));
-        }
-        at += 4 + key.len;
+    if (fetch_large_rows(e, d, &k, now_ms)) {
+        free(k.keys.p);
+        d->cursor = from;
+        return 0;
     }
+    d->fetch = (fetch_progress){0};
+    append_scanned_records(e, d, &k.keys, now_ms);
     free(k.keys.p);
     if (d->cursor == 0 && d->uncopied)
         d->uncopied--;
@@ -655,7 +685,10 @@ void nd_engine_feed_start_copy(nd_engine *e, uint32_t of)
 
 bool nd_engine_feed_is_copying(const nd_engine *e, uint32_t of) { return e->feed[of].uncopied != 0; }
 
-bool nd_engine_feed_awaits_disk(const nd_engine *e, uint32_t of) { return e->feed[of].wait.page != 0; }
+bool nd_engine_feed_awaits_disk(const nd_engine *e, uint32_t of)
+{
+    return e->feed[of].wait.page != 0 || e->feed[of].fetch.waits;
+}
 
 /* ---- handing records to Python ---- */
 

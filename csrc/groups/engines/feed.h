@@ -8,6 +8,7 @@
  */
 #ifndef ND_FEED_H
 #define ND_FEED_H
+#include "engine/dest.h"
 #include "engine/engine.h"
 #include "store/page_cache.h"
 
@@ -74,7 +75,8 @@ typedef struct feed {
     uint32_t uncopied; /* the number of vShards that a copy has left, which are the worker's last */
     uint64_t cursor;
     nd_page_wait wait;
-    bool sees_graphs; /* the feed's indexes may cover the internal keys that store graphs */
+    fetch_progress fetch; /* for the large rows of the scan's next step */
+    bool sees_graphs;     /* the feed's indexes may cover the internal keys that store graphs */
 } feed;
 
 static inline bool feed_is_active(const nd_engine *e)

@@ -23,6 +23,8 @@
 /* How many pages of deleted collections to prefetch for garbage collection: enough for three of the log entries that
  * free them, as several such entries may be in flight at once. */
 #define ORPHAN_PAGES 768
+#define LEAF_VALUE_BYTES 1900 /* LMDB may keep a larger value outside its leaf */
+#define DUMP_ROUNDS 12        /* enough for the ranges, the rows and their trees */
 #define REPLY_KEEP 65536
 #define ARGS_ON_STACK 16
 
@@ -160,9 +162,12 @@ static void probe_keyed_command(const probe *p, const nd_cmdrow *row, const nd_a
     uint32_t vshard = ND_VSHARD_NONE, paged = 0;
     uint8_t type = 0;
     bool several = false;
+    const bool drops_values = (row->flags & ND_CMD_SPLIT) && (row->flags & ND_CMD_WRITE); /* such as DEL and MSET */
     for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         const uint32_t of_key = nd_vshard_of_key(&argv[k]);
         const uint8_t found = prefetch_row(p, of_key, &argv[k]);
+        if (found && found != ND_TYPE_COLD && drops_values)
+            dry_run(p, p->e->delete_row, of_key, (nd_arg[]){argv[0], argv[k]}, 2);
         several |= (n > 0 && of_key != vshard) || argv[k].len > ND_KEY_BYTES_MAX;
         vshard = of_key;
         paged = found && !type ? k : paged;
@@ -303,13 +308,71 @@ static bool group_may_read_from_disk(const probe *p, uint32_t vshard)
     return false;
 }
 
-/* Fetches the rows for one part of a dump. A dry run would find only a few in each round. */
-static void probe_dump_part(const probe *p, const nd_arg *argv)
+/* ---- walks ---- */
+
+bool probe_row_exceeds_leaf(const nd_row *row) { return row->len > LEAF_VALUE_BYTES || cmd_row_has_pages(row); }
+
+typedef struct dump_part {
+    bytes large_keys; /* {u32 length, key} */
+    uint64_t size;
+    uint32_t paged, rows_beyond; /* rows_beyond: those after a limit was reached */
+} dump_part;
+
+static void collect_large_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
+    dump_part *part = ctx;
+    part->rows_beyond += part->size >= ND_RECORDS_PART_BYTES || part->paged >= ND_RECORDS_PART_PAGED;
+    if (part->rows_beyond >= ND_RECORDS_STEP_ROWS || !cmd_records_include_type(row->type))
+        return;
+    part->size += row->len;
+    part->paged += cmd_row_has_pages(row);
+    if (probe_row_exceeds_leaf(row)) {
+        bytes_add(&part->large_keys, &key->len, 4);
+        bytes_add(&part->large_keys, key->ptr, key->len);
+    }
+}
+
+/* Fetches the rows for one part of a dump, and then their large values and pages. A dry run would find only a few in each
+ * round. */
+static void probe_dump_part(const probe *p, const group *g, const nd_arg *argv)
+{
+    nd_store *s = p->e->store;
     uint64_t vshard, cursor;
-    if (p->progress->rounds == 0 && nd_parse_u64(argv[1].ptr, argv[1].len, &vshard) && vshard < ND_VSHARDS &&
-        nd_parse_u64(argv[2].ptr, argv[2].len, &cursor))
-        nd_store_defer_scan(p->e->store, (uint32_t)vshard, cursor, ND_RECORDS_PART_ROWS);
+    if (p->progress->rounds >= DUMP_ROUNDS || !nd_parse_u64(argv[1].ptr, argv[1].len, &vshard) || vshard < g->first ||
+        !nd_parse_u64(argv[2].ptr, argv[2].len, &cursor))
+        return;
+    dump_part part = {0};
+    for (int left = ND_RECORDS_PART_ROWS; left > 0 && !part.rows_beyond && vshard <= g->last; vshard++) {
+        part.large_keys.len = 0;
+        const int rows = nd_store_scan(s, (uint32_t)vshard, &cursor, (uint32_t)left,
+                                       (int64_t)(p->progress->stamp >> 16), collect_large_key, &part);
+        if (rows < 0)
+            break;
+        left -= rows > (int)ND_RECORDS_STEP_ROWS ? rows : (int)ND_RECORDS_STEP_ROWS;
+        for (size_t at = 0; at < part.large_keys.len;) {
+            const nd_arg key = {part.large_keys.p + at + 4, get32(part.large_keys.p + at)};
+            nd_coll h;
+            int failure = 0;
+            if (nd_coll_open_paged(&h, s, (uint32_t)vshard, &key, &failure)) /* this reads a row of any type */
+                nd_coll_visit(&h);
+            at += 4 + key.len;
+        }
+    }
+    free(part.large_keys.p);
+}
+
+/* Fetches a whole vShard if a flush must look for the database's keys among other rows. */
+static void probe_flush(const probe *p, uint32_t vshard, const nd_arg *database)
+{
+    nd_store *s = p->e->store;
+    uint64_t db, expiring;
+    if (p->progress->rounds || !may_read_from_disk(p, vshard) || !nd_parse_u64(database->ptr, database->len, &db) ||
+        db >= ND_DATABASES)
+        return;
+    const uint64_t own = nd_store_db_key_count(s, vshard, (uint32_t)db, &expiring),
+                   all = nd_store_count(s, vshard) + nd_store_saved_reply_count(s, vshard);
+    if (own > 0 && own < all)
+        nd_store_defer_scan(s, vshard, 0, all < INT32_MAX ? (uint32_t)all : INT32_MAX);
 }
 
 void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
@@ -330,7 +393,12 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
         probe_numbered_pages(p, &argv[1], &argv[2]);
     } else if (row->fn == cmd_nd_records) {
         if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
-            probe_dump_part(p, argv);
+            probe_dump_part(p, vshard_group(p->e, vshard), argv);
+    } else if (row == p->e->empty_row) {
+        for (uint32_t i = 1; i + 1 < argc; i++)
+            probe_flush(p, nd_vshard_of_key(&argv[i]), &argv[argc - 1]);
+    } else if (row->fn == cmd_nd_dropdb) {
+        probe_flush(p, vshard, &argv[1]);
     } else if (row->fn == cmd_nd_dropkeys) {
         for (uint32_t i = 1; i < argc; i++)
             (void)prefetch_row(p, vshard, &argv[i]);
