@@ -13,6 +13,7 @@ import lmdb
 import pytest
 
 from nodedb_node.errors import StartError
+from nodedb_node.lmdb_format import create_empty_file
 from nodedb_node.multiraft.snapshot.spools import clear_group
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.move import VShardSnapshot, copy_vshard
@@ -20,7 +21,7 @@ from nodedb_node.native.scrub import lacks_checksums, scrub_vshard
 from nodedb_node.native.store import DAMAGED, GroupCut, Store, StoreDamaged
 from nodedb_node.rpc.orders import Scrub
 from tests.seeds import run_seed
-from tests.storage.rows import checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
+from tests.storage.rows import BOTH_PAGE_SIZES, checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
 from tools.support.damage import flip, flip_bit, list_row_locations, overwrite, zero_page
 from tools.support.node import wait_for
 from workers.shard.rebuild import rebuild_store, store_path
@@ -43,8 +44,10 @@ def create(path: Path, checksums: bool = True) -> Path:
     return path
 
 
-@pytest.fixture
-def path(tmp_path: Path) -> Path:
+@pytest.fixture(params=BOTH_PAGE_SIZES)
+def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    (tmp_path / "store").mkdir()
+    create_empty_file(str(tmp_path / "store"), request.param)
     return create(tmp_path / "store")
 
 
