@@ -6,6 +6,7 @@ kill -9, so that rows are in the store and in the log.
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import redis
@@ -13,6 +14,7 @@ import redis
 from tests.old_data import unpack
 from tests.process.node import PATIENT, Node
 from tests.process.test_postgresql import connected, rows
+from tools.support import trial
 from tools.support.cluster import run_verb
 
 pytestmark = pytest.mark.process
@@ -166,6 +168,24 @@ def test_data_of_version_0_6_opens_whole_and_goes_on(tmp_path: Path, source: str
                 run("SQL", f"UPDATE people SET {change} WHERE id = 1")
         run("SQL", "DELETE FROM people WHERE name = 'Bob'")
         assert run("SQL", "SELECT count(*) FROM pets")[1:] == [[0]]
+
+
+@pytest.mark.parametrize("source", ["directory", "backup"])
+def test_data_of_version_0_7_opens_whole_and_goes_on(tmp_path: Path, source: str) -> None:
+    """Apply level 11, with a journal and data of every engine. The log has a FLUSHDB that reads whole vShards."""
+    unpack("data-v8", tmp_path)
+    with Node(tmp_path, PATIENT, workers=2) as node:
+        if source == "backup":
+            shutil.rmtree(node.data_dir)
+            node.verb("restore", tmp_path / "backup")
+        client = node.start().client(decode_responses=True, protocol=2)
+        run = client.execute_command
+        trial.read_with_every_engine(SimpleNamespace(port=node.port, ask=run))
+        assert client.mget(f"account:{n}" for n in range(20)) == [str(n) for n in range(20)]
+        assert client.hgetall("renamed") == {f"f{n}": str(n) for n in range(500)}
+        assert (client.lpop("queue"), client.expiretime("lasting")) == ("7", 4102444800)
+        assert list(client.info("keyspace")) == ["db0"]
+        assert run("SQL", "SELECT tags[2] FROM visits WHERE stay > interval '1 hour'")[1:] == [["b"]]
 
 
 @pytest.mark.parametrize("version", ["0.6", "0.7"])
