@@ -69,6 +69,10 @@ class SessionManager:
         if certified is not None and key is not None and self._is_known(certified, key):
             self._refuse_session(session, Refusal(CloseReason.GOODBYE, "this node is known"))
             return
+        if key is not None and self._registry.active(key) is not None:
+            # A greeting could replace the peer's connection, and so fail the commands that are under way on it.
+            self._refuse_session(session, Refusal(CloseReason.GOODBYE, "the lane has a session by now"))
+            return
         self.by_link[link] = session
         self._schedule.wake_at(now + GREETING_US)
         if key is not None:

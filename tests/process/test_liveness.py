@@ -17,7 +17,7 @@ from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_contex
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
 from nodedb_node.transport.credentials.files import CredentialFiles
 from tests.process.cluster import EQUAL
-from tests.process.node import BUSY_MACHINE, retried, wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
@@ -168,7 +168,7 @@ def test_a_cluster_forms_and_heals_without_udp_and_returns_to_it(tmp_path, own_n
     run("iptables", "-A", *rule)
     try:
         found.up()
-        assert retried(lambda: found.node(2).client().mset({f"key:{n}": "x" * 50_000 for n in range(20)}))
+        assert found.node(2).client().mset({f"key:{n}": "x" * 50_000 for n in range(20)})
         found.wipe(3)
         found.spawn(3)
         wait_for(lambda: "replica caught up" in found.log_of(3) and not found.missing(), "the refill", WAIT_S)

@@ -68,6 +68,23 @@ def test_a_peer_that_connected_and_left_during_a_dial_is_redialled() -> None:
     stage.run(lambda: alice.transport.lanes()[0].dials > 1)
 
 
+@pytest.mark.parametrize("nodes", [(ALICE, BOB), (BOB, ALICE)])
+def test_a_late_dial_leaves_the_session_in_use_alone(nodes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When a blocked path opens, the retransmissions of two dials arrive far apart."""
+    stage, held = SimStage(), list[Any]()
+    slow, fast = map(stage.start, nodes)
+    with monkeypatch.context() as patch:
+        patch.setattr(slow.links, "dial", lambda *arguments: held.append(arguments))
+        slow.transport.add_peer(nodes[1], CONTROL, fast.address)
+        fast.transport.add_peer(nodes[0], CONTROL, slow.address)
+        stage.run(lambda: is_connected(slow, nodes[1]) and is_connected(fast, nodes[0]))
+    link = slow.transport.link_of(nodes[1], CONTROL)
+    slow.links.dial(*held[0])
+    stage.run(lambda: not slow.transport.dialler.pending)
+    assert slow.transport.link_of(nodes[1], CONTROL) == link
+    assert slow.handlers.events == [PeerUp(nodes[1], CONTROL, 1)]
+
+
 # Proves: N28
 @pytest.mark.parametrize("generation", [1, 2])
 def test_a_copy_never_displaces_a_live_original_and_is_told_why(generation: int) -> None:
