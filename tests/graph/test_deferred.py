@@ -1,8 +1,11 @@
 """Ghosts and range indexes that are filled in steps: what queries see meanwhile, and what is left afterwards."""
 
+import numpy as np
 import pytest
 
+from tests.graph.memory import Process
 from tests.graph.session import Session
+from tests.graph.test_partitioning import partitioned
 from workers.engines.graph.model import Constraint, EntityKind, GraphError, Index, IndexKind
 from workers.engines.graph.storage import ghosts, layout
 from workers.engines.graph.storage.graph import StoredGraph
@@ -48,6 +51,23 @@ def test_the_deleting_query_knows_that_the_edges_are_gone(graph):
     assert (anchor(graph).ghosts, anchor(graph).edges) == (0, 602)
     graph("MATCH (h:Hub)-[e]->() DELETE h DELETE e")
     assert (anchor(graph).ghosts, anchor(graph).edges) == (1, 300)
+
+
+def test_a_ghost_does_not_make_a_hop_read_all_edges_of_another_node(graph):
+    graph.process.write(lambda stored: stored.load_edges("FAN", np.tile([2, 3], (20_000, 1)), None))
+    graph("MATCH (h:Hub) DELETE h")
+    graph.process = Process(graph.process.rows)
+    assert graph.value("MATCH (p)-[:FAN]->(q) WHERE id(p) = 2 RETURN id(q) LIMIT 1") == 3
+    assert anchor(graph).ghosts and graph.process.store.cells_read < 40
+
+
+def test_a_partitioned_copy_has_no_ghosts_and_complete_indexes(graph):
+    graph("MATCH (h:Hub) WHERE id(h) = 0 DELETE h")
+    declare(graph)
+    copy, split = partitioned(graph)
+    assert (anchor(graph).ghosts, anchor(graph).unfilled_indexes) == (1, 1)
+    assert (anchor(copy).ghosts, anchor(copy).unfilled_indexes, split.edges) == (0, 0, 300)
+    assert copy("MATCH (p:P)-[e]-() WHERE p.k > 299 RETURN type(e), e.w") == [("S", 300)]
 
 
 def test_indexed_edges_are_deleted_at_once(graph):

@@ -88,6 +88,9 @@ class Graph(Protocol):
     def degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
         """Returns each node's number of edges of any type. It reads the edges only while there are ghosts."""
 
+    def stored_degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
+        """As `degrees`, but includes the edges of ghosts, and so never reads the edges."""
+
     def count_edges(self, type_name: str | None) -> int: ...
 
     def edges_by_id(self, ids: Sequence[int]) -> list[Edge | None]:

@@ -45,8 +45,8 @@ class EdgeReader(NamedTuple):
                 )
 
     def high_degree_nodes(self, nodes: Sequence[int], edges_max: int) -> dict[int, int]:
-        """Returns the nodes with more than `edges_max` edges of any type, each with its degree."""
-        degrees = map(sum, zip(*[self.graph.degrees(nodes, way) for way in self.directions], strict=True))
+        """Returns the nodes with more than `edges_max` stored edges of any type, each with their number."""
+        degrees = map(sum, zip(*[self.graph.stored_degrees(nodes, way) for way in self.directions], strict=True))
         return {node: degree for node, degree in zip(nodes, degrees, strict=True) if degree > edges_max}
 
     def neighbours(self, nodes: Iterable[int]) -> Mapping[int, Sequence[int]]:

@@ -195,7 +195,7 @@ class StoredGraph(GraphWriter):
             end += PART_NODES - end % PART_NODES
         count = FILL_STEP
         if not of_nodes:
-            totals = np.cumsum(self._stored_degrees(nodes[:count], Direction.OUT))
+            totals = np.cumsum(self.stored_degrees(nodes[:count], Direction.OUT))
             count = max(1, int(np.searchsorted(totals, FILL_STEP, "right")))
         if count < len(nodes):
             nodes, end = nodes[:count], nodes[count]

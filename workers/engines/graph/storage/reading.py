@@ -191,13 +191,12 @@ class GraphReader:
 
     def degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
         if not self._counters.ghosts:
-            return self._stored_degrees(nodes, direction)
+            return self.stored_degrees(nodes, direction)
         distinct = list(dict.fromkeys(nodes))
         sizes = dict(zip(distinct, map(len, self._read_edge_lists(distinct, direction, None)), strict=True))
         return [sizes[node] // lists.SIZE for node in nodes]
 
-    def _stored_degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
-        """The lengths of the nodes' lists, including the edges of ghosts."""
+    def stored_degrees(self, nodes: Sequence[int], direction: Direction) -> list[int]:
         side = OUT if direction is Direction.OUT else IN
         return list(map(lists.entry_count, self._changes.get_many([cell_of(side, node) for node in nodes])))
 

@@ -374,7 +374,7 @@ class GraphWriter(GraphReader):
         """Hides the edges of those nodes that have many, unless an index or a constraint covers one of the edges."""
         schema, counters = self.schema, self._counters
         covered = {*schema.range_indexes_by_scope, *schema.search_indexes_by_scope, *schema.constrained_scopes}
-        for node, *degrees in zip(nodes, *(self._stored_degrees(nodes, way) for way in Direction), strict=True):
+        for node, *degrees in zip(nodes, *(self.stored_degrees(nodes, way) for way in Direction), strict=True):
             if sum(degrees) < ghosts.EDGES_MIN or len(counters.ghosts) >= ghosts.GHOSTS_MAX:
                 continue
             self._check_deadline()
