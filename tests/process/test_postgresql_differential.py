@@ -211,6 +211,18 @@ def test_rows_times_and_sets_mean_the_same(servers: list[str]) -> None:
     assert differences(servers, listed(MEANINGS), "-c TimeZone=Europe/Berlin") == {}
 
 
+def test_the_unnamed_columns_of_subqueries_have_the_same_names(servers: list[str]) -> None:
+    with psycopg.connect(servers[0], autocommit=True) as real, psycopg.connect(servers[1], autocommit=True) as node:
+        for text in (
+            "SELECT * FROM (SELECT n + 1, n, 'a', n * 2 FROM a) AS s",
+            "WITH s AS (SELECT 1 UNION SELECT 2) SELECT 0, s.*, 3 AS z FROM s",
+            "SELECT * FROM (SELECT 1, 2) AS s (a), (SELECT * FROM (SELECT 3, 4) AS u) AS v",
+            "SELECT (SELECT 1), (SELECT 1)::text, (SELECT 1::bigint)",
+        ):
+            wanted, got = ([column.name for column in one.execute(text).description or ()] for one in (real, node))
+            assert got == wanted, text
+
+
 def test_what_would_have_another_meaning_is_refused(servers: list[str]) -> None:
     with psycopg.connect(servers[1], autocommit=True) as node:
         for text in (

@@ -629,3 +629,9 @@ def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):
     assert state(client, "UPDATE t SET n = 0.0000000000000001") == "0A000"
     with pytest.raises(redis.ResponseError, match="rounding is not supported"):
         keys.execute_command("SQL", "UPDATE t SET n = 0.3333333333333333")
+
+
+def test_a_check_keeps_the_json_paths_that_earlier_releases_stored(client):
+    client.execute("""CREATE TABLE t (doc jsonb CHECK (doc ->> '$.a' = '1')); INSERT INTO t VALUES ('{"a": 1}')""")
+    assert state(client, """INSERT INTO t VALUES ('{"a": 2}')""") == "23514"
+    assert rows(client, "SELECT doc ->> '$.a' FROM t") == [(None,)]

@@ -15,3 +15,26 @@ SELECT extract(day FROM made) * interval '1 hour', made + extract(dow FROM made)
 SELECT regr_slope(f, id), var_samp(f), corr(f, 1), string_agg(hex, ',' ORDER BY id) FROM notes WHERE id > 0
 SELECT code = ANY('{"a  "}'), array_to_string(ARRAY[n > 0], ','), array_to_string((SELECT array_agg(f ORDER BY f) FROM notes), ',') FROM notes ORDER BY id
 DROP TABLE notes
+SELECT 1 AS x, 2 AS x ORDER BY x
+SELECT 1 AS x, 1 AS x ORDER BY x
+SELECT 1 AS x, 2 AS x UNION SELECT 3, 4 ORDER BY x
+CREATE TABLE twins (id int PRIMARY KEY, n int, doc jsonb, plain json)
+INSERT INTO twins VALUES (1, 2, '{"$": 1, "$.a": 2, "$[0]": 3, "a": 4}', '{"$": 1, "$.a": 2, "/a": 3, "a": 4}'), (2, 1, '{"a": 5}', '[6]')
+SELECT id, n AS id FROM twins WHERE id IN (1, 2) ORDER BY id
+SELECT a.id, b.id FROM twins a JOIN twins b ON a.n = b.id ORDER BY id
+SELECT a.id, b.id FROM twins a JOIN twins b ON a.n = b.id ORDER BY b.id
+SELECT *, n AS id FROM twins ORDER BY id
+SELECT *, id, twins.id, id::int FROM twins ORDER BY id
+SELECT id, id::text FROM twins ORDER BY id
+SELECT max(id), max(n) FROM twins ORDER BY max
+SELECT max(id) AS m, MAX(twins.id) AS m FROM twins ORDER BY m
+SELECT DISTINCT ON (id) id, n AS id FROM twins
+SELECT id, b.id FROM twins a RIGHT JOIN twins b USING (id) ORDER BY id
+SELECT * FROM (SELECT id + 1, n, 'a', n * 2 FROM twins) AS s ORDER BY 1
+SELECT "?column?", row_to_json(s) FROM (SELECT id + 1 FROM twins) AS s ORDER BY 1
+WITH s AS (SELECT 1 UNION SELECT 2) SELECT 0, s.*, 3 AS z FROM s ORDER BY 2
+SELECT * FROM (SELECT 1, 2) AS s (a), (SELECT * FROM (SELECT 3, 4) AS u) AS v
+SELECT (SELECT 1), (SELECT 1)::text, (SELECT 1::bigint)
+SELECT doc -> '$', doc ->> '$.a', doc -> '$[0]', plain ->> '$', plain -> '$.a', plain ->> '$[0]', plain ->> '/a' FROM twins ORDER BY id
+SELECT json_extract_path(plain, '$.a'), json_extract_path_text(plain, '/a'), jsonb_extract_path(doc, '$') FROM twins ORDER BY id
+DROP TABLE twins

@@ -35,6 +35,7 @@ from workers.engines.sql.parse.syntax_tree import (
     subquery_node,
 )
 from workers.engines.sql.rewrite import table_functions
+from workers.engines.sql.rewrite.ambiguity import check_sort_names, result_sources
 from workers.engines.sql.rewrite.binder import (
     BOUND,
     Binder,
@@ -106,7 +107,8 @@ class Rewriter:
     def __init__(self, cursor: duckdb.DuckDBPyConnection, context: QueryContext, now: Node) -> None:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
-        self._type_of, self.calls = self._binder.type_of, CallRewriter(self._binder, context.enums)
+        self._type_of = self._binder.type_of
+        self.calls = CallRewriter(self._binder, context.enums, not (context.is_strict or context.is_catalog))
         self._now = now
         self._root: Node | None = None
 
@@ -124,7 +126,7 @@ class Rewriter:
     def bind_query(self, query: Node, scope: Scope) -> Columns:
         for cte in query["cte_map"]["map"]:
             scope = scope.with_cte(
-                cte["key"], self.bind_query(cte["value"]["query_node"], scope), cte["value"]["aliases"]
+                cte["key"], self._bind_as_table(cte["value"]["query_node"], scope), cte["value"]["aliases"]
             )
         if query["type"] == "SELECT_NODE":
             columns = self._bind_select(query, scope)
@@ -141,6 +143,13 @@ class Rewriter:
         rewrite_sort_keys(query, self._type_of, columns)
         return columns
 
+    def _bind_as_table(self, query: Node, scope: Scope) -> Columns:
+        """Binds a query of FROM or WITH. duckdb would name its unnamed columns after their expressions."""
+        for item in _naming_items(query):
+            if not item["alias"] and _default_column_name(item) == UNNAMED and not _may_be_several_columns(item):
+                item["alias"] = UNNAMED
+        return self.bind_query(query, scope)
+
     def _bind_select(self, query: Node, scope: Scope) -> Columns:
         if query["group_sets"]:
             add_dependent_columns(
@@ -152,9 +161,13 @@ class Rewriter:
             expand_stars(query, relations)
         names = [one["alias"] or _default_column_name(one) for one in items]
         forms, counts = [(one["class"], one.get("function_name")) for one in items], Counter(names)
+        is_translated = self._context.is_catalog and any(one.is_table for one in relations)  # not the client's names
+        sources = [] if is_translated else result_sources(items, names, relations, _bare_names(_sort_keys(query)))
         table_functions.expand_series(items)
         self._bind_parts(query | {"cte_map": None, "from_table": None}, scope.with_relations(relations))
-        is_inner, keys = query is not self._root, _bare_key_names(query)
+        check_sort_names((name, (source, self._type_of(item))) for name, source, item in sources)
+        is_inner = query is not self._root
+        keys = {*map(fold_case, _bare_names([*_sort_keys(query), *query["group_expressions"]]))}
         outer = {fold_case(name) for one in scope.relations for name, _ in one.columns}
         for item, name, form in zip(items, names, forms, strict=True):
             # duckdb finds a result column only by an alias. An alias would hide a column of an outer query, though,
@@ -169,6 +182,8 @@ class Rewriter:
     def _bind_set_operation(self, query: Node, scope: Scope) -> Columns:
         parts = [self.bind_query(one, scope) for one in query["children"]]
         self._bind_parts({"modifiers": query["modifiers"]}, scope.with_relations([Relation("", parts[0])]))
+        sorted_by = _bare_names(_sort_keys(query))
+        check_sort_names((name, place) for place, (name, _) in enumerate(parts[0]) if name in sorted_by)
         if "BY_NAME" in query["setop_type"] or len({*map(len, parts)}) > 1:
             return ()
         kinds = [[kind for _, kind in same] for same in zip(*parts, strict=True)]
@@ -207,7 +222,7 @@ class Rewriter:
             case "BASE_TABLE":
                 columns = self._binder.table_columns(name, scope)
             case "SUBQUERY":
-                columns = self.bind_query(source["subquery"]["node"], scope)
+                columns = self._bind_as_table(source["subquery"]["node"], scope)
             case "EXPRESSION_LIST":
                 self._bind_parts(source, scope)
                 kinds = map(self.calls.unify, zip(*source["values"], strict=False))
@@ -389,18 +404,30 @@ def _cast_columns(query: Node, kinds: list[T], cast: Callable[[Node, T], Node]) 
 def column_names(tree: Node) -> tuple[list[str], list[str]]:
     """PostgreSQL's names for the result's columns before the first star and after the last one. An empty name means
     that duckdb's is right."""
-    while tree["type"] == "SET_OPERATION_NODE":
-        tree = tree["children"][0]
-    items = tree.get("select_list", [])
+    items = _naming_items(tree)
     names = [item["alias"] or _default_column_name(item) for item in items]
     stars = [place for place, item in enumerate(items) if item["class"] == "STAR"]
     return (names[: stars[0]], names[stars[-1] + 1 :]) if stars else (names, [])
 
 
-def _bare_key_names(query: Node) -> set[str]:
+def _naming_items(query: Node) -> list[Node]:
+    """The select list that gives a query's columns their names."""
+    while query["type"] in ("SET_OPERATION_NODE", "RECURSIVE_CTE_NODE"):
+        query = query["children"][0] if query["type"] == "SET_OPERATION_NODE" else query["left"]
+    return list(query.get("select_list", ()))
+
+
+def _may_be_several_columns(item: Node) -> bool:
+    return item["class"] == "STAR" or any(one.get("columns") for one in find_expressions(item, "STAR"))
+
+
+def _sort_keys(query: Node) -> list[Node]:
+    return [*child_expressions({"modifiers": query["modifiers"]})]
+
+
+def _bare_names(keys: list[Node]) -> set[str]:
     """The names that are whole keys of ORDER BY, DISTINCT ON or GROUP BY, and so may mean result columns."""
-    keys = [*child_expressions({"modifiers": query["modifiers"]}), *query["group_expressions"]]
-    return {fold_case(one["column_names"][0]) for one in keys if len(one.get("column_names", ())) == 1}
+    return {one["column_names"][0] for one in keys if len(one.get("column_names", ())) == 1}
 
 
 def _default_column_name(node: Node) -> str:
@@ -430,5 +457,5 @@ def _inherited_name(node: Node) -> str:
             return "exists"
         case {"subquery_type": "SCALAR", "subquery": {"node": {"select_list": [item]}}}:
             is_array = item["class"] == "CASE" and not item.get("query_location_length")  # the parser's ARRAY(SELECT …)
-            return "array" if is_array else item["alias"] or _inherited_name(item)
+            return "array" if is_array else item["alias"] or _default_column_name(item)
     return OPERATOR_NAMES.get(node["type"], "")

@@ -35,7 +35,7 @@ from workers.engines.sql.parse.syntax_tree import (
     replace_node,
     string_node,
 )
-from workers.engines.sql.rewrite.postgres_semantics import QueryContext, Rewriter, column_names
+from workers.engines.sql.rewrite.postgres_semantics import UNNAMED, QueryContext, Rewriter, column_names
 from workers.engines.sql.rewrite.sql_type import (
     INET,
     JSONB,
@@ -97,6 +97,8 @@ def _declared_type(kind: SqlType, held: pa.DataType) -> pa.DataType | None:
 
 def default_column_name(name: str) -> str:
     """A column that is a function call is named after the function."""
+    if name.startswith(UNNAMED):  # duckdb numbers the equal names of a subquery
+        return UNNAMED
     call = CALL.match(name)
     return call[1].removesuffix("_star") if call else name
 
