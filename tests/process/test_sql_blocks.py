@@ -341,6 +341,13 @@ def test_changes_wait_for_an_open_writer_and_for_each_other(node, client, other,
     assert rows(other, "SELECT * FROM t WHERE n = -2") == [(2, -2, 7)]
 
 
+def test_a_reader_keeps_its_columns_by_access_share(client, other):
+    client.execute(NUMBERS.format(1))
+    client.execute("BEGIN; LOCK TABLE t IN ACCESS SHARE MODE")
+    assert_waits(other, "ALTER TABLE t DROP n")
+    assert rows(client, "SELECT n FROM t") == [(0,)]
+
+
 def test_writers_pass_a_concurrent_index_that_waits(node, client, other, pool):
     client.execute(NUMBERS.format(1))
     client.execute("BEGIN; INSERT INTO t VALUES (2, 0)")
@@ -378,6 +385,39 @@ def test_queries_use_the_committed_definition_while_a_block_only_adds(client, ot
     assert_waits(other, "SELECT * FROM p WHERE id = 1")
     client.execute("ROLLBACK TO s; COMMIT")
     assert rows(other, "SELECT * FROM p WHERE id = 1") == [(1, "a", 7)]
+
+
+# ---- CLIENT PAUSE ----
+
+
+@pytest.mark.parametrize(
+    ("mode", "held"),
+    [("WRITE", "CREATE TABLE p (id int)"), ("WRITE", "INSERT INTO t VALUES (9, 9)"), ("ALL", "SELECT sum(n) FROM t")],
+)
+def test_a_pause_holds_statements(client, other, keys, pool, mode, held):
+    client.execute(NUMBERS.format(1))
+    other.execute("SET statement_timeout = 300")
+    keys.execute_command("CLIENT", "PAUSE", 60_000, mode)
+    try:
+        if mode == "WRITE":
+            assert rows(client, "SELECT count(*) FROM t") == [(1,)]
+        waiting = pool.submit(client.execute, held)
+        assert state(other, held) == "57014" and not waiting.done()
+    finally:
+        keys.execute_command("CLIENT", "UNPAUSE")
+    waiting.result()
+
+
+def test_a_pause_holds_a_declaration_by_the_sql_command(node, client, other, keys, pool):
+    other.execute("SET statement_timeout = 300")
+    keys.execute_command("CLIENT", "PAUSE", 60_000, "WRITE")
+    try:
+        waiting = pool.submit(node.client().execute_command, "SQL", "CREATE TABLE t (n int) WITH (prefix = 't:')")
+        assert state(other, "DROP TABLE IF EXISTS p") == "57014" and not waiting.done()
+    finally:
+        keys.execute_command("CLIENT", "UNPAUSE")
+    waiting.result()
+    client.execute("DROP TABLE t")
 
 
 # ---- three nodes ----
@@ -446,7 +486,7 @@ def test_a_block_that_another_session_has_rolled_back_is_told_to_retry(tmp_path)
 
 @pytest.mark.cluster
 def test_a_writer_whose_lease_has_expired_cannot_commit_under_the_old_definition(tmp_path):
-    with three_nodes(tmp_path, SQL_PORT="1", CLIENTS_DEADLINE_MS="30000") as nodes:
+    with three_nodes(tmp_path, SQL_PORT="1") as nodes:
         leader = node_with_the_lock_table(nodes)
         paused = leader % 3 + 1
         with session_at(nodes, leader) as other, session_at(nodes, paused) as session:
@@ -454,10 +494,12 @@ def test_a_writer_whose_lease_has_expired_cannot_commit_under_the_old_definition
             session.execute("BEGIN; INSERT INTO t VALUES (1)")
             kill_sql_processes(nodes.pid(paused), signal.SIGSTOP)
             try:
-                again(lambda: other.execute("CREATE INDEX ON t (id)"))
+                other.execute("CREATE INDEX ON t (id)")
             finally:
                 kill_sql_processes(nodes.pid(paused), signal.SIGCONT)
-            assert state(session, "COMMIT") == "40001"
+            # The worker replaces a stopped process soon after its lease has ended, which closes the connection.
+            assert state(session, "COMMIT") == "40001" or session.closed
+            assert rows(other, "SELECT * FROM t WHERE id = 1") == rows(other, "CHECK TABLE t") == []
 
 
 # ---- writes beyond the limits of one transaction of the node ----

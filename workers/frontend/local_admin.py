@@ -101,6 +101,7 @@ class LocalAdmin:
         # maxmemory and its policy, each preceded by the time in ms when it was set; 0 = as configured
         self.memory = 0, self.live[live_settings.MAXMEMORY], 0, self.live[live_settings.POLICY]
         self._bound: Callable[[int, int], None] = lambda most, policy: None
+        self.on_pause: Callable[[int, int], None] = lambda what, until_us: None
         self.shared = dict[int, SharedDocument[Any]]()  # by the document's number
         self.defer: Callable[[requests.Request | Routed, int], None] = lambda question, number: None  # replies later
         self.check: Callable[[CheckCollections], CheckReply]  # set by the worker
@@ -334,6 +335,7 @@ class LocalAdmin:
             case requests.Unblock():
                 return self._unblock_client(question)
             case requests.Pause(what, until_us):
+                self.on_pause(what, until_us)
                 return self.engine.pause(what, until_us)
             case requests.ChangeSettings(values):
                 return self._change_settings(values)

@@ -447,6 +447,7 @@ class CommandDispatcher:
         self.sql.visible, self.sql.change, self.sql.may_write = tables.visible_tables, tables.change, tables.may_write
         self.sql.note_denial, self.sql.catch_up = tables.note_denial, self.indexes.require_latest
         self.sql.note_activity = self.timer.record_port_activity
+        self.local_admin.on_pause = self.sql.pause.set
         self.sql.is_mirror = lambda: host.mirror_source() is not None
         host.access.on_deleted.append(self.sql.user_deleted)
         host.access.on_changed.append(self.sql.user_changed)

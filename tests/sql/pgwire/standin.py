@@ -61,6 +61,9 @@ class Session:
     async def describe(self, text):
         return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
 
+    async def wait_while_paused(self, text):
+        """Nobody pauses it."""
+
     def set_isolation(self, isolation):
         """Its rows never change."""
 

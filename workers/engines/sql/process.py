@@ -20,6 +20,7 @@ from nodedb_node.async_client import AsyncConnection
 from nodedb_node.clocks.system import wall_ms
 from workers import resp
 from workers.engines.sql import paging, reply
+from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.database import to_redis_error, to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
@@ -96,6 +97,7 @@ class Process:
         )
         self.home = LocalProcess((begin.node, begin.worker), db, self.shelf, self.link)
         self.plans, self._rights = PlanCache(), RightsCache(begin.shared)
+        self._pause = SharedPause(begin.shared)
         self.fences = SchemaFenceCache(self.latest_definitions)
         self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
         self.versions = dict[int, int]()
@@ -127,6 +129,7 @@ class Process:
         encode = partial(reply.encode_result, version=asked.resp, bytes_max=asked.bytes_max)
         session.check_result = lambda result: encode(StatementResult("", result))
         try:
+            await session.wait_while_paused(asked.text, holds_reads=False)  # the client's own node has held those
             if parse(asked.text).verb in paging.VERBS:
                 return await self._cursors.run_statement(session, asked.user, asked.text, encode)
             answer = await session.run_statement(asked.text)
@@ -140,6 +143,9 @@ class Process:
             return resp.error(to_redis_error(error))
 
     # ---- what sessions ask ----
+
+    def pause_mode(self) -> int:
+        return self._pause.mode
 
     async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible:
         request = partial(self._call_worker, ListVisible(user, names, block), Visible)

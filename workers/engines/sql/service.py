@@ -20,6 +20,7 @@ from nodedb_node.native.feed import ChangeFeed
 from nodedb_node.native.metrics import IndexRow, publish_table_metrics
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from workers.acl.user import READ, WRITE, User
+from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.server import LockServer
@@ -112,6 +113,7 @@ class SqlService:
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
         self._change_counter = ChangeCounter()
         self.sidecar.shared = self._change_counter.fd
+        self.pause = SharedPause(self._change_counter.fd)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # the tables whose rows the process holds
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_table_metrics)

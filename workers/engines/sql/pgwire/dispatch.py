@@ -54,6 +54,7 @@ class Dispatcher:
         """Raises SqlError."""
         self._asked, self._busy = self._asked + 1, True
         try:
+            await self.session.wait_while_paused(text)
             if (advisory := AdvisoryQuery(text)).calls:
                 if advisory.setting:
                     self._settings.put(*advisory.setting)

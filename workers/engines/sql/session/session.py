@@ -12,9 +12,11 @@ from typing import TypeVar
 import pyarrow as pa
 from msgspec import msgpack
 
+from nodedb_node.native.clients import PAUSE_ALL, PAUSE_NONE, PAUSE_WRITES
 from workers.engines.sql.ddl.index_check import RESULT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.advisory import AdvisoryQuery
+from workers.engines.sql.locks.session_locks import STATEMENT_TIMEOUT
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
 from workers.engines.sql.parse.locking import has_locking_clause
@@ -42,6 +44,8 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
 }  # fmt: skip
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
 DEFINING = ("CREATE", "DROP", "ALTER", "REINDEX", "COMMENT", "DO")
+CHANGING = (*WRITES, *DEFINING, "TRUNCATE")
+PAUSE_POLL_S = 0.05
 OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
 MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "RECURSIVE", "MATERIALIZED", "CONSTRAINT", "EVENT")
 MISSING = dict.fromkeys(("TRIGGER", "RULE", "PROCEDURE", "FUNCTION"), "put the logic into the application")
@@ -66,6 +70,20 @@ class Session(SessionState):
         steps = len(self.transaction.steps)
         answer = await self._run_as_statement(partial(self._dispatch_statement, postgres.parse(text), parameters))
         return replace(answer, deferred=added) if (added := len(self.transaction.steps) - steps) else answer
+
+    async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
+        """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
+        if self.node.pause_mode() == PAUSE_NONE:
+            return
+        self.cancelled, writes = False, postgres.parse(text).verb in CHANGING
+        holding = (PAUSE_WRITES, PAUSE_ALL) if writes else (PAUSE_ALL,) if holds_reads else ()
+        try:
+            async with asyncio.timeout(self.timeout_ms / 1000 or None):
+                while self.node.pause_mode() in holding:
+                    await asyncio.sleep(PAUSE_POLL_S)
+                    self.check_cancelled()
+        except TimeoutError:
+            raise SqlError(*STATEMENT_TIMEOUT) from None
 
     async def _run_as_statement(self, work: Callable[[], Awaitable[T]]) -> T:
         self.cancelled = False
