@@ -1,9 +1,11 @@
 /* admission.c: see admission.h. */
 #include "clients/admission.h"
 
-#define QUEUE_MS 30        /* the time that admitted work should spend in queues */
-#define HALVING_LAG_MS 100 /* a CPU lag of this much halves the minimum */
-#define SMALL_BYTES 4096   /* a connection without work in flight never waits with a command up to this size */
+#define QUEUE_MS 30         /* the time that admitted work should spend in queues */
+#define HALVING_LAG_MS 100  /* a CPU lag of this much halves the minimum */
+#define SMALL_BYTES 4096    /* a connection without work in flight never waits with a command up to this size */
+#define RESERVE_BYTES 65536 /* nor with a larger one, while this reserve lasts */
+#define RESERVE_PART 4      /* the reserve gains one byte for so many that complete */
 
 static bool fits_share(const wait_state *w, const conn_waits *who, size_t cost)
 {
@@ -13,13 +15,20 @@ static bool fits_share(const wait_state *w, const conn_waits *who, size_t cost)
     return who->admitted + cost <= share || (!who->admitted && cost <= SMALL_BYTES);
 }
 
+static bool is_lone(const conn_waits *who) { return !who->admitted && !who->ticket; }
+
+static uint64_t reserve_used(const admission *a)
+{
+    return a->reserve_full_at > a->completed ? (a->reserve_full_at - a->completed) / RESERVE_PART : 0;
+}
+
 /* Many small commands could keep the limit reached for ever, so a turn also comes when that much has completed. */
 static bool is_turn_overdue(const admission *a) { return a->completed - a->completed_at_turn >= a->limit; }
 
 bool admission_request(wait_state *w, conn_waits *who, size_t cost)
 {
     admission *a = &w->admission;
-    if (fits_share(w, who, cost))
+    if (fits_share(w, who, cost) || (is_lone(who) && reserve_used(a) + cost <= RESERVE_BYTES))
         return true;
     if (who->has_turn && (a->bytes < a->limit || is_turn_overdue(a)))
         return true;
@@ -39,6 +48,9 @@ void admission_charge(nd_engine *e, conn *c)
         return;
     s->cost = (uint32_t)c->uncharged + (e->shared_n && !s->write ? c->reply_bytes : 0);
     s->is_alone = s->write && !a->bytes && s->cost <= SMALL_BYTES;
+    if (s->cost > SMALL_BYTES && s->write && is_lone(&c->wait) && admission_is_contended(e) &&
+        !fits_share(&e->waits, &c->wait, s->cost))
+        a->reserve_full_at = a->completed + RESERVE_PART * (reserve_used(a) + s->cost);
     wait_add_admitted(&e->waits, &c->wait, s->cost);
     if (c->wait.has_turn)
         a->completed_at_turn = a->completed;
@@ -69,6 +81,7 @@ void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes)
 void admission_resume_waiting(nd_engine *e)
 {
     admission *a = &e->waits.admission;
+    drain_rate_update(&a->drain, e->now_us, a->bytes, a->completed, a->latency_ms);
     uint64_t room = a->bytes < a->limit ? a->limit - a->bytes : is_turn_overdue(a);
     const conn_queue *queue = &e->waits.queues[WAIT_ADMISSION];
     if (__builtin_expect(!queue->n, 1) || !(room || a->eased))
@@ -104,5 +117,7 @@ void admission_update_limit(nd_engine *e)
     uint64_t least = e->cfg.admit_bytes_min * HALVING_LAG_MS / (HALVING_LAG_MS + e->waits.cpu_lag_ms);
     if (e->shared_n) /* the same replicas also get what the other nodes admit */
         least /= 2;
+    if (a->drain.bytes && a->drain.bytes < least)
+        least = a->drain.bytes;
     a->limit = applies ? least + a->measured : UINT64_MAX;
 }

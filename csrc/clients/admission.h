@@ -2,10 +2,12 @@
  *
  * A write counts from its dispatch to its reply, at the client's worker, and so do the commands behind it. The rate of
  * replies thus reflects whatever is slowest: a disk, a link, the coordinator or a CPU. The limit on work in flight is
- * a minimum plus what completes in a short time. Queues further on stay short, and need not refuse anything.
+ * a minimum plus what completes in a short time. Queues further on stay short, and need not refuse anything. The minimum
+ * leaves room for bursts, and shrinks where it would take long to drain (engine/drain_rate.h).
  *
  * A connection may always use an equal share of the limit, and send one small command. Beyond that, connections take
- * turns as room appears.
+ * turns as room appears. A round of turns can take seconds, so a part of the throughput is reserved for commands of
+ * medium size from connections with nothing in flight.
  *
  * A command that waits here has no deadline. So when admitted work stalls, the limit is lifted for a while: the waiting
  * commands then either run or get their errors, within the limits on memory (backpressure.h). While a worker

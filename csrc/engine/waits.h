@@ -6,6 +6,7 @@
  */
 #ifndef ND_WAITS_H
 #define ND_WAITS_H
+#include "engine/drain_rate.h"
 #include "engine/timeouts.h"
 
 enum wait_for {
@@ -39,6 +40,8 @@ typedef struct admission {
     uint64_t completed;    /* the cost of all completed work, of which the next two are earlier values */
     uint64_t completed_at_tick, completed_at_turn;
     uint64_t tick_us, tickets;
+    drain_rate drain;
+    uint64_t reserve_full_at; /* the value of `completed` at which the reserve for lone commands is full again */
     uint64_t lifted_until_us; /* the limit does not apply until then */
     uint32_t latency_ms;      /* how long a write takes that waits for no other */
     uint32_t active;          /* connections with work in flight */

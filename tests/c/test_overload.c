@@ -183,7 +183,7 @@ static void connections_share_a_short_queue(void)
     ND_ASSERT(nd_engine_pending_count(ws[0].engine) < 20);
     connect_all(ws, cs + 2, 2);
     say(&cs[2], "set", keys[0][2], "v", 1);
-    say(&cs[3], "set", keys[0][3], value, 30000); /* more than the limit */
+    say(&cs[3], "set", keys[0][3], value, 70000); /* more than the limit and the reserve */
     send_all(ws, &cs[2]);
     send_all(ws, &cs[3]);
     ND_ASSERT(rounds_to_write(ws, keys[0][2]) == 1 && key_exists(ws, keys[0][1]));

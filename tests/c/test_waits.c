@@ -41,6 +41,48 @@ static void a_turn_without_room_keeps_the_place(void)
     wait_check_invariants(&w);
 }
 
+static void a_lone_command_of_medium_size_passes_the_queue(void)
+{
+    wait_state w = {.admission.limit = 10000};
+    conn_waits busy = {0}, light = {0};
+    wait_add_admitted(&w, &busy, 100000);
+    ND_ASSERT(!admission_request(&w, &busy, 9000) && admission_request(&w, &light, 9000));
+    w.admission.reserve_full_at = 1000000;
+    ND_ASSERT(!admission_request(&w, &light, 9000));
+}
+
+#define MIB 1048576
+
+/* Sends rounds of all that is admitted through a disk, and returns their mean size. */
+static uint64_t run_rounds(drain_rate *d, uint64_t bytes_per_ms, uint64_t latency_ms, uint32_t rounds)
+{
+    const uint64_t before = d->completed;
+    for (uint32_t i = 0; i < rounds; i++) {
+        const uint64_t size = d->bytes && d->bytes < MIB ? d->bytes : MIB;
+        drain_rate_update(d, d->at_us, size, d->completed, 0);
+        drain_rate_update(d, d->at_us + 1000 * latency_ms + 1000 * size / bytes_per_ms, 0, d->completed + size, 0);
+    }
+    return (d->completed - before) / rounds;
+}
+
+static void the_minimum_follows_the_speed_of_the_disk(void)
+{
+    for (uint64_t bytes_per_ms = 500; bytes_per_ms <= 8000; bytes_per_ms *= 2) {
+        drain_rate d = {0};
+        run_rounds(&d, bytes_per_ms, 1, 8);
+        const uint64_t took_ms = run_rounds(&d, bytes_per_ms, 1, 100) / bytes_per_ms;
+        ND_ASSERT(took_ms > DRAIN_MS / 2 && took_ms < DRAIN_MS * 3 / 2);
+        run_rounds(&d, 100000, 1, 100);
+        ND_ASSERT(d.bytes >= MIB);
+    }
+}
+
+static void a_distant_disk_keeps_its_throughput(void)
+{
+    for (uint64_t latency_ms = 5; latency_ms < 2000; latency_ms += latency_ms / 4)
+        ND_ASSERT(run_rounds(&(drain_rate){0}, 1000000, latency_ms, 1000) > MIB * 2 / 3);
+}
+
 static void timeouts_keep_their_order(void)
 {
     for (uint32_t ms = 10; ms <= 600000; ms += 1 + ms / 100) { /* each derivation asserts the order */
@@ -53,6 +95,9 @@ int main(void)
 {
     queues_stay_consistent();
     a_turn_without_room_keeps_the_place();
+    a_lone_command_of_medium_size_passes_the_queue();
+    the_minimum_follows_the_speed_of_the_disk();
+    a_distant_disk_keeps_its_throughput();
     timeouts_keep_their_order();
     return 0;
 }
