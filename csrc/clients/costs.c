@@ -41,7 +41,48 @@ void costs_free(nd_engine *e)
 {
     for (uint32_t i = 0; i < ND_COST_ROWS; i++)
         free(e->costs->tables[ND_COST_KEYS][i].key);
+    free(e->costs->charges.p);
     free(e->costs);
+}
+
+/* ---- attempts ---- */
+
+typedef struct charge {
+    nd_cost *row;
+    uint64_t id, bytes;
+} charge;
+
+costs_attempt costs_begin_attempt(nd_engine *e)
+{
+    e->costs->attempts++;
+    return (costs_attempt){e->clients->slow_total, e->costs->charges.len};
+}
+
+static void note_charge(command_costs *all, nd_cost *row, const nd_cost *cost)
+{
+    if (all->attempts && cost->bytes)
+        bytes_add(&all->charges, &(charge){row, cost->id, cost->bytes}, sizeof(charge));
+}
+
+void costs_end_attempt(nd_engine *e, costs_attempt attempt, bool counts)
+{
+    command_costs *all = e->costs;
+    ND_ASSERT(all->attempts);
+    while (!counts && all->charges.len > attempt.charges_len) {
+        charge last;
+        all->charges.len -= sizeof last;
+        memcpy(&last, all->charges.p + all->charges.len, sizeof last);
+        if (last.row->id == last.id && last.row->bytes >= last.bytes) /* the row may have been replaced */
+            last.row->bytes -= last.bytes;
+    }
+    if (!counts) {
+        clients *k = e->clients;
+        const uint64_t logged = k->slow_total - attempt.slow_total;
+        k->slow_n -= logged < k->slow_n ? (uint32_t)logged : k->slow_n;
+        k->slow_total = attempt.slow_total;
+    }
+    if (--all->attempts == 0)
+        all->charges.len = 0;
 }
 
 /* ---- keys and clients ---- */
@@ -49,14 +90,15 @@ void costs_free(nd_engine *e)
 static uint64_t weight_of(const nd_cost *row) { return row->calls ? 1 + row->ns + row->bytes : 0; }
 
 /* Adds to the row with cost->id, which replaces the lightest of its set if it is new. Returns the row only then. */
-static nd_cost *add_to_table(nd_cost *table, const nd_cost *cost)
+static nd_cost *add_to_table(command_costs *all, uint32_t table, const nd_cost *cost)
 {
-    nd_cost *set = table + nd_mix64(cost->id) % (ND_COST_ROWS / WAYS) * WAYS, *lightest = set;
+    nd_cost *set = all->tables[table] + nd_mix64(cost->id) % (ND_COST_ROWS / WAYS) * WAYS, *lightest = set;
     for (nd_cost *row = set; row < set + WAYS; row++) {
         if (row->calls && row->id == cost->id) {
             row->calls += cost->calls;
             row->ns += cost->ns;
             row->bytes += cost->bytes;
+            note_charge(all, row, cost);
             return NULL;
         }
         lightest = weight_of(row) < weight_of(lightest) ? row : lightest;
@@ -64,6 +106,7 @@ static nd_cost *add_to_table(nd_cost *table, const nd_cost *cost)
     uint8_t *buffer = lightest->key;
     *lightest = *cost;
     lightest->key = buffer;
+    note_charge(all, lightest, cost);
     return lightest;
 }
 
@@ -76,7 +119,7 @@ static void charge_key(nd_engine *e, const nd_arg *key, uint32_t keys_n, nd_cost
     cost.id = nd_rowhash_key(name.ptr, name.len) + cost.db;
     cost.ns /= keys_n;
     cost.bytes /= keys_n;
-    nd_cost *row = add_to_table(e->costs->tables[ND_COST_KEYS], &cost);
+    nd_cost *row = add_to_table(e->costs, ND_COST_KEYS, &cost);
     if (!row)
         return;
     row->key = realloc(row->key, name.len + 1);
@@ -97,8 +140,16 @@ void costs_charge(nd_engine *e, uint32_t vshard, const nd_arg *keys, uint32_t ke
         charge_key(e, &keys[i], keys_n, cost);
     if (by && !(by->src & SRC_REMOTE) && !(by->conn & CONN_CALL)) {
         cost.id = (uint64_t)(by->src == SRC_LOCAL ? e->cfg.self : by->src - 1u) << 40 | by->gen;
-        add_to_table(all->tables[ND_COST_CLIENTS], &cost);
+        add_to_table(all, ND_COST_CLIENTS, &cost);
     }
+}
+
+uint64_t costs_argument_bytes(const nd_arg *argv, uint32_t argc)
+{
+    uint64_t size = 0;
+    for (uint32_t i = 0; i < argc; i++)
+        size += argv[i].len;
+    return size;
 }
 
 static void charge_run(nd_engine *e, const timed_run *run, uint32_t calls, uint64_t ns)
@@ -107,9 +158,8 @@ static void charge_run(nd_engine *e, const timed_run *run, uint32_t calls, uint6
     nd_cost cost = {.calls = calls, .ns = ns};
     if (e->costs->is_watched && !(row->flags & ND_CMD_INTERNAL)) {
         uint32_t keys_n = 0;
-        cost.bytes = calls * run->reply_bytes;
-        for (uint32_t i = 0; i < run->argc; i++)
-            cost.bytes += (uint64_t)calls * run->argv[i].len;
+        if (!e->costs->in_script && !e->costs->is_repeat)
+            cost.bytes = calls * (costs_argument_bytes(run->argv, run->argc) + run->reply_bytes);
         while (nd_cmdrow_has_keys(row) && nd_cmdrow_nth_key_index(row, run->argv, run->argc, keys_n))
             keys_n++;
         for (uint32_t i = 0; i < keys_n; i++)
@@ -150,7 +200,7 @@ void costs_record_command(nd_engine *e, const timed_run *run)
         turn_time_record(e, row, took_ns);
     else if (!e->clients->time_all) /* a fixed interval could meet the same key of a repeating pattern each time */
         all->skips[row->number] = all->skipped[row->number] = (uint8_t)(nd_mix64(++all->draws) % (2 * ratio - 1));
-    if (slowlog_wants(e, took_ns / 1000))
+    if (slowlog_wants(e, took_ns / 1000) && !all->is_repeat)
         slowlog_record(e, row, run->argv, run->argc, took_ns / 1000);
 }
 

@@ -3,6 +3,9 @@
  * Scripts, transactions and commands with the flag TIMED are always timed. Other commands are sampled at random
  * intervals, and each sample stands for its interval. Keys and clients are charged only while somebody watches, in
  * tables of a fixed size that keep the costliest. Python empties those at each tick.
+ *
+ * A command may run several times: in a script that is abandoned and repeated, and when the script's writes are applied.
+ * Each run costs time, but only one counts its bytes and can reach the slow log.
  */
 #ifndef ND_COSTS_H
 #define ND_COSTS_H
@@ -36,6 +39,10 @@ typedef struct command_costs {        /* one per worker */
     uint8_t skipped[ND_COMMAND_ROWS]; /* the value with which that count began */
     uint32_t ratio;                   /* 0 = ND_SAMPLE_RATIO */
     bool is_watched;
+    bool in_script;    /* the running commands have not crossed the network, so they count no bytes */
+    bool is_repeat;    /* the running commands count at another of their runs */
+    uint32_t attempts; /* how many are open */
+    bytes charges;     /* the bytes that open attempts have charged, as records of costs.c */
     uint64_t draws;
     uint64_t charged_ns, sidecar_ns;
     uint64_t sidecar_idle_ns; /* when the vector process last answered */
@@ -67,6 +74,17 @@ void costs_record_sidecar_query(nd_engine *e, const timed_run *run); /* of a sid
 
 /* Charges the current client, and the vShard unless it is ND_VSHARD_NONE. The keys share the cost equally. */
 void costs_charge(nd_engine *e, uint32_t vshard, const nd_arg *keys, uint32_t keys_n, nd_cost cost);
+uint64_t costs_argument_bytes(const nd_arg *argv, uint32_t argc);
+
+/* An attempt encloses runs that may have to be repeated. Attempts can nest, and must end before Python runs. */
+typedef struct costs_attempt {
+    uint64_t slow_total;
+    size_t charges_len;
+} costs_attempt;
+costs_attempt costs_begin_attempt(nd_engine *e);
+/* Unless the attempt `counts`, takes back its bytes and its entries in the slow log. */
+void costs_end_attempt(nd_engine *e, costs_attempt attempt, bool counts);
+
 void costs_time_next_runs(nd_engine *e); /* call when more runs must be timed than before */
 void costs_free(nd_engine *e);
 #endif

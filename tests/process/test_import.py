@@ -206,5 +206,6 @@ def test_a_standalone_port_answers_as_the_single_redis_did(redis_port: int, dump
             for line in lines.split(b","):
                 assert ours.run(*line.split()) == theirs.run(*line.split()), line
             assert ours.run(b"READONLY", b"100") == ours.run(b"READWRITE") == b"+OK\r\n"
+            assert b"non-cluster mode" in ours.run(*b"HOTKEYS START METRICS 1 NET SLOTS 1 5".split())
         with RawConnection(node.worker_ports[0]) as worker:
             assert b"cluster_state:ok" in worker.run(b"CLUSTER", b"INFO")

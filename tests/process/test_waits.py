@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from itertools import groupby
 
 import httpx
 import psycopg
@@ -163,6 +164,8 @@ def test_hotkeys(ask, watcher):
     start = "HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "COUNT", 2
     assert ask("HOTKEYS", "GET") is None and ask("HOTKEYS", "STOP") is None
     assert "between 1 and 64" in str(ask(*start, "COUNT", 0)) and "syntax" in str(ask(*start, "SLOTS", 2, 1))
+    assert "duplicate slot" in str(ask(*start, "SLOTS", 2, 1, 1))
+    assert "already specified" in str(ask(*start, "SLOTS", 1, 1, "SLOTS", 1, 2))
     ask(*start)
     assert "already in progress" in str(ask(*start)) and "stop tracking first" in str(ask("HOTKEYS", "RESET"))
     ask("SELECT", 3)
@@ -178,6 +181,38 @@ def test_hotkeys(ask, watcher):
     assert by_bytes(ask) == [b"b"]
     ask("HOTKEYS", "RESET")
     assert ask("HOTKEYS", "GET") is None
+
+
+VALUE = "v" * 10_000
+READ_ALL = "for _, key in ipairs(KEYS) do redis.call('GET', key) end "
+
+
+@pytest.mark.parametrize("keys", [["{a}1"], ["{b}1"], ["{a}1", "{b}1"]])
+@pytest.mark.parametrize("kind", ["reading script", "writing script", "transaction"])
+def test_a_command_counts_once_however_often_it_runs(ask, kind, keys):
+    ask("MSET", "{a}1", VALUE, "{b}1", VALUE)
+    ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    reads = [[b"GET", key.encode()] for key in keys]
+    for number in range(3):  # the node learns how to run a script
+        ask("SLOWLOG", "RESET")
+        ask("HOTKEYS", "START", "METRICS", 1, "NET")
+        if kind == "transaction":
+            for command in ["MULTI"], *reads, ["EXEC"]:
+                ask(*command)
+        elif kind == "reading script":
+            ask("EVAL", READ_ALL, len(keys), *keys, VALUE)
+        else:
+            ask("EVAL", READ_ALL + "redis.call('SET', KEYS[1], ARGV[1])", len(keys), *keys, f"{VALUE}{number}")
+        ask("HOTKEYS", "STOP")
+        sizes = ask("HOTKEYS", "GET")[0][-1][1::2]
+        ask("HOTKEYS", "RESET")
+        assert sum(sizes) // len(VALUE) == (len(keys) if kind == "transaction" else 1)
+        logged = sorted(argv[:2] for argv in slow_commands(ask) if argv[0] in (b"GET", b"SET", b"restore"))
+        if kind == "writing script":
+            assert logged.pop() == [b"SET", keys[0].encode()]
+            if len(keys) > 1:  # it may first have read without locks
+                logged = [argv for argv, _ in groupby(logged)]
+        assert logged == reads
 
 
 def test_top_and_the_list_of_vshards_name_the_culprit(node, ask, watcher):

@@ -1,5 +1,6 @@
 /* distributed.c: see distributed.h. */
 #include "groups/mirror.h"
+#include "clients/costs.h"
 #include "groups/scripts/distributed.h"
 
 #include "base/clock.h"
@@ -150,8 +151,10 @@ static void predict_keys(nd_engine *e, distributed_batch *j)
             job->history->unpredicted -= job->history->unpredicted > 0;
         }
     }
+    const costs_attempt attempt = costs_begin_attempt(e);
     if (more)
         run_jobs(e, j);
+    costs_end_attempt(e, attempt, false);
     key_cache_end_script_run(e, cs, false);
 }
 
@@ -628,6 +631,7 @@ static void run_under_locks(nd_engine *e, dist_txn *s)
     j->fetching = 0;
     key_cache_begin_script_run(e, cs, &j->keys, s->tx.count, j->now_ms);
     cs->time_us = j->time_us;
+    const costs_attempt attempt = costs_begin_attempt(e);
     run_jobs(e, j);
     j->time_us = cs->time_us;
     s->failing_writes = cs->failing_effects;
@@ -635,6 +639,7 @@ static void run_under_locks(nd_engine *e, dist_txn *s)
     const char *error = lacks_keys ? NULL : build_participant_writes(e, s, &size);
     const bool is_void =
         lacks_keys || cs->workspace.partials.missed; /* build_participant_writes may also find pages absent */
+    costs_end_attempt(e, attempt, !is_void);
     if (!is_void && !error && j->large.n) {
         begin_staging(e, s);
         return;

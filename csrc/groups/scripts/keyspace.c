@@ -8,6 +8,7 @@
 #include "base/slot.h"
 #include "channels/monitor.h"
 #include "clients/clients.h"
+#include "clients/costs.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
 #include "groups/scripts/key_cache.h"
@@ -342,7 +343,9 @@ static void find_missing_key_listing(nd_engine *e, const script_call *call, cons
     const dest *served = e->clients->served;
     key_cache_begin_script_run(e, &cs, &keys, 0, (int64_t)(e->stamp >> 16));
     t->wanted_list = wanted;
+    const costs_attempt attempt = costs_begin_attempt(e);
     speculate_on_key_cache(e, call, &(txn_request){0}, &cs, to);
+    costs_end_attempt(e, attempt, false);
     t->wanted_list = NULL;
     key_cache_end_script_run(e, &cs, false);
     key_cache_free(&cs);

@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "channels/monitor.h"
+#include "clients/costs.h"
 #include "groups/apply.h"
 #include "groups/scripts/distributed.h"
 #include "groups/txn/locks.h"
@@ -29,6 +30,7 @@ typedef struct script_read {
     uint16_t vshard;
     uint8_t resp;
     bool sent, awaited;
+    bool is_of_script; /* and not a command of the transaction around it */
 } script_read;
 
 typedef struct attempt {
@@ -140,7 +142,7 @@ static void send_read(optimistic_script *o, uint32_t i)
                      .src = SRC_LOCAL,
                      .resp = r->resp,
                      .patient = true};
-    uint8_t how[HOW_BYTES] = {o->a.validating ? HOW_CHECKS : 0};
+    uint8_t how[HOW_BYTES] = {o->a.validating ? HOW_CHECKS : r->is_of_script ? HOW_FOR_SCRIPT : 0};
     put64(how + 1, o->a.read_seed - r->draw); /* an earlier time is safe */
     r->sent = r->awaited = true;
     o->a.awaited++;
@@ -228,6 +230,7 @@ static const script_read *find_or_add_read(optimistic_script *o, const command *
     attempt *a = &o->a;
     script_read r = {
         .draw = strstr(c->row->name, "rand") ? ++o->draws : 0, .vshard = (uint16_t)c->vshard, .resp = resp};
+    r.is_of_script = o->e->costs->in_script;
     r.split_argc = c->row->flags & ND_CMD_SPLIT ? c->argc : 0;
     log_encode(&r.command, c->row->id, r.vshard, c->argv, c->argc);
     r.hash = nd_rowhash_key(r.command.p, (uint32_t)r.command.len) + r.draw;
@@ -351,9 +354,11 @@ static void run_once(optimistic_script *o)
     const uint32_t known = a->answered = a->n;
     o->replies = o->guesses = o->draws = 0;
     o->is_void = o->time_is_stale = false;
+    const costs_attempt costs = costs_begin_attempt(e);
     const speculate_end end = speculate_optimistically(e, o->call, &o->s->ask, o, &a->run, &o->s->to);
     o->busy_ns += e->busy_ns - busy_ns;
     o->needs_locks |= end != SPECULATE_RAN && !o->is_void;
+    costs_end_attempt(e, costs, !o->needs_locks); /* the reads of a void run are recorded, and not repeated */
     if (!o->needs_locks && !optimistic_run_is_void(o)) {
         begin_validation(o);
         return;

@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/fiber.h"
 #include "clients/clients.h"
+#include "clients/costs.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
@@ -266,6 +267,7 @@ static void run_fiber(reconnaissance *r)
     const uint64_t busy_ns = e->busy_ns;
     e->busy_ns = r->busy_ns;
     e->clients->served = &r->to;
+    e->costs->is_repeat = true;
     do {
         r->needs_keep_alive = false;
         e->script = &r->script;
@@ -277,6 +279,7 @@ static void run_fiber(reconnaissance *r)
     r->busy_ns = e->busy_ns;
     e->busy_ns = busy_ns;
     e->clients->served = served;
+    e->costs->is_repeat = false;
 }
 
 /* Copies the next job. A script becomes a transaction of one command, which the run's own interpreter compiles. */

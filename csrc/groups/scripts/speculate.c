@@ -11,6 +11,7 @@
 #include "channels/notify.h"
 #include "channels/pubsub.h"
 #include "clients/clients.h"
+#include "clients/costs.h"
 #include "clients/databases.h"
 #include "clients/owned_keys.h"
 #include "clients/progress.h"
@@ -657,7 +658,9 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
         t->key_cache->evals++;
     const uint64_t busy_ns = e->busy_ns;
     const timing_start start = timing_begin(e);
+    e->costs->in_script = !is_reconnaissance(t); /* during which the worker also serves others */
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
+    e->costs->in_script = false;
     keyspace_end_script(t);
     e->busy_ns = busy_ns + timing_end_script(e, &start, c, is_final_run(t));
     if (!is_reconnaissance(t) && monitor_is_active(e))
@@ -695,6 +698,7 @@ speculate_end speculate_find_first_key_owner(nd_engine *e, const script_call *c,
     t->declares_keys = c->keys_n != 0;
     const dest *served = e->clients->served;
     e->clients->served = to;
+    const costs_attempt attempt = costs_begin_attempt(e);
     t->on = true;
     run_script(e, c);
     t->on = false;
@@ -704,6 +708,7 @@ speculate_end speculate_find_first_key_owner(nd_engine *e, const script_call *c,
     e->fatal = e->fatal == ND_STORE_HELD ? 0 : e->fatal;
     if (nd_store_take_modified_flag(e->store) && t->end == SPECULATE_RAN)
         t->end = SPECULATE_CHANGES;
+    costs_end_attempt(e, attempt, t->end == SPECULATE_RAN);
     if (t->end == SPECULATE_CHANGES)
         *last_run_read_only_flag(e, c->script) = false;
     if (t->end == SPECULATE_RAN && !t->abort_error[0])
@@ -944,6 +949,7 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn
     t->called.n = 0;
     t->declares_keys = !txn->call || txn->call->keys_n != 0;
     e->clients->served = &txn->to;
+    const costs_attempt attempt = costs_begin_attempt(e);
     t->on = true;
     if (txn->call)
         t->failed = run_script(e, txn->call) != ND_RAN;
@@ -964,6 +970,7 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn
         undo_run(e, mark);
         abort_run_for_missing_key(t, &(nd_arg){(const uint8_t *)"", 0}, SPECULATE_APART);
     }
+    costs_end_attempt(e, attempt, t->end == SPECULATE_RAN);
     if ((t->end == SPECULATE_RAN || t->end == SPECULATE_APART) && txn->call)
         *last_run_apart_flag(e, txn->call->script) = t->end == SPECULATE_APART;
     if (t->end == SPECULATE_RAN && txn->call)

@@ -4,6 +4,7 @@
 #include "channels/notify.h"
 #include "channels/pubsub.h"
 #include "clients/clients.h"
+#include "clients/costs.h"
 #include "groups/apply.h"
 #include "groups/changes.h"
 #include "groups/mirror.h"
@@ -190,10 +191,12 @@ void txn_run_effects(nd_engine *e, txn *t)
     command c;
     const txn_request done = txn_commands_to_log(t);
     e->clients->served = &t->to;
+    e->costs->is_repeat = t->tried;
     for (size_t at = 0; !e->fatal && next_command(e, &done, &at, &c);) {
         e->reply.len = 0;
         run_single_command(e, &c, &e->reply);
     }
+    e->costs->is_repeat = false;
     e->clients->served = NULL;
     deliver_reply(e, &t->to, t->answer.p, t->answer.len);
 }

@@ -22,6 +22,7 @@
 #include "base/clock.h"
 #include "base/ringset.h"
 #include "channels/notify.h"
+#include "clients/costs.h"
 #include "groups/apply.h"
 #include "groups/deferred.h"
 #include "groups/evict.h"
@@ -495,7 +496,9 @@ static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, 
         if (row->flags & ND_CMD_WRITE) {
             ND_ASSERT(writes);
             e->command = INNER | number;
+            e->costs->is_repeat = e->locks->copied;
             txn_apply_write(e, row, vshard, e->argv, argc, &when, reply);
+            e->costs->is_repeat = false;
         } else if (!reply->discard && !is_cached_copy_current(e, row, vshard)) {
             run(e, row, vshard, e->argv, argc, &when, reply);
         }
@@ -537,7 +540,9 @@ static bool is_unaffected_by_expiry(nd_engine *e, uint32_t vshard, const nd_arg 
     const size_t end = r->len, size = end - OPTIMISTIC_READ_BYTES;
     const uint64_t hits = e->m->keyspace_hits, misses = e->m->keyspace_misses;
     when.now_ms -= QUIET_EXPIRY_MS;
+    const costs_attempt attempt = costs_begin_attempt(e);
     run_commands(e, vshard, reads, &when, false, r);
+    costs_end_attempt(e, attempt, false);
     e->m->keyspace_hits = hits;
     e->m->keyspace_misses = misses;
     const bool same = r->len - end == size && memcmp(r->buf + end - size, r->buf + end, size) == 0;
@@ -620,7 +625,12 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(asked[1].ptr + 1)};
     nd_reply *r = begin_optimistic_reply(e, key_change_count(e, vshard, &reads), g ? g->term : 0, to);
     e->place = vshard_group(e, vshard)->applied;
+    const costs_attempt attempt = costs_begin_attempt(e);
+    const bool in_script = e->costs->in_script;
+    e->costs->in_script = asked[1].ptr[0] & HOW_FOR_SCRIPT;
     run_commands(e, vshard, &reads, &when, false, r);
+    e->costs->in_script = in_script;
+    costs_end_attempt(e, attempt, !(asked[1].ptr[0] & (HOW_CHECKS | HOW_PASSES_LOCKS)));
     if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
         forward_enqueue(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;

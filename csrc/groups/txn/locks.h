@@ -26,6 +26,7 @@
 #define HOW_BYTES 9        /* size of an optimistic read's first argument, which begins with these flags */
 #define HOW_CHECKS 1       /* omit the results */
 #define HOW_PASSES_LOCKS 2 /* the results only serve as a prediction (scripts/reconnaissance.h) */
+#define HOW_FOR_SCRIPT 4   /* only statistics depend on it, so older versions may ignore it */
 
 struct deferred_cmd;
 

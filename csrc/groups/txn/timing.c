@@ -12,7 +12,8 @@ static nd_arg text_arg(const char *text) { return (nd_arg){(const uint8_t *)text
 
 timing_start timing_begin(const nd_engine *e)
 {
-    return (timing_start){nd_clock_ns(CLOCK_MONOTONIC), e->costs->charged_ns, e->clients->slow_total};
+    return (timing_start){nd_clock_ns(CLOCK_MONOTONIC), e->costs->charged_ns, e->clients->slow_total,
+                          e->script->speculation.answer.len};
 }
 
 static nd_arg script_command_name(const script_call *call)
@@ -37,6 +38,15 @@ static void log_slow_script(nd_engine *e, const nd_cmdrow *row, const script_cal
     slowlog_record(e, row, argv, 3 + call->argc, took_us);
 }
 
+static uint64_t request_bytes(const script_call *call)
+{
+    const nd_arg *text = &call->script->text;
+    const uint32_t script_bytes = call->flags & CALL_FUNCTION  ? nd_function_name(text).len
+                                  : call->flags & CALL_BY_HASH ? ND_SHA_HEX
+                                                               : text->len;
+    return script_command_name(call).len + script_bytes + costs_argument_bytes(call->argv, call->argc);
+}
+
 uint64_t timing_end_script(nd_engine *e, const timing_start *start, const script_call *call, bool final)
 {
     const speculation *t = &e->script->speculation;
@@ -46,7 +56,9 @@ uint64_t timing_end_script(nd_engine *e, const timing_start *start, const script
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, &name, 1);
     /* A distributed script runs at the coordinator, wherever its keys are led. */
     const uint32_t vshard = call->keys_n && !t->key_cache ? nd_vshard_of_key(&call->argv[0]) : ND_VSHARD_NONE;
-    const nd_cost cost = {.calls = 1, .ns = took_ns > commands_ns ? took_ns - commands_ns : 0, .db = call->db};
+    nd_cost cost = {.calls = 1, .ns = took_ns > commands_ns ? took_ns - commands_ns : 0, .db = call->db};
+    if (final && e->costs->is_watched)
+        cost.bytes = request_bytes(call) + t->answer.len - start->answer_bytes;
     costs_charge(e, vshard, call->argv, call->keys_n, cost);
     if (final && !t->n && vshard != ND_VSHARD_NONE) /* writes are counted when they are applied */
         count_group_command(e, vshard);

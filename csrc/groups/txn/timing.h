@@ -8,7 +8,7 @@
 #include "groups/txn/txn.h"
 
 typedef struct timing_start {
-    uint64_t ns, charged_ns, slow_total;
+    uint64_t ns, charged_ns, slow_total, answer_bytes;
 } timing_start;
 
 timing_start timing_begin(const nd_engine *e);

@@ -6,6 +6,7 @@
 
 #include "base/slot.h"
 #include "channels/notify.h"
+#include "clients/costs.h"
 #include "clients/databases.h"
 #include "commands/rdb/dump.h"
 #include "commands/rdb/outline.h"
@@ -279,7 +280,9 @@ const char *workspace_load_fetched_value(nd_engine *e, workspace *w, borrowed_ke
     nd_arg argv[6];
     nd_reply_init(&restored);
     build_restore_args(e, key, expires, argv);
+    const costs_attempt attempt = costs_begin_attempt(e);
     workspace_run(e, w, e->coordinator->restore_row, argv, 6, &restored);
+    costs_end_attempt(e, attempt, false); /* no client has sent this command */
     if (restored.len && restored.buf[0] == '-')
         problem = extract_error(restored.buf, restored.len, error);
     nd_reply_free(&restored);

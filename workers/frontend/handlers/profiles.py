@@ -67,7 +67,15 @@ def _parse_metrics(words: Iterator[bytes]) -> list[str]:
     return metrics
 
 
-def _parse_start(words: Iterator[bytes]) -> StartProfile:
+def _parse_slots(count_word: bytes, words: Iterator[bytes]) -> set[int]:
+    count = _integer_between(count_word, 1, SLOTS, f"SLOTS count must be between 1 and {SLOTS}")
+    slots = {_integer_between(next(words, None), 0, SLOTS - 1, "Invalid or out of range slot") for _ in range(count)}
+    if len(slots) < count:
+        raise resp.ReplyError("ERR duplicate slot number")
+    return slots
+
+
+def _parse_start(words: Iterator[bytes], standalone: bool) -> StartProfile:
     metrics, count, seconds, ratio, slots = _parse_metrics(words), 10, 0, 1, set[int]()
     for word in words:
         match word.lower(), next(words, None):
@@ -77,9 +85,12 @@ def _parse_start(words: Iterator[bytes]) -> StartProfile:
                 seconds = _integer_between(value, 1, 1_000_000, "DURATION must be between 1 and 1000000")
             case b"sample", value:
                 ratio = _integer_between(value, 1, 2**31 - 1, "SAMPLE ratio must be positive")
-            case b"slots", value:
-                for _ in range(_integer_between(value, 1, SLOTS, f"SLOTS count must be between 1 and {SLOTS}")):
-                    slots.add(_integer_between(next(words, None), 0, SLOTS - 1, "Invalid or out of range slot"))
+            case b"slots", bytes(value):
+                if standalone:
+                    raise resp.ReplyError("ERR SLOTS parameter cannot be used in non-cluster mode")
+                if slots:
+                    raise resp.ReplyError("ERR SLOTS parameter already specified")
+                slots = _parse_slots(value, words)
             case _:
                 raise resp.ReplyError(Kind.SYNTAX.value)
     return StartProfile(HOTKEYS_ID, ratio, seconds * 1000, count, metrics, frozenset(slots))
@@ -95,7 +106,7 @@ async def _is_tracking(ctx: HandlerContext, stops: bool = False) -> bool:
 
 
 async def hotkeys_start(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    request = _parse_start(iter(argv[2:]))
+    request = _parse_start(iter(argv[2:]), ctx.standalone)
     if await _is_tracking(ctx) or not any(await ctx.query_workers_in_scope(request, bool)):
         return resp.error("ERR hotkey tracking session already in progress")
     return resp.OK
