@@ -62,7 +62,7 @@ WORKS = {
     ),
     "logins": Work(
         lambda _, n: [("AUTH", f"user{n % USERS}", f"password{n % USERS}")],
-        1,
+        USERS,  # with one login for each connection, the drill would run out of CPU time before the node
         setup=[("ACL", "SETUSER", f"user{n}", "on", f">password{n}") for n in range(USERS)],
         warm_up_s=2,
         needs=("cpu",),
@@ -135,7 +135,7 @@ class Link:
 
 @asynccontextmanager
 async def connect(port: int, tally: Tally) -> AsyncIterator[Link]:
-    """The connection ends with a reset, which discards the commands that still wait in its socket."""
+    """The connection ends with a reset, which discards the commands that it has not sent yet."""
     reader, writer = await asyncio.open_connection(HOST, port, limit=1 << 20)
     writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     try:
@@ -209,8 +209,11 @@ class Load:
     async def _log_in(self) -> None:
         while True:
             async with connect(next(self._ports), self.tally) as link:
-                await link.call(*self._work.operation("", next(self._numbers)))
-            self.tally.done += 1
+                link.writer.write(self._batch)
+                replies = 0
+                while replies < len(self._commands):
+                    replies += (count := await link.read_replies())
+                    self.tally.done += count
 
 
 async def use_lightly(port: int, tally: Tally, latencies_s: list[float]) -> None:

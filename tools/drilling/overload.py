@@ -3,16 +3,15 @@
     tools/drill overload                        every cell, in about 40 minutes; half of that with --pairs 1
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
-A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited to a part of what
-the work uses without a limit. Runs at the peak alternate with runs of ten times the connections and the offered rate.
+A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited so far that
+the work slows down. Runs at the peak alternate with runs of ten times the connections and the offered rate.
 
 A cell fails on any error reply, any election, or memory above the limit that the node was given. Unless --no-timings
 is set, it also fails if:
 
 - throughput falls below 0.8 of the peak;
-- a light client's p99 exceeds 0.5 s, plus the time in which the disk or link carries what a node always admits;
-- the nodes name a bottleneck when idle, or do not name the scarce resource under overload. If the work has not used
-  that resource up, as the column `used` shows, they may name the CPU instead.
+- a light client's p99 exceeds 0.5 s;
+- the nodes name a bottleneck when idle, or do not name the scarce resource under overload.
 """
 
 from __future__ import annotations
@@ -30,6 +29,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Awaitable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -45,7 +45,7 @@ from tools.drilling.drill import isolate_network
 from tools.drilling.loads import WORKS, Command, Load, Tally, use_lightly
 from tools.support import live, volume
 from tools.support.cluster import MIB, LocalCluster
-from tools.support.node import Failed, Node, wait_for
+from tools.support.node import HOST, Failed, Node, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply
 
@@ -55,10 +55,10 @@ SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_M
 NODE_MIB, WORKER_MIB = 128, 512
 SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
 DISK_BYTES_MIN, REQUESTS_MIN, REQUESTS_MAX = 4e6, 100, 300  # per second
-LINK_MBIT_MIN, LINK_MBIT_MAX = 10, 100  # shared by all lanes
-TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 2.0, 0.2, 10.0, 120.0
-THROUGHPUT_MIN, P99_S_MAX, USED_UP = 0.8, 0.5, 0.7
-QUEUED_BYTES = 2 * 4 * MIB  # a node admits up to 4 MiB at any speed, and a write waits for two appends
+LINK_BYTES_MIN, LINK_BYTES_MAX = 1.25e6, 12.5e6  # shared by all lanes
+SCARCE_RATE, HALVINGS_MAX = 0.6, 3  # that limit is halved while the work keeps this part of its throughput
+TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 10.0, 120.0
+THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 DISK_NAMES = {"disk_latency", "checkpoint"}
 BOTTLENECKS = {"disk-bytes": DISK_NAMES, "disk-requests": DISK_NAMES, "link": {"replicas"}, "cpu": {"cpu"}}
 
@@ -91,15 +91,21 @@ class LimitedCluster(LocalCluster):
         return sum(lane.bytes_out for node in self.numbers for lane in self.document(node).lanes)
 
     def wait_until_idle(self) -> set[str]:
-        """Gives the nodes up to IDLE_S to finish the commands of closed connections. Returns the bottlenecks that they
-        still name although they apply nothing."""
-        until_s, before = time.monotonic() + IDLE_S, None
-        while True:
-            names = {self.bottleneck(node, SAMPLE_S) for node in self.numbers} - {"none"}
-            applied = [replica.applied for node in self.numbers for replica in self.document(node).replicas]
-            if (applied == before and not names) or time.monotonic() > until_s:
-                return names if applied == before else set()
-            before = applied
+        """Discards the commands that closed connections have left in their sockets, and waits for the admitted ones.
+        Returns the bottlenecks that the nodes still name after IDLE_S."""
+        for node in self.numbers:
+            with Connection(self.port(node), PATIENCE_S) as link:
+                link.call("CLIENT", "KILL", "LADDR", f"{HOST}:{self.port(node)}")
+        until_s = time.monotonic() + IDLE_S
+        with ThreadPoolExecutor(len(self.numbers)) as pool:
+            while True:
+                before = self.applied()
+                names = set(pool.map(partial(self.bottleneck, seconds=SAMPLE_S), self.numbers)) - {"none"}
+                if (not names and self.applied() == before) or time.monotonic() > until_s:
+                    return names
+
+    def applied(self) -> list[int]:
+        return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
 
     def set_up(self, commands: Sequence[Command]) -> None:
         """Runs the commands. One that times out, as it may while a sidecar starts, is repeated."""
@@ -186,22 +192,9 @@ async def measure_and_diagnose(
     return await measure(cluster, peaks, seconds), await names
 
 
-@dataclass
-class Scarcity:
-    """The limit of each resource while it is scarce."""
-
-    disk_bytes_per_s: float
-    requests_per_s: float
-    link_mbit: float
-
-    def rate(self, resource: str) -> float:
-        """The limit per second, in the unit of `total_use`."""
-        rates = self.disk_bytes_per_s, self.requests_per_s, self.link_mbit * 1e6 / 8, math.inf
-        return rates[RESOURCES.index(resource)]
-
-    def p99_s_max(self, resource: str) -> float:
-        queued = QUEUED_BYTES / (volume.REQUEST_BYTES_MAX if resource == "disk-requests" else 1)
-        return P99_S_MAX + queued / self.rate(resource)
+def describe_limit(resource: str, limit: float) -> str:
+    texts = f"{limit / 1e6:.1f} MB/s", f"{limit:.0f}/s", f"{limit * 8e-6:.1f} Mbit/s", "1 core"
+    return texts[RESOURCES.index(resource)]
 
 
 def total_use(resource: str, cluster: LimitedCluster, disk: volume.LimitedVolume) -> int:
@@ -212,42 +205,60 @@ def total_use(resource: str, cluster: LimitedCluster, disk: volume.LimitedVolume
     return done.writes + done.reads if resource == "disk-requests" else done.written_bytes + done.read_bytes
 
 
-def choose_limits(cluster: LimitedCluster, disk: volume.LimitedVolume, work: str, disk_mb: float) -> Scarcity:
-    """Runs the work without limits. A fixed limit would leave most kinds of work short of CPU time instead."""
+def run_unlimited(
+    cluster: LimitedCluster, disk: volume.LimitedVolume, work: str, disk_mb: float
+) -> tuple[float, dict[str, float]]:
+    """Returns the work's rate without limits, and a first limit for each resource, in `total_use` per second."""
     if WORKS[work].warm_up_s:
         asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s))
+        cluster.wait_until_idle()
     before, lane_bytes = disk.traffic(), cluster.lane_bytes()
-    asyncio.run(measure(cluster, {work: 0}, TRIAL_S))
-    used, part = disk.traffic().since(before), SCARCE_PART / TRIAL_S
-    return Scarcity(
-        min(disk_mb * 1e6, max(DISK_BYTES_MIN, part * used.written_bytes)),
-        min(REQUESTS_MAX, max(REQUESTS_MIN, part * used.written_bytes / volume.REQUEST_BYTES_MAX)),
-        min(LINK_MBIT_MAX, max(LINK_MBIT_MIN, part * (cluster.lane_bytes() - lane_bytes) * 8e-6)),
-    )
+    rate = asyncio.run(measure(cluster, {work: 0}, TRIAL_S)).rate
+    written, part = disk.traffic().since(before).written_bytes, SCARCE_PART / TRIAL_S
+    limits = {
+        "disk-bytes": min(disk_mb * 1e6, max(DISK_BYTES_MIN, part * written)),
+        "disk-requests": min(REQUESTS_MAX, max(REQUESTS_MIN, part * written / volume.REQUEST_BYTES_MAX)),
+        "link": min(LINK_BYTES_MAX, max(LINK_BYTES_MIN, part * (cluster.lane_bytes() - lane_bytes))),
+        "cpu": math.inf,
+    }
+    cluster.wait_until_idle()
+    return rate, limits
+
+
+def tighten_limit(
+    cluster: LimitedCluster, disks: Sequence[volume.LimitedVolume], work: str, resource: str, limit: float, rate: float
+) -> float:
+    """Halves the limit until the work falls well below its unlimited `rate`. Until then it is short of CPU time."""
+    for _ in range(0 if resource == "cpu" else HALVINGS_MAX):
+        with scarce(resource, cluster, disks, limit):
+            limited_rate = asyncio.run(measure(cluster, {work: 0}, TRIAL_S)).rate
+            cluster.wait_until_idle()
+        if limited_rate < SCARCE_RATE * rate:
+            break
+        limit /= 2
+    return limit
 
 
 @contextmanager
-def scarce(
-    resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], limits: Scarcity
-) -> Iterator[None]:
+def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], limit: float) -> Iterator[None]:
     with ExitStack() as stack:
         if resource == "cpu":
-            stack.callback(_set_cores, cluster, os.sched_getaffinity(0))
-            _set_cores(cluster, {max(os.sched_getaffinity(0))})
+            cores, nodes = os.sched_getaffinity(0), [*map(cluster.pid, cluster.numbers)]
+            stack.callback(_set_cores, [os.getpid(), *nodes], cores)
+            _set_cores([os.getpid()], cores - {max(cores)} or cores)  # or the disks would lack CPU time too
+            _set_cores(nodes, {max(cores)})
         elif resource == "link":
             _traffic_control("qdisc add dev lo root handle 1: htb")
             stack.callback(_traffic_control, "qdisc del dev lo root")
-            _traffic_control(
-                f"class add dev lo parent 1: classid 1:1 htb rate {limits.link_mbit:.0f}mbit quantum 60000"
-            )
+            _traffic_control(f"class add dev lo parent 1: classid 1:1 htb rate {limit * 8:.0f}bit quantum 60000")
             _traffic_control("filter add dev lo parent 1: protocol ip u32 match ip protocol 17 0xff flowid 1:1")  # UDP
         else:
             for disk in disks:
                 stack.callback(disk.limit, volume.UNLIMITED)
                 disk.limit(
-                    volume.CLOUD._replace(requests_per_s=limits.requests_per_s)
+                    volume.CLOUD._replace(requests_per_s=limit)
                     if resource == "disk-requests"
-                    else volume.CLOUD._replace(bytes_per_s=limits.disk_bytes_per_s)
+                    else volume.CLOUD._replace(bytes_per_s=limit)
                 )
         yield
 
@@ -256,8 +267,8 @@ def _traffic_control(words: str) -> None:
     subprocess.run(["tc", *words.split()], check=True)
 
 
-def _set_cores(cluster: LocalCluster, cores: set[int]) -> None:
-    for pid in (pid for node in cluster.numbers for pid in process_tree(cluster.pid(node))):
+def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
+    for pid in (pid for parent in parents for pid in process_tree(parent)):
         for thread in live.thread_files(pid, "comm"):
             with suppress(*live.GONE):
                 os.sched_setaffinity(thread, cores)
@@ -268,30 +279,30 @@ def run_cell(
     disk: volume.LimitedVolume,
     work: str,
     resource: str,
-    limits: Scarcity,
+    limit: float,
     options: argparse.Namespace,
 ) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
     terms, peaks, loaded, names = cluster.terms(), list[Outcome](), list[Outcome](), Counter[str]()
     idle_names, uses = set[str](), list[float]()
     for _ in range(options.pairs):
-        idle_names |= cluster.wait_until_idle()
         peaks.append(asyncio.run(measure(cluster, {work: 0}, options.seconds)))
-        cluster.wait_until_idle()
+        idle_names |= cluster.wait_until_idle()
         before, began_s = total_use(resource, cluster, disk), time.monotonic()
         outcome, named = asyncio.run(measure_and_diagnose(cluster, {work: peaks[-1].rate or 1}, options.seconds))
         uses.append((total_use(resource, cluster, disk) - before) / (time.monotonic() - began_s))
         loaded.append(outcome)
         names.update(named)
+        idle_names |= cluster.wait_until_idle()
     peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
     latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
     p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
-    used, p99_s_max, expected = mean(uses) / limits.rate(resource), limits.p99_s_max(resource), BOTTLENECKS[resource]
-    if used < USED_UP:
-        expected = expected | ({"cpu", "engine"} if WORKS[work].has_engine else {"cpu"})
+    used, expected = mean(uses) / limit, BOTTLENECKS[resource]
+    if resource == "cpu" and WORKS[work].has_engine:  # the engine's process is what lacks CPU time
+        expected = expected | {"engine"}
     timings = {
         f"throughput is below {THROUGHPUT_MIN} of the peak": rate < THROUGHPUT_MIN * peak,
-        f"the light client's p99 is above {p99_s_max:.2f} s": p99_s > p99_s_max,
+        f"the light client's p99 is above {P99_S_MAX} s": p99_s > P99_S_MAX,
         f"most diagnoses are not {' or '.join(sorted(expected))}": 2 * sum(names[one] for one in expected)
         <= names.total(),
         f"idle nodes name {', '.join(sorted(idle_names))}": bool(idle_names),
@@ -300,7 +311,7 @@ def run_cell(
     problems += [problem for problem, applies in timings.items() if applies and options.timings]
     if elections := cluster.terms() - terms:
         problems.append(f"{elections} elections")
-    rates = f"{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
+    rates = f"{describe_limit(resource, limit):>12}{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
     used_text = "-" if resource == "cpu" else f"{used:.0%}"
     named_text = ", ".join(name for name, _ in names.most_common())
     return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used_text:>4} {named_text}", problems
@@ -322,13 +333,13 @@ def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
         cluster = stack.enter_context(running(directory, setup, settings))
         for work in filter(cells.get, cells):
             cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
-            limits = choose_limits(cluster, disks[0], work, options.disk_mb)
+            rate, limits = run_unlimited(cluster, disks[0], work, options.disk_mb)
             for resource in cells[work]:
-                with scarce(resource, cluster, disks, limits):
-                    figures, problems = run_cell(cluster, disks[0], work, resource, limits, options)
+                limit = tighten_limit(cluster, disks, work, resource, limits[resource], rate)
+                with scarce(resource, cluster, disks, limit):
+                    figures, problems = run_cell(cluster, disks[0], work, resource, limit, options)
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
-                cluster.wait_until_idle()
                 if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
                     wait_for(cluster.leaders_are_balanced, "leaders on all nodes", PATIENCE_S)
     return failed
@@ -350,8 +361,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes and volumes are removed
     directory, failed = Path(tempfile.mkdtemp(prefix="overload-")), 0
     print(
-        f"{'setup':13}{'work':11}{'scarce':14}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6} {'MiB':>5}",
-        "     used limited by",
+        f"{'setup':13}{'work':11}{'scarce':14}{'limit':>12}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6}",
+        "  MiB      used limited by",
     )
     for setup in options.setup or SETUPS:
         try:
