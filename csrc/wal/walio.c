@@ -270,8 +270,7 @@ static int submit_parked_append(nd_walio *io)
         if (rc <= 0 || (rc = request_next_segment(io)) < 0)
             return rc;
     }
-    if (io->used > io->current.head.bytes / 2)
-        nd_walprep_skip_turns(io->prep);
+    nd_walprep_on_append(io->prep, io->used, io->current.head.bytes);
     io->parked = false;
     return submit_append(io);
 }

@@ -16,12 +16,17 @@
 #include <unistd.h>
 
 #include "base/background.h"
+#include "base/clock.h"
+#include "wal/fill_pace.h"
 
 #define CHUNK_BYTES (256 * 1024)
 #define HURRIED_BYTES (2 * 1024 * 1024) /* in one write; with less in flight than the appends have, they outrun it */
 #define PAUSE_NS 1000000                /* between chunks: the foreground's syncs come first */
 #define RETRY_NS 50000000               /* retry interval while the disk is full */
 #define SMALL_BYTES (8u * 1024 * 1024)  /* size of a hurried segment, in addition to the waiting append */
+#define SLOW_US 10000000                /* how long one slow write of zeros paces the others */
+#define PACE_NS 10000000
+#define PACE_PAUSES_MAX 100 /* so that a segment also gets ready under a light load */
 #define NAME_BYTES 40
 
 struct nd_walprep {
@@ -30,6 +35,7 @@ struct nd_walprep {
     pthread_mutex_t mutex;
     pthread_cond_t wake;
     nd_background_job turns;
+    _Atomic uint64_t log_used, log_size; /* of the current segment; 0 before the first append */
     /* under mutex */
     bool stop, hurry, wanted;
     bool replaces; /* the wanted segment exists, but is too small */
@@ -42,6 +48,9 @@ struct nd_walprep {
     uint32_t spares_max;
     /* private to the thread */
     uint32_t spares;
+    uint64_t slow_until_us; /* the disk counts as slow until then */
+    uint64_t paced_used;    /* log_used when zeros were last paced */
+    bool is_log_idle;       /* it did not grow during the last wait */
 };
 
 static void segment_name(char *name, uint64_t number)
@@ -101,12 +110,38 @@ static int write_zeros(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t off
     const uint32_t turn = p != NULL ? nd_background_begin_job_turn(&p->turns) : 0;
     int rc = 0;
     for (; rc == 0 && off < end; off += chunk) {
-        rc = write_all(fd, zeros, end - off < chunk ? end - off : chunk, (off_t)off);
+        const uint64_t n = end - off < chunk ? end - off : chunk, began_us = nd_clock_us();
+        rc = write_all(fd, zeros, n, (off_t)off);
+        if (p != NULL && fill_write_is_slow(n, nd_clock_us() - began_us, began_us < p->slow_until_us))
+            p->slow_until_us = began_us + SLOW_US;
         if (rc == 0 && p != NULL && !pause_until(p, turn != 0 ? 0 : PAUSE_NS))
             rc = -ECANCELED;
     }
     nd_background_end_turn(turn);
     return rc;
+}
+
+static bool has_other_jobs(nd_walprep *p)
+{
+    pthread_mutex_lock(&p->mutex);
+    const bool has = p->oldest < p->drop_before || p->spares > p->spares_max;
+    pthread_mutex_unlock(&p->mutex);
+    return has;
+}
+
+/* Waits until more zeros are due on a slow disk, and returns how many. */
+static uint64_t wait_for_paced_step(nd_walprep *p, uint64_t filled, uint64_t bytes)
+{
+    for (int pauses = 0; awaited_segment_size(p) == UINT64_MAX; pauses++) {
+        const uint64_t used = p->log_used, appended = used < p->paced_used ? used : used - p->paced_used;
+        const uint64_t due = used ? fill_bytes_due(filled, bytes, used, p->log_size, appended) : 0;
+        p->is_log_idle = !appended && (p->is_log_idle || !used || pauses == PACE_PAUSES_MAX);
+        if (due || p->is_log_idle || pauses == PACE_PAUSES_MAX || has_other_jobs(p) || !pause_until(p, PACE_NS)) {
+            p->paced_used = used;
+            return !due ? FILL_STEP_BYTES : due < HURRIED_BYTES ? due : HURRIED_BYTES;
+        }
+    }
+    return HURRIED_BYTES;
 }
 
 /* Fills the file with zeros, so that a later sync has no block to allocate and no extent to convert. Does not pause if
@@ -118,9 +153,14 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
         return -errno;
     for (uint64_t off = 0, n; off < bytes; off += n) {
         const bool hurries = p != NULL && p->turns.urgent;
-        const uint64_t step = hurries ? HURRIED_BYTES : ND_BACKGROUND_TURN_BYTES;
+        const bool is_paced = p != NULL && nd_clock_us() < p->slow_until_us;
+        if (p != NULL && !is_paced)
+            p->paced_used = p->log_used;
+        const uint64_t step = is_paced  ? wait_for_paced_step(p, off, bytes)
+                              : hurries ? HURRIED_BYTES
+                                        : ND_BACKGROUND_TURN_BYTES;
         n = bytes - off < step ? bytes - off : step;
-        int rc = write_zeros(p, fd, zeros, off, off + n, hurries ? HURRIED_BYTES : CHUNK_BYTES);
+        int rc = write_zeros(p, fd, zeros, off, off + n, hurries || is_paced ? HURRIED_BYTES : CHUNK_BYTES);
         if (rc < 0)
             return rc;
         if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
@@ -431,7 +471,13 @@ void nd_walprep_request_segment(nd_walprep *p, const nd_wal_segment *seg)
     pthread_mutex_unlock(&p->mutex);
 }
 
-void nd_walprep_skip_turns(nd_walprep *p) { p->turns.urgent = true; }
+void nd_walprep_on_append(nd_walprep *p, uint64_t used, uint64_t size)
+{
+    p->log_size = size;
+    p->log_used = used;
+    if (used > size / 2)
+        p->turns.urgent = true;
+}
 
 int nd_walprep_take_segment(nd_walprep *p, uint64_t append_bytes, int *fd, uint64_t *bytes)
 {

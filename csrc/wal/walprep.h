@@ -35,7 +35,9 @@ int nd_walprep_open(const nd_walprep_cfg *cfg, nd_walprep **out);
 void nd_walprep_close(nd_walprep *p); /* stops the thread, and removes an unfinished file */
 void nd_walprep_request_segment(nd_walprep *p,
                                 const nd_wal_segment *seg); /* requests a segment, once the last was taken */
-void nd_walprep_skip_turns(nd_walprep *p); /* the requested segment is needed soon (base/background.h) */
+/* Reports how full the current segment is. That paces the next (fill_pace.h), which takes no turns (base/background.h)
+ * once it is half full. */
+void nd_walprep_on_append(nd_walprep *p, uint64_t used, uint64_t size);
 /* Returns 1 and gives the caller the requested segment's *fd and size, 0 if it is not ready (the thread retries while
  * the disk is full), or -errno after a permanent failure. While the append waits, the thread stops pausing, and makes a
  * segment only a little larger than the append, which is ready sooner and fits on a fuller disk. */

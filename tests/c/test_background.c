@@ -7,6 +7,7 @@
 
 #include "base/background.h"
 #include "base/clock.h"
+#include "wal/fill_pace.h"
 
 static _Atomic int inside;
 
@@ -57,8 +58,22 @@ static uint64_t burst_share(uint32_t debt_percent, uint64_t pages, uint64_t burs
     return (100 * us[0] + (us[0] + us[1]) / 2) / (us[0] + us[1]);
 }
 
+static void zeros_keep_step_with_appends(uint64_t size, uint64_t next_size, uint64_t append)
+{
+    uint64_t filled = 0, used = 0;
+    for (uint64_t paced = 0; filled < next_size && used < size; used += append) {
+        const uint64_t n = fill_bytes_due(filled, next_size, used, size, used - paced);
+        ND_ASSERT(n <= FILL_STEP_BYTES + FILL_CATCH_UP * append);
+        filled += n;
+        paced = n ? used : paced;
+    }
+    ND_ASSERT(filled >= next_size && used > size * 7 / 8);
+}
+
 int main(void)
 {
+    zeros_keep_step_with_appends(64 << 20, 64 << 20, 500000);
+    zeros_keep_step_with_appends(8 << 20, 16 << 20, 4096);
     nd_background_job job = {0};
     pthread_t threads[3];
     const int fd = memfd_create("turns", 0);
