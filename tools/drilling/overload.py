@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import math
 import os
 import re
@@ -56,7 +57,8 @@ NODE_MIB, WORKER_MIB = 128, 512
 SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
 DISK_BYTES_MIN, REQUESTS_MIN, REQUESTS_MAX = 4e6, 100, 300  # per second
 LINK_BYTES_MIN, LINK_BYTES_MAX = 1.25e6, 12.5e6  # shared by all lanes
-SCARCE_RATE, HALVINGS_MAX = 0.6, 3  # that limit is halved while the work keeps this part of its throughput
+SCARCE_RATE = 0.6  # that limit is halved while the work keeps this part of its throughput
+HALVINGS_MAX = {"disk-bytes": 4, "disk-requests": 2, "link": 3, "cpu": 0}
 TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 10.0, 120.0
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 DISK_NAMES = {"disk_latency", "checkpoint"}
@@ -154,8 +156,11 @@ class Outcome:
     problems: list[str]
 
 
-async def measure(cluster: LimitedCluster, peaks: dict[str, float], seconds: float) -> Outcome:
-    """Runs each work of `peaks` (see Load) and the light clients for `seconds`, and until all have had replies."""
+async def measure(
+    cluster: LimitedCluster, peaks: dict[str, float], seconds: float, rate_max: float = math.inf
+) -> Outcome:
+    """Runs each work of `peaks` (see Load) and the light clients for `seconds`, and until all have had replies.
+    It ends early if their rate exceeds `rate_max`."""
     ports, supervisors = [*map(cluster.port, cluster.numbers)], [*map(cluster.pid, cluster.numbers)]
     loads = {name: Load(WORKS[name], ports, peak) for name, peak in peaks.items()}
     light, latencies_s, memory = Tally(), [0.0], 0
@@ -166,7 +171,9 @@ async def measure(cluster: LimitedCluster, peaks: dict[str, float], seconds: flo
     while time.monotonic() - light.began_s < (seconds if all(one.done for one in tallies.values()) else PATIENCE_S):
         await asyncio.sleep(SAMPLE_S)
         memory = max(memory, *map(memory_mib, supervisors))
-    rate = sum(load.tally.rate for load in loads.values())
+        rate = sum(load.tally.rate for load in loads.values())
+        if rate > rate_max and light.done and time.monotonic() - light.began_s > TRIAL_S:
+            break
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
@@ -225,18 +232,27 @@ def run_unlimited(
     return rate, limits
 
 
-def tighten_limit(
-    cluster: LimitedCluster, disks: Sequence[volume.LimitedVolume], work: str, resource: str, limit: float, rate: float
-) -> float:
-    """Halves the limit until the work falls well below its unlimited `rate`. Until then it is short of CPU time."""
-    for _ in range(0 if resource == "cpu" else HALVINGS_MAX):
+def find_limit(
+    cluster: LimitedCluster,
+    disks: Sequence[volume.LimitedVolume],
+    work: str,
+    resource: str,
+    limit: float,
+    *,
+    unlimited_rate: float,
+    seconds: float,
+) -> tuple[float, Outcome]:
+    """Halves the limit until it slows the work down, which is short of CPU time until then. Returns the limit, and a
+    run at the peak under it."""
+    for halvings in itertools.count():
+        rate_max = SCARCE_RATE * unlimited_rate if halvings < HALVINGS_MAX[resource] else math.inf
         with scarce(resource, cluster, disks, limit):
-            limited_rate = asyncio.run(measure(cluster, {work: 0}, TRIAL_S)).rate
+            peak = asyncio.run(measure(cluster, {work: 0}, seconds, rate_max))
+            if peak.rate <= rate_max or peak.problems:
+                break
             cluster.wait_until_idle()
-        if limited_rate < SCARCE_RATE * rate:
-            break
         limit /= 2
-    return limit
+    return limit, peak
 
 
 @contextmanager
@@ -276,24 +292,30 @@ def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
 
 def run_cell(
     cluster: LimitedCluster,
-    disk: volume.LimitedVolume,
+    disks: Sequence[volume.LimitedVolume],
     work: str,
     resource: str,
     limit: float,
+    *,
+    unlimited_rate: float,
     options: argparse.Namespace,
 ) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
     terms, peaks, loaded, names = cluster.terms(), list[Outcome](), list[Outcome](), Counter[str]()
     idle_names, uses = set[str](), list[float]()
-    for _ in range(options.pairs):
-        peaks.append(asyncio.run(measure(cluster, {work: 0}, options.seconds)))
-        idle_names |= cluster.wait_until_idle()
-        before, began_s = total_use(resource, cluster, disk), time.monotonic()
-        outcome, named = asyncio.run(measure_and_diagnose(cluster, {work: peaks[-1].rate or 1}, options.seconds))
-        uses.append((total_use(resource, cluster, disk) - before) / (time.monotonic() - began_s))
-        loaded.append(outcome)
-        names.update(named)
-        idle_names |= cluster.wait_until_idle()
+    limit, first = find_limit(
+        cluster, disks, work, resource, limit, unlimited_rate=unlimited_rate, seconds=options.seconds
+    )
+    with scarce(resource, cluster, disks, limit):
+        for _ in range(options.pairs):
+            peaks.append(asyncio.run(measure(cluster, {work: 0}, options.seconds)) if peaks else first)
+            idle_names |= cluster.wait_until_idle()
+            before, began_s = total_use(resource, cluster, disks[0]), time.monotonic()
+            outcome, named = asyncio.run(measure_and_diagnose(cluster, {work: peaks[-1].rate or 1}, options.seconds))
+            uses.append((total_use(resource, cluster, disks[0]) - before) / (time.monotonic() - began_s))
+            loaded.append(outcome)
+            names.update(named)
+            idle_names |= cluster.wait_until_idle()
     peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
     latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
     p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
@@ -335,9 +357,9 @@ def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
             cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
             rate, limits = run_unlimited(cluster, disks[0], work, options.disk_mb)
             for resource in cells[work]:
-                limit = tighten_limit(cluster, disks, work, resource, limits[resource], rate)
-                with scarce(resource, cluster, disks, limit):
-                    figures, problems = run_cell(cluster, disks[0], work, resource, limit, options)
+                figures, problems = run_cell(
+                    cluster, disks, work, resource, limits[resource], unlimited_rate=rate, options=options
+                )
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
                 if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
