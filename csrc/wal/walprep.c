@@ -152,15 +152,16 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
     if (fallocate(fd, 0, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP && errno != ENOSYS)
         return -errno;
     for (uint64_t off = 0, n; off < bytes; off += n) {
-        const bool hurries = p != NULL && p->turns.urgent;
-        const bool is_paced = p != NULL && nd_clock_us() < p->slow_until_us;
-        if (p != NULL && !is_paced)
+        uint64_t step = ND_BACKGROUND_TURN_BYTES, chunk = CHUNK_BYTES;
+        if (p != NULL && nd_clock_us() < p->slow_until_us) {
+            step = chunk = wait_for_paced_step(p, off, bytes);
+        } else if (p != NULL) {
             p->paced_used = p->log_used;
-        const uint64_t step = is_paced  ? wait_for_paced_step(p, off, bytes)
-                              : hurries ? HURRIED_BYTES
-                                        : ND_BACKGROUND_TURN_BYTES;
+            if (p->turns.urgent)
+                step = chunk = HURRIED_BYTES;
+        }
         n = bytes - off < step ? bytes - off : step;
-        int rc = write_zeros(p, fd, zeros, off, off + n, hurries || is_paced ? HURRIED_BYTES : CHUNK_BYTES);
+        int rc = write_zeros(p, fd, zeros, off, off + n, chunk);
         if (rc < 0)
             return rc;
         if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
