@@ -631,7 +631,7 @@ def test_a_plain_numeric_is_rounded_only_with_a_warning(client, keys):
         keys.execute_command("SQL", "UPDATE t SET n = 0.3333333333333333")
 
 
-def test_a_check_keeps_the_json_paths_that_earlier_releases_stored(client):
+def test_the_json_paths_of_earlier_releases_keep_their_meaning(client):
     client.execute("""CREATE TABLE t (doc jsonb CHECK (doc ->> '$.a' = '1')); INSERT INTO t VALUES ('{"a": 1}')""")
     assert state(client, """INSERT INTO t VALUES ('{"a": 2}')""") == "23514"
-    assert rows(client, "SELECT doc ->> '$.a' FROM t") == [(None,)]
+    assert rows(client, "SELECT doc ->> '$.a' FROM t") == [("1",)]

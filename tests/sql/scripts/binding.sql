@@ -35,6 +35,5 @@ SELECT "?column?", row_to_json(s) FROM (SELECT id + 1 FROM twins) AS s ORDER BY 
 WITH s AS (SELECT 1 UNION SELECT 2) SELECT 0, s.*, 3 AS z FROM s ORDER BY 2
 SELECT * FROM (SELECT 1, 2) AS s (a), (SELECT * FROM (SELECT 3, 4) AS u) AS v
 SELECT (SELECT 1), (SELECT 1)::text, (SELECT 1::bigint)
-SELECT doc -> '$', doc ->> '$.a', doc -> '$[0]', plain ->> '$', plain -> '$.a', plain ->> '$[0]', plain ->> '/a' FROM twins ORDER BY id
-SELECT json_extract_path(plain, '$.a'), json_extract_path_text(plain, '/a'), jsonb_extract_path(doc, '$') FROM twins ORDER BY id
+SELECT doc #> '{$}', doc #>> '{$.a}', plain #>> '{$.a}', plain #>> '{/a}' FROM twins ORDER BY id
 DROP TABLE twins

@@ -30,7 +30,6 @@ class Conversions(Protocol):
     """What rules need from the statement's CallRewriter."""
 
     binder: Binder
-    allows_json_paths: bool  # a key such as '$.a' is duckdb's path, as stored defaults and checks may expect
     extractions: list[tuple[Node, JsonPath]]  # the documents and paths of the jsonb members that were read so far
 
     def convert(self, value: Node, family: str) -> Node: ...

@@ -48,9 +48,8 @@ NATIVE = "native"  # the field for the position of duckdb's own call, in a node 
 class CallRewriter:
     """Rewrites the expressions of one statement whose operands are bound. Methods raise SqlError."""
 
-    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]], allows_json_paths: bool) -> None:
+    def __init__(self, binder: Binder, enums: Mapping[str, Sequence[str]]) -> None:
         self.binder, self._type_of, self._enums = binder, binder.type_of, enums
-        self.allows_json_paths = allows_json_paths
         self.parameter_types = dict[int, SqlType]()  # what their contexts expect
         self.extractions = list[tuple[Node, JsonPath]]()
         self._native_calls = list[Node]()

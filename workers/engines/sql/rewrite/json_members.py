@@ -21,8 +21,7 @@ from workers.engines.sql.rewrite.sql_type import JSON, JSONB, TEXT, Family
 from workers.engines.sql.schema.column_types import json_value
 
 EXTRACTION = "extraction"  # the field for a node's position in Conversions.extractions
-MISREAD_KEY = re.compile(r"|\*|[/$].*", re.DOTALL)  # duckdb takes '', '/a' and '$ref' for paths
-DUCKDB_PATH = re.compile(r"\$([.\[].*)?", re.DOTALL)
+MISREAD_KEY = re.compile(r"|\*|/.*|\$[^.\[].*", re.DOTALL)  # duckdb takes '', '/a' and '$ref' for paths
 PLAIN_KEY = re.compile(r"\w[\w -]*")  # it needs no escapes in a path, a document or a pattern
 NAMED_KEYS = re.compile(r"\['[^\W\d][\w -]*'(, '[^\W\d][\w -]*')*\]")  # a list without positions, in duckdb's spelling
 TESTS_MAX = 8  # each test of a member parses the document again
@@ -50,10 +49,9 @@ def member(call: Call) -> Node | str:
     """-> and ->>."""
     (document, step), key = call.arguments, call.text(1) or ""
     is_position = call.kinds[1].family is Family.INTEGER
-    is_path = call.rewriter.allows_json_paths and DUCKDB_PATH.fullmatch(key)
-    if not (is_position or is_path) and MISREAD_KEY.fullmatch(key):
+    if not is_position and MISREAD_KEY.fullmatch(key):
         return member_at_arguments(call)
-    if call.kinds[0] != JSONB or is_path:
+    if call.kinds[0] != JSONB or key.startswith("$"):
         return "json_extract(x, y)" if call.name == "->" else call.node
     if is_position and (digits := key or step.get("literal", {}).get("text", "")).isdecimal():
         return _extract_constant_path(call, [int(digits)])
@@ -65,8 +63,8 @@ def member(call: Call) -> Node | str:
 def member_at_arguments(call: Call) -> Node:
     """jsonb_extract_path and its kin. A step that looks like a number may be a key or a position."""
     keys = [constant_text(one) or "" for one in call.arguments[1:]]
-    if call.rewriter.allows_json_paths and call.name.startswith("json_") and keys[0].startswith(("$", "/")):
-        return call.node  # duckdb's own function
+    if call.name.startswith("json_") and keys[0].startswith(("$", "/")):  # duckdb's own function
+        return call.node
     if call.kinds[0] == JSONB and all(PLAIN_KEY.fullmatch(key) and not key[0].isdecimal() for key in keys):
         return _extract_constant_path(call, [*keys])
     found = _extract_in_python(call, function_call_node("list_value", *call.arguments[1:]))

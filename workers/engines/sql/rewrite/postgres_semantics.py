@@ -108,7 +108,7 @@ class Rewriter:
         """`now` is the constant that tells when the transaction began."""
         self._context, self._binder = context, Binder(cursor, context.tables, context.is_catalog)
         self._type_of = self._binder.type_of
-        self.calls = CallRewriter(self._binder, context.enums, not (context.is_strict or context.is_catalog))
+        self.calls = CallRewriter(self._binder, context.enums)
         self._now = now
         self._root: Node | None = None
 
