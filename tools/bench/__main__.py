@@ -282,6 +282,9 @@ def volume(
 @click.option("--workers", multiple=True, type=click.IntRange(1), default=(1, 15), help="Repeat; default: 1, 15.")
 @click.option("--page-bytes", "sizes", multiple=True, default=("auto",), help="Repeat; default: auto.")
 @click.option("--kvrocks", metavar="PROGRAM", help="Measures this Kvrocks too.")
+@click.option("--postgresql", type=click.Path(path_type=Path, exists=True), help="The directory with its initdb.")
+@click.option("--only", default="", metavar="TEXT", help="Measures only the servers with this in their name.")
+@click.option("--part", "parts", multiple=True, type=click.Choice(aged_run.PARTS), help="Repeat; default: all.")
 @click.option("--keys", default=4_000_000, show_default=True, type=click.IntRange(1000))
 @click.option("--seconds", default=300.0, show_default=True, type=click.FloatRange(1), help="Of sustained writes.")
 def aged(
@@ -290,13 +293,23 @@ def aged(
     workers: tuple[int, ...],
     sizes: tuple[str, ...],
     kvrocks: str | None,
+    postgresql: Path | None,
+    only: str,
+    parts: tuple[str, ...],
     keys: int,
     seconds: float,
 ) -> None:
     """Measures sustained writes, a reboot and cold reads of an aged store on a cloud volume. Needs root."""
     if unavailable():
         raise click.ClickException(unavailable())
-    found = dict(aged_run.measure(base, workers, sizes, kvrocks, keys, seconds))
+    servers = [one for one in aged_run.list_servers(base, workers, sizes, kvrocks, postgresql) if only in one.name]
+    if not servers:
+        raise click.UsageError(f"no server has {only!r} in its name")
+    found: dict[str, aged_run.Figures] = {}
+    for server in servers:
+        for figures in aged_run.measure(server, parts or aged_run.PARTS, keys, seconds):
+            found.setdefault(server.name, {}).update(figures)
+            click.echo("\n".join(f"{server.name}: {name}: {value:,.2f}" for name, value in figures.items()), err=True)
     console.print(aged_run.results_table(found))
     if json_path:
         report.write_json(json_path, {"facts": report.machine_facts(), "results": found})

@@ -1,183 +1,297 @@
-"""A full store with scattered pages on an imitated cloud volume: sustained writes, a reboot, and cold reads. Does I/O.
+"""A full store with scattered pages on an imitated cloud volume, beside Redis, PostgreSQL and Kvrocks. Does I/O.
 
-The data fits in memory. The volume runs at its real speed, so the rates need idle cores.
+The volume runs at its real speed, so the rates need idle cores.
 """
 
 from __future__ import annotations
 
-import os
 import statistics
-import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import contextmanager
 from pathlib import Path
 
 from rich.table import Table
 
+from nodedb_node.loadtest.latency import quantile_ms, sum_histograms
+from nodedb_node.native.load import IntervalCounts
 from nodedb_node.system import read_text
-from tools.bench import proc
-from tools.bench.cells import BenchCommand, LoadSettings, run_redis_benchmark
+from tools.bench import proc, small_keys
+from tools.bench.disk_peers import KvrocksServer, PostgresServer
 from tools.bench.scrape import scrape
-from tools.bench.servers import NodeServer, RedisServer, Server, benchmark_key, fill_keys
-from tools.support import raw
+from tools.bench.servers import NodeServer, RedisServer, Server
+from tools.bench.small_keys import ROW_BYTES, WAIT_S
+from tools.support import page_cache, raw
+from tools.support.cluster import MIB, run_verb
 from tools.support.node import wait_for
 from tools.support.ports import free_ports
 from tools.support.volume import CLOUD, UNLIMITED, LimitedVolume
 
 Figures = dict[str, float]
-VALUE_BYTES, CLIENTS = 100, 50
-RUN_REQUESTS = 20_000  # the load is a series of such runs, each with its own rate and p99
+Settings = dict[str, str]
+PARTS = ("writes", "reboot", "walks", "beyond-memory", "replica")
 WARM_SHARE = 0.05  # of the GETs may still need the disk
-WAIT_S = 900.0
-SMALL_CHECKPOINTS = {"NODEDB_STORE_DIRTY_BYTES_MAX": "256KiB"}  # they scatter pages as large ones do in hours
+DATA_PER_MEMORY = 100
+COLD_WRITES_S = 20.0
+WINDOW_S = 5
+DIRTY_BYTES = 64 * MIB  # the default of one worker; several share it, or so little data would never start a checkpoint
 NO_PRELOAD = {"NODEDB_STORE_PRELOAD_BYTES_MAX": "0"}
 
 
-@dataclass
-class KvrocksServer(Server):
-    """A Kvrocks that syncs every write. It has a thread for each client, so that they can share syncs."""
-
-    program: str = "kvrocks"
-
-    def argv(self) -> list[str]:
-        options = {"port": self.port, "dir": self.directory, "workers": CLIENTS, "rocksdb.write_options.sync": "yes"}
-        return [self.program, "--bind", "127.0.0.1", *(w for k, v in options.items() for w in (f"--{k}", str(v)))]
-
-
 class AgedStore:
-    """One server on its volume."""
+    """One server on its volume. The subclasses know how to fill and configure theirs."""
 
-    def __init__(self, server: Server, volume: LimitedVolume, keys: int) -> None:
-        self._server, self._volume, self._keys = server, volume, keys
-        self._settings = server.environment
+    parts: Sequence[str] = ("writes", "beyond-memory")
+    row_files = ""  # a pattern for the files that hold rows
+
+    def __init__(self, server: Server, volume: LimitedVolume, keys: int, seconds: float) -> None:
+        self._server, self._volume, self._keys, self._seconds = server, volume, keys, seconds
+        self._environment = server.environment
+        self._each_second = list[IntervalCounts]()  # of the last load
 
     def fill(self) -> None:
-        self._start({})
-        fill_keys(self._server.port, self._keys, VALUE_BYTES)
-        self._restart(SMALL_CHECKPOINTS)
-        self._send("set", self._keys // 8)
-        self._restart({})
+        raise NotImplementedError
 
-    def sustain_writes(self, seconds: float) -> Figures:
+    def _memory_settings(self, size: int) -> Settings:
+        raise NotImplementedError
+
+    def writes(self) -> Figures:
         self._volume.limit(CLOUD)
-        runs, before, began_s = list[Figures](), self._volume.traffic(), time.monotonic()
-        checkpoints = self._metric("store_checkpoints_total")
-        while time.monotonic() < began_s + seconds:
-            runs.append(self._send("set", RUN_REQUESTS))
-        return {
-            "SETs a second": statistics.harmonic_mean([run["rps"] for run in runs]),
-            "in the slowest run": min(run["rps"] for run in runs),
-            "p99 of the median run, ms": statistics.median(run["p99_latency_ms"] for run in runs),
-            "p99 of the worst run, ms": max(run["p99_latency_ms"] for run in runs),
-            "bytes written per SET": self._volume.traffic().since(before).written_bytes / RUN_REQUESTS / len(runs),
-            "checkpoints ended": self._metric("store_checkpoints_total") - checkpoints,
-        }
+        before = self._volume.traffic()
+        count, rate = self._send("set", self._seconds)
+        written = self._volume.traffic().since(before).written_bytes
+        figures = {"SETs a second": rate, "bytes written per SET": written / count}
+        windows = [self._each_second[at : at + WINDOW_S] for at in range(len(self._each_second) - WINDOW_S + 1)]
+        if windows:
+            p99s = [quantile_ms(sum_histograms([one.latency for one in window]), 0.99) for window in windows]
+            rates = [statistics.mean(one.counts.done for one in window) for window in windows]
+            figures[f"SETs a second, in the worst {WINDOW_S} s"] = min(rates)
+            figures |= {"p99, ms": statistics.median(p99s), f"p99 in the worst {WINDOW_S} s, ms": max(p99s)}
+        return figures
 
     def reboot(self) -> Figures:
         began_s = self._start_cold({})
-        wait_for(lambda: self._reads_per_get(5000) < WARM_SHARE, "a warm cache", WAIT_S)
+        wait_for(lambda: self._get(0.5)[1] < WARM_SHARE, "a warm cache", WAIT_S)
         return {"from a kill to warm reads, s": time.monotonic() - began_s}
 
-    def read_cold(self) -> Figures:
-        """Measures a node as if its store were too large to be preloaded."""
+    def beyond_memory(self) -> Figures:
+        """The memory shrinks instead of the data growing. The first SETs fill it with changes, and do not count."""
         self._restart({})
-        self._start_cold(NO_PRELOAD)
-        figures = {"disk requests per cold GET": self._reads_per_get(max(CLIENTS, self._keys // 1000))}
-        self._start_cold(NO_PRELOAD)
-        began_s, cursor = time.monotonic(), b""
-        with raw.RawConnection(self._server.port, timeout_s=WAIT_S) as link:
-            while cursor != b"0":
-                cursor = link.run(b"SCAN", cursor or b"0", b"COUNT", b"1000").split(b"\r\n", 3)[2]
-        data_bytes = self._keys * (len(benchmark_key(0)) + VALUE_BYTES)
-        figures["cold SCAN, MB of data a second"] = data_bytes / (time.monotonic() - began_s) / 1e6
-        self._start_cold(NO_PRELOAD)
-        return figures | {"cold backup, MB/s": self._back_up()}
+        self._start_cold(self._memory_settings(max(MIB, self._keys * ROW_BYTES // DATA_PER_MEMORY)))
+        server, seconds = self._server, min(self._seconds, COLD_WRITES_S)
+        pids = server.worker_pids() if isinstance(server, NodeServer) else []
+        with page_cache.kept_cold(lambda: server.directory.glob(self.row_files), pids):
+            self._get(seconds / 10)
+            get_rate, reads = self._get(seconds / 5)
+            self._send("set", seconds)
+            return {
+                "beyond memory: SETs a second": self._send("set", seconds)[1],
+                "beyond memory: GETs a second": get_rate,
+                "beyond memory: disk requests per GET": reads,
+            }
 
-    def _back_up(self) -> float:
-        data_dir = next(self._server.directory.rglob("node.json")).parent
-        words = [sys.executable, "-m", "nodedb_node", "backup", "--data-dir", str(data_dir), "-"]
-        with subprocess.Popen(words, stdout=subprocess.PIPE) as backup:
-            assert backup.stdout is not None
-            size, began_s = 0, time.monotonic()
-            while piece := os.read(backup.stdout.fileno(), 1 << 20):
-                size, seconds = size + len(piece), time.monotonic() - began_s
-        if backup.returncode:
-            raise RuntimeError(f"the backup has exited with {backup.returncode}")
-        return size / seconds / 1e6
+    def _send(self, command: str, seconds: float) -> tuple[int, float]:
+        """Returns the number of replies, and their rate."""
+        self._each_second.clear()
+        with small_keys.connect([self._server.port]) as clients:
+            phase = small_keys.uniform_phase(command, self._keys, seconds)
+            result = small_keys.run_without_errors(clients, phase, self._each_second.append)
+        del self._each_second[int(seconds) :]
+        return result.counts[0].done, result.counts[0].done / result.seconds
 
-    def _send(self, command: str, requests: int) -> Figures:
-        load = LoadSettings(connections=CLIENTS, value_bytes=VALUE_BYTES, keys=self._keys, seconds=WAIT_S)
-        return run_redis_benchmark(self._server, BenchCommand(command, 1), load, requests)
-
-    def _reads_per_get(self, requests: int) -> float:
+    def _get(self, seconds: float) -> tuple[float, float]:
+        """Returns the rate of GETs, and the disk reads for each."""
         before = self._volume.traffic()
-        self._send("get", requests)
-        return self._volume.traffic().since(before).reads / requests
+        count, rate = self._send("get", seconds)
+        return rate, self._volume.traffic().since(before).reads / count
 
-    def _metric(self, name: str) -> float:
-        return scrape(self._server.http_port).total(name) if isinstance(self._server, NodeServer) else 0
-
-    def _restart(self, settings: dict[str, str]) -> None:
-        """Restarts without limits, and waits until a node has nothing left to replay."""
+    def _restart(self, settings: Settings) -> None:
         self._volume.limit(UNLIMITED)
         self._server.stop()
         self._start(settings)
-        if isinstance(self._server, NodeServer):
-            wait_for(lambda: self._metric("store_rows") == self._keys, "all workers", WAIT_S)
-            wait_for(lambda: self._metric("store_dirty_rows") == 0, "a checkpoint", WAIT_S)
 
-    def _start_cold(self, settings: dict[str, str]) -> float:
+    def _start_cold(self, settings: Settings) -> float:
         """Kills the server, and starts it with an empty page cache. Returns when the start began."""
-        self._volume.limit(UNLIMITED)
         pids = proc.process_tree(self._server.pid)
         self._server.kill()
+        self._volume.limit(UNLIMITED)
         wait_for(lambda: not any(read_text(f"/proc/{pid}/maps") for pid in pids), "the processes' end", WAIT_S)
-        for path in filter(Path.is_file, self._server.directory.rglob("*")):
-            with path.open("rb") as file:
-                os.fsync(file.fileno())
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        page_cache.drop_directory(self._server.directory)
         self._volume.limit(CLOUD)
         began_s = time.monotonic()
         self._start(settings)
         return began_s
 
-    def _start(self, settings: dict[str, str]) -> None:
+    def _start(self, settings: Settings) -> None:
         server = self._server
-        server.environment = self._settings | settings
+        if isinstance(server, KvrocksServer | PostgresServer):
+            server.settings = settings
+        else:
+            server.environment = self._environment | settings
         server.port = server.port or free_ports(1)
         server.log.unlink(missing_ok=True)
         server.process = server.spawn()
         server.wait_ready(time.monotonic() + WAIT_S)
-        if isinstance(server, NodeServer):
-            wait_for(lambda: "msg=ready" in server.log.read_text(), "all workers", WAIT_S)
 
 
-def measure(
-    base: Path, worker_counts: Sequence[int], page_sizes: Sequence[str], kvrocks: str | None, keys: int, seconds: float
-) -> Iterator[tuple[str, Figures]]:
-    """Measures one server after the other, each on a new volume."""
-    path = base / "volume"
+class AgedRedis(AgedStore):
+    parts = ("writes", "reboot")
+
+    def fill(self) -> None:
+        self._start({})
+        port = self._server.port
+        small_keys.fill(port, self._keys)
+        with raw.RawConnection(port, timeout_s=WAIT_S) as link:
+            link.run(b"BGREWRITEAOF")
+            wait_for(lambda: b"aof_rewrite_in_progress:0" in link.run(b"INFO"), "the rewrite", WAIT_S)
+
+
+class AgedKvrocks(AgedStore):
+    row_files = "db/*.sst"
+
+    def fill(self) -> None:
+        self._start({"rocksdb.write_options.sync": "no", "workers": "2"})
+        small_keys.fill(self._server.port, self._keys)
+        small_keys.age(self._server.port, self._keys)
+        self._restart({})
+
+    def _memory_settings(self, size: int) -> Settings:
+        return {
+            "rocksdb.block_cache_size": str(max(1, size // 2 // MIB)),
+            "rocksdb.write_buffer_size": str(max(1, size // 4 // MIB)),
+            "rocksdb.cache_index_and_filter_blocks": "no",  # they stay in memory, like a node's branch pages
+        }
+
+
+class AgedPostgres(AgedStore):
+    _server: PostgresServer
+    row_files = "data/base/*/1[6-9]???*"  # the catalog's files have lower numbers
+
+    def fill(self) -> None:
+        self._start({"shared_buffers": f"{max(128, 3 * self._keys * ROW_BYTES // MIB)}MB"})
+        self._server.fill(self._keys)
+
+    def _memory_settings(self, size: int) -> Settings:
+        return {"shared_buffers": f"{max(size, 4 * MIB) >> 10}kB", "wal_buffers": "4MB"}  # 50 clients pin many buffers
+
+    def _send(self, command: str, seconds: float) -> tuple[int, float]:
+        return self._server.send(command, self._keys, seconds)
+
+
+class AgedNode(AgedStore):
+    _server: NodeServer
+    parts = PARTS
+    row_files = "*/layout-*/*/store/data.mdb"
+
+    def fill(self) -> None:
+        self._server.peer_port = free_ports(1 + self._server.workers)
+        self._start(small_keys.FILLING)
+        small_keys.fill(self._server.port, self._keys)
+        self._restart(small_keys.AGING)
+        small_keys.age(self._server.port, self._keys)
+        self._restart({})
+
+    def writes(self) -> Figures:
+        before = self._metric("store_checkpoints_total")
+        figures = super().writes()
+        ended = self._metric("store_checkpoints_total") - before
+        return figures | {"checkpoints of each worker": ended / self._server.workers}
+
+    def walks(self) -> Figures:
+        """Measures the node as if its store were too large to be preloaded."""
+        self._restart({})
+        self._start_cold(NO_PRELOAD)
+        began_s, cursor = time.monotonic(), b""
+        with raw.RawConnection(self._server.port, timeout_s=WAIT_S) as link:
+            while cursor != b"0":
+                cursor = link.run(b"SCAN", cursor or b"0", b"COUNT", b"1000").split(b"\r\n", 3)[2]
+        figures = {"cold SCAN, MB of data a second": self._data_rate_since(began_s)}
+        self._start_cold(NO_PRELOAD)
+        return figures | {"cold backup, MB/s": small_keys.back_up(self._data_dir())}
+
+    def replica(self) -> Figures:
+        """A second node joins, on a volume of its own. It stays a member, so this part comes last."""
+        self._restart({})
+        self._start_cold(NO_PRELOAD)
+        options = run_verb("token", "create", "--data-dir", str(self._data_dir())).split()[2:]
+        path, workers = self._volume.path.with_name("replica"), self._server.workers
+        replica = NodeServer("replica", path, workers=workers, options=options, environment=self._environment)
+        replica.peer_port = free_ports(1 + workers)
+        with _volume_of(replica) as volume:
+            volume.limit(CLOUD)
+            began_s = time.monotonic()
+            replica.start()
+            wait_for(lambda: "process=supervisor msg=ready" in replica.log.read_text(), "the new node", WAIT_S)
+            while scrape(replica.http_port).total("store_rows") < self._keys:
+                assert time.monotonic() < began_s + WAIT_S, "the replica is not filled"
+                time.sleep(0.5)
+            return {"filling a replica, MB of data a second": self._data_rate_since(began_s)}
+
+    def _memory_settings(self, size: int) -> Settings:
+        each, shares = max(MIB, size // self._server.workers), {"MEMORY": 1, "DIRTY": 4, "TXN": 16}
+        return NO_PRELOAD | {f"NODEDB_STORE_{name}_BYTES_MAX": str(each // share) for name, share in shares.items()}
+
+    def _data_rate_since(self, began_s: float) -> float:
+        return self._keys * ROW_BYTES / (time.monotonic() - began_s) / 1e6
+
+    def _data_dir(self) -> Path:
+        return next(self._server.directory.rglob("node.json")).parent
+
+    def _metric(self, name: str) -> float:
+        return scrape(self._server.http_port).total(name)
+
+    def _restart(self, settings: Settings) -> None:
+        """Also waits until the node has nothing left to replay."""
+        super()._restart(settings)
+        wait_for(lambda: self._metric("store_rows") == self._keys, "all workers", WAIT_S)
+        wait_for(lambda: self._metric("store_dirty_rows") == 0, "a checkpoint", WAIT_S)
+
+    def _start(self, settings: Settings) -> None:
+        super()._start(settings)
+        wait_for(lambda: "process=supervisor msg=ready" in self._server.log.read_text(), "all workers", WAIT_S)
+
+
+STORES = {RedisServer: AgedRedis, KvrocksServer: AgedKvrocks, PostgresServer: AgedPostgres, NodeServer: AgedNode}
+
+
+@contextmanager
+def _volume_of(server: Server) -> Iterator[LimitedVolume]:
+    with LimitedVolume(server.directory) as volume:
+        volume.callback(server.stop)
+        volume.callback(volume.limit, UNLIMITED)
+        yield volume
+
+
+def list_servers(
+    base: Path, worker_counts: Sequence[int], page_sizes: Sequence[str], kvrocks: str | None, postgresql: Path | None
+) -> list[Server]:
+    path = base.absolute() / "volume"
     servers: list[Server] = [RedisServer("Redis", path)]
+    servers += [PostgresServer("PostgreSQL", path, programs=postgresql.absolute())] if postgresql else []
     servers += [KvrocksServer("Kvrocks", path, program=kvrocks)] if kvrocks else []
-    servers += [
-        NodeServer(f"workers {n}, pages {size}", path, workers=n, environment={"NODEDB_STORE_PAGE_BYTES": size})
-        for n in worker_counts
-        for size in page_sizes
-    ]
-    for server in servers:
-        with LimitedVolume(path) as volume:
-            volume.callback(server.stop)
-            volume.callback(volume.limit, UNLIMITED)
-            store = AgedStore(server, volume, keys)
-            store.fill()
-            figures = store.sustain_writes(seconds) | store.reboot()
-            yield server.name, figures | (store.read_cold() if isinstance(server, NodeServer) else {})
+    for workers in worker_counts:
+        for size in page_sizes:
+            settings = {"NODEDB_STORE_PAGE_BYTES": size, "NODEDB_STORE_DIRTY_BYTES_MAX": str(DIRTY_BYTES // workers)}
+            settings["NODEDB_CPU_PIN"] = "false"  # the volume and the clients need the same cores
+            servers.append(NodeServer(f"workers {workers}, pages {size}", path, workers=workers, environment=settings))
+    return servers
+
+
+def measure(server: Server, parts: Sequence[str], keys: int, seconds: float) -> Iterator[Figures]:
+    """Fills the server on a new volume, and yields the figures of each part that applies to it."""
+    kind = STORES[type(server)]
+    if not (parts := [part for part in kind.parts if part in parts]):
+        return
+    server.directory.parent.chmod(0o755)  # PostgreSQL runs as another user
+    with _volume_of(server) as volume:
+        store = kind(server, volume, keys, seconds)
+        store.fill()
+        for part in parts:
+            yield getattr(store, part.replace("-", "_"))()
 
 
 def results_table(found: dict[str, Figures]) -> Table:
     table = Table("", *found)
     for name in dict.fromkeys(name for figures in found.values() for name in figures):
-        table.add_row(name, *(f"{figures[name]:,.1f}" if name in figures else "" for figures in found.values()))
+        table.add_row(name, *(f"{figures[name]:,.2f}" if name in figures else "" for figures in found.values()))
     return table

@@ -188,6 +188,8 @@ class NodeServer(Server):
     workers: int = 1
     worker_port: int = 0
     http_port: int = 0
+    peer_port: int = 0
+    """The first of 1 + `workers` ports for other nodes. With 0, they are chosen at each start."""
     options: list[str] = field(default_factory=list)
     """Further options of `nodedb-node start`."""
 
@@ -198,6 +200,8 @@ class NodeServer(Server):
         env = os.environ | {"PYTHONPATH": str(self.tree)} | self.environment
         node = Node(self.directory.absolute(), workers=self.workers, env=env, port=self.port)
         node.log_file, node.http_port, node.worker_ports = self.log, self.http_port, [self.worker_port]
+        if self.peer_port:
+            node.peer_port, node.peer_worker_port = self.peer_port, self.peer_port + 1
         node.python, node.wrapper = python_executable(self.tree), self.wrapper + node.wrapper
         return node.start("--bind", HOST, *self.options, wait=False).process
 
