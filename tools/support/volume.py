@@ -5,7 +5,7 @@
         volume.limit(CLOUD)
 
 The disk is a loop device over the file that volume_server.py serves. It has no write cache, and its contents are in
-memory. Invariant: leaving the block leaves no mount, device or process behind.
+memory, or in an unnamed file. Invariant: leaving the block leaves no mount, device or process behind.
 """
 
 from __future__ import annotations
@@ -70,12 +70,12 @@ def unavailable() -> str:
 class LimitedVolume(ExitStack):
     """A file system at `path`, which is created if necessary. Everybody may write to it."""
 
-    def __init__(self, path: Path, gib: float = 32) -> None:
+    def __init__(self, path: Path, gib: float = 32, in_memory: bool = True) -> None:
         super().__init__()
         self.path = path
         try:
             path.mkdir(parents=True, exist_ok=True)
-            self._mount(self._serve_image(int(gib * 1024) << 20))
+            self._mount(self._serve_image(int(gib * 1024) << 20, in_memory))
         except BaseException:
             self.close()
             raise
@@ -87,7 +87,7 @@ class LimitedVolume(ExitStack):
     def traffic(self) -> Traffic:
         return Traffic(*COUNTS.unpack_from(self._figures, COSTS.size))
 
-    def _serve_image(self, size: int) -> Path:
+    def _serve_image(self, size: int, in_memory: bool) -> Path:
         image = self.path.with_name(f"{self.path.name}.image")
         image.touch()
         self.callback(image.unlink)
@@ -99,6 +99,7 @@ class LimitedVolume(ExitStack):
             subprocess.run(["mount", "-nic", "-t", "fuse", "-o", options, "volume", image], pass_fds=fds, check=True)
             self.callback(_run, "umount", "-nic", "--lazy", image)
             words = [sys.executable, "-I", volume_server.__file__, *map(str, (*fds, size))]
+            words += [] if in_memory else [str(self.path.parent)]
             self.enter_context(subprocess.Popen(words, pass_fds=fds, stdin=subprocess.PIPE, start_new_session=True))
         return image
 

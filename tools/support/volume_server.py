@@ -1,7 +1,8 @@
-"""The disk behind volume.py: one file in memory, served by FUSE at a limited rate. Does I/O.
+"""The disk behind volume.py: one file, served by FUSE at a limited rate. Does I/O.
 
 A request takes effect when it arrives, and only its reply is delayed. The structures are those of <linux/fuse.h>.
-Arguments: the FUSE descriptor, the descriptor of the shared figures, and the size. It ends with its standard input.
+Arguments: the FUSE descriptor, the descriptor of the shared figures, the size, and optionally a directory that keeps
+the contents, which are otherwise in memory. It ends with its standard input.
 """
 
 import errno
@@ -26,9 +27,9 @@ FEATURES = 1 << 0 | 1 << 5 | 1 << 15 | 1 << 22  # ASYNC_READ, BIG_WRITES, ASYNC_
 
 
 class Disk:
-    def __init__(self, fuse: int, figures: mmap.mmap, size: int) -> None:
+    def __init__(self, fuse: int, figures: mmap.mmap, size: int, data: int) -> None:
         self._fuse, self._figures = fuse, figures
-        self._data = os.memfd_create("volume")
+        self._data = data
         os.ftruncate(self._data, size)
         self._delayed: deque[tuple[float, int, bytes]] = deque()  # (time due, request id, reply)
         self._requests_paid_s = self._bytes_paid_s = 0.0
@@ -86,9 +87,10 @@ class Disk:
 
 
 def main() -> None:
-    fuse, figures, size = map(int, sys.argv[1:])
+    fuse, figures, size = map(int, sys.argv[1:4])
+    data = os.open(sys.argv[4], os.O_TMPFILE | os.O_RDWR, 0o600) if sys.argv[4:] else os.memfd_create("volume")
     try:
-        Disk(fuse, mmap.mmap(figures, 0), size).serve()
+        Disk(fuse, mmap.mmap(figures, 0), size, data).serve()
     except OSError as error:
         if error.errno not in (errno.ENODEV, errno.ECONNABORTED):  # unmounted
             raise
