@@ -1,7 +1,12 @@
-"""A cluster of the last release, built from git, is upgraded node by node under load; one node goes back once."""
+"""A cluster of the last release, built from git, is upgraded node by node under load; one node goes back once.
+
+The release has aged the stores. After the upgrade, one node converts them to large pages.
+"""
 
 import contextlib
+import random
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,21 +15,26 @@ from types import SimpleNamespace
 import pytest
 import redis
 
+from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.membership import levels
+from nodedb_node.native.store import supports_large_pages
 from tests.process.accounts import balance, some_more, transfers
 from tests.process.cluster import EQUAL, Mixed
 from tests.process.node import BUSY_MACHINE, wait_for
 from tests.process.recorder import Recorder, shared_targets
 from tests.seeds import run_seed
+from tools.bench.scrape import scrape
 from tools.drilling.transfers import Transfers
 from tools.support import trial
 from tools.support.cluster import ROOT, down, run_verb
+from tools.support.damage import store_directories
 from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 RELEASE, RELEASE_LEVEL = "b012db45", 11
 WAIT_S = 120
+AGED_KEYS, AGING_CHECKPOINTS = 10_000, 20
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
 
 
@@ -49,6 +59,40 @@ def release() -> Path:
 def user_of(cluster, node):
     client = redis.Redis(port=cluster.port(node), protocol=2, decode_responses=True, socket_timeout=WAIT_S)
     return SimpleNamespace(port=cluster.port(node), ask=client.execute_command)
+
+
+def age_stores(cluster):
+    """Overwrites and deletes keys until many checkpoints have scattered their pages. Returns what they hold."""
+    rng, values = random.Random(run_seed()), {}
+    with redis.Redis(port=cluster.port(1), socket_timeout=WAIT_S) as client:
+
+        def write(batch):
+            pipeline = client.pipeline(transaction=False)
+            for key, value in batch.items():
+                pipeline.set(key, value) if value else pipeline.delete(key)
+            return pipeline.execute()
+
+        while scrape(cluster.port(1, 1)).total("store_checkpoints_total") < AGING_CHECKPOINTS:
+            sizes = rng.choices([0, 100, 9000], [10, 89, 1], k=2000)
+            batch = {f"aged:{rng.randrange(AGED_KEYS)}": rng.randbytes(size) or None for size in sizes}
+            trial.until(lambda batch=batch: write(batch))
+            values |= batch
+    return values
+
+
+def check_aged_keys(cluster, node, values):
+    with redis.Redis(port=cluster.port(node), socket_timeout=WAIT_S) as client:
+        assert trial.until(lambda: client.mget(list(values))) == list(values.values())
+
+
+def convert_to_large_pages(cluster, node):
+    cluster.signal(node, signal.SIGTERM)
+    stopped = cluster.node(node)
+    stopped.settings["store.page_bytes"] = "32KiB"
+    stopped.verb("compact")
+    assert {read_page_bytes(str(store)) for store in store_directories(stopped.data_dir)} == {32768}
+    cluster.spawn(node)
+    wait_for(lambda: not cluster.missing() and cluster.leaders_are_balanced(), f"node {node} to lead again", WAIT_S)
 
 
 def check_every_node(cluster, recorder, done):
@@ -90,12 +134,14 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
     programs = dict.fromkeys((1, 2, 3), release)
     declared = (release / "nodedb_node/config.py").read_text()  # it refuses settings that are newer
     settings = {name: value for name, value in BUSY_MACHINE.items() if name.split("_", 2)[2].lower() in declared}
+    settings["NODEDB_STORE_DIRTY_BYTES_MAX"] = "256KiB"
     cluster = Mixed(str(tmp_path), 3, 2, free_ports(400) - 100, "mtls", settings, str(release), programs)
     ports, first = [cluster.port(node) for node in cluster.numbers], ("--data-dir", str(cluster.data_dir(1)))
     try:
         cluster.up()
         wait_for(cluster.leaders_are_balanced, "each node to lead its share", WAIT_S)
         assert cluster.document(1).level == RELEASE_LEVEL
+        aged = age_stores(cluster)
         trial.write_with_every_engine(user_of(cluster, 1))
         with recording(ports) as recorder, transfers(ports) as done, competing(ports, cluster.document(1).groups):
             for node, program in ((1, ROOT), (2, ROOT), (2, release), (2, ROOT), (3, ROOT)):
@@ -106,6 +152,9 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
             run_verb("upgrade", "finish", *first)
             wait_for(lambda: cluster.document(3).level == levels.OWN, "the new level to spread", WAIT_S)
             check_every_node(cluster, recorder, done)
+        if supports_large_pages():
+            convert_to_large_pages(cluster, 2)
+        check_aged_keys(cluster, 2, aged)
         recorder.verify(ports[2])
         trial.read_with_every_engine(user_of(cluster, 2))
         assert run_verb("hash", "compare", "--timeout", "60", *first) == EQUAL
