@@ -65,24 +65,28 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
     assert [row for row in stage.done if row[0] in ("remote_up", "take_remote")] == wanted
 
 
-def test_a_damage_report_is_repeated_until_the_damage_is_gone() -> None:
+def test_announcements_are_repeated_when_the_peer_has_a_new_session() -> None:
+    """After both have dialled, only one side may see the lane go down, and forget what the other has told it."""
     stage: Any = Stage()
-    ticks, sent, report, now_us = [], [], [(3, 7)], [0]
+    ticks, sent, report = [], [], [(3, 7)]
     stage.call_later = lambda _, call: ticks.append(call)
+    stage.led_replicated_groups = tuple
     stage.send = lambda *arguments: sent.append(arguments[-1].type) or Accepted()
     stage.replicas, stage.wanted, stage.memory = SimpleNamespace(damage_report=lambda: tuple(report)), (0, 0), (0,) * 4
     cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER), level=levels.OWN)
-    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: now_us[0], lambda why: None, *[stage] * 4)
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     lanes.on_peer(PeerUp(NodeId(OTHER.node_id), Process(1), 7))
     stage.later.pop(0)()
-    for reports in (3, 1):
+    ticks.pop()()
+    leaders = ReceivedMessage(NodeId(OTHER.node_id), Process(1), 7, Kind.CONTROL, Type.LEADERS, b"\x90", 0, 0, 0)
+    for session, reports in ((1, 1), (1, 0), (2, 1), (2, 0)):
         sent.clear()
-        for _ in range(3):
-            now_us[0] += 10_000_000
-            ticks.pop()()
-        assert sent.count(Type.DAMAGED) == reports
-        report.clear()
+        lanes.on_frame(replace(leaders, session=session))
+        while stage.later:
+            stage.later.pop(0)()
+        ticks.pop()()
+        assert sent.count(Type.DAMAGED) == sent.count(Type.LEADERS) == reports
 
 
 def test_clusterdown_counts_the_voters_of_a_group() -> None:

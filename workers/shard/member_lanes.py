@@ -60,7 +60,6 @@ REMOTE_TYPES = {
 NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUMENTS, Type.DAMAGED, Type.HASH_REPORT}
 MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, *NEWS_TYPES}
 EAGER_US = 500_000  # for this long after a split, leaders are announced at once instead of on the next tick
-REPEAT_DAMAGE_US = 2_000_000
 FAREWELL_S = 1.0  # lanes to a removed node stay open this long, so that it learns of its removal
 UNSENT_MAX = 64  # beyond this queue length, pub/sub messages are dropped, as for a disconnected subscriber
 REMOTE_KINDS: dict[int, int] = {type_: kind for kind, type_ in REMOTE_TYPES.items()}
@@ -130,13 +129,14 @@ class MemberLanes:
         self._changed = False  # the inbox has a lane up or down event, so later frames must queue after it
         self._notifications = notifications
         self._told: dict[NodeNumber, dict[Type, object]] = {}  # the last announcements sent to each member
+        self._sessions: dict[NodeNumber, int] = {}  # the session of the last list of leaders from each member
         self._told_all: dict[Type, object] = {}  # the announcements that every member has received
         self.documents: SharedDocumentSync | None = None  # set only in worker 0
         self.comparison: ReplicaComparison | None = None
         self._working = False  # more snapshot work is scheduled
         self._splits = raft_log.children.known if raft_log.children else {}
         self._committed: tuple[tuple[int, int], list[tuple[int, int]]] = (0, 0), []
-        self._splits_seen = self._eager_until_us = self._repeat_damage_us = 0
+        self._splits_seen = self._eager_until_us = 0
         self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
         self.carrier = SnapshotCarrier(SnapshotLimits(), self, open_pair, loop, counters, now_us)
         self.witnesses = PeerClockPoller(own, raft_log.clock, self._request_peer_clock, now_us)
@@ -365,8 +365,7 @@ class MemberLanes:
                 continue  # its node has left, or has another number of workers by now
             if isinstance(what, PeerUp):
                 self._up.add(member)
-                self._told.pop(member, None)
-                self._told_all = {}
+                self._repeat_announcements(member)
                 self._splits_seen = 0
                 self._silent_us.pop(member, None)
                 self._log.lane_up(member, what.generation)
@@ -383,6 +382,18 @@ class MemberLanes:
                 continue
             self._explain(self._leaderless_reason())
         self._finish_message_batch()
+
+    def _note_session(self, member: NodeNumber, session: int) -> None:
+        """A member forgets our announcements when its lane goes down, and lists its leaders when the lane is up again.
+        If one session has replaced another, that list is the only sign of it on this side."""
+        if self._sessions.get(member) != session:
+            self._sessions[member] = session
+            self._repeat_announcements(member)
+            self._announce_document_versions(member)
+
+    def _repeat_announcements(self, member: NodeNumber) -> None:
+        self._told.pop(member, None)
+        self._told_all = {}
 
     def _announce_document_versions(self, member: NodeNumber) -> None:
         """Sends the versions of the shared documents. Every node does so, because a node that was offline may have no
@@ -437,6 +448,7 @@ class MemberLanes:
             elif arrival.type == Type.RAFT:
                 self._deliver_raft_messages(member, arrival)
             elif arrival.type == Type.LEADERS:
+                self._note_session(member, arrival.session)
                 self._log.on_leader_report(member, _decode_by_group(arrival.body))
             elif arrival.type == Type.DAMAGED:
                 self._log.replicas.on_damage_report(member, _decode_by_group(arrival.body))
@@ -526,13 +538,6 @@ class MemberLanes:
                 else:
                     self._told_all = {}
 
-    def _repeat_damage_report(self) -> None:
-        """A lane may change its session without an event here, and lose a message. Nothing else starts a refill."""
-        if self._told_all.get(Type.DAMAGED) and self._now_us() >= self._repeat_damage_us:
-            self._repeat_damage_us, self._told_all = self._now_us() + REPEAT_DAMAGE_US, {}
-            for told in self._told.values():
-                told.pop(Type.DAMAGED, None)
-
     def _committed_splits(self) -> list[tuple[int, int]]:
         """Returns the splits that are known to be committed. This worker may start with a child group before its split
         is committed; a nonzero term in that group proves the commit."""
@@ -550,7 +555,6 @@ class MemberLanes:
         if self.comparison is not None:
             self.comparison.tick(self._now_us())
         self._finish_message_batch()
-        self._repeat_damage_report()
         self.announce_state()
         self._send_queued()
         if self._cluster.is_large:
