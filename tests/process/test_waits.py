@@ -215,6 +215,20 @@ def test_a_command_counts_once_however_often_it_runs(ask, kind, keys):
         assert logged == reads
 
 
+def test_a_validated_mget_counts_once(ask):
+    ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    for _ in range(3):
+        ask("MSET", "{a}1", VALUE, "{b}1", VALUE)  # the next read cannot tell when this happened, so it is validated
+        ask("SLOWLOG", "RESET")
+        ask("HOTKEYS", "START", "METRICS", 1, "NET")
+        ask("MGET", "{a}1", "{b}1")
+        ask("HOTKEYS", "STOP")
+        sizes = ask("HOTKEYS", "GET")[0][-1][1::2]
+        ask("HOTKEYS", "RESET")
+        assert [size // len(VALUE) for size in sizes] == [1, 1]
+        assert sorted(argv[1] for argv in slow_commands(ask) if argv[0] == b"MGET") == [b"{a}1", b"{b}1"]
+
+
 def test_top_and_the_list_of_vshards_name_the_culprit(node, ask, watcher):
     vshard = str(ask("CLUSTER", "KEYSLOT", MARKUP) // 16)
     listing = "vshard", "list", "--top", "1", "--data-dir", str(node.data_dir)

@@ -603,6 +603,18 @@ static nd_reply *begin_optimistic_reply(nd_engine *e, uint32_t changes, uint64_t
     return r;
 }
 
+/* Appends the results to e->reply. Checks and guesses (HOW_* flags) count in no client's statistics. */
+static void run_optimistic_reads(nd_engine *e, uint32_t vshard, uint8_t how, const nd_arg *reads,
+                                 const entry_time *when)
+{
+    const costs_attempt attempt = costs_begin_attempt(e);
+    const bool in_script = e->costs->in_script;
+    e->costs->in_script = how & HOW_FOR_SCRIPT;
+    run_commands(e, vshard, reads, when, false, &e->reply);
+    e->costs->in_script = in_script;
+    costs_end_attempt(e, attempt, !(how & (HOW_CHECKS | HOW_PASSES_LOCKS)));
+}
+
 /* Serves an optimistic read: `nd.glance how reads`. The coordinator sends it twice to verify that nothing changed in
  * between, unless no vShard was written since the read began. `how` is a u8 of HOW_* flags and a u64 random
  * seed. On a single node, the seed is the monotonic time at which the read began. */
@@ -625,12 +637,7 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(asked[1].ptr + 1)};
     nd_reply *r = begin_optimistic_reply(e, key_change_count(e, vshard, &reads), g ? g->term : 0, to);
     e->place = vshard_group(e, vshard)->applied;
-    const costs_attempt attempt = costs_begin_attempt(e);
-    const bool in_script = e->costs->in_script;
-    e->costs->in_script = asked[1].ptr[0] & HOW_FOR_SCRIPT;
-    run_commands(e, vshard, &reads, &when, false, r);
-    e->costs->in_script = in_script;
-    costs_end_attempt(e, attempt, !(asked[1].ptr[0] & (HOW_CHECKS | HOW_PASSES_LOCKS)));
+    run_optimistic_reads(e, vshard, asked[1].ptr[0], &reads, &when);
     if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
         forward_enqueue(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;
@@ -654,7 +661,8 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
 {
     locks *k = e->locks;
     const txn_request ask = {.commands = argv[2]};
-    const bool checks = argv[1].ptr[0] & HOW_CHECKS;
+    const uint8_t how = argv[1].ptr[0];
+    const bool checks = how & HOW_CHECKS;
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(argv[1].ptr + 1)};
     bool is_quiet = !checks;
     uint32_t changes = 0, keys = 0;
@@ -674,7 +682,7 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
     }
     nd_reply *r = begin_optimistic_reply(e, changes, 0, to);
     const uint64_t hits = e->m->keyspace_hits;
-    run_commands(e, ND_VSHARD_NONE, &ask.commands, &when, false, r);
+    run_optimistic_reads(e, ND_VSHARD_NONE, how, &ask.commands, &when);
     const bool found_all = e->m->keyspace_hits - hits == keys; /* so none had expired earlier either */
     is_quiet = is_quiet && (found_all || is_unaffected_by_expiry(e, ND_VSHARD_NONE, &ask.commands, when, r));
     finish_optimistic_read(e, &ask.commands, checks, is_quiet, to);
