@@ -105,3 +105,19 @@ def test_commands_on_large_collections_find_their_pages_in_few_rounds(cold):
         assert not cold.run(*words(command)).startswith(b"-")
         assert 2 < cold.rounds() <= rounds_max, command[:30]
         assert cold.blocking_reads() - before <= 2, command[:30]  # a page whose mark another one has taken
+
+
+@pytest.mark.parametrize("sample", [501, 200_001])
+def test_a_command_on_several_keys_fetches_what_each_part_needs(cold, sample):
+    """Each sample of TS.MADD needs the same pages as a TS.ADD, and not those that a deletion would."""
+    for key in ("{t}a", "{t}b", "{t}c"):
+        cold.run(*words(f"TS.CREATE {key} CHUNK_SIZE 128 LABELS room hall"))
+        for first in range(0, ELEMENTS, 200):
+            cold.run(*words("TS.MADD " + " ".join(f"{key} {2 * i} {i * i}" for i in range(first, first + 200))))
+    costs = []
+    for command in (f"TS.ADD {{t}}a {sample} 1", f"TS.MADD {{t}}b {sample} 1 {{t}}c {sample} 1"):
+        cold.evict()
+        before = cold.blocking_reads()
+        assert b"-" not in cold.run(*words(command))
+        costs.append((cold.rounds(), cold.blocking_reads() - before))
+    assert costs[1] == costs[0]

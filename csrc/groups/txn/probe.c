@@ -152,8 +152,7 @@ static void find_cold_pages_by_dry_run(const probe *p, const nd_cmdrow *row, uin
 static bool supports_dry_run(const probe *p, const nd_cmdrow *row, uint8_t type)
 {
     const bool internal_write = (row->flags & ND_CMD_WRITE) && (row->flags & ND_CMD_INTERNAL);
-    return row->fn && !internal_write && !(row->flags & ND_CMD_SPLIT) && row != p->e->vsim_row &&
-           row->level <= p->e->level && type != ND_TYPE_COLD;
+    return row->fn && !internal_write && row != p->e->vsim_row && row->level <= p->e->level && type != ND_TYPE_COLD;
 }
 
 static void probe_keyed_command(const probe *p, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
@@ -162,12 +161,9 @@ static void probe_keyed_command(const probe *p, const nd_cmdrow *row, const nd_a
     uint32_t vshard = ND_VSHARD_NONE, paged = 0;
     uint8_t type = 0;
     bool several = false;
-    const bool drops_values = (row->flags & ND_CMD_SPLIT) && (row->flags & ND_CMD_WRITE); /* such as DEL and MSET */
     for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         const uint32_t of_key = nd_vshard_of_key(&argv[k]);
         const uint8_t found = prefetch_row(p, of_key, &argv[k]);
-        if (found && found != ND_TYPE_COLD && drops_values)
-            dry_run(p, p->e->delete_row, of_key, (nd_arg[]){argv[0], argv[k]}, 2);
         several |= (n > 0 && of_key != vshard) || argv[k].len > ND_KEY_BYTES_MAX;
         vshard = of_key;
         paged = found && !type ? k : paged;
@@ -175,6 +171,17 @@ static void probe_keyed_command(const probe *p, const nd_cmdrow *row, const nd_a
     }
     if (type && !several && nd_store_deferred_read_count(p->e->store) == noted && supports_dry_run(p, row, type))
         find_cold_pages_by_dry_run(p, row, vshard, argv, argc, &argv[paged], type);
+}
+
+/* Probes a command such as DEL or TS.MADD as it will run: key by key. */
+static void probe_split_command(const probe *p, const command *c)
+{
+    nd_arg part[ND_CMD_PART_ARGS];
+    uint32_t vshard;
+    if (!nd_cmdrow_args_divide_among_keys(c->row, c->argc))
+        return;
+    for (uint32_t i = 1; i < key_args_end_index(c); i += (uint32_t)c->row->key_step)
+        probe_keyed_command(p, c->row, part, single_key_command(c, i, part, &vshard));
 }
 
 /* ---- scripts ---- */
@@ -409,6 +416,8 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
         nd_cmdrow keyed = *row; /* the command table does not mark the first argument as a key */
         keyed.key_first = keyed.key_last = keyed.key_step = 1;
         probe_keyed_command(p, &keyed, argv, argc);
+    } else if (row->flags & ND_CMD_SPLIT) {
+        probe_split_command(p, &(command){.row = row, .argv = argv + at, .argc = argc - at});
     } else if (nd_cmdrow_has_keys(row)) {
         probe_keyed_command(p, row, argv + at, argc - at);
     }
