@@ -1,6 +1,7 @@
 """Snapshots count only if the sequencer stood still while they were taken."""
 
 import asyncio
+from contextlib import suppress
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
@@ -9,7 +10,7 @@ import pytest
 from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
 from workers.engines.sql.run import isolation
-from workers.engines.sql.run.isolation import handle_sequencer_pause, run_between_transactions
+from workers.engines.sql.run.isolation import PauseLength, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import AskTables
 from workers.resp import ReplyError
@@ -46,7 +47,7 @@ def snapshot_at(sequencer, fails=False, deadline_ms=4000):
             raise ReplyError("TRYAGAIN a process died")
         return "rows"
 
-    return asyncio.run(run_between_transactions(ask, SHARES, deadline_ms, snapshot))
+    return asyncio.run(run_between_transactions(ask, SHARES, deadline_ms, PauseLength(), snapshot))
 
 
 def test_the_snapshot_waits_for_transactions_under_way() -> None:
@@ -65,6 +66,30 @@ def test_the_pause_outlasts_its_duration_while_transactions_move(monkeypatch) ->
     assert snapshot_at(Sequencer([None] * 8 + [b"1"], b"1")) == "rows"
     with pytest.raises(ReplyError, match="TRYAGAIN"):  # past the query's deadline
         snapshot_at(Sequencer([None] * 12 + [b"1"], b"1"))
+
+
+def test_a_retry_gets_the_time_that_slow_snapshots_need(monkeypatch) -> None:
+    clock, length, pauses_ms = Mock(now_s=0.0), PauseLength(), []
+    clock.time = lambda: clock.now_s
+    monkeypatch.setattr(isolation, "asyncio", Mock(get_running_loop=lambda: clock))
+
+    def succeeds(snapshot_s):
+        async def ask(worker, request):
+            pauses_ms.extend(filter(None, [request.duration_ms]))
+            has_expired = not request.duration_ms and 1000 * snapshot_s > pauses_ms[-1]
+            return msgspec.msgpack.encode(b"2" if has_expired else b"1")
+
+        async def snapshot():
+            clock.now_s += snapshot_s
+            return True
+
+        with suppress(Refused):
+            return asyncio.run(run_between_transactions(ask, SHARES, 4000, length, snapshot))
+        return False
+
+    assert [succeeds(seconds) for seconds in (1.5, 1.5, 1.9, 3, 3)] == [False, True, True, False, False]
+    assert max(pauses_ms) == 2000  # transactions must still meet their deadline
+    assert all(succeeds(0.01) for _ in range(10)) and pauses_ms[-1] == 1000
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.rights_cache import ChangeCounter
-from workers.engines.sql.run.isolation import Sequencer, handle_sequencer_pause, run_between_transactions
+from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.wire import (
@@ -118,6 +118,7 @@ class SqlService:
         self._tables = list[Table]()  # the tables whose rows the process holds
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_table_metrics)
         self.sequencer: Sequencer
+        self._pause_length = PauseLength()
         self.claims = Claims()
         self._locks = LockServer(
             lambda: self.sequencer.resume(0)[:TERM_BYTES],
@@ -354,7 +355,7 @@ class SqlService:
     async def _take_snapshots(self, tables: list[int], question: bytes) -> list[PeerReply]:
         shares, deadline_ms = await self._peers.recent_shares(), self._host.engine.timeouts.command_ms
         snapshot = partial(self._gather_replies, tables, question, shares)
-        return await run_between_transactions(self._ask, shares, deadline_ms, snapshot)
+        return await run_between_transactions(self._ask, shares, deadline_ms, self._pause_length, snapshot)
 
     async def _gather_replies(self, tables: list[int], question: bytes, shares: list[Share]) -> list[PeerReply]:
         asked = (self._ask(share.worker, AskTables(tables, question, share)) for share in shares)

@@ -23,9 +23,10 @@ from workers.resp import ReplyError
 from workers.sidecar.link import Refused
 from workers.sidecar.wire import Share
 
-PAUSE_MS_MAX = 1_000  # without progress, and then for the snapshots; also at most a quarter of the deadline
+PAUSE_MS = 1_000  # the usual limit without progress, and then for the snapshots
 POLL_S = 0.001
 BUSY = "TRYAGAIN distributed transactions did not pause for the query's snapshot: try again in a moment"
+RESUMED = "TRYAGAIN distributed transactions resumed before the query had its snapshot: try again in a moment"
 T = TypeVar("T")
 
 
@@ -37,10 +38,25 @@ class Sequencer(Protocol):
     def resume(self, token: int) -> bytes: ...
 
 
+class PauseLength:
+    """Chooses how long a worker's pauses may last. Slow snapshots get more time, or every retry would fail like the
+    first attempt. Snapshots that never finish do not count, so a process that hangs lengthens no pause."""
+
+    def __init__(self) -> None:
+        self._needed_ms = 0
+
+    def choose_ms(self, deadline_ms: int) -> int:
+        return min(max(min(PAUSE_MS, deadline_ms // 4), 2 * self._needed_ms), deadline_ms // 2)
+
+    def record_snapshot(self, seconds: float) -> None:
+        self._needed_ms = max(int(1000 * seconds), self._needed_ms * 3 // 4)
+
+
 async def run_between_transactions(
     ask: Callable[[int, PauseTransactions], Awaitable[bytes]],
     shares: list[Share],
     deadline_ms: int,
+    length: PauseLength,
     snapshot: Callable[[], Awaitable[T]],
 ) -> T:
     """The result of `snapshot`, during which no distributed transaction was partly applied. Raises ReplyError."""
@@ -51,17 +67,21 @@ async def run_between_transactions(
         reply = await ask(sequencer.worker, PauseTransactions(token, duration_ms, sequencer))
         return msgspec.msgpack.decode(reply, type=bytes)
 
-    before = await position(min(PAUSE_MS_MAX, deadline_ms // 4))
+    before = await position(length.choose_ms(deadline_ms))
     if not before:
         raise Refused(BUSY)
+    now = asyncio.get_running_loop().time
+    began_s = now()
     try:
         found = await snapshot()
     except Exception:
         with suppress(ReplyError):  # the pause expires anyway
             await position(0)
         raise
-    if await position(0) != before:
-        raise Refused(BUSY)
+    after = await position(0)
+    length.record_snapshot(now() - began_s)
+    if after != before:
+        raise Refused(RESUMED)
     return found
 
 
