@@ -524,6 +524,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     graphs = GraphClients(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
+    everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -535,7 +536,8 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
             wait_for(
                 lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + RECOVERY_S
             )
-        return time.monotonic() > deadline or 0 < options.queries <= queries.done
+        has_violation = any(one.strange for one in everyone)  # later faults could delete the logs that explain it
+        return has_violation or time.monotonic() > deadline or 0 < options.queries <= queries.done
 
     for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, clients):
         each.start()
@@ -570,7 +572,6 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
     wrong = [format_history(finding) for finding in findings[:FINDINGS_SHOWN]]
-    everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers
     wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")

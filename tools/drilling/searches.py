@@ -8,6 +8,7 @@ keys can be read and some node has the index and the table, queries may fail onl
 
 from __future__ import annotations
 
+import itertools
 import random
 import time
 from collections import Counter
@@ -42,8 +43,8 @@ class SearchClients(ClientThreads):
         self._ports, self._seed, self._sql = ports, seed, sql
         self._has_warm_copy = has_warm_copy
         self._steady = set[int]()  # the shared documents that exist and always match
-        probes = [("FT.SEARCH", INDEX, "*"), *[("SQL", f"SELECT count(*) FROM {INDEX}")] * sql]
-        watchers = [partial(self._watch_availability, port, probe) for port in ports for probe in probes]
+        self._probes = [("FT.SEARCH", INDEX, "*"), *[("SQL", f"SELECT count(*) FROM {INDEX}")] * sql]
+        watchers = [partial(self._watch_availability, port, probe) for port in ports for probe in self._probes]
         super().__init__([*(partial(self._run_client, number) for number in range(count)), *watchers])
 
     def start(self) -> None:
@@ -51,7 +52,16 @@ class SearchClients(ClientThreads):
         table = f"CREATE TABLE IF NOT EXISTS {INDEX} (owner text, value text) WITH (prefix = '{INDEX}:')"
         has_index = self._create_index_or_table("FT.CREATE", INDEX, "PREFIX", 1, f"{INDEX}:", "SCHEMA", *fields)
         if has_index and (not self._sql or self._create_index_or_table("SQL", table)):
+            self._wait_for_first_answers()
             super().start()
+
+    def _wait_for_first_answers(self) -> None:
+        """The first index and table start processes in all workers at once. An outage can begin only after that."""
+        began_s = time.monotonic()
+        for port, probe in itertools.product(self._ports, self._probes):
+            if isinstance(answer := call_with_retries([port], probe, FIRST_S_MAX), ErrorReply):
+                self.strange.append(f"{probe[0]} never succeeds at port {port}: {answer!r}")
+        print(f"all nodes answer queries {time.monotonic() - began_s:.1f} s after the index was created", flush=True)
 
     def _create_index_or_table(self, *words: str | int) -> bool:
         made = call_with_retries(self._ports[:1], words, FIRST_S_MAX, done="already exists")
@@ -91,6 +101,7 @@ class SearchClients(ClientThreads):
 
     def _watch_availability(self, port: int, probe: Sequence[str]) -> None:
         down_since = None  # counts from a read of keys, since they may have been away while the first query waited
+        errors = Counter[str]()  # since then
         while not self._stopping.wait(PROBE_S):
             try:
                 with Connection(port, REPLY_S_MAX) as link:
@@ -101,11 +112,14 @@ class SearchClients(ClientThreads):
                 is_down = False
             if not (is_down and self._has_warm_copy()):
                 down_since = None
-            elif down_since is None:
+                errors.clear()
+                continue
+            errors[str(answer)] += 1
+            if down_since is None:
                 down_since = time.monotonic()
             elif time.monotonic() > down_since + DOWN_S_MAX:
                 when = f"for {DOWN_S_MAX} s until {time.strftime('%T', time.gmtime())} UTC"
-                self.strange.append(f"{probe[0]} fails at port {port} {when}, while keys are read: {answer!r}")
+                self.strange.append(f"{probe[0]} fails at port {port} {when}, while keys are read: {dict(errors)}")
                 return
 
 
