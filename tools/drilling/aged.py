@@ -18,9 +18,10 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from itertools import pairwise
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -40,6 +41,13 @@ FIRST_NODES, RESTARTED, JOINING = (1, 2, 3), 3, 4
 DOCUMENTS = 2000
 REPORT_S = 30
 LOG_SLACK_BYTES = 128 * MIB  # a log grows and shrinks by whole segments
+
+
+def has_levelled_off(sizes: Sequence[int]) -> bool:
+    """Whether a log was compacted in the last third of the time, and stayed within its earlier peak meanwhile."""
+    early, late = sizes[: 2 * len(sizes) // 3], sizes[2 * len(sizes) // 3 :]
+    was_compacted = any(after < before for before, after in pairwise(late))
+    return max(late) <= max(early) + LOG_SLACK_BYTES and (was_compacted or max(late) <= LOG_SLACK_BYTES)
 
 
 class AgedCluster(ExitStack):
@@ -107,11 +115,9 @@ class AgedCluster(ExitStack):
         for node in self._cluster.numbers:
             self._check_processes(node)
         for node, sizes in self._log_bytes.items():
-            third = len(sizes) // 3 + 1
-            early, late = max(sizes[:third]), min(sizes[-third:])
             self._say(f"the log of node {node} had at most {max(sizes) // MIB} MiB, and ends with {sizes[-1] // MIB}")
-            if late > early + LOG_SLACK_BYTES:
-                self._fail(f"that log had at most {early // MIB} MiB at first, but stays above {late // MIB}")
+            if not has_levelled_off(sizes):
+                self._fail("that log is still growing")
         self._say(run_verb("hash", "compare", "--timeout", "600", "--data-dir", str(self._cluster.data_dir(1))).strip())
         down(self._cluster)
 
