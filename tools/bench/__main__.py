@@ -286,7 +286,7 @@ def volume(
 @click.option("--only", default="", metavar="TEXT", help="Measures only the servers with this in their name.")
 @click.option("--part", "parts", multiple=True, type=click.Choice(aged_run.PARTS), help="Repeat; default: all.")
 @click.option("--keys", default=4_000_000, show_default=True, type=click.IntRange(1000))
-@click.option("--seconds", default=300.0, show_default=True, type=click.FloatRange(1), help="Of sustained writes.")
+@click.option("--seconds", default=300.0, show_default=True, type=click.FloatRange(1), help="Of writes, at least.")
 def aged(
     base: Path,
     json_path: Path | None,

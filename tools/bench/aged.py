@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import statistics
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -23,7 +23,7 @@ from tools.bench.servers import NodeServer, RedisServer, Server
 from tools.bench.small_keys import ROW_BYTES, WAIT_S
 from tools.support import page_cache, raw
 from tools.support.cluster import MIB, run_verb
-from tools.support.node import wait_for
+from tools.support.node import Failed, wait_for
 from tools.support.ports import free_ports
 from tools.support.volume import CLOUD, UNLIMITED, LimitedVolume
 
@@ -34,6 +34,7 @@ WARM_SHARE = 0.05  # of the GETs may still need the disk
 DATA_PER_MEMORY = 100
 COLD_WRITES_S = 20.0
 WINDOW_S = 5
+CHECKPOINTS_MIN = 3
 DIRTY_BYTES = 64 * MIB  # the default of one worker; several share it, or so little data would never start a checkpoint
 NO_PRELOAD = {"NODEDB_STORE_PRELOAD_BYTES_MAX": "0"}
 
@@ -55,10 +56,13 @@ class AgedStore:
     def _memory_settings(self, size: int) -> Settings:
         raise NotImplementedError
 
+    def _writes_are_sustained(self) -> bool:
+        return True
+
     def writes(self) -> Figures:
         self._volume.limit(CLOUD)
         before = self._volume.traffic()
-        count, rate = self._send("set", self._seconds)
+        count, rate = self._send("set", self._seconds, self._writes_are_sustained)
         written = self._volume.traffic().since(before).written_bytes
         figures = {"SETs a second": rate, "bytes written per SET": written / count}
         windows = [self._each_second[at : at + WINDOW_S] for at in range(len(self._each_second) - WINDOW_S + 1)]
@@ -90,13 +94,21 @@ class AgedStore:
                 "beyond memory: disk requests per GET": reads,
             }
 
-    def _send(self, command: str, seconds: float) -> tuple[int, float]:
-        """Returns the number of replies, and their rate."""
+    def _send(self, command: str, seconds: float, may_end: Callable[[], bool] | None = None) -> tuple[int, float]:
+        """Sends for `seconds`, and then until `may_end`. Returns the number of replies, and their rate."""
+
+        def record(second: IntervalCounts) -> None:
+            self._each_second.append(second)
+            if may_end and len(self._each_second) >= seconds and may_end():
+                clients.common.stop()
+
         self._each_second.clear()
         with small_keys.connect([self._server.port]) as clients:
-            phase = small_keys.uniform_phase(command, self._keys, seconds)
-            result = small_keys.run_without_errors(clients, phase, self._each_second.append)
-        del self._each_second[int(seconds) :]
+            phase = small_keys.uniform_phase(command, self._keys, seconds + WAIT_S if may_end else seconds)
+            result = small_keys.run_without_errors(clients, phase, record)
+        if may_end and not may_end():
+            raise Failed(f"too few checkpoints have ended in {result.seconds:.0f} s")
+        del self._each_second[int(result.seconds) :]
         return result.counts[0].done, result.counts[0].done / result.seconds
 
     def _get(self, seconds: float) -> tuple[float, float]:
@@ -174,7 +186,7 @@ class AgedPostgres(AgedStore):
     def _memory_settings(self, size: int) -> Settings:
         return {"shared_buffers": f"{max(size, 4 * MIB) >> 10}kB", "wal_buffers": "4MB"}  # 50 clients pin many buffers
 
-    def _send(self, command: str, seconds: float) -> tuple[int, float]:
+    def _send(self, command: str, seconds: float, may_end: Callable[[], bool] | None = None) -> tuple[int, float]:
         return self._server.send(command, self._keys, seconds)
 
 
@@ -192,10 +204,14 @@ class AgedNode(AgedStore):
         self._restart({})
 
     def writes(self) -> Figures:
-        before = self._metric("store_checkpoints_total")
-        figures = super().writes()
-        ended = self._metric("store_checkpoints_total") - before
-        return figures | {"checkpoints of each worker": ended / self._server.workers}
+        self._checkpoints_before = self._checkpoints()
+        return super().writes() | {"checkpoints of each worker": self._checkpoints() - self._checkpoints_before}
+
+    def _writes_are_sustained(self) -> bool:
+        return self._checkpoints() - self._checkpoints_before >= CHECKPOINTS_MIN
+
+    def _checkpoints(self) -> float:
+        return self._metric("store_checkpoints_total") / self._server.workers
 
     def walks(self) -> Figures:
         """Measures the node as if its store were too large to be preloaded."""
