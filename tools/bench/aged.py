@@ -164,7 +164,7 @@ class AgedKvrocks(AgedStore):
     def fill(self) -> None:
         self._start({"rocksdb.write_options.sync": "no", "workers": "2"})
         small_keys.fill(self._server.port, self._keys)
-        small_keys.age(self._server.port, self._keys)
+        small_keys.age(self._server.port, self._keys, 4096)
         self._restart({})
 
     def _memory_settings(self, size: int) -> Settings:
@@ -200,7 +200,7 @@ class AgedNode(AgedStore):
         self._start(small_keys.FILLING)
         small_keys.fill(self._server.port, self._keys)
         self._restart(small_keys.AGING)
-        small_keys.age(self._server.port, self._keys)
+        small_keys.age(self._server.port, self._keys, small_keys.page_bytes_of(self._data_dir()))
         self._restart({})
 
     def writes(self) -> Figures:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.loadtest.crew import ClientOptions, GeneratorPool, PhaseResult, TargetServer
 from nodedb_node.loadtest.mixes import COMMANDS, compile_template
 from nodedb_node.native.load import SLOTS, IntervalCounts, LoadPhase
@@ -59,10 +60,15 @@ def fill(port: int, keys: int) -> None:
         run_without_errors(clients, replace(uniform_phase("set", keys), order="sequential", requests=keys))
 
 
-def age(port: int, keys: int) -> None:
-    """Updates about two keys of each 4 KiB. A node should run with the settings AGING."""
+def age(port: int, keys: int, page_bytes: int) -> None:
+    """Updates about three keys of each page, which moves 95 % of the pages. A node needs the settings AGING."""
+    updates = 3 * max(1, 3 * keys * ROW_BYTES // 2 // page_bytes)  # pages are about two thirds full
     with connect([port], 4, 100) as clients:
-        run_without_errors(clients, replace(uniform_phase("set", keys), requests=keys // 8))
+        run_without_errors(clients, replace(uniform_phase("set", keys), requests=updates))
+
+
+def page_bytes_of(data_dir: Path) -> int:
+    return min(read_page_bytes(str(path)) or 4096 for path in data_dir.glob("layout-*/*/store/data.mdb"))
 
 
 def back_up(data_dir: Path) -> float:

@@ -78,7 +78,7 @@ class AgedCluster(ExitStack):
         down(cluster)
         self._start_all(small_keys.AGING)
         self._wait_for_checkpoints()
-        small_keys.age(cluster.port(1), self._keys)
+        small_keys.age(cluster.port(1), self._keys, small_keys.page_bytes_of(cluster.data_dir(1)))
         self._wait_for_checkpoints()
         self._say("stores aged")
         down(cluster)
