@@ -263,6 +263,7 @@ class Worker:
             turns=self.turns,
             link=self.link,
             stop_services=self._stop_services,
+            node_has_clients=self._node_has_clients,
         )
 
     def _build_periodic_work(self) -> None:
@@ -340,6 +341,9 @@ class Worker:
             self.sentinel.withdraw_for_shutdown()
         if self.http_clients is not None:
             self.http_clients.close()
+
+    def _node_has_clients(self) -> bool:
+        return any(self.shm.metrics(worker + 1).connections for worker in range(self.boot.workers))
 
     def _flush(self) -> None:
         self.turns.flush(now_us())

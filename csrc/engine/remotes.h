@@ -52,6 +52,7 @@ struct remote { /* a member on another node */
     uint32_t member;
     uint32_t first, end; /* the vShards of that worker */
     bool up;
+    bool leaving; /* it is about to close the lane, and so gets no more commands */
     mail commands, replies, messages;
     bytes begun;                /* the parts received so far of a multi-part reply */
     origin origin;              /* orders the member's commands like one client's: its reads wait for its writes */

@@ -173,6 +173,8 @@ static void reject_forwarded(nd_engine *e, group *g)
     }
 }
 
+static bool takes_commands(const remote *r) { return r && r->up && !r->leaving; }
+
 /* Returns the member to send the group's commands to: its leader, or a member that may be able to relay them. Returns
  * NULL if there is none at present. */
 static remote *next_hop(nd_engine *e, const group *g)
@@ -182,12 +184,12 @@ static remote *next_hop(nd_engine *e, const group *g)
     if (g->term <= g->away.refused)
         return NULL;
     if (leader && leader->up)
-        return leader;
+        return takes_commands(leader) ? leader : NULL;
     if (!g->leader && now_ms - g->away.first->start_ms < ASK_OTHERS_MS)
         return NULL; /* most likely no leader has been elected yet */
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];
-        if (r->up && remote_owns_vshard(r, g->first))
+        if (takes_commands(r) && remote_owns_vshard(r, g->first))
             return r;
     }
     return NULL;
@@ -227,7 +229,7 @@ static bool may_overtake(const nd_engine *e, const forward_cmd *k)
 static void send_steps_ahead(nd_engine *e, group *g)
 {
     remote *leader = g->leader && g->term > g->away.refused ? remote_find_or_add(e, g->leader) : NULL;
-    if (!leader || !leader->up)
+    if (!takes_commands(leader))
         return;
     g->away.has_no_steps = true;
     for (forward_cmd *k = g->away.unsent; k; k = k->next)
@@ -596,7 +598,7 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const nd
     away *a = &g->away;
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
     bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
-    if (!leader || !leader->up || leader == from || waits)
+    if (!takes_commands(leader) || leader == from || waits)
         return false;
     forward_cmd *k = copy_command(e, row, vshard, argv, argc, to);
     if (!k)
@@ -738,6 +740,7 @@ void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up)
     if (!r)
         return;
     r->up = up != 0;
+    r->leaving = false;
     if (!up) {
         remote_drop_partial_reply(r);
         outgoing_clear(&r->commands);
@@ -750,6 +753,22 @@ void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up)
             fail_in_flight(e, g, member);
         forward_dispatch(e, g);
     }
+}
+
+void nd_engine_set_remote_leaving(nd_engine *e, uint32_t member)
+{
+    remote *r = remote_find_or_add(e, member);
+    if (r)
+        r->leaving = true;
+}
+
+int nd_engine_awaits_remote(nd_engine *e, uint32_t member)
+{
+    for (uint32_t i = 0; i < e->groups_n; i++)
+        for (const forward_cmd *k = e->groups[i].away.first; k; k = k->next)
+            if (k->sent && k->member == member)
+                return 1;
+    return 0;
 }
 
 void forward_free(nd_engine *e)

@@ -24,6 +24,10 @@
 void nd_engine_set_remote_vshards(nd_engine *e, uint32_t member, uint32_t first, uint32_t end);
 /* Records that the connection to the remote worker is up (1) or down (0). Messages are sent only while it is up. */
 void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up);
+/* Sends no more commands to the remote worker until its connection changes, because it is shutting down. */
+void nd_engine_set_remote_leaving(nd_engine *e, uint32_t member);
+/* Returns 1 if a command that was sent to the remote worker has no reply yet. */
+int nd_engine_awaits_remote(nd_engine *e, uint32_t member);
 /* Handles a message of commands, replies or pub/sub items from the remote worker; reads run at the timestamp `stamp`.
  * Returns ND_TURN_PROPOSE if writes wait to be proposed, and 0 if none do. Returns -EBADMSG if the message is
  * malformed, in which case the items before the bad one were handled. The caller must flush afterwards. */

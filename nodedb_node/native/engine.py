@@ -358,6 +358,14 @@ class Engine:
         lib.nd_engine_set_remote_connected(self.handle, member, up)
         lib.nd_engine_pubsub_link_changed(self.handle, member, up)
 
+    def set_remote_leaving(self, member: int) -> None:
+        """Sends no more commands to the member until its lane goes down or comes up."""
+        lib.nd_engine_set_remote_leaving(self.handle, member)
+
+    def awaits_remote(self, member: int) -> bool:
+        """Whether a command that was sent to the member has no reply yet."""
+        return bool(lib.nd_engine_awaits_remote(self.handle, member))
+
     def pending_remote_messages(self) -> list[tuple[NodeNumber, int, bytes]]:
         """Returns the outgoing messages for other nodes, as (member, lib.ND_REMOTE_*, bytes)."""
         out, found, left = self._remote, [], MORE_REMOTES

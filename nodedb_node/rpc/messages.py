@@ -55,6 +55,7 @@ class Type(IntEnum):
     AUDIT = 52  # a tool asks a control process to read its node's stored rows: Audit and AuditReply of rpc/orders.py
     JOINS = 55  # asks a control process for its audit records of joins: JoinRecord of rpc/orders.py
     HASH_REPORT = 56  # the hashes of the sender's replicas: Report of workers/shard/replica_comparison.py
+    LEAVING = 57  # the sender shuts down; answered once the receiver has no more commands under way to it
 
 
 # The types that the lane_bulk_bytes metrics count.

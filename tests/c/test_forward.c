@@ -559,8 +559,33 @@ static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
     cluster_end(&c);
 }
 
+static void a_leaving_leader_answers_what_it_has_and_gets_no_more(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    nd_engine *e = c.nodes[0].engine;
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "INCR n\r\n");
+    while (!nd_engine_awaits_remote(e, 2)) {
+        client_io(&one);
+        turn_if_called(&c.nodes[0], 5);
+    }
+    nd_engine_set_remote_leaving(e, 2);
+    hears(&c, &one, ":1\r\n");
+    say_raw(&one, "INCR n\r\n");
+    go_on(&c, &one, 2);
+    ND_ASSERT(replies(&one) == 1 && !nd_engine_awaits_remote(e, 2));
+    connect_lanes(&c, 0, 1, false); /* it has restarted, and leads again */
+    connect_lanes(&c, 0, 1, true);
+    hears(&c, &one, ":2\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_leaving_leader_answers_what_it_has_and_gets_no_more();
     a_broken_lane_fails_only_its_own_commands(1);
     a_broken_lane_fails_only_its_own_commands(2);
     a_lane_that_comes_up_is_told_of_subscribers();

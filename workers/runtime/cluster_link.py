@@ -177,6 +177,7 @@ class ClusterLink:
         lane.answers[Type.STATE_HASHES] = self._state_hashes
         lane.answers[Type.CLOCK] = members.witnesses.clock_reply
         lane.later[Type.INDEX] = self.sessions.relay.on_remote_request
+        lane.later[Type.LEAVING] = members.on_member_leaving
         lane.transfers = members.transfers
         if boot.worker == 0:
             self._monitor_health(lane, members)

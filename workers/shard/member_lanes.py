@@ -61,6 +61,7 @@ NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUM
 MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, *NEWS_TYPES}
 EAGER_US = 500_000  # for this long after a split, leaders are announced at once instead of on the next tick
 FAREWELL_S = 1.0  # lanes to a removed node stay open this long, so that it learns of its removal
+LEAVING_LOOK_S = 0.005
 UNSENT_MAX = 64  # beyond this queue length, pub/sub messages are dropped, as for a disconnected subscriber
 REMOTE_KINDS: dict[int, int] = {type_: kind for kind, type_ in REMOTE_TYPES.items()}
 
@@ -331,6 +332,26 @@ class MemberLanes:
         if not isinstance(end, Answer):
             raise resp.ReplyError(f"TRYAGAIN node {node} did not answer: try again in a moment")
         return end.body
+
+    # ---- orderly shutdown: a lane that closes under forwarded writes leaves their outcome unknown ----
+
+    async def announce_leaving(self, deadline_ms: int) -> None:
+        """Asks the members to forward nothing more, and waits until each has all its replies or fails to answer."""
+        calls = [self.ask(node_of(one), worker_number_of_lane(one), Type.LEAVING, b"", deadline_ms) for one in self._up]
+        await asyncio.gather(*calls, return_exceptions=True)
+
+    def on_member_leaving(self, arrival: ReceivedMessage, reply: Callable[[bytes], None]) -> None:
+        member = self._numbers.get((arrival.peer, arrival.lane))
+
+        def reply_when_answered() -> None:
+            if member is not None and self._engine.awaits_remote(member):
+                self._loop.call_later(LEAVING_LOOK_S, reply_when_answered)
+            else:
+                reply(b"")
+
+        if member is not None:
+            self._engine.set_remote_leaving(member)
+        reply_when_answered()
 
     # ---- incoming frames ----
 
