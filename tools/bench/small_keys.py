@@ -68,7 +68,7 @@ def age(port: int, keys: int, page_bytes: int) -> None:
 
 
 def page_bytes_of(data_dir: Path) -> int:
-    return min(read_page_bytes(str(path)) or 4096 for path in data_dir.glob("layout-*/*/store/data.mdb"))
+    return min(read_page_bytes(str(path)) or 4096 for path in data_dir.glob("layout-*/*/store"))
 
 
 def back_up(data_dir: Path) -> float:
