@@ -461,7 +461,7 @@ PROCESS_METRICS: tuple[MetricDefinition, ...] = (
         MetricType.GAUGE,
         "pss_bytes",
         "bytes",
-        "Proportional memory: a shared page counts once over all processes.",
+        "Proportional memory: a shared page counts once over all processes. Above 256 MiB, the resident memory.",
     ),
     _define_process_metric("threads", MetricType.GAUGE, "threads", "threads", "Threads of the process."),
     _define_process_metric("open_files", MetricType.GAUGE, "open_files", "files", "Open descriptors of the process."),

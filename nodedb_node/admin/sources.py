@@ -7,6 +7,7 @@ most once a second. It never touches a worker: their counters lie in memory that
 
 from __future__ import annotations
 
+import mmap
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -40,6 +41,7 @@ from nodedb_node.transport.board import TransportStatus
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 CHILDREN_AGE_US_MAX = 5_000_000
 USAGE_AGE_US_MAX = 1_000_000
+PSS_BYTES_MAX = 256 << 20  # the kernel takes about 10 ms to walk so much
 
 
 class FactsCollector:
@@ -214,21 +216,23 @@ def read_process_resource_usage(pid: int) -> ResourceUsage | None:
     if fields is None:
         return None
     try:
-        sizes = _read_smaps_rollup(pid)
+        resident_bytes = int(fields[21]) * mmap.PAGESIZE
+        sizes = _read_smaps_rollup(pid) if resident_bytes <= PSS_BYTES_MAX else {}
         open_files = len(os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError):
         return None
     return ResourceUsage(
         cpu_seconds=(int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND,
-        resident_bytes=sizes.get("Rss", 0),
-        pss_bytes=sizes.get("Pss", 0),
+        resident_bytes=sizes.get("Rss", resident_bytes),
+        pss_bytes=sizes.get("Pss", resident_bytes),
         threads=int(fields[17]),
         open_files=open_files,
     )
 
 
 def _read_smaps_rollup(pid: int) -> dict[str, int]:
-    """Parses /proc/PID/smaps_rollup into bytes by name. The kernel yields its lock, so this stalls no process."""
+    """Parses /proc/PID/smaps_rollup into bytes by name. While the kernel walks a mapping, such as a whole store, the
+    process can neither allocate nor free memory."""
     sizes = {}
     with open(f"/proc/{pid}/smaps_rollup", encoding="ascii") as file:
         for line in file:

@@ -3,6 +3,7 @@
 import os
 import subprocess
 
+from nodedb_node.admin import sources
 from nodedb_node.admin.sources import proc_stat_fields, read_process_resource_usage
 
 
@@ -13,6 +14,14 @@ def test_usage_of_a_live_process() -> None:
     assert 1 << 20 < found.pss_bytes <= found.resident_bytes
     assert found.threads >= 1
     assert found.open_files >= 3
+
+
+def test_the_memory_of_a_large_process_is_not_walked(monkeypatch) -> None:
+    """That would stall the process, and the reader too, for a time that grows with the store."""
+    monkeypatch.setattr(sources, "PSS_BYTES_MAX", 1 << 20)
+    monkeypatch.delattr(sources, "_read_smaps_rollup")
+    found = read_process_resource_usage(os.getpid())
+    assert 1 << 20 < found.pss_bytes == found.resident_bytes
 
 
 def test_a_name_with_blanks_and_brackets_does_not_shift_the_fields() -> None:
