@@ -15,6 +15,7 @@ import os
 import struct
 import time
 from collections.abc import Container, Generator, Iterable, Iterator, Sequence
+from contextlib import closing
 
 import msgspec
 
@@ -88,9 +89,7 @@ class OutgoingSnapshotFile:
                     self._write_back.on_written(size_bytes)
                 yield
         except BaseException:
-            self._write_back.close()
-            os.close(fd)
-            os.unlink(self._path)
+            _close_spool(fd, self._write_back, self._path)
             raise
         self._fd = fd
         place = (group, header.applied_index, header.applied_term, b"")
@@ -107,9 +106,7 @@ class OutgoingSnapshotFile:
 
     def close(self) -> None:
         if self._fd >= 0:
-            self._write_back.close()
-            os.close(self._fd)
-            os.unlink(self._path)
+            _close_spool(self._fd, self._write_back, self._path)
             self._fd = -1
 
 
@@ -216,10 +213,7 @@ class IncomingSnapshotFile:
 
     def close(self, remove: bool) -> None:
         self._stop_staging()
-        self._write_back.close()
-        os.close(self._fd)
-        if remove:
-            os.unlink(self._path)
+        _close_spool(self._fd, self._write_back, self._path if remove else None)
 
     def _chunk_file_offset(self, number: int) -> int:
         return MANIFEST_BYTES + number * (SLOT.size + self.manifest.chunk_bytes)
@@ -267,6 +261,13 @@ class _ChunkReader:
 
     def at_end(self) -> bool:
         return not self._rest and self._number == self._incoming.manifest.chunks
+
+
+def _close_spool(fd: int, write_back: PacedWriteBack, deleted_path: str | None) -> None:
+    with closing(write_back):
+        os.close(fd)
+        if deleted_path is not None:
+            os.unlink(deleted_path)
 
 
 def _checksum(data: bytes) -> bytes:

@@ -29,6 +29,7 @@ class PacedWriteBack:
         self._end = max(self._end, end)
 
     def close(self) -> None:
+        """Call it after closing and unlinking the file. The thread then frees its blocks, which may take seconds."""
         self._closed.set()
 
     def _run(self, fd: int) -> None:
