@@ -152,8 +152,9 @@ class _Backup:
         with ExitStack() as stack:
             stack.enter_context(self._background)
             with self._others.with_all_replicas(cluster) if cluster else nullcontext():
-                moment_ms, places, stores, logs = self._snapshot_stores_and_logs(stack, layout, cluster)
-            guard = stack.enter_context(DiskGuard(self._dir, floor_bytes, [store for _, store in stores]))
+                guard = stack.enter_context(DiskGuard(self._dir, floor_bytes))
+                moment_ms, places, stores, logs = self._snapshot_stores_and_logs(stack, layout, cluster, guard)
+            guard.check()
             oldest_format = FORMAT_WITH_PLACES if places else FORMAT_WITHOUT_PLACES if cluster else FORMAT_ALONE
             head = BackupHeader(
                 format=FORMAT if node.families else oldest_format,
@@ -187,19 +188,20 @@ class _Backup:
         return head, len(self._files), self._pace.done
 
     def _snapshot_stores_and_logs(
-        self, stack: ExitStack, layout: LayoutFile, cluster: Cluster | None
+        self, stack: ExitStack, layout: LayoutFile, cluster: Cluster | None, guard: DiskGuard
     ) -> tuple[int, tuple[int, ...], list[tuple[str, StoreCopy]], list[tuple[str, LogFile]]]:
         """Takes a snapshot of every store, chooses the backup's time, and copies the logs from the snapshots up to it.
         If log indexes define that point, the copied logs may extend beyond it."""
         base = f"layout-{layout.number}"
         workers = [os.path.join(base, f"worker-{worker}") for worker in range(layout.workers)]
         for _ in range(TRIES):
+            guard.check()
             with ExitStack() as attempt, suppress(LogChanged):
                 begins = [oldest_segment_header(os.path.join(self._dir, path, "wal")) for path in workers]
                 stores = [
                     (
                         os.path.join(path, "store"),
-                        attempt.enter_context(StoreCopy(os.path.join(self._dir, path, "store"))),
+                        guard.watch(attempt.enter_context(StoreCopy(os.path.join(self._dir, path, "store")))),
                     )
                     for path in workers
                 ]

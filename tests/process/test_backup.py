@@ -159,6 +159,22 @@ def test_a_log_that_drops_segments_meanwhile_is_read_anew(taken, tmp_path, monke
     assert len(asked) == 2 and list((tmp_path / "x").glob("layout-*/worker-0/wal/*"))
 
 
+def test_a_disk_that_fills_before_the_first_byte_ends_the_backup(taken, tmp_path, monkeypatch):
+    """The stores are held from the start, and copying the logs may take long."""
+    disk = SimpleNamespace(free=1000)
+    monkeypatch.setattr("nodedb_node.backup.disk_guard.shutil.disk_usage", lambda _: disk)
+    monkeypatch.setattr("nodedb_node.backup.take.read_cluster_file", lambda *_: SimpleNamespace(nodes=(), replicas=3))
+
+    def find(cluster):
+        disk.free = 10
+        wait_for(lambda: all(one.name != "disk guard" for one in threading.enumerate()), "the guard to notice")
+        return ()
+
+    others = SimpleNamespace(find=find, with_all_replicas=lambda _: nullcontext())
+    with pytest.raises(OSError, match="nearly full"):
+        take_backup(str(taken[0].parent / "data"), DirectoryTarget(str(tmp_path / "x")), 0, print, others, 100)
+
+
 def test_a_log_that_goes_on_while_it_is_copied_has_no_gap(tmp_path, monkeypatch):
     """Its second segment begins between two reads."""
     for number in (1, 2):
