@@ -14,7 +14,8 @@
 #define VALUE_SUMS 0xa8 /* several bits, so that no single flip makes a row look like one without checksums */
 #define READAHEAD_BYTES 131072
 #define LOOP_READAHEAD_BYTES_MIN \
-    32768                /* the loop thread mostly reads cached rows, for which the system call is wasted */
+    32768 /* the loop thread mostly reads cached rows, for which the system call is wasted */
+#define PAGE_HEADER_BYTES 16
 #define NODE_BYTES 10    /* LMDB's overhead for each row in a page */
 #define TYPE_PLAIN_MAX 2 /* strings and answers of ONCE */
 #define TYPE_PAGES_MAX 6 /* collections */
@@ -314,6 +315,18 @@ static void row_encode(const MDB_val *k, const MDB_val *v, const nd_disk_row *ro
         memcpy(p, row->val, row->len);
 }
 
+/* Clears the rest of the pages of the large value at the cursor. LMDB reuses its buffers, so deleted rows would stay
+ * there, and get into backups. A value in a leaf directly follows its key. */
+static int clear_overflow_tail(const nd_lmdb *io, MDB_cursor *c, const MDB_val *v)
+{
+    MDB_val k, found;
+    const int rc = errno_from_lmdb(nd_mdb_cursor_get(c, &k, &found, MDB_GET_CURRENT));
+    const size_t used = (PAGE_HEADER_BYTES + v->mv_size) % io->page_bytes;
+    if (rc == 0 && used && v->mv_data != (uint8_t *)k.mv_data + k.mv_size)
+        memset((uint8_t *)v->mv_data + v->mv_size, 0, io->page_bytes - used);
+    return rc;
+}
+
 /* *old_ms becomes the expiry of the row that is replaced, if there is one. */
 static int row_store(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_disk_row *row, bool fresh, int64_t *old_ms)
 {
@@ -339,7 +352,9 @@ static int row_store(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_disk_row *
     MDB_val k = {rk.len, rk.bytes}, v = {head + row->len, NULL};
     /* Fresh rows come in key order. Appending fills each page, but is possible only at the end of the whole tree. */
     const unsigned append = fresh && !at.k.mv_data && !is_long ? MDB_APPEND : 0;
-    const int rc = errno_from_lmdb(nd_mdb_cursor_put(w->rows, &k, &v, MDB_RESERVE | append));
+    int rc = errno_from_lmdb(nd_mdb_cursor_put(w->rows, &k, &v, MDB_RESERVE | append));
+    if (rc == 0 && v.mv_size > io->page_bytes / 4)
+        rc = clear_overflow_tail(io, w->rows, &v);
     if (rc == 0)
         row_encode(&k, &v, row,
                    (row->expire_ms ? VALUE_EXPIRY : 0) | (is_long ? VALUE_LONG_KEY : 0) | (sums ? VALUE_SUMS : 0));

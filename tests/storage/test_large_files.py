@@ -14,9 +14,9 @@ from nodedb_node.backup import disk_guard, restore
 from nodedb_node.lmdb_format import create_empty_file, read_page_bytes
 from nodedb_node.native.copy import StoreCopy
 from nodedb_node.native.move import VShardSnapshot
-from nodedb_node.native.salvage import copy_with_page_size
+from nodedb_node.native.salvage import repack
 from nodedb_node.native.store import PAGE_POLL_S
-from tests.storage.rows import fill, open_store
+from tests.storage.rows import fill, keys_of_group, open_store
 from tests.storage.test_damage import GROUP, SHORT, VSHARDS, stored
 from tools.support.damage import flip, list_row_locations
 from tools.support.node import wait_for
@@ -99,7 +99,7 @@ def test_a_damaged_store_is_not_converted(path: Path) -> None:
     flip(path / "data.mdb", offset, 1)
     before = (path / "data.mdb").read_bytes()
     with pytest.raises(OSError, match="are damaged"):
-        copy_with_page_size(str(path), str(path / "data.mdb"), 4096)
+        repack(str(path), str(path / "data.mdb"), 4096)
     assert (path / "data.mdb").read_bytes() == before and list(path.parent.iterdir()) == [path]
 
 
@@ -126,7 +126,18 @@ def test_the_space_that_a_copy_has_held_comes_back_and_the_copy_is_whole(path: P
 def test_a_copy_that_nobody_reads_ends_before_the_disk_is_full(path: Path, monkeypatch, at_first, too_little) -> None:
     disk = SimpleNamespace(free=at_first)
     monkeypatch.setattr(disk_guard.shutil, "disk_usage", lambda _: disk)
-    with StoreCopy(str(path)) as copy, pytest.raises(OSError) as raised, disk_guard.DiskGuard(str(path), 100, [copy]):
+    with StoreCopy(str(path)) as copy, pytest.raises(OSError) as raised, disk_guard.DiskGuard(str(path), 100) as guard:
+        guard.watch(copy)
         disk.free = too_little
         copy.end()
     assert raised.value.errno == errno.ENOSPC
+
+
+def test_a_copy_has_no_deleted_values_behind_large_ones(tmp_path: Path) -> None:
+    keys = keys_of_group(GROUP, 300)
+    with open_store(tmp_path / "store", [GROUP]) as store:
+        large = b"y" * (read_page_bytes(str(tmp_path / "store")) * 6 // 10)
+        fill(store, GROUP, [(key, b"SECRET" * 20) for key in keys], 1)
+        fill(store, GROUP, [(key, large) for key in keys], 2)
+    with StoreCopy(str(tmp_path / "store")) as copy:
+        assert b"SECRET" not in copy.stream.read()
