@@ -26,7 +26,7 @@ from nodedb_node.backup.newdir import new_data_dir
 from nodedb_node.backup.targets import Member, write_and_sync_file
 from nodedb_node.host.datadir import make_dirs, sync_dir
 from nodedb_node.lmdb_format import PAGE_SIZES, read_page_bytes
-from nodedb_node.native.salvage import copy_with_page_size
+from nodedb_node.native.salvage import repack
 from nodedb_node.native.store import supports_large_pages
 
 Writer = Callable[[str, bytes], None]
@@ -83,7 +83,7 @@ def with_head_checked(members: Iterator[Member], judge: Callable[[BackupHeader],
 def _shrink_unsupported_pages(store: str) -> None:
     """Converts a store whose pages this host's LMDB can read, but not write."""
     if not supports_large_pages() and read_page_bytes(store) in PAGE_SIZES[1:]:
-        copy_with_page_size(store, os.path.join(store, "data.mdb"), PAGE_SIZES[0])
+        repack(store, os.path.join(store, "data.mdb"), PAGE_SIZES[0])
         os.remove(os.path.join(store, "lock.mdb"))
 
 

@@ -1,10 +1,11 @@
-"""nodedb-node compact: rewrites the stores of a stopped node without their free pages. Does I/O: the data directory.
+"""nodedb-node compact: rewrites the stores of a stopped node in full pages. Does I/O: the data directory.
 
 Invariant: a store's file is replaced by one rename, after its copy is on disk. So an interruption loses nothing.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from contextlib import suppress
@@ -18,7 +19,7 @@ from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import locked, read_current_layout, read_node_identity, sync_dir
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.native.copy import StoreCopy
-from nodedb_node.native.salvage import copy_with_page_size
+from nodedb_node.native.salvage import repack
 from nodedb_node.native.store import require_page_size
 
 MIB = 1 << 20
@@ -50,17 +51,25 @@ def command(config_file: str | None, data_dir: str | None) -> int:
     return ExitCode.OK.value
 
 
+def _copy_store(store: str, copied: str, page_bytes: int) -> None:
+    """Repacks the rows. A damaged store only loses its free pages, so that all evidence of the damage stays."""
+    try:
+        repack(store, copied, page_bytes)
+    except OSError as error:
+        if error.errno != errno.EUCLEAN or page_bytes not in (0, read_page_bytes(store)):
+            raise
+        click.echo(f"{store} is damaged, so only its free pages are dropped", err=True)
+        with open(copied, "wb", opener=partial(os.open, mode=0o600)) as target, StoreCopy(store) as copy:
+            shutil.copyfileobj(copy.stream, target, MIB)
+            copy.end()
+
+
 def _compact_store(store: str, page_bytes: int) -> tuple[int, int]:
     """Rewrites a store's file, and returns its size before and after. With page_bytes 0, its page size stays."""
     data, copied = os.path.join(store, "data.mdb"), os.path.join(store, "data.mdb.compact")
     before = os.stat(data)
     try:
-        if page_bytes and page_bytes != read_page_bytes(store):
-            copy_with_page_size(store, copied, page_bytes)
-        else:
-            with open(copied, "wb", opener=partial(os.open, mode=0o600)) as target, StoreCopy(store) as copy:
-                shutil.copyfileobj(copy.stream, target, MIB)
-                copy.end()
+        _copy_store(store, copied, page_bytes)
         with open(copied, "rb") as file:
             os.fchmod(file.fileno(), before.st_mode)
             os.fchown(file.fileno(), before.st_uid, before.st_gid)

@@ -73,15 +73,15 @@ def salvage(source: str, target: str, accepts_loss: bool, page_bytes: int | None
         lib.nd_salvage_close(out[0])
 
 
-def copy_with_page_size(store: str, file: str, page_bytes: int) -> None:
-    """Replaces `file` by a synced copy of the store's file with other pages. Each vShard is verified against its count
-    and hash. Raises OSError, and changes nothing, if one is damaged."""
+def repack(store: str, file: str, page_bytes: int) -> None:
+    """Replaces `file` by a synced copy of the store's rows in full pages of this size. Each vShard is verified against
+    its count and hash. Raises OSError, and changes nothing, if one is damaged."""
     scratch = f"{store}.new"  # a worker's start deletes it after an interruption
     shutil.rmtree(scratch, ignore_errors=True)
     os.mkdir(scratch)
     try:
         if damaged := salvage(store, scratch, accepts_loss=False, page_bytes=page_bytes):
-            raise OSError(errno.EUCLEAN, f"{len(damaged)} vShards are damaged, so the page size cannot change", store)
+            raise OSError(errno.EUCLEAN, f"{len(damaged)} vShards are damaged, so the rows cannot be repacked", store)
         os.replace(os.path.join(scratch, "data.mdb"), file)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
