@@ -76,7 +76,7 @@ def _replay_log_and_scrub(boot: BootParams) -> bool:
             checkpoint_now(build_checkpointer(boot, store, log, engine), store)
         finally:
             log.close(mark=True)
-        return store.file_damaged() or any(scrub_vshard(store, vshard, False)[0] for vshard in range(VSHARDS))
+        return store.file_damaged() or any(scrub_vshard(store, vshard, False).is_damaged for vshard in range(VSHARDS))
 
 
 def _salvage_damaged_store(boot: BootParams) -> list[SalvageResult]:

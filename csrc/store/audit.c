@@ -18,7 +18,8 @@ typedef struct tally {
     nd_lmdb *io;
     MDB_txn *txn;
     uint64_t rows, hash, bytes;
-    nd_store *scrubbed; /* the store being scrubbed; NULL in an audit from another process */
+    uint64_t data_bytes; /* `bytes` without the rows that a stage replaces or deletes */
+    nd_store *scrubbed;  /* the store being scrubbed; NULL in an audit from another process */
     uint32_t slice;
 } tally;
 
@@ -55,6 +56,7 @@ static int tally_row(tally *t, uint32_t slice, uint32_t over, const nd_disk_row 
     if (rc != 0 || row->type == 0)
         return rc < 0 ? rc : 0;
     t->rows++;
+    t->data_bytes += (uint64_t)row->key.len + row->len;
     t->hash += nd_disk_row_hash(row);
     return 0;
 }
@@ -268,7 +270,7 @@ static int quarantine_unless_replaced(nd_lmdb *io, nd_wtx *w, void *arg)
     return rc <= 0 ? rc : head.slice == f->slice ? nd_quarantine_if_damaged(io, f->vshard, f->code) : 0;
 }
 
-int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, uint64_t *bytes)
+int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, nd_scrubbed *out)
 {
     tally t = {.io = &s->io, .scrubbed = s};
     int rc = s->scrub_cancelled                ? -ECANCELED
@@ -278,7 +280,7 @@ int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, uint64_t *
         return rc;
     rc = verify_vshard(&t, vshard);
     nd_lmdb_shared_read_end(t.io, t.txn);
-    *bytes += t.bytes;
+    *out = (nd_scrubbed){t.bytes, t.data_bytes, t.hash};
     if (rc == 0 && add_checksums && t.slice && (rc = add_checksums_to_slice(s, t.slice)) == 0)
         rc = add_checksums_to_slice(s, t.slice | ND_SLICE_PAGES);
     finding found = {vshard, t.slice, rc};

@@ -20,8 +20,13 @@ int nd_audit_vshard(nd_audit *a, uint32_t vshard, uint64_t *bytes);
 
 /* The calls below are for one background thread, which must end before the store is closed. */
 
+typedef struct nd_scrubbed {
+    uint64_t read_bytes;
+    uint64_t data_bytes, hash; /* of the vShard's stored rows, if they are intact */
+} nd_scrubbed;
+
 /* As nd_audit_vshard. With add_checksums, an intact vShard's rows that lack them are written again. */
-int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, uint64_t *bytes);
+int nd_scrub_vshard(nd_store *s, uint32_t vshard, bool add_checksums, nd_scrubbed *out);
 /* Makes the running and all later calls of nd_scrub_vshard return -ECANCELED. Thread-safe. */
 void nd_scrub_cancel(nd_store *s);
 /* From any thread: whether the store writes checksums, but older rows may lack them. */

@@ -81,6 +81,8 @@ typedef struct nd_vshard_head {
     uint32_t slice, group;
     uint64_t applied_index, applied_term, count, hash, expiring, answers, pages, orphans;
     nd_numbered numbered;
+    uint64_t bytes;   /* of the keys and values; stored in a row of its own, which nd_lmdb_vshard_bytes reads */
+    bool lacks_bytes; /* `bytes` is unknown or estimated, and is not stored */
 } nd_vshard_head;
 
 typedef struct nd_wtx {
@@ -235,8 +237,9 @@ int nd_lmdb_expiry_has(nd_lmdb *io, MDB_txn *txn, uint32_t slice, const nd_disk_
 int nd_lmdb_expiry_build(nd_lmdb *io, nd_wtx *w, uint32_t rows_max);
 
 /* ---- meta rows: get 1 = found, 0 = none ---- */
-/* The bytes that a row takes on average. */
-uint64_t nd_lmdb_row_bytes(nd_lmdb *io, MDB_txn *txn);
+/* Completes a header with the size of its rows. If that was never stored, it estimates the size from the pages in use,
+ * and leaves `lacks_bytes` set. Returns 0 or -errno. */
+int nd_lmdb_vshard_bytes(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_head *head);
 int nd_lmdb_vshard_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_head *out);
 int nd_lmdb_vshard_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_head *head);
 /* state and state_len are borrowed. */

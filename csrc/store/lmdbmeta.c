@@ -154,7 +154,7 @@ static int decode_vshard_header(const uint8_t *p, size_t len, nd_vshard_head *ou
 {
     if (len != VSHARD_BYTES && (len < VSHARD_BYTES_PAGES || (len - VSHARD_BYTES_PAGES) % NUMBERED_BYTES))
         return -EUCLEAN;
-    out->numbered = (nd_numbered){0};
+    *out = (nd_vshard_head){.lacks_bytes = true};
     out->slice = (uint32_t)get_little_endian(&p, 4);
     out->group = (uint32_t)get_little_endian(&p, 4);
     out->applied_index = get_little_endian(&p, 8);
@@ -219,13 +219,42 @@ static size_t encode_vshard_header(uint8_t *p, const nd_vshard_head *head)
     return bytes;
 }
 
-uint64_t nd_lmdb_row_bytes(nd_lmdb *io, MDB_txn *txn)
+static uint64_t mean_row_bytes(nd_lmdb *io, MDB_txn *txn)
 {
     MDB_stat stat;
     if (mdb_stat(txn, io->rows, &stat) != 0 || stat.ms_entries == 0)
         return 0;
     const uint64_t pages = stat.ms_leaf_pages * 3 / 4 + stat.ms_overflow_pages; /* leaves are about 3/4 full */
     return pages * stat.ms_psize / stat.ms_entries;
+}
+
+#define SIZE_ROW_BYTES 16
+
+/* Older versions change a vShard without updating its size, so the size names the state hash that it belongs to. It has
+ * no second copy, as a rebuild counts the rows again. */
+static int put_vshard_bytes(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_head *head)
+{
+    uint8_t key[META_KEY_BYTES] = {'B'}, b[SIZE_ROW_BYTES], *p = b;
+    if (head->lacks_bytes)
+        return 0;
+    put_big_endian(key + 1, vshard, 4);
+    put_little_endian(&p, head->hash, 8);
+    put_little_endian(&p, head->bytes, 8);
+    return put_single_copy(io, w->txn, (MDB_val){sizeof key, key}, (MDB_val){sizeof b, b});
+}
+
+int nd_lmdb_vshard_bytes(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_head *head)
+{
+    MDB_val v;
+    const uint64_t rows = head->count + head->pages;
+    const int rc = meta_get(io, txn, 'B', vshard, &v);
+    if (rc < 0)
+        return rc;
+    const uint8_t *p = rc == 1 && v.mv_size == SIZE_ROW_BYTES ? v.mv_data : NULL;
+    const bool is_current = p && get_little_endian(&p, 8) == head->hash;
+    head->bytes = is_current ? get_little_endian(&p, 8) : rows * mean_row_bytes(io, txn);
+    head->lacks_bytes = !is_current && rows > 0;
+    return 0;
 }
 
 int nd_lmdb_vshard_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_head *out)
@@ -239,7 +268,8 @@ int nd_lmdb_vshard_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_
 {
     uint8_t b[VSHARD_BYTES_MAX];
     require_format_for_header(w, head);
-    return meta_put(io, w, 'V', vshard, b, encode_vshard_header(b, head));
+    const int rc = meta_put(io, w, 'V', vshard, b, encode_vshard_header(b, head));
+    return rc < 0 ? rc : put_vshard_bytes(io, w, vshard, head);
 }
 
 int nd_lmdb_group_get(nd_lmdb *io, MDB_txn *txn, uint32_t group, uint64_t *index, uint64_t *term, nd_arg *state)
@@ -335,7 +365,8 @@ int nd_lmdb_pending_merge_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t 
     uint8_t b[4 + VSHARD_BYTES_MAX], *p = b;
     require_format_for_header(w, head);
     put_little_endian(&p, stage, 4);
-    return meta_put(io, w, 'M', vshard, b, 4 + encode_vshard_header(p, head));
+    const int rc = meta_put(io, w, 'M', vshard, b, 4 + encode_vshard_header(p, head));
+    return rc < 0 ? rc : put_vshard_bytes(io, w, vshard, head);
 }
 
 static int decode_merge_record(const MDB_val *v, uint32_t *stage, nd_vshard_head *head)

@@ -59,7 +59,10 @@ static const nd_store_group *group_find(const nd_ckpt *c, const uint16_t at[ND_G
     return &c->groups[at[group] - 1];
 }
 
-static bool vshard_is_dirty(const nd_vs *v) { return v->owned && (v->dirty.count > 0 || v->slice_drop != 0); }
+static bool vshard_is_dirty(const nd_vs *v)
+{
+    return v->owned && (v->dirty.count > 0 || v->slice_drop != 0 || v->size.is_unsaved);
+}
 
 /* Each changed row copies a leaf, until all leaves of the vShard are copied. Leaves are about two thirds full. */
 static uint32_t estimate_copied_leaves(const nd_store *s, const nd_vs *v)
@@ -90,10 +93,11 @@ static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_gro
         .leaves = leaves,
         .slice_durable = v->slice_durable,
         .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
-                 v->pages.count, v->orphans, v->numbered},
+                 v->pages.count, v->orphans, v->numbered, v->bytes, v->size.is_estimated},
     };
     v->dirty = (nd_vec){0};
     v->slice_drop = 0;
+    v->size.is_unsaved = false;
     v->job = job;
 }
 
@@ -264,6 +268,10 @@ static void finish_job_cleanup(nd_store *s, nd_vs *v, nd_job *job, bool committe
 {
     if (committed && v->applied_index < job->head.applied_index)
         v->applied_index = job->head.applied_index;
+    if (committed) {
+        v->size.stored_hash = job->head.hash;
+        v->size.stored_bytes = job->head.bytes;
+    }
     if (!job->orphan) {
         v->slice_durable = v->slice_durable || committed;
         v->slice_drop = committed ? 0 : job->slice_drop;
@@ -324,6 +332,7 @@ int nd_vs_detach_rows(nd_store *s, nd_vs *v)
     v->keys = v->pages = (nd_space){0};
     v->dirty = (nd_vec){0};
     nd_adjust_data_bytes(s, v, -v->bytes);
+    v->size = (nd_size_state){0};
     v->hash = v->expiring = v->resident_expiring = v->answers = 0;
     v->numbered = (nd_numbered){0};
     v->life++;

@@ -120,6 +120,9 @@ static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t g
     if (rc == 1) {
         if (head.group != v->founder)
             return -EINVAL;
+        if ((rc = nd_lmdb_vshard_bytes(&s->io, s->io.reader, vshard, &head)) < 0)
+            return rc;
+        v->size = (nd_size_state){head.hash, head.bytes, head.lacks_bytes, false};
         v->slice = head.slice;
         v->slice_durable = true;
         v->keys.count = head.count;
@@ -159,12 +162,11 @@ int nd_store_acquire_split_vshard(nd_store *s, uint32_t vshard, uint32_t founder
     if (rc < 0)
         return rc;
     rc = load_vshard_header(s, &v, vshard, group);
-    const uint64_t each = rc == 0 && v.keys.count + v.pages.count ? nd_lmdb_row_bytes(&s->io, s->io.reader) : 0;
     nd_lmdb_read_end(&s->io);
     if (rc < 0)
         return rc;
     s->vs[vshard] = v;
-    nd_adjust_data_bytes(s, &s->vs[vshard], (v.keys.count + v.pages.count) * each);
+    nd_adjust_data_bytes(s, &s->vs[vshard], v.size.stored_bytes);
     return nd_load_quarantine(s, vshard);
 }
 
@@ -250,6 +252,23 @@ bool nd_store_take_modified_flag(nd_store *s)
 uint64_t nd_store_change_count(const nd_store *s) { return s->changes; }
 
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
+
+bool nd_store_estimates_data_bytes(const nd_store *s)
+{
+    for (uint32_t i = 0; i < ND_VSHARDS; i++)
+        if (s->vs[i].owned && s->vs[i].size.is_estimated)
+            return true;
+    return false;
+}
+
+void nd_store_correct_data_bytes(nd_store *s, uint32_t vshard, uint64_t hash, uint64_t bytes)
+{
+    nd_vs *v = &s->vs[vshard];
+    if (!v->owned || !v->size.is_estimated || v->size.stored_hash != hash)
+        return;
+    nd_adjust_data_bytes(s, v, bytes - v->size.stored_bytes);
+    v->size = (nd_size_state){.is_unsaved = true};
+}
 
 uint64_t nd_store_vshard_bytes(const nd_store *s, uint32_t vshard)
 {

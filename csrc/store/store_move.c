@@ -470,14 +470,8 @@ static int reset_vshard_after_install(const nd_install *in, uint64_t applied_ind
     v->numbered = in->head.numbered;
     v->cold_due = ND_COLD_DUE_UNKNOWN;
     v->applied_index = applied_index;
-    rc = nd_quarantine_lift(&in->s->io, in->vshard);
-    if (rc == 0)
-        rc = nd_lmdb_read_begin(&in->s->io);
-    if (rc < 0)
-        return rc;
-    nd_adjust_data_bytes(in->s, v, (in->head.count + in->head.pages) * nd_lmdb_row_bytes(&in->s->io, in->s->io.reader));
-    nd_lmdb_read_end(&in->s->io);
-    return 0;
+    nd_adjust_data_bytes(in->s, v, in->head.bytes);
+    return nd_quarantine_lift(&in->s->io, in->vshard);
 }
 
 static bool install_matches_count_and_hash(const nd_install_seal *seal)

@@ -1,15 +1,35 @@
 """csrc/store/audit.h: the scrub of an open store, for one thread beside the loop's. Does I/O."""
 
+from typing import NamedTuple
+
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.shm import check
 from nodedb_node.native.store import Store
 
 
-def scrub_vshard(store: Store, vshard: int, add_checksums: bool) -> tuple[bool, int]:
-    """Returns whether the vShard is damaged, in which case it is marked, and the bytes that were read."""
-    size = ffi.new("uint64_t *")
-    damaged = check(lib.nd_scrub_vshard(store.handle, vshard, add_checksums, size), f"scrub of vShard {vshard}")
-    return bool(damaged), size[0]
+class ScrubbedVShard(NamedTuple):
+    is_damaged: bool
+    vshard: int
+    read_bytes: int
+    data_bytes: int
+    state_hash: int
+
+
+def scrub_vshard(store: Store, vshard: int, add_checksums: bool) -> ScrubbedVShard:
+    """Reads the vShard's stored rows, and marks it if they are damaged."""
+    found = ffi.new("nd_scrubbed *")
+    damaged = check(lib.nd_scrub_vshard(store.handle, vshard, add_checksums, found), f"scrub of vShard {vshard}")
+    return ScrubbedVShard(bool(damaged), vshard, found.read_bytes, found.data_bytes, found.hash)
+
+
+def estimates_size(store: Store) -> bool:
+    """Whether the size of some vShard's data is only estimated. Only for the loop's thread."""
+    return bool(lib.nd_store_estimates_data_bytes(store.handle))
+
+
+def correct_size(store: Store, found: ScrubbedVShard) -> None:
+    """Replaces the estimate of an intact vShard, unless a checkpoint came in between. Only for the loop's thread."""
+    lib.nd_store_correct_data_bytes(store.handle, found.vshard, found.state_hash, found.data_bytes)
 
 
 def cancel_scrub(store: Store) -> None:

@@ -117,7 +117,6 @@ int main(void)
     seen last = look(s);
     nd_store_close(s);
     s = open_store(&cfg, 2);
-    last.bytes = nd_store_data_bytes(s); /* which is an estimate after a start */
     ND_ASSERT(is_same(look(s), last));
     ND_ASSERT(fatal == 0);
     nd_store_close(s);

@@ -1,12 +1,14 @@
 """The scrub: reads all of a worker's stored rows in the background, so that damage is found before they are needed.
 
-It also gives checksums to the rows of older versions. Does I/O: a thread, the clock, and a file with its position.
+It also gives checksums to the rows of older versions, and measures their size. Does I/O: a thread, the clock, and a
+file with its position.
 """
 
 from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,7 +23,7 @@ from nodedb_node.rpc.orders import Scrub, ScrubState
 
 SETTLE_S = 0.1
 SAVE_S = 10.0
-RETRY_S = 3600.0  # after a pass that failed, or could not give all rows their checksums
+RETRY_S = 3600.0  # after a pass that failed, or could not give all rows their checksums or measure them
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -41,6 +43,7 @@ class ScrubPass(threading.Thread):
         self.vshard = 0 if self._adds_checksums else first
         self.bytes = 0
         self.damaged: list[int] = []
+        self.intact = deque[native.ScrubbedVShard]()  # until the loop's thread has taken their sizes
         self.problem = ""
         self.cancelled = threading.Event()
 
@@ -59,11 +62,14 @@ class ScrubPass(threading.Thread):
             if self.cancelled.wait(due_s - time.monotonic()):
                 return
             began_s = time.monotonic()
-            damaged, size = native.scrub_vshard(self._store, self.vshard, self._adds_checksums)
-            self.damaged += [self.vshard] if damaged else []
-            self.bytes += size
+            found = native.scrub_vshard(self._store, self.vshard, self._adds_checksums)
+            if found.is_damaged:
+                self.damaged.append(self.vshard)
+            else:
+                self.intact.append(found)
+            self.bytes += found.read_bytes
             self.vshard += 1
-            due_s = began_s + size / self._bytes_per_s
+            due_s = began_s + found.read_bytes / self._bytes_per_s
         if self._adds_checksums and not self.damaged:
             native.mark_checksums_added(self._store)
 
@@ -77,7 +83,7 @@ class Scrubber:
         self._pass: ScrubPass | None = None
         self._last: ScrubPass | None = None
         self._request: Scrub | None = None
-        self._counted_bytes, self._saved_s, self._retry_s = 0, 0.0, 0.0
+        self._counted_bytes, self._saved_s, self._retry_s, self._measure_s = 0, 0.0, 0.0, 0.0
         try:
             self._position = msgspec.json.decode(self._file.read_bytes(), type=Position)
         except (OSError, ValueError, msgspec.DecodeError):  # as after a restore: existing rows are scrubbed at once
@@ -115,7 +121,9 @@ class Scrubber:
     def _is_due(self) -> bool:
         expired = 0 < self._interval_s <= abs(time.time() - self._position.ended_s)  # the clock may have gone back
         wanted = expired or self._position.vshard is not None or native.lacks_checksums(self._store)
-        return wanted and time.monotonic() >= self._retry_s
+        now_s = time.monotonic()
+        measures = self._interval_s > 0 and now_s >= self._measure_s and native.estimates_size(self._store)
+        return (wanted or measures) and now_s >= self._retry_s
 
     def _begin_pass(self) -> None:
         request, self._request = self._request, None
@@ -132,11 +140,13 @@ class Scrubber:
         running, size = current.is_alive(), current.bytes
         self._metrics.scrub_bytes += size - self._counted_bytes
         self._counted_bytes = size
+        while current.intact:
+            native.correct_size(self._store, current.intact.popleft())
         if running:
             if time.monotonic() - self._saved_s > SAVE_S:
                 self._save_progress(Position(self._position.ended_s, current.vshard))
             return
-        self._pass, self._last = None, current
+        self._pass, self._last, self._measure_s = None, current, time.monotonic() + RETRY_S
         if current.problem or (current.damaged and native.lacks_checksums(self._store)):
             self._retry_s = time.monotonic() + RETRY_S
         if current.problem:
