@@ -26,6 +26,9 @@
 #define LOAD_BYTES_MAX 65536     /* a larger row is left for its command to load */
 #define RANGE_ROWS_BEYOND 8      /* a scan looks at a few rows after its last */
 #define VSHARDS_AHEAD 64
+#define LONG_RANGE_ROWS 256 /* such a scan is probably a step of a walk over all keys */
+#define RANGES_AHEAD 24     /* requested after every AHEAD_EVERY such steps */
+#define AHEAD_EVERY 6
 #define SLEEP_US_MAX 50000 /* a simulated delay ends this soon after a stop */
 #define STACK_BYTES 262144
 #define THREAD_NICE 10 /* the threads share their core with the loop thread, which must not queue behind all of them */
@@ -72,6 +75,7 @@ typedef struct nd_fetcher {
     request *noted; /* the request being collected; NULL until a read is deferred */
     request *newest;
     uint32_t fast_reads; /* consecutive fast reads, up to FAST_READS_TRUSTED */
+    uint32_t reads_ahead_until_s, long_ranges;
     nd_fetch_stats stats;
     long disk_reads; /* for nd_store_has_read_disk */
     uint16_t pages_read[ND_VSHARDS];
@@ -385,6 +389,30 @@ bool nd_fetch_try_defer_read(nd_store *s, nd_fetch_read *read)
     }
     read->began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     return false;
+}
+
+/* Whether a scan's pages are in the page cache. While scans miss it, this also requests the pages of their next steps,
+ * which then need no thread. */
+static bool is_range_cached(nd_store *s, const nd_fetch_read *scan)
+{
+    nd_fetcher *f = s->fetcher;
+    const uint64_t rows = (uint64_t)scan->rows + RANGE_ROWS_BEYOND;
+    if (nd_lmdb_read_begin(&s->io) < 0)
+        return false;
+    const bool cached = !nd_lmdb_request_rows(s->io.reader, scan->slice, scan->place, rows, UINT64_MAX);
+    if (!cached)
+        f->reads_ahead_until_s = s->clock_s + MARK_LASTS_S;
+    else if (s->clock_s < f->reads_ahead_until_s && scan->rows >= LONG_RANGE_ROWS &&
+             ++f->long_ranges % AHEAD_EVERY == 0)
+        (void)nd_lmdb_request_rows(s->io.reader, scan->slice, scan->place, RANGES_AHEAD * LONG_RANGE_ROWS, UINT64_MAX);
+    nd_lmdb_read_end(&s->io);
+    return cached;
+}
+
+bool nd_fetch_try_defer_scan(nd_store *s, nd_fetch_read *scan)
+{
+    const nd_fetcher *f = s->fetcher;
+    return !(f && f->defers && !f->delay_us && is_range_cached(s, scan)) && nd_fetch_try_defer_read(s, scan);
 }
 
 void nd_fetch_read_ended(nd_store *s, const nd_fetch_read *read, uint32_t bytes)

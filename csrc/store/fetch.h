@@ -82,6 +82,8 @@ typedef struct nd_fetch_read { /* a read from LMDB that the loop thread is about
 
 /* Returns true if the read is deferred. Otherwise the caller reads, and then calls nd_fetch_read_ended. */
 bool nd_fetch_try_defer_read(nd_store *s, nd_fetch_read *read);
+/* The same for a scan. No read transaction may be open. */
+bool nd_fetch_try_defer_scan(nd_store *s, nd_fetch_read *scan);
 void nd_fetch_read_ended(nd_store *s, const nd_fetch_read *read, uint32_t bytes);
 /* Waits for the reads in progress, and drops all requests. */
 void nd_fetch_stop(nd_store *s);

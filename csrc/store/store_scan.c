@@ -146,7 +146,7 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
     uint32_t rows = 0;
     const uint64_t from = *cursor & ~(uint64_t)(CURSOR_STEP - 1);
     nd_fetch_read read = {.vshard = vshard, .slice = v->slice, .place = from, .rows = rows_max ? rows_max : 1};
-    if (nd_space_disk_only_rows(&v->keys) && nd_fetch_try_defer_read(s, &read))
+    if (nd_space_disk_only_rows(&v->keys) && nd_fetch_try_defer_scan(s, &read))
         return ND_STORE_DEFERRED;
     int rc = merge_open(&m, s, v, from, rows_max >= LONG_SCAN_ROWS);
     if (rc < 0)
