@@ -143,8 +143,8 @@ class _Backup:
         self._dir, self._target, self._pace, self._others = os.path.abspath(data_dir), target, pace, others
         self._files: list[BackedUpFile] = []
         # A priority belongs to a thread, and child processes inherit it. Readers that started with a low one would
-        # take long to load on a busy machine, so only the thread that moves the bytes has it.
-        self._background = ThreadPoolExecutor(1, "backup", os.nice, (NICENESS,))
+        # take long to load on a busy machine, so only the threads that move the bytes have it.
+        self._background = ThreadPoolExecutor(2, "backup", os.nice, (NICENESS,))
 
     def run(self, floor_bytes: int) -> tuple[BackupHeader, int, int]:
         node, layout = read_node_identity(self._dir), read_current_layout(self._dir)
@@ -242,15 +242,17 @@ class _Backup:
         self._files.append(BackedUpFile(path, max(length, sum(part.size for part in parts)), parts))
 
     def _write_parts(self, path: str, source: BinaryIO) -> Iterator[FilePart]:
-        def write(number: int) -> FilePart | None:
-            if not (data := _read_part(source)):
-                return None
+        """Reads each part while the one before it is hashed and written, so that the disk never rests."""
+
+        def write(number: int, data: bytes) -> FilePart:
             part = file_part_with_checksum(file_part_name(path, number), data)
             self._target.write(part.name, data)
             return part
 
-        number = 0
-        while part := self._background.submit(write, number).result():
+        number, reading = 0, self._background.submit(_read_part, source)
+        while data := reading.result():
+            reading = self._background.submit(_read_part, source)
+            part = self._background.submit(write, number, data).result()
             self._pace.record_and_wait(part.size)
             yield part
             number += 1
