@@ -217,10 +217,9 @@ class AgedNode(AgedStore):
         """Measures the node as if its store were too large to be preloaded."""
         self._restart({})
         self._start_cold(NO_PRELOAD)
-        began_s, cursor = time.monotonic(), b""
-        with raw.RawConnection(self._server.port, timeout_s=WAIT_S) as link:
-            while cursor != b"0":
-                cursor = link.run(b"SCAN", cursor or b"0", b"COUNT", b"1000").split(b"\r\n", 3)[2]
+        began_s = time.monotonic()
+        if (keys := small_keys.scan_all(self._server.port)) != self._keys:
+            raise Failed(f"SCAN has found {keys} keys")
         figures = {"cold SCAN, MB of data a second": self._data_rate_since(began_s)}
         self._start_cold(NO_PRELOAD)
         return figures | {"cold backup, MB/s": small_keys.back_up(self._data_dir())}

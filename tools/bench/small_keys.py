@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import socket
 import subprocess
 import sys
 import time
@@ -22,6 +23,7 @@ from tools.support.node import HOST, Failed
 
 VALUE_BYTES, CLIENTS = 100, 50
 ROW_BYTES = len(benchmark_key(0)) + VALUE_BYTES
+KEY_REPLY_BYTES = len(b"$%d\r\n%b\r\n" % (len(benchmark_key(0)), benchmark_key(0)))
 WAIT_S = 1800.0
 PATIENT = {"NODEDB_CLIENTS_DEADLINE_MS": "300000", "NODEDB_SUPERVISE_STALL_MS": "300000"}
 # Each checkpoint rewrites most of the file, so a fill is quickest with few.
@@ -69,6 +71,20 @@ def age(port: int, keys: int, page_bytes: int) -> None:
 
 def page_bytes_of(data_dir: Path) -> int:
     return min(read_page_bytes(str(path)) or 4096 for path in data_dir.glob("layout-*/*/store"))
+
+
+def scan_all(port: int) -> int:
+    """Walks all keys by SCAN, and returns their number. It does not parse them, which would take longer than the node."""
+    cursor, keys = b"", 0
+    with socket.create_connection((HOST, port), WAIT_S) as link, link.makefile("rb") as replies:
+        while cursor != b"0":
+            link.sendall(b"SCAN %b COUNT 1000\r\n" % (cursor or b"0"))
+            if (first := replies.readline()) != b"*2\r\n":
+                raise Failed(f"SCAN got {first!r}")
+            _, cursor, count = (replies.readline().strip() for _ in range(3))
+            keys += int(count[1:])
+            replies.read(int(count[1:]) * KEY_REPLY_BYTES)
+    return keys
 
 
 def back_up(data_dir: Path) -> float:

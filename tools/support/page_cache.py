@@ -11,10 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import numpy as np
+from numpy.typing import NDArray
+
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.system import read_text
 
-PERIOD_S = 0.1  # so the cache holds what the disk can move in this time
+PERIOD_S = 0.05  # a page stays for one to two periods, so that it is not dropped between its read and its use
+HEADER_PAGES = 2
+Flags = NDArray[np.bool_]
 SYS_PROCESS_MADVISE, MADV_PAGEOUT = 440, 21
 FLAGS_AT, BRANCH = 10, b"\1\0"  # in a page of LMDB
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -35,10 +40,11 @@ def kept_cold(files: Callable[[], Iterable[Path]], pids: Sequence[int]) -> Itera
     stop = threading.Event()
 
     def drop_repeatedly() -> None:
+        cached = dict[Path, Flags]()
         while not stop.wait(PERIOD_S):
             for path in files():
-                with suppress(FileNotFoundError):
-                    _drop_file(path, pids)
+                with suppress(FileNotFoundError, ValueError):  # it was deleted or truncated
+                    cached[path] = _drop_old_pages(path, pids, cached.get(path, np.zeros(0, bool)))
 
     with ThreadPoolExecutor(1) as pool:
         dropping = pool.submit(drop_repeatedly)
@@ -49,29 +55,36 @@ def kept_cold(files: Callable[[], Iterable[Path]], pids: Sequence[int]) -> Itera
         dropping.result()
 
 
-def _drop_file(path: Path, pids: Sequence[int]) -> None:
+def _drop_old_pages(path: Path, pids: Sequence[int], cached_before: Flags) -> Flags:
+    """Drops the pages that were cached a period ago already. Returns which are cached now, and were not dropped."""
+    lmdb_page_bytes = read_page_bytes(str(path.parent)) if path.name == "data.mdb" else None
+    page_bytes = lmdb_page_bytes or mmap.PAGESIZE
     with path.open("rb") as file:
-        page_bytes = read_page_bytes(str(path.parent)) if path.name == "data.mdb" else None
-        ranges = list(_between_branches(file.fileno(), page_bytes)) if page_bytes else [(0, 0)]
-        for pid in pids if page_bytes else ():
+        fd = file.fileno()
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
+        cached = _cached_pages(fd, page_bytes)
+        old = cached[: len(cached_before)] & cached_before[: len(cached)]
+        for page in np.flatnonzero(old).tolist() if lmdb_page_bytes else ():
+            old[page] = page >= HEADER_PAGES and os.pread(fd, len(BRANCH), page * page_bytes + FLAGS_AT) != BRANCH
+        bounds = np.flatnonzero(np.diff(old, prepend=False, append=False)).reshape(-1, 2) * page_bytes
+        ranges = [(at, end - at) for at, end in bounds.tolist()]
+        for pid in pids if lmdb_page_bytes else ():
             _unmap(pid, path, ranges)
         for at, size in ranges:
-            os.posix_fadvise(file.fileno(), at, size, os.POSIX_FADV_DONTNEED)
+            os.posix_fadvise(fd, at, size, os.POSIX_FADV_DONTNEED)
+    cached[: len(old)] &= ~old
+    return cached
 
 
-def _between_branches(fd: int, page_bytes: int) -> Iterator[tuple[int, int]]:
-    """Yields the offsets and sizes of all but the header pages and the cached branch pages."""
-    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
-    with mmap.mmap(fd, 0, access=mmap.ACCESS_COPY) as mapped:
-        size, cached = len(mapped), ctypes.create_string_buffer(len(mapped) // mmap.PAGESIZE + 1)
-        LIBC.mincore(ctypes.byref(ctypes.c_char.from_buffer(mapped)), ctypes.c_size_t(size), cached)
-    pages, page, start = cached.raw[:: page_bytes // mmap.PAGESIZE], 1, 2 * page_bytes
-    while (page := pages.find(1, page + 1)) > 0:
-        if os.pread(fd, len(BRANCH), page * page_bytes + FLAGS_AT) == BRANCH:
-            if page * page_bytes > start:
-                yield start, page * page_bytes - start
-            start = (page + 1) * page_bytes
-    yield start, size - start
+def _cached_pages(fd: int, page_bytes: int) -> Flags:
+    """Returns for each page of the file whether any part of it is in the page cache."""
+    size = os.fstat(fd).st_size // page_bytes * page_bytes
+    parts = np.zeros(size // mmap.PAGESIZE, np.uint8)
+    if size:
+        with mmap.mmap(fd, size, access=mmap.ACCESS_COPY) as mapped:
+            result = ctypes.c_void_p(parts.ctypes.data)
+            LIBC.mincore(ctypes.byref(ctypes.c_char.from_buffer(mapped)), ctypes.c_size_t(size), result)
+    return np.asarray((parts & 1).reshape(-1, page_bytes // mmap.PAGESIZE).any(axis=1))
 
 
 def _unmap(pid: int, path: Path, ranges: Sequence[tuple[int, int]]) -> None:
