@@ -113,11 +113,11 @@ class SnapshotSender:
         return number
 
     def has_free_slot(self, peer: int, promised: Collection[int]) -> bool:
-        """Whether the concurrency limits would let a transfer to `peer` start now, counting one reserved slot for each
-        peer in `promised`."""
-        active = [row.peer for row in self._active.values()] + [*promised]
-        to_peer = active.count(peer) + sum(row.peer == peer for row in self._waiting)
-        return len(active) < self._limits.outgoing_max and to_peer < self._limits.per_peer_max
+        """Whether a transfer to `peer` could start now, or would be the next after the peer's running one. Its
+        snapshot is then made while the other is sent. Each peer in `promised` has reserved a slot."""
+        coming = [row.peer for row in self._waiting] + [*promised]
+        others = sum(row.peer != peer for row in self._active.values()) + len(promised)
+        return others < self._limits.outgoing_max and coming.count(peer) < self._limits.per_peer_max
 
     def set_rate(self, rate_bytes_per_s: int) -> None:
         self._throttle.set_rate(rate_bytes_per_s)

@@ -102,7 +102,7 @@ class TransferManager:
             self._wishes.setdefault(peer, {})[group] = None
 
     def _start_queued_requests(self, now_us: Micros) -> None:
-        """Starts the queued snapshot requests whose transfer can begin immediately. The others wait, because making a
+        """Starts the queued snapshot requests whose transfer can begin now or next. The others wait, because making a
         snapshot costs a file and a scan of the store."""
         for peer in list(self._wishes):
             while peer in self._up and self._sender.has_free_slot(peer, self._making.values()):
