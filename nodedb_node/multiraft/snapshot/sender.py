@@ -116,8 +116,8 @@ class SnapshotSender:
         """Whether a transfer to `peer` could start now, or would be the next after the peer's running one. Its
         snapshot is then made while the other is sent. Each peer in `promised` has reserved a slot."""
         coming = [row.peer for row in self._waiting] + [*promised]
-        others = sum(row.peer != peer for row in self._active.values()) + len(promised)
-        return others < self._limits.outgoing_max and coming.count(peer) < self._limits.per_peer_max
+        others = {row.peer for row in self._active.values()}.union(promised) - {peer}
+        return len(others) < self._limits.outgoing_max and coming.count(peer) < self._limits.per_peer_max
 
     def set_rate(self, rate_bytes_per_s: int) -> None:
         self._throttle.set_rate(rate_bytes_per_s)

@@ -262,6 +262,15 @@ def test_a_partial_whose_sender_has_given_up_yields_its_place_when_another_is_ne
     assert isinstance(machine.take_outputs()[0], receiver.SendMessage), "the others were touched later"
 
 
+def test_one_snapshot_is_made_ahead_for_each_peer_that_is_served() -> None:
+    sending = sender.SnapshotSender(LIMITS, 1, 0)
+    sending.start(0, 2, 0, 5, manifest_of(DATA, 1))
+    assert sending.has_free_slot(2, []) and not sending.has_free_slot(2, [2])
+    assert sending.has_free_slot(3, [2]) and not sending.has_free_slot(4, [3])
+    sending.start(0, 2, 0, 5, manifest_of(DATA, 2))
+    assert not sending.has_free_slot(2, [])
+
+
 def test_a_peer_that_is_gone_holds_no_place() -> None:
     """Each of its groups took a place until its patience ended; a living peer waited for all of them."""
     sending, live = sender.SnapshotSender(LIMITS, 1, 0), 7
