@@ -74,7 +74,7 @@ def page_bytes_of(data_dir: Path) -> int:
 
 
 def scan_all(port: int) -> int:
-    """Walks all keys by SCAN, and returns their number. It does not parse them, which would take longer than the node."""
+    """Walks all keys by SCAN, and returns their number. Parsing them would take longer than the node does."""
     cursor, keys = b"", 0
     with socket.create_connection((HOST, port), WAIT_S) as link, link.makefile("rb") as replies:
         while cursor != b"0":
