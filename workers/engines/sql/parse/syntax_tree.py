@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import duckdb
 import msgspec
 
+from workers.engines.sql.once import compute_once
 from workers.engines.sql.parse.placeholders import Placeholder
 from workers.engines.sql.parse.postgres import walk_nodes
 
@@ -41,7 +42,7 @@ def fold_case(name: str) -> str:
     return name.encode().lower().decode()
 
 
-@functools.cache
+@compute_once
 def empty_database() -> duckdb.DuckDBPyConnection:
     return duckdb.connect(config=CLOSED)
 

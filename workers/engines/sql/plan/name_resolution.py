@@ -4,12 +4,12 @@ function gives the same result in all processes. Anything else raises Unanalyzab
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Mapping
 from typing import Any
 
 import duckdb
 
+from workers.engines.sql.once import compute_once
 from workers.engines.sql.parse.syntax_tree import (
     Node,
     UnanalyzableQuery,
@@ -36,7 +36,7 @@ TELLING = {"current_setting", "current_schemas", "getvariable", "in_search_path"
 NAMING = {"alias", "struct_pack", "struct_insert", "struct_update", "union_value"}
 
 
-@functools.cache
+@compute_once
 def deterministic_functions(db: duckdb.DuckDBPyConnection) -> frozenset[str]:
     """Returns the functions that give the same result in all processes."""
     found = {str(name) for (name,) in db.cursor().execute(FUNCTIONS).fetchall()}

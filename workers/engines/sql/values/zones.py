@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 import re
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo, available_timezones
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import compute_once
 
 UTC_NAMES = {"utc", "gmt", "etc/utc", "zulu", "z"}
 HOURS = re.compile(r"[+-]?\d{1,2}(\.\d{1,2})?", re.ASCII)  # an offset east of Greenwich
@@ -20,7 +20,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECONDS_MIN, SECONDS_MAX = -62_135_000_000, 253_402_000_000  # Python's dates have the years 1 to 9999
 
 
-@functools.cache
+@compute_once
 def _zone_names() -> dict[str, str]:
     return {name.lower(): name for name in available_timezones() - {"Factory", "localtime"}}
 
