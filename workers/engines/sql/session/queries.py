@@ -30,6 +30,7 @@ from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
 from workers.engines.sql.session.state import CommitMode, SessionState
+from workers.engines.sql.session.time_limit import TimeLimit
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ReadsInvalidated, StatementStep
@@ -149,8 +150,8 @@ class Queries:
         self, text: str, parameters: Sequence[str | None], scope: QueryScope, begun: float | None = None
     ) -> pa.Table:
         """Runs a query in duckdb, and retries after transient errors such as a change of leader."""
-        loop = asyncio.get_running_loop()
-        begun, uses_indexes, reads_store = loop.time() if begun is None else begun, True, False
+        begun, uses_indexes, reads_store = asyncio.get_running_loop().time() if begun is None else begun, True, False
+        limit = TimeLimit(begun, self._state.timeout_s, counts_waits=bool(self._state.timeout_ms))
         dialect = Dialect(True, self._state.dialect.zone) if scope.is_definition else self._state.dialect
         names = (identifiers_in_text(text) - {scope.without.lower()}) | (
             {scope.target.name.lower()} if scope.target else set()
@@ -158,16 +159,15 @@ class Queries:
         views = {name: view for name, view in self.views.items() if name in names}
         names |= {view.table for view in views.values()}
         while True:
-            left = begun + self._state.timeout_s - loop.time()
             try:
-                async with asyncio.timeout(left):
+                async with limit.enforce():
                     visible = await self._state.visible_tables(names)
-                    query = Query(self._state.node.home, visible, text, int(left * 1000), parameters, dialect)
+                    query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), parameters, dialect)
                     query.take, query.now, query.views = self._state.take, self._state.now, views
                     if uses_indexes or reads_store:
                         query.reads_store = reads_store
                         query.indexes = IndexReader(KeyClient(self._state.node.connections), self._state.node.fences)
-                    return await self._run_in_scope(scope, query, visible.level)
+                    return await self._run_in_scope(scope, query, visible.level, limit)
             except TimeoutError:
                 raise SqlError(*TIMED_OUT) from None
             except EntriesChanged:
@@ -183,15 +183,14 @@ class Queries:
                     and not scope.local
                     and (local := await self._state.sequences.sequences_as_tables(names))
                 ):
-                    return await self.query_rows(text, parameters, scope._replace(local=local), begun)
+                    return await self.query_rows(text, parameters, scope._replace(local=local), limit.begun_s)
                 if isinstance(error, TableRedefined) and scope.target is not None:
                     raise
-                is_late = loop.time() > begun + self._state.timeout_s * RETRY_SHARE
-                if error.code not in TRANSIENT or isinstance(error, ReadsInvalidated) or is_late:
+                if error.code not in TRANSIENT or isinstance(error, ReadsInvalidated) or limit.has_used(RETRY_SHARE):
                     raise
                 await asyncio.sleep(MOVED_S)
 
-    async def _run_in_scope(self, scope: QueryScope, query: Query, level: int) -> pa.Table:
+    async def _run_in_scope(self, scope: QueryScope, query: Query, level: int, limit: TimeLimit) -> pa.Table:
         query.target, query.is_strict = scope.target, not scope.is_definition
         transaction, tables = self._state.transaction, query.tables()
         if scope.target is not None and scope.target not in tables:
@@ -201,6 +200,7 @@ class Queries:
         async def take_query_snapshot(
             reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
         ) -> SnapshotSizes:
+            hold = partial(limit.exclude, hold)  # it waits for the transactions that are under way
             held = await (hold() if scope.step is None else transaction.snapshot(scope.step, level, reads, hold))
             for table in tables:  # a DDL transaction may have stored uncommitted rows
                 if (
