@@ -81,7 +81,8 @@ class Handshaker:
             return AcceptedGreeting(peer, key, version, Admission(active=False))
         if refusal := self._refuse_duplicate_identity(session, peer, key, now_us):
             return refusal
-        admission = self._registry.admit(key, ProcessStart(peer.generation, peer.nonce), session.link, session.dialled)
+        start = ProcessStart(peer.generation, peer.nonce)
+        admission = self._registry.admit(key, start, session.link, session.dialled, now_us)
         return admission if isinstance(admission, Refusal) else AcceptedGreeting(peer, key, version, admission)
 
     def _refuse_duplicate_identity(

@@ -3,7 +3,8 @@
 Invariant: at most one session per lane is used for sending. A start of a process is a (generation, nonce) pair, and
 generations only grow. A newer start replaces an older one, unless the older one is still connected from another
 address: then the newer one runs on a copy of the data directory, and is refused. So is a second nonce of one
-generation. When both sides dial at once, both keep the connection that the smaller node id dialled.
+generation. When both sides dial at once, both keep the connection that the smaller node id dialled. A peer
+that dials much later has lost that connection, so its new one wins.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from nodedb_node.rpc.hello import CloseReason, Refusal
 
 LANES_MAX = 65_536  # the most lanes whose starts are remembered
 CONFIRM_US = 5_000_000  # a connection that survives this long has a live peer: keep-alives detect a dead one in 2 s
+AT_ONCE_US = 4_000_000  # a peer greets only while it has no session, so two dials at once end within two greetings
 
 
 class PeerProcessKey(Struct, frozen=True):
@@ -49,9 +51,11 @@ class ConnectionRegistry:
         self._rivals: dict[
             PeerProcessKey, tuple[ProcessStart, int, int]
         ] = {}  # a refused start, the holder's link, and since when
-        self._links: dict[PeerProcessKey, tuple[int, bool]] = {}
+        self._links: dict[PeerProcessKey, tuple[int, bool, int]] = {}  # the link, whether we dialled it, and when
 
-    def admit(self, key: PeerProcessKey, start: ProcessStart, link: int, dialled: bool) -> Admission | Refusal:
+    def admit(
+        self, key: PeerProcessKey, start: ProcessStart, link: int, dialled: bool, now_us: int
+    ) -> Admission | Refusal:
         """Registers a connection whose greeting is valid, or refuses it as stale or cloned."""
         known = self._starts.get(key)
         if known is not None and start.generation < known.generation:
@@ -64,7 +68,7 @@ class ConnectionRegistry:
         if known is not None and start.generation > known.generation and key in self._links:
             close = ((self._links.pop(key)[0], CloseReason.REPLACED),)
         self._starts[key] = start
-        return self._choose_active_link(key, link, dialled, close)
+        return self._choose_active_link(key, link, dialled, close, now_us)
 
     def holder(self, key: PeerProcessKey, start: ProcessStart) -> int | None:
         """Returns the link of another process that holds the lane, and that `start` would compete with."""
@@ -95,16 +99,17 @@ class ConnectionRegistry:
             del self._starts[key]
 
     def _choose_active_link(
-        self, key: PeerProcessKey, link: int, dialled: bool, close: tuple[tuple[int, CloseReason], ...]
+        self, key: PeerProcessKey, link: int, dialled: bool, close: tuple[tuple[int, CloseReason], ...], now_us: int
     ) -> Admission:
         old = self._links.get(key)
         if old is None:
-            self._links[key] = (link, dialled)
+            self._links[key] = (link, dialled, now_us)
             return Admission(close=close)
-        old_link, old_dialled = old
-        if dialled != old_dialled and self._is_preferred(old_dialled, key.peer):
+        old_link, old_dialled, since_us = old
+        is_lost = not dialled and now_us - since_us > AT_ONCE_US
+        if dialled != old_dialled and self._is_preferred(old_dialled, key.peer) and not is_lost:
             return Admission(close=close, active=False)
-        self._links[key] = (link, dialled)
+        self._links[key] = (link, dialled, now_us)
         return Admission(close=close, drain=(old_link,))
 
     def _is_preferred(self, dialled: bool, peer: NodeId) -> bool:

@@ -87,7 +87,7 @@ def test_both_sides_keep_the_same_connection(dials: list[tuple[bool, int, bytes]
     newest, nonces = 0, {}
     for link, (dialled, generation, nonce) in enumerate(dials):
         before = registry.active(key)
-        found = registry.admit(key, ProcessStart(generation, nonce), link, dialled)
+        found = registry.admit(key, ProcessStart(generation, nonce), link, dialled, 0)
         clone = generation == newest and nonces.get(generation, nonce) != nonce
         if generation < newest:
             assert isinstance(found, Refusal) and found.why is CloseReason.STALE_GENERATION
@@ -113,7 +113,7 @@ def test_simultaneous_dials_keep_the_smaller_node_s_connection() -> None:
             mine = registry is ours
             order = [("alice's", mine), ("bob's", not mine)]
             for number, (_, dialled) in enumerate(order if first else order[::-1], 1):
-                registry.admit(key, ProcessStart(1, b"n"), number, dialled)
+                registry.admit(key, ProcessStart(1, b"n"), number, dialled, 0)
             active = registry.active(key)
             assert active is not None
             kept.append((order if first else order[::-1])[active - 1][0])

@@ -9,7 +9,7 @@ from nodedb_node.membership.cluster import FIRST_EPOCH, Cluster
 from nodedb_node.rpc.frame import FRAME_BYTES_MAX, Kind
 from nodedb_node.rpc.status import DeadlineExceeded, OutcomeUnknown
 from nodedb_node.transport import hub
-from nodedb_node.transport.interface import Accepted, Address, Answer, Full, PeerUp
+from nodedb_node.transport.interface import Accepted, Address, Answer, Full, PeerDown, PeerUp
 from nodedb_node.transport.queues import PendingCall
 from tests.conformance.test_transport import SimStage
 from tests.conformance.transport import (
@@ -83,6 +83,29 @@ def test_a_late_dial_leaves_the_session_in_use_alone(nodes: Any, monkeypatch: py
     stage.run(lambda: not slow.transport.dialler.pending)
     assert slow.transport.link_of(nodes[1], CONTROL) == link
     assert slow.handlers.events == [PeerUp(nodes[1], CONTROL, 1)]
+
+
+def pass_time(stage: SimStage, seconds: int) -> None:
+    passed = list[bool]()
+    stage.sim.later(lambda: passed.append(True), seconds * 1_000_000)
+    stage.run(lambda: bool(passed), seconds + 1)
+
+
+@pytest.mark.parametrize("nodes", [(ALICE, BOB), (BOB, ALICE)])
+def test_a_peer_that_gave_up_an_old_session_gets_a_new_one_at_once(nodes: Any) -> None:
+    """A process that was blocked for seconds still has the connection that its peers have timed out."""
+    stage = SimStage()
+    blocked, other = map(stage.start, nodes)
+    blocked.transport.add_peer(nodes[1], CONTROL, other.address)
+    stage.run(lambda: is_connected(blocked, nodes[1]) and is_connected(other, nodes[0]))
+    other.transport.add_peer(nodes[0], CONTROL, blocked.address)
+    pass_time(stage, 10)
+    lost = other.transport.link_of(nodes[0], CONTROL)
+    other.links.call(lambda hub: hub.sessions.on_closed(lost, None, "nothing was heard"))
+    pass_time(stage, 3)
+    assert [type(event) for event in other.handlers.events] == [PeerUp, PeerDown, PeerUp]
+    send(blocked, nodes[1], b"x")
+    stage.run(lambda: received_bodies(other) == [b"x"])
 
 
 # Proves: N28
