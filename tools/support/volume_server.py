@@ -5,6 +5,7 @@ Arguments: the FUSE descriptor, the descriptor of the shared figures, the size, 
 the contents, which are otherwise in memory. It ends with its standard input.
 """
 
+import ctypes
 import errno
 import mmap
 import os
@@ -12,6 +13,7 @@ import select
 import stat
 import struct
 import sys
+import threading
 import time
 from collections import deque
 from contextlib import suppress
@@ -20,6 +22,7 @@ COSTS = struct.Struct("3d")  # at the start of the shared figures: seconds per r
 COUNTS = struct.Struct("4Q")  # after them: writes, bytes written, reads, bytes read
 REQUEST_BYTES_MAX = 256 << 10
 BURST_REQUESTS = 16  # an idle disk has saved up the time of this many
+WRITE_BACK_S, WAIT_AND_WRITE = 0.05, 3  # the second has the flags of sync_file_range
 
 REQUEST, REPLY, TRANSFER = struct.Struct("IIQ24x"), struct.Struct("IiQ"), struct.Struct("8xQI20x")
 FORGET, GETATTR, OPEN, READ, WRITE, INIT, INTERRUPT = 2, 3, 14, 15, 16, 26, 36
@@ -56,12 +59,11 @@ class Disk:
         _, operation, number = REQUEST.unpack_from(request)
         if operation in (READ, WRITE):
             offset, size = TRANSFER.unpack_from(request, REQUEST.size)
-            reply = os.pread(self._data, size, offset)
             if operation == WRITE:
                 data = bytes(request[REQUEST.size + TRANSFER.size :])
-                if data != reply:  # so that zeros take no memory
+                if data != bytes(size) or data != os.pread(self._data, size, offset):  # so that zeros take no memory
                     os.pwrite(self._data, data, offset)
-                reply = struct.pack("I4x", size)
+            reply = struct.pack("I4x", size) if operation == WRITE else os.pread(self._data, size, offset)
             self._delayed.append((self._charge(size, operation == WRITE), number, reply))
         elif operation in self._constant_replies:
             self._reply(number, self._constant_replies[operation])
@@ -86,9 +88,19 @@ class Disk:
             os.writev(self._fuse, [REPLY.pack(REPLY.size + len(body), -error, number), body])
 
 
+def write_back_steadily(data: int) -> None:
+    """Left alone, the kernel writes hundreds of MB at once, and all volumes on that disk stall for seconds."""
+    sync_file_range = ctypes.CDLL(None).sync_file_range
+    while True:
+        sync_file_range(data, ctypes.c_int64(0), ctypes.c_int64(0), WAIT_AND_WRITE)
+        time.sleep(WRITE_BACK_S)
+
+
 def main() -> None:
     fuse, figures, size = map(int, sys.argv[1:4])
     data = os.open(sys.argv[4], os.O_TMPFILE | os.O_RDWR, 0o600) if sys.argv[4:] else os.memfd_create("volume")
+    if sys.argv[4:]:
+        threading.Thread(target=write_back_steadily, args=(data,), daemon=True).start()
     try:
         Disk(fuse, mmap.mmap(figures, 0), size, data).serve()
     except OSError as error:
