@@ -18,7 +18,7 @@
 #define ACK_AT_ONCE 8 /* this many datagrams are acknowledged without delay */
 #define SUSPECT (50 * MS)
 #define CREDIT_AT (STREAM_WINDOW / 4) /* after consuming this many bytes, the peer may be waiting for credit */
-#define RECEIVES_MAX 64               /* batches of datagrams in one nd_quic_receive */
+#define RECEIVES_MAX 64               /* batches of datagrams that are read at once */
 #define EVENTS_OF_ONE (ND_QUIC_STREAMS + 4)
 
 _Static_assert(ND_QUIC_STREAMS == ND_FRAME_CLASSES, "a stream for each class");
@@ -333,15 +333,36 @@ static void begin_turn(nd_quic *q)
     q->listed_len = kept;
 }
 
+/* Reads what the socket has, within a limit. Returns a negative errno if that fails. */
+static int receive_backlog(nd_quic *q, uint64_t now)
+{
+    int count = 1;
+    for (int i = 0; i < RECEIVES_MAX && count > 0; i++) {
+        count = nd_udp_recv(q->udp, q->in, q->from);
+        process_datagrams(q, count, now);
+    }
+    return count;
+}
+
+static bool has_overdue_peer(const nd_quic *q, uint64_t now)
+{
+    for (uint32_t i = 0; i < q->used; i++)
+        if (q->due[i] <= now && q->conns[i] && !q->conns[i]->ended && now >= q->conns[i]->dead_at)
+            return true;
+    return false;
+}
+
 int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max)
 {
     uint64_t now = clock_ns();
     uint32_t n = 0;
     begin_turn(q);
     int count = nd_udp_recv(q->udp, q->in, q->from);
+    process_datagrams(q, count, now);
+    if (count > 0 && has_overdue_peer(q, now)) /* after a stall of this process, its reply may wait behind others */
+        count = receive_backlog(q, now);
     if (count < 0)
         return count;
-    process_datagrams(q, count, now);
     accept_queued(q, now);
     nd_udp_addr dead;
     while (nd_udp_next_unreachable(q->udp, &dead) == 1) /* an unread error would keep the socket readable for ever */
@@ -360,11 +381,7 @@ int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max)
 int nd_quic_receive(nd_quic *q)
 {
     const uint64_t now = clock_ns();
-    int count = 1;
-    for (int i = 0; i < RECEIVES_MAX && count > 0; i++) {
-        count = nd_udp_recv(q->udp, q->in, q->from);
-        process_datagrams(q, count, now);
-    }
+    const int count = receive_backlog(q, now);
     run_timers(q, now, false);
     for (uint32_t i = 0; i < q->listed_len; i++)
         q->conns[q->listed[i]]->has_unreported_events = q->conns[q->listed[i]]->touched =
