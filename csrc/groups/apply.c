@@ -20,6 +20,7 @@
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/mirror.h"
+#include "groups/parking.h"
 #include "groups/noop_writes.h"
 #include "groups/split.h"
 #include "groups/state_hash.h"
@@ -355,7 +356,10 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
     } else if (x->kind == ND_WAL_DATA) {
         nd_wal_rec rec = {
             .group = number, .index = index, .term = term, .kind = ND_WAL_DATA, .data = x->p, .len = x->len};
+        const uint64_t began_us = e->probes ? nd_clock_us() : 0;
         int rc = replay_entry(e, &rec);
+        if (began_us)
+            apply_pace_record(&e->parking->pace, began_us, nd_clock_us());
         if (rc == -EBADMSG && !e->fatal) {
             g->stopped_at = index;
             return 0;
@@ -386,12 +390,20 @@ static int apply_unreplicated(nd_engine *e, group *g, uint64_t index)
 
 bool nd_engine_is_store_full(const nd_engine *e) { return nd_store_is_full(e->store) != 0; }
 
+static bool is_data_of_other_leader(const log_tail_entry *x) { return x && x->kind == ND_WAL_DATA && !x->own; }
+
+static bool awaits_rows(const nd_engine *e, group *g)
+{
+    const log_tail_entry *x = e->probes ? log_tail_at(&g->tail, g->applied + 1) : NULL;
+    return is_data_of_other_leader(x) && apply_pace_delays(&e->parking->pace, nd_clock_us(), x->is_fetching);
+}
+
+bool nd_engine_awaits_rows(nd_engine *e, uint32_t number) { return awaits_rows(e, &e->groups[number]); }
+
 static bool must_postpone(const nd_engine *e, group *g, uint64_t index)
 {
-    if (g->postponed || !nd_engine_is_store_full(e))
-        return g->postponed != 0;
-    const log_tail_entry *x = log_tail_at(&g->tail, index);
-    return x && x->kind == ND_WAL_DATA && !x->own;
+    return g->postponed || awaits_rows(e, g) ||
+           (nd_engine_is_store_full(e) && is_data_of_other_leader(log_tail_at(&g->tail, index)));
 }
 
 uint32_t nd_engine_take_postponed(nd_engine *e, nd_commit *out)

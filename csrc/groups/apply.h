@@ -7,11 +7,13 @@
 
 /* cffi:begin */
 /* Applies committed entries. While the store is full, it postpones those of other leaders, which no admission here has
- * limited, and reports ND_TURN_STOPPED. */
+ * limited, and reports ND_TURN_STOPPED. It does the same while their rows come slowly from disk (apply_pace.h). */
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us);
 /* Lists the entries postponed since the last call, at most one range per group. The caller must commit them again. */
 uint32_t nd_engine_take_postponed(nd_engine *e, nd_commit *out);
 bool nd_engine_is_store_full(const nd_engine *e);
+/* Whether the group's next entry would be postponed now because of rows on disk. */
+bool nd_engine_awaits_rows(nd_engine *e, uint32_t group);
 
 /* Applies entries from the log files, skipping commands whose vShard has already applied that index. An
  * entry that this version cannot apply stops its group, whose later entries are skipped. Returns the number of records

@@ -76,7 +76,7 @@ static void append_entry(nd_engine *e, group *g, uint64_t index, log_tail_entry 
 
 void log_tail_add_proposed(nd_engine *e, group *g, batch *b)
 {
-    append_entry(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA});
+    append_entry(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA, false});
 }
 
 void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
@@ -137,7 +137,7 @@ void nd_engine_cache_entry(nd_engine *e, uint32_t number, uint64_t index, uint64
     uint8_t *copy = malloc(len ? len : 1);
     ND_ASSERT(g->shared && copy);
     memcpy(copy, p, len);
-    append_entry(e, g, index, (log_tail_entry){term, copy, NULL, len, kind});
+    append_entry(e, g, index, (log_tail_entry){term, copy, NULL, len, kind, false});
     if (kind == ND_WAL_DATA && len >= ENTRY_HEADER && get64(p + 8) > e->newest)
         e->newest = get64(p + 8); /* if this replica becomes leader, its timestamps must exceed this entry's */
     if (__builtin_expect(e->probes, 0))

@@ -44,6 +44,7 @@ typedef struct log_tail_entry {
     batch *own; /* the batch of writes that owns the buffer p; NULL if the cache owns it */
     uint32_t len;
     uint32_t kind;
+    bool is_fetching; /* other threads are reading the rows that it needs (parking.h) */
 } log_tail_entry;
 
 log_tail_entry *log_tail_at(log_tail *t, uint64_t index); /* returns NULL if the entry is not cached */

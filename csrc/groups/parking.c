@@ -329,15 +329,17 @@ static void resume_queue(nd_engine *e)
 static bool prefetch_log_entry_rows(nd_engine *e, parked *k)
 {
     group *g = &e->groups[k->group];
-    const log_tail_entry *x = k->index > g->applied ? log_tail_at(&g->tail, k->index) : NULL;
+    log_tail_entry *x = k->index > g->applied ? log_tail_at(&g->tail, k->index) : NULL;
     probe p;
+    if (x)
+        x->is_fetching = false;
     if (!x || x->kind != ND_WAL_DATA || x->len < ENTRY_HEADER || get16(x->p) > ND_APPLY_LEVEL ||
         !begin_collecting_disk_reads(e, &k->progress, &p))
         return false;
     p.follows = true;
     k->progress.stamp = get64(x->p + 8);
     probe_commands(&p, &(nd_arg){x->p + ENTRY_HEADER, x->len - ENTRY_HEADER});
-    return start_collected_disk_reads(&p, k);
+    return x->is_fetching = start_collected_disk_reads(&p, k);
 }
 
 void parking_prefetch_for_log_entry(nd_engine *e, uint32_t number, uint64_t index)

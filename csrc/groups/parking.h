@@ -12,12 +12,13 @@
  * Internal calls and commands from other nodes have no such queue, and are copied into one shared queue. There a
  * command waits for earlier ones of its vShard, and a write also for earlier writes of its group.
  *
- * A follower cannot postpone applying a log entry. It starts the fetches when it appends the entry, ahead of the
- * commit.
+ * A follower starts the fetches for a log entry when it appends the entry, ahead of the commit. apply_pace.h decides
+ * whether the entry then waits for them.
  */
 #ifndef ND_PARKING_H
 #define ND_PARKING_H
 #include "clients/conn.h"
+#include "groups/apply_pace.h"
 #include "groups/probe.h"
 #include "groups/groupset.h"
 
@@ -39,6 +40,7 @@ typedef struct parking { /* one per worker */
     uint32_t frees;       /* number of queued background writes that free the pages of deleted collections */
     parked *others;       /* the clients and log entries that wait for rows from disk */
     uint64_t moved_ms;    /* when a fetch last finished */
+    apply_pace pace;
 } parking;
 
 /* Callback that runs a command after its wait for rows from disk. `note` is the data that the caller queued with it. */

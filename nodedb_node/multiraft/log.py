@@ -60,7 +60,7 @@ from nodedb_node.raft.messages import (
 from nodedb_node.rpc.messages import Type
 
 SLOW_APPEND_US = 1_000_000
-STORE_POLL_US = 10_000  # how often entries that wait for a checkpoint look for room in the store
+STORE_POLL_US = 10_000  # how often postponed entries check whether the store is ready for them
 CATCH_UP_US = 5_000  # time budget of one commits() call for applying committed entries from the log files
 
 
@@ -551,7 +551,7 @@ class RaftLog:
             gives = self.shared and (self._leaving or self.slow or self.cold or self.nospace() or self.clock.is_wrong)
             # A new leader serves no client until it has applied everything, so refuse to lead while behind.
             is_damaged = bool(self.replicas.in_states(*HANDS_OVER))
-            self._multi.declines = gives or bool(self._older) or self.filling or is_damaged
+            self._multi.declines = gives or self._older.is_behind or self.filling or is_damaged
             if gives:
                 self._multi.hand_over(now_us)
             self._exchange.service.mark_all_stale()

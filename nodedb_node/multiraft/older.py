@@ -1,5 +1,5 @@
 """Reads entries that are no longer in the engine's in-memory log (the "tail") from the log files, to send them to
-lagging members or to apply them here. Also keeps the committed entries that wait for room in the store. Does I/O.
+lagging members or to apply them here. Also keeps the committed entries that wait for the store. Does I/O.
 
 Invariant: the engine gets a group's entries in order. While some are still to be read, all later ones wait, even if
 they are in the tail.
@@ -49,8 +49,19 @@ class DiskEntryReader:
 
     @property
     def can_apply(self) -> bool:
-        """Whether some of them need wait neither for a checkpoint nor for a snapshot's installation."""
-        return any(map(self.may_apply, self._left)) and not self._is_store_full()
+        """Whether some of them need wait for no checkpoint, no snapshot's installation and no rows from disk."""
+        return any(map(self._is_ready, self._left)) and not self._is_store_full()
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether they wait for more than a few rows from disk."""
+        return any(self.is_backlog_full(group) or not self._awaits_rows(group) for group in self._left)
+
+    def _is_ready(self, group: int) -> bool:
+        return self.may_apply(group) and not self._awaits_rows(group)
+
+    def _awaits_rows(self, group: int) -> bool:
+        return self._machine is not None and self._machine.awaits_rows(group)
 
     def _is_store_full(self) -> bool:
         return self._machine is not None and self._machine.is_store_full()
@@ -66,7 +77,7 @@ class DiskEntryReader:
         return first <= last and self._machine.entries_bytes(group, first, last) > config.inflight_bytes_max
 
     def collect_postponed(self) -> None:
-        """Takes back the entries that the engine has just left unapplied, because the store is full."""
+        """Takes back the entries that the engine has just left unapplied, because the store is full or slow."""
         for group, first, last in self._machine.take_postponed() if self._machine is not None else ():
             self._multi.postponed(GroupId(group), first)
             self._wait_at(group, first, max(last, self._left.get(group, (0, 0))[1]))
@@ -110,7 +121,7 @@ class DiskEntryReader:
         """Reads from the log files, and applies, the next few committed entries of each group that is behind. Entries
         that the engine still has in memory are queued for it instead."""
         for group in map(GroupId, list(self._turns)):
-            if group in self._left and self.may_apply(group) and not self._is_store_full():
+            if group in self._left and self._is_ready(group) and not self._is_store_full():
                 first, last = self._left[group]
                 self._apply_piece(group, max(first, self._multi.peek(group).applied + 1), last)  # after a snapshot
 

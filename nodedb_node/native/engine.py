@@ -419,6 +419,9 @@ class Engine:
     def is_store_full(self) -> bool:
         return bool(lib.nd_engine_is_store_full(self.handle))
 
+    def awaits_rows(self, group: int) -> bool:
+        return bool(lib.nd_engine_awaits_rows(self.handle, group))
+
     def take_postponed(self) -> list[tuple[int, int, int]]:
         """Returns (group, first, last) of the entries that `commit` has left unapplied, because the store was full."""
         rows = ffi.new("nd_commit[]", lib.ND_GROUPS_MAX)

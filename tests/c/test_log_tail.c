@@ -2,8 +2,10 @@
  * leader's entry takes the place of a batch.
  */
 #include "worker_kit.h"
+#include "base/clock.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
+#include "groups/parking.h"
 
 #define LARGE 4194304ul
 
@@ -211,6 +213,53 @@ static void the_tail_is_bounded(void)
     end_both(ws);
 }
 
+static void entries_pause_only_once_they_take_most_of_the_time(void)
+{
+    apply_pace pace = {0};
+    uint64_t us = 1000000;
+    for (int i = 0; i < 100; i++, us += 30000) {
+        apply_pace_record(&pace, us, us + 15000);
+        ND_ASSERT(!apply_pace_delays(&pace, us + 15000, true));
+    }
+    int entries = 0;
+    for (; !apply_pace_delays(&pace, us, false); us += 10000, entries++)
+        apply_pace_record(&pace, us, us + 10000);
+    ND_ASSERT(entries == 6 && !apply_pace_delays(&pace, us + APPLY_PAUSE_US, false));
+    ND_ASSERT(apply_pace_delays(&pace, us + APPLY_PAUSE_US, true));
+    ND_ASSERT(!apply_pace_delays(&pace, us + APPLY_WARY_US, true)); /* so a lost fetch stops no replica */
+}
+
+static void an_entry_waits_for_its_rows_after_a_pause(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    nd_engine *e = ws[0].engine;
+    const char *key = key_of(0, 1);
+    const uint32_t group = group_of(key);
+    nd_commit postponed[ND_GROUPS_MAX];
+    size_t n;
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    propose(&ws[0], &c, key, "one", 1, 1);
+    uint8_t *entry = sent(&ws[0], group, 1, 1, &n);
+    for (uint64_t index = 2; index <= 3; index++)
+        nd_engine_cache_entry(e, group, index, 2, ND_WAL_DATA, entry + 8, (uint32_t)n - 8);
+    nd_clock_set(now_us);
+    e->probes = true;
+    e->parking->pace.paused_us = now_us - APPLY_PAUSE_US;
+    log_tail_at(&e->groups[group].tail, 3)->is_fetching = true;
+    ND_ASSERT(nd_engine_commit(e, &(nd_commit){group, 1, 3}, 1, now_us) & ND_TURN_STOPPED);
+    ND_ASSERT(nd_engine_take_postponed(e, postponed) == 1 && postponed->first == 3 && nd_engine_awaits_rows(e, group));
+    parking_prefetch_for_log_entry(e, group, 3); /* finds the row in memory */
+    ND_ASSERT(!nd_engine_awaits_rows(e, group));
+    apply(&ws[0], group, 3, 3);
+    ND_ASSERT(nd_engine_applied_index(e, group) == 3);
+    nd_clock_set(0);
+    free(entry);
+    client_end(&c);
+    end_both(ws);
+}
+
 static void a_full_store_postpones_only_the_entries_of_other_leaders(void)
 {
     worker ws[WORKERS];
@@ -268,6 +317,8 @@ int main(void)
     commands_that_the_log_returns_keep_their_order();
     the_tail_is_bounded();
     a_full_store_postpones_only_the_entries_of_other_leaders();
+    entries_pause_only_once_they_take_most_of_the_time();
+    an_entry_waits_for_its_rows_after_a_pause();
     behind_a_snapshot_the_outcome_is_not_known();
     puts("tail: ok");
     return 0;
