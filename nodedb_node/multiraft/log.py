@@ -306,7 +306,7 @@ class RaftLog:
             self._process_raft_output(now_us, None)
         until_us = self._now_us() + CATCH_UP_US
         while self._older.can_apply:
-            self._older.apply_next_entries()
+            self._older.apply_next_entries(lambda: self._now_us() >= until_us)
             if self._now_us() >= until_us:
                 break
         self._start_split_groups()

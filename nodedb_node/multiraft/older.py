@@ -117,13 +117,15 @@ class DiskEntryReader:
         """Forgets the pending entries of a replica that is gone."""
         self._left.pop(group, None)
 
-    def apply_next_entries(self) -> None:
-        """Reads from the log files, and applies, the next few committed entries of each group that is behind. Entries
-        that the engine still has in memory are queued for it instead."""
+    def apply_next_entries(self, is_late: Callable[[], bool]) -> None:
+        """Reads from the log files, and applies, the next few committed entries of each group that is behind, until
+        `is_late`. Entries that the engine still has in memory are queued for it instead."""
         for group in map(GroupId, list(self._turns)):
             if group in self._left and self._is_ready(group) and not self._is_store_full():
                 first, last = self._left[group]
                 self._apply_piece(group, max(first, self._multi.peek(group).applied + 1), last)  # after a snapshot
+                if is_late():  # with a cold cache, one group's piece takes hundreds of ms
+                    return
 
     def _apply_piece(self, group: int, first: LogIndex, last: LogIndex) -> None:
         assert self._machine is not None
