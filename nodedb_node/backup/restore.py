@@ -83,7 +83,7 @@ def with_head_checked(members: Iterator[Member], judge: Callable[[BackupHeader],
 def _shrink_unsupported_pages(store: str) -> None:
     """Converts a store whose pages this host's LMDB can read, but not write."""
     if not supports_large_pages() and read_page_bytes(store) in PAGE_SIZES[1:]:
-        repack(store, os.path.join(store, "data.mdb"), PAGE_SIZES[0])
+        repack(store, PAGE_SIZES[0])
         os.remove(os.path.join(store, "lock.mdb"))
 
 

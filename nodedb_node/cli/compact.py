@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from contextlib import suppress
 from functools import partial
 
 import click
@@ -19,7 +18,7 @@ from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host.datadir import locked, read_current_layout, read_node_identity, sync_dir
 from nodedb_node.lmdb_format import read_page_bytes
 from nodedb_node.native.copy import StoreCopy
-from nodedb_node.native.salvage import repack
+from nodedb_node.native.salvage import copy_repacked, scratch_directory
 from nodedb_node.native.store import require_page_size
 
 MIB = 1 << 20
@@ -54,7 +53,7 @@ def command(config_file: str | None, data_dir: str | None) -> int:
 def _copy_store(store: str, copied: str, page_bytes: int) -> None:
     """Repacks the rows. A damaged store only loses its free pages, so that all evidence of the damage stays."""
     try:
-        repack(store, copied, page_bytes)
+        copy_repacked(store, os.path.dirname(copied), page_bytes)
     except OSError as error:
         if error.errno != errno.EUCLEAN or page_bytes not in (0, read_page_bytes(store)):
             raise
@@ -66,9 +65,10 @@ def _copy_store(store: str, copied: str, page_bytes: int) -> None:
 
 def _compact_store(store: str, page_bytes: int) -> tuple[int, int]:
     """Rewrites a store's file, and returns its size before and after. With page_bytes 0, its page size stays."""
-    data, copied = os.path.join(store, "data.mdb"), os.path.join(store, "data.mdb.compact")
+    data = os.path.join(store, "data.mdb")
     before = os.stat(data)
-    try:
+    with scratch_directory(store) as scratch:
+        copied = os.path.join(scratch, "data.mdb")
         _copy_store(store, copied, page_bytes)
         with open(copied, "rb") as file:
             os.fchmod(file.fileno(), before.st_mode)
@@ -76,8 +76,5 @@ def _compact_store(store: str, page_bytes: int) -> tuple[int, int]:
             os.fsync(file.fileno())
         os.remove(os.path.join(store, "lock.mdb"))  # the lock file describes the old file, which a backup may have open
         os.replace(copied, data)
-    finally:
-        with suppress(FileNotFoundError):
-            os.remove(copied)
     sync_dir(store)
     return before.st_size, os.stat(data).st_size

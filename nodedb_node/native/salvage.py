@@ -4,6 +4,8 @@ import errno
 import os
 import re
 import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -73,15 +75,27 @@ def salvage(source: str, target: str, accepts_loss: bool, page_bytes: int | None
         lib.nd_salvage_close(out[0])
 
 
-def repack(store: str, file: str, page_bytes: int) -> None:
-    """Replaces `file` by a synced copy of the store's rows in full pages of this size. Each vShard is verified against
-    its count and hash. Raises OSError, and changes nothing, if one is damaged."""
-    scratch = f"{store}.new"  # a worker's start deletes it after an interruption
+@contextmanager
+def scratch_directory(store: str) -> Iterator[str]:
+    """An empty directory beside the store. After an interruption, the worker's start deletes it."""
+    scratch = f"{store}.new"
     shutil.rmtree(scratch, ignore_errors=True)
     os.mkdir(scratch)
     try:
-        if damaged := salvage(store, scratch, accepts_loss=False, page_bytes=page_bytes):
-            raise OSError(errno.EUCLEAN, f"{len(damaged)} vShards are damaged, so the rows cannot be repacked", store)
-        os.replace(os.path.join(scratch, "data.mdb"), file)
+        yield scratch
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
+
+
+def copy_repacked(store: str, directory: str, page_bytes: int) -> None:
+    """Makes a synced copy of the store's rows in full pages of this size. Each vShard is verified against its count and
+    hash. Raises OSError if one is damaged."""
+    if damaged := salvage(store, directory, accepts_loss=False, page_bytes=page_bytes):
+        raise OSError(errno.EUCLEAN, f"{len(damaged)} vShards are damaged, so the rows cannot be repacked", store)
+
+
+def repack(store: str, page_bytes: int) -> None:
+    """Replaces the store's file by such a copy. After an error it is unchanged."""
+    with scratch_directory(store) as scratch:
+        copy_repacked(store, scratch, page_bytes)
+        os.replace(os.path.join(scratch, "data.mdb"), os.path.join(store, "data.mdb"))

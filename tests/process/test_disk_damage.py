@@ -102,6 +102,16 @@ def test_a_flipped_bit_costs_one_key(original: Path, tmp_path: Path) -> None:
         assert verb("scrub", "--data-dir", node.data_dir).returncode == 0
 
 
+def test_compact_keeps_the_evidence_of_damage(original: Path, tmp_path: Path) -> None:
+    flip_value(node := copy_of(original, tmp_path), STRINGS[b"key:77"])
+    done = node.run("compact")
+    assert done.returncode == 0 and "only its free pages are dropped" in done.stderr, done.stderr
+    assert not [*node.data_dir.glob("layout-*/*/store.*")]
+    assert named(check(node, "--repair"), "lost: ", 65) == {'key "key:77"'}
+    with node.start():
+        assert differences(node) == {b"key:77": None}
+
+
 def test_a_node_keeps_starting_after_writes_to_a_zeroed_page(original: Path, tmp_path: Path) -> None:
     node = copy_of(original, tmp_path)
     hit = zero_page(store_directories(node.data_dir)[0], random.Random(1), [slot_of_key(b"key:500") // 16])

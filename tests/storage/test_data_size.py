@@ -33,7 +33,7 @@ def test_the_size_is_the_same_after_a_restart(path: Path) -> None:
 
 def test_repacking_keeps_the_size_and_shrinks_the_file(path: Path) -> None:
     before = (path / "data.mdb").stat().st_size
-    repack(str(path), str(path / "data.mdb"), 4096)
+    repack(str(path), 4096)
     assert (path / "data.mdb").stat().st_size < before / 4
     with open_store(path, [GROUP]) as store:
         assert store.data_bytes() == SIZE

@@ -99,7 +99,7 @@ def test_a_damaged_store_is_not_converted(path: Path) -> None:
     flip(path / "data.mdb", offset, 1)
     before = (path / "data.mdb").read_bytes()
     with pytest.raises(OSError, match="are damaged"):
-        repack(str(path), str(path / "data.mdb"), 4096)
+        repack(str(path), 4096)
     assert (path / "data.mdb").read_bytes() == before and list(path.parent.iterdir()) == [path]
 
 
