@@ -1,4 +1,4 @@
-"""Caches values that are costly to make, and that several threads need at the same moment. Pure."""
+"""Caches values that are costly to make, and that several threads need at the same moment. Does I/O: a lock."""
 
 from __future__ import annotations
 
