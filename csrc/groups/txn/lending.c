@@ -138,6 +138,21 @@ bool lending_read_page(const lent_value *v, uint64_t number, nd_row *page)
     return nd_page_get(v->h.store, v->h.vshard, &id, page) == 1;
 }
 
+/* The calls can also use pages that they have added themselves, or those of another collection with the same origin,
+ * such as the target of a compaction rule. Keeps the pages that exist now that the calls are undone. */
+static void drop_absent_pages(const lent_value *v, bytes *numbers)
+{
+    size_t kept = 0;
+    nd_row row;
+    page_numbers_sort(numbers);
+    for (size_t at = 0; at < numbers->len; at += 8)
+        if (lending_read_page(v, get64(numbers->p + at), &row)) {
+            put64(numbers->p + kept, get64(numbers->p + at));
+            kept += 8;
+        }
+    numbers->len = kept;
+}
+
 /* Appends the records of the pages. Returns false if one cannot be read. */
 static bool append_page_records(const lent_value *v, const bytes *numbers, nd_reply *reply)
 {
@@ -168,7 +183,7 @@ static void refuse_as_damaged(nd_engine *e, uint32_t vshard, const dest *to)
 
 void lending_serve_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, const dest *to)
 {
-    const nd_arg key = argv[2], calls = argv[3]; /* copied, because argv may be e->argv */
+    const nd_arg key = argv[2], calls = argv[3], wanted = argv[4]; /* copied, because argv may be e->argv */
     const char *halted = halted_vshard_error(e, vshard);
     pages_head head;
     memcpy(&head, argv[1].ptr, sizeof head);
@@ -182,9 +197,10 @@ void lending_serve_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, co
         return;
     }
     bytes numbers = {0};
-    bytes_add(&numbers, argv[4].ptr, argv[4].len);
     if (!nd_sparse_supports_type(value.row.type))
         collect_pages_used_by_calls(e, &value.h, head.now_ms, argv[1].ptr + sizeof head, &calls, &numbers);
+    drop_absent_pages(&value, &numbers);
+    bytes_add(&numbers, wanted.ptr, wanted.len);
     page_numbers_sort(&numbers);
     const uint8_t status = LOCK_HELD;
     e->reply.len = 0;

@@ -9,6 +9,9 @@
  * The owner runs the calls and undoes them, only to learn which pages they use. The reply is LOCK_HELD, the request's
  * u64 ticket, and a record (commands/rdb/outline.h) for each of these pages and the wanted ones. If the transaction
  * does not hold the lock, the reply is a TRYAGAIN error.
+ *
+ * The reply may include pages of other keys, which the lock does not protect. A request must want only pages that the
+ * value's own trees name: a wanted page that is absent counts as damage.
  */
 #ifndef ND_GROUPS_TXN_LENDING_H
 #define ND_GROUPS_TXN_LENDING_H

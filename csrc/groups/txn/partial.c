@@ -14,6 +14,7 @@
 #define COMMAND_COST 256           /* repeating a command takes about as long as copying this many bytes */
 #define UNCERTAIN_MISSES_MAX 16    /* pages fetched for a command that may not happen */
 #define COSTLY_LOOKUPS 32768       /* from this number on, page lookups count towards the cost of a run */
+#define REPEATED_BYTES_MAX 4096    /* duplicates are removed from a list of page numbers that has grown by more */
 #define LEAVES_PER_USE 2           /* leaves prefetched from each end for each command on the key */
 
 static void record_store_error(partials *ps, int rc)
@@ -99,6 +100,7 @@ partial *partial_copy_from_outline(partials *ps, const nd_arg *key, uint32_t vsh
 static void free_partial(partial *p)
 {
     free(p->stored.p);
+    free(p->read.p);
     free(p->wanted.p);
     free(p->calls.p);
     free(p->kinds.p);
@@ -174,6 +176,15 @@ static bool copy_local_page(partials *ps, partial *p, const nd_page_id *wanted)
     return true;
 }
 
+static void record_read(partial *p, uint64_t page)
+{
+    if (page >= p->next || !p->holder)
+        return;
+    bytes_add(&p->read, &page, 8);
+    if (p->read.len > 2 * p->stored.len + REPEATED_BYTES_MAX)
+        page_numbers_sort(&p->read);
+}
+
 static int on_page_lookup(void *ctx, const nd_page_id *id, const nd_row *row)
 {
     partials *ps = ctx;
@@ -189,8 +200,10 @@ static int on_page_lookup(void *ctx, const nd_page_id *id, const nd_row *row)
         list_push(&ps->used, p->slot);
     p->used = true;
     if (p->torn_run != ps->run) {
-        if (row)
+        if (row) {
+            record_read(p, id->page);
             return 1;
+        }
         if (id->page >= p->next) { /* the command checks that the number of a new page is free */
             bytes_add(&p->stored, &id->page, 8);
             return 0;
@@ -275,9 +288,8 @@ static void want_page_if_absent(partials *ps, partial *p, uint64_t page)
 
 void partial_want_pages_of(partials *ps, partial *p, const partial *other)
 {
-    for (size_t at = 0; at < other->stored.len; at += 8)
-        if (get64(other->stored.p + at) < p->next)
-            want_page_if_absent(ps, p, get64(other->stored.p + at));
+    for (size_t at = 0; at < other->read.len; at += 8)
+        want_page_if_absent(ps, p, get64(other->read.p + at));
     page_numbers_sort(&p->wanted);
 }
 

@@ -34,6 +34,7 @@ typedef struct partial {
     uint64_t wasted;   /* the cost of the void runs, as the bytes that could have been copied instead */
     uint64_t torn_run; /* the run in which a write stopped halfway, after which no page may be read */
     bytes stored;      /* u64 numbers of the pages that may be in the scratch store */
+    bytes read;        /* u64 numbers of the owner's pages that commands have read */
     /* State of the latest run of the transaction that has locked the key: */
     uint32_t uses;       /* commands that have read pages */
     bytes wanted;        /* u64 numbers of the pages to fetch */
@@ -82,7 +83,7 @@ bool partials_end_command(partials *ps, const command *c, uint64_t seed, bool ch
 
 /* Decides what to fetch with the wanted pages. Call after a void run is undone. */
 void partial_plan_fetch(partials *ps, partial *p);
-/* Adds the pages that another copy of the same value has fetched to the wanted ones. */
+/* Adds the pages that commands have read in another copy of the same value to the wanted ones. */
 void partial_want_pages_of(partials *ps, partial *p, const partial *other);
 /* Builds the next request for a copy that has wanted pages. The arguments point into the copy and `buffer`. */
 void partial_build_page_request(partials *ps, partial *p, pages_head head, bytes *buffer, nd_arg argv[PAGES_ARGS]);
