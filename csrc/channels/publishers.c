@@ -5,9 +5,9 @@
 #include "clients/progress.h"
 #include "engine/remotes.h"
 
-#define CHECK_BYTES 16384 /* a client is checked whenever it has published this much */
+#define CHECK_BYTES 4096 /* a client is checked whenever it has published this much */
 #define BACKLOG_BYTES_MAX 1048576
-#define LANE_WEIGHT 4 /* a link drains more slowly than a ring, and other clients' commands wait behind the messages */
+#define LANE_BYTES_MAX 262144 /* less on a slow link, since other clients' commands wait behind the messages */
 
 /* The ring's overflow queue counts too: other clients' commands and replies wait behind the messages in it. */
 static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
@@ -17,11 +17,13 @@ static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
     return e->pubsub->peers[worker].messages.len + nd_ringset_queued_bytes(e->rings, worker + 1);
 }
 
-/* Forwarded commands get no extra weight, or they alone could hold the publishers up for ever. */
-static uint64_t lane_backlog(const nd_engine *e, const remote *r)
+/* Scales a lane's backlog to BACKLOG_BYTES_MAX. Forwarded commands are not scaled, or they alone could hold the
+ * publishers up for ever. */
+static uint64_t lane_backlog(const nd_engine *e, remote *r)
 {
     const uint64_t all = remote_backlog(e, r), commands = e->waits.admission.bytes;
-    return all <= commands ? all : commands + LANE_WEIGHT * (all - commands);
+    const uint64_t most = r->drain.bytes && r->drain.bytes < LANE_BYTES_MAX ? r->drain.bytes : LANE_BYTES_MAX;
+    return all <= commands ? all : commands + (all - commands) * BACKLOG_BYTES_MAX / most;
 }
 
 static uint64_t largest_backlog(const nd_engine *e)

@@ -102,10 +102,14 @@ static nd_stream_bytes count_bytes(const nd_engine *e, const remote *r, uint32_t
     return e->carrier->count_bytes(e->carrier->endpoint, r->lane->conn, stream);
 }
 
-uint64_t remote_backlog(const nd_engine *e, const remote *r)
+uint64_t remote_backlog(const nd_engine *e, remote *r)
 {
     const nd_stream_bytes query = count_bytes(e, r, STREAM_QUERY);
-    return r->messages.b.len + query.written - query.acked;
+    const uint64_t backlog = r->messages.b.len + query.written - query.acked;
+    if (query.acked < r->drain.completed) /* the lane has a new session */
+        r->drain = (drain_rate){0};
+    drain_rate_update(&r->drain, e->now_us, backlog, query.acked, 0);
+    return backlog;
 }
 
 static bool is_moving_slowly(const nd_stream_bytes *before, const nd_stream_bytes *now)
@@ -122,6 +126,7 @@ void remotes_observe_lanes(nd_engine *e)
             r->moved_ms = e->now_us / 1000;
         r->log = log;
         r->query = query;
+        (void)remote_backlog(e, r); /* so that the time since the last message does not count as a delay */
     }
 }
 

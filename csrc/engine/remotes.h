@@ -59,6 +59,7 @@ struct remote { /* a member on another node */
     const nd_lane *lane;        /* or NULL */
     nd_stream_bytes log, query; /* the lane's streams at the last tick */
     uint64_t moved_ms;          /* when the lane last carried a part of something that takes several ticks */
+    drain_rate drain;           /* of remote_backlog */
     uint32_t answered_id;       /* the forwarded command that it answered last */
     uint64_t answered_ms;
 };
@@ -82,8 +83,9 @@ void remote_drop_partial_reply(remote *r); /* drops a partly received reply */
 /* Reserves n bytes in a pub/sub message to the member. Returns NULL if it is unreachable or too far behind. */
 uint8_t *remote_reserve_pubsub_message(nd_engine *e, uint32_t number, size_t n);
 bool remote_has_outgoing_messages(const nd_engine *e);
-/* Returns the bytes of commands, replies and messages that have yet to reach the member, as far as they are known. */
-uint64_t remote_backlog(const nd_engine *e, const remote *r);
+/* Returns the bytes of commands, replies and messages that have yet to reach the member, as far as they are known.
+ * Updates r->drain. */
+uint64_t remote_backlog(const nd_engine *e, remote *r);
 void remotes_observe_lanes(nd_engine *e); /* call at each tick */
 /* Returns the latest moved_ms of the vShard's members. Its group's Raft messages may wait behind that traffic. */
 uint64_t remotes_moved_ms(const nd_engine *e, uint32_t vshard, uint64_t at_least_ms);
