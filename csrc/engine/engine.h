@@ -12,6 +12,7 @@
 #include "base/shm.h"
 #include "commands/cmd.h"
 #include "engine/dest.h"
+#include "engine/read_size.h"
 #include "engine/waits.h"
 #include "store/store.h"
 #include "wal/wal.h"
@@ -113,7 +114,6 @@ typedef struct batch batch;               /* groups/batch.h */
 typedef struct remote remote;             /* remotes.h */
 typedef struct peer peer;                 /* peers/peer.h */
 
-#define READ_BYTES 65536                 /* one read of a socket */
 #define MOVED_BYTES (ND_HOST_BYTES + 32) /* size of a MOVED error */
 
 typedef struct node_address { /* the client address of another node's worker 0 */
@@ -154,9 +154,11 @@ struct nd_engine {
     int64_t seal_ms;       /* the expiry time of new entries, set by nd_engine_set_expiry_time */
     uint64_t reads;        /* number of reads, which gives each its own random seed */
     uint32_t command;      /* index of the running command in its log entry */
-    size_t made;           /* bytes of replies made since the turn, or its second half, began */
-    uint64_t busy_ns;      /* total time in scripts and TIMED commands (clients/turn_time.h) */
-    uint64_t remote_ns;    /* the part of busy_ns spent on other nodes' commands in this turn */
+    read_size read_size;
+    uint32_t python_commands; /* those that this turn has handed to Python */
+    size_t made;              /* bytes of replies made since the turn, or its second half, began */
+    uint64_t busy_ns;         /* total time in scripts and TIMED commands (clients/turn_time.h) */
+    uint64_t remote_ns;       /* the part of busy_ns spent on other nodes' commands in this turn */
     int fatal;
     int refuse;           /* ND_TEXT_* error for writes that need space, or -1 */
     nd_guard guard;       /* damage guard of the running command (groups/damage.h) */

@@ -257,17 +257,18 @@ static bool on_input_end(nd_engine *e, conn *c)
 }
 
 /* Returns how much to read next, so that the rest of a large value takes few reads. */
-static size_t next_read_size(const conn *c)
+static size_t next_read_size(const conn *c, size_t usual)
 {
     const nd_resp *r = &c->scan;
-    return nd_resp_is_array(r) && r->bulk > READ_BYTES ? r->pos + (size_t)r->bulk + 2 - c->in.len : READ_BYTES;
+    const size_t end = nd_resp_is_array(r) && r->bulk > 0 ? r->pos + (size_t)r->bulk + 2 : 0;
+    return end > c->in.len && (r->bulk > READ_BYTES || end - c->in.len > usual) ? end - c->in.len : usual;
 }
 
 /* Reads from the socket once, and dispatches the commands. Returns false if the connection was closed. */
 static bool read_and_dispatch(nd_engine *e, conn *c)
 {
     bool fresh = c->in.len == 0;
-    size_t room = fresh ? READ_BYTES : next_read_size(c);
+    const size_t usual = read_size_bytes(&e->read_size), room = fresh ? usual : next_read_size(c, usual);
     if (!fresh && c->in.cap - c->in.len < room && nd_resp_is_array(&c->scan)) {
         int answer = budget_request_memory(e, c, nd_grown_capacity(c->in.cap, c->in.len + room) - c->in.cap, true);
         if (answer == BUDGET_NO)
@@ -286,6 +287,7 @@ static bool read_and_dispatch(nd_engine *e, conn *c)
         return on_input_end(e, c);
     }
     c->more |= c->gone;
+    e->read_size.was_filled |= (size_t)n == room;
     e->m->bytes_in += (uint64_t)n;
     c->bytes_in += (uint64_t)n;
     c->last_us = e->now_us;
@@ -407,6 +409,7 @@ void input_poll_clients(nd_engine *e)
 {
     struct epoll_event events[EVENTS_PER_POLL];
     e->made = 0;
+    read_size_begin_turn(&e->read_size, e->now_us);
     e->tls->left = HANDSHAKES_PER_TURN;
     const bool resumes = e->resume.n != 0; /* which reads and mutes sockets */
     if (resumes)

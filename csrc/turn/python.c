@@ -16,11 +16,13 @@ void conn_defer_to_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
 
 int nd_engine_python_next(nd_engine *e, nd_python_cmd *out)
 {
-    while (e->py_queue.n) {
-        uint32_t idx = e->py_queue.v[--e->py_queue.n];
+    while (may_run_python_command(e)) {
+        const uint32_t idx = e->py_queue.v[0];
+        memmove(e->py_queue.v, e->py_queue.v + 1, --e->py_queue.n * sizeof idx);
         conn *c = e->conns[idx];
         if (!c || !c->queued)
             continue;
+        e->python_commands++;
         c->queued = false;
         c->python = PY_RUNS;
         out->conn = idx;

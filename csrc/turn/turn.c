@@ -42,6 +42,7 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
         parking_tick(e);
     }
     e->m->turns++;
+    e->python_commands = 0;
     if (__builtin_expect(e->evictor->bytes_max != 0, 0)) /* other workers may have made room, or used it up */
         evict_enforce_limit(e);
     forward_reset_time_budget(e);
@@ -119,6 +120,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     publishers_resume(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     more = more || e->coordinator->due_scripts.n || turn_time_exceeds_budget(e, e->remote_ns);
+    more = more || (e->py_queue.n && !may_run_python_command(e));
     e->txns->left = false; /* reported once; the end of the append in flight triggers the next */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
     answers = answers || e->vector_sets->due;

@@ -67,7 +67,14 @@ int nd_engine_python_redispatch(nd_engine *e, uint32_t conn, uint32_t gen);
 /* If commands wait to go to other workers, sends all output for workers now, ahead of nd_engine_flush. */
 void turn_send_forwarded_commands(nd_engine *e);
 
-static inline bool has_python_work(const nd_engine *e) { return e->py_queue.n || e->clients->requests_n; }
+#define PYTHON_COMMANDS_PER_TURN 32 /* each takes as long as hundreds of others, which wait meanwhile */
+
+static inline bool may_run_python_command(const nd_engine *e)
+{
+    return e->py_queue.n && e->python_commands < PYTHON_COMMANDS_PER_TURN;
+}
+
+static inline bool has_python_work(const nd_engine *e) { return may_run_python_command(e) || e->clients->requests_n; }
 /* A copy of the command waits for Python, which answers it once everything before it is answered. */
 void conn_defer_to_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 #endif

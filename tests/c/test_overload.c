@@ -282,6 +282,41 @@ static void partly_read_commands_do_not_block_each_other(void)
     end_all(ws, cs, N);
 }
 
+static void reads_shrink_while_turns_are_long(void)
+{
+    read_size r = {0};
+    uint64_t at_us = 0;
+    read_size_begin_turn(&r, at_us += 1000000); /* the worker was idle */
+    ND_ASSERT(read_size_bytes(&r) == READ_BYTES);
+    for (int turn = 0; turn < 10; turn++) {
+        r.was_filled = true;
+        read_size_begin_turn(&r, at_us += 2 * LONG_TURN_US);
+    }
+    ND_ASSERT(read_size_bytes(&r) == 4096);
+    for (int turn = 0; turn < READ_HALVINGS_MAX; turn++) {
+        r.was_filled = true;
+        read_size_begin_turn(&r, at_us += 1000);
+    }
+    ND_ASSERT(read_size_bytes(&r) == READ_BYTES);
+}
+
+/* The value is longer than a shrunken read, and begins in the middle of one. */
+static void short_reads_lose_nothing(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    for (int i = 0; i < 20; i++)
+        say(&c, "set", keys[0][0], value, 1 + 1500 * (size_t)i);
+    while (replies(&c) < 20) {
+        ws[0].engine->read_size.halvings = READ_HALVINGS_MAX + 1; /* the turn takes one back */
+        client_io(&c);
+        turn_if_called(&ws[0], 0);
+    }
+    expect_only(ws, &c, "+OK\r\n", 20);
+    end_all(ws, &c, 1);
+}
+
 int main(void)
 {
     choose_keys();
@@ -300,5 +335,7 @@ int main(void)
     a_worker_that_waits_for_a_cpu_is_not_stuck(true);
     a_publisher_waits_for_another_worker();
     partly_read_commands_do_not_block_each_other();
+    reads_shrink_while_turns_are_long();
+    short_reads_lose_nothing();
     return 0;
 }
