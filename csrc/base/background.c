@@ -21,6 +21,9 @@
 #define PACED_US_MAX 2000000  /* a commit cannot be hurried once it has begun */
 #define PACED_PAGE_NS 1000000 /* assumed until it is measured */
 #define PACED_SLOWDOWN_MAX 12 /* beyond this, the disk empties a queue quickly, or its syncs are costly */
+#define PACED_SLOWDOWN 4      /* the usual factor; bursts can be too rare to show that the disk has become slow */
+#define COMMIT_US_MAX 150000  /* at full speed; only a disk far slower than a cloud volume needs this limit */
+#define COMMIT_PAGES_MIN 16
 #define DEBT_FREE_PERCENT 50
 #define BURST_PERCENT_MIN 1 /* both kinds of commits go on, so that their costs stay known */
 #define BURST_PERCENT_MAX 95
@@ -113,6 +116,13 @@ void nd_background_resize_turns(nd_background_job *job, uint64_t us)
     job->growth = times > GROWTH_MAX ? GROWTH_MAX : (uint32_t)times - 1;
 }
 
+bool nd_background_commit_has_room(const nd_background_job *job, uint64_t pages)
+{
+    const uint64_t shared_ns = job->paced_page_ns / PACED_SLOWDOWN;
+    const uint64_t page_ns = job->burst_page_ns > shared_ns ? job->burst_page_ns : shared_ns;
+    return pages < COMMIT_PAGES_MIN || pages * page_ns / 1000 < COMMIT_US_MAX || !takes_turns(job);
+}
+
 /* ---- pacing ---- */
 
 /* Returns the share of the job's time that goes to bursts. */
@@ -132,7 +142,8 @@ bool nd_background_wants_pacing(const nd_background_job *job)
 
 uint32_t nd_background_begin_paced_turn(nd_background_job *job, uint64_t pages)
 {
-    if (pages * (job->paced_page_ns ? job->paced_page_ns : PACED_PAGE_NS) / 1000 <= PACED_US_MAX)
+    const uint64_t page_ns = job->paced_page_ns ? job->paced_page_ns : PACED_PAGE_NS;
+    if (pages * page_ns / 1000 <= PACED_US_MAX || page_ns < 2 * job->burst_page_ns)
         return node == NULL ? 0 : take_lease(&node->paced_turn, job, nd_background_wants_pacing);
     if (job->paced_page_ns > PACED_PAGE_NS) /* one stall of the disk must not end pacing for ever */
         job->paced_page_ns -= job->paced_page_ns / 64;

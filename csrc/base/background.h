@@ -43,11 +43,14 @@ bool nd_background_turn_has_room(const nd_background_job *job, uint64_t rows, ui
 /* Sizes the job's next turns, after one that had no more room took this long. */
 void nd_background_resize_turns(nd_background_job *job, uint64_t us);
 
+/* Whether a commit of either kind may grow beyond so many pages. Even a paced one writes adjacent pages at once. */
+bool nd_background_commit_has_room(const nd_background_job *job, uint64_t pages);
+
 #define ND_BACKGROUND_PACED_PAGES 256 /* the size of a paced commit, unless it cannot be divided */
 
 bool nd_background_wants_pacing(const nd_background_job *job); /* for the job's next commit */
-/* Waits for the turn of a paced commit. Returns 0 if the commit must be a burst after all: it would take too long, or the job
- * has become urgent. */
+/* Waits for the turn of a paced commit. Returns 0 if the commit must be a burst after all: it would take too long, and much
+ * longer than a burst, or the job has become urgent. */
 uint32_t nd_background_begin_paced_turn(nd_background_job *job, uint64_t pages);
 void nd_background_end_paced_turn(uint32_t turn);
 void nd_background_record_commit(nd_background_job *job, bool paced, uint64_t pages, uint64_t us);

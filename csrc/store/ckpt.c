@@ -314,10 +314,12 @@ static uint64_t written_pages(const nd_ckpt *c, uint64_t leaves, uint64_t bytes)
 /* Whether a transaction of this size may take more rows. */
 static bool txn_has_room(nd_ckpt *c, uint64_t rows, uint64_t leaves, uint64_t bytes, uint64_t disk_bytes)
 {
-    c->turn_is_full = c->paces ? written_pages(c, leaves, bytes) >= ND_BACKGROUND_PACED_PAGES
-                               : !nd_background_turn_has_room(&c->turns, rows, bytes);
-    return !c->turn_is_full && rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max &&
-           leaves < nd_ckpt_txn_leaves_max(c) && estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
+    const uint64_t pages = written_pages(c, leaves, bytes);
+    c->turn_is_full =
+        c->paces ? pages >= ND_BACKGROUND_PACED_PAGES : !nd_background_turn_has_room(&c->turns, rows, bytes);
+    return !c->turn_is_full && nd_background_commit_has_room(&c->turns, pages) && rows < c->cfg->txn_rows_max &&
+           bytes < c->cfg->txn_bytes_max && leaves < nd_ckpt_txn_leaves_max(c) &&
+           estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
 }
 
 static struct timespec time_after_us(uint64_t us)

@@ -10,12 +10,20 @@
 #define FILL_STEP_BYTES 131072
 #define FILL_CATCH_UP 4 /* the most zeros for each appended byte */
 
+#define FILL_WRITE_US_MAX 100000
 #define FILL_SLOW_BYTES_PER_US 25
 #define FILL_SLOW_US 20000 /* a shorter write may only have waited for a CPU, so it does not start the pacing */
 
 static inline bool fill_write_is_slow(uint64_t bytes, uint64_t us, bool is_paced)
 {
     return bytes < FILL_SLOW_BYTES_PER_US * us && (is_paced || us > FILL_SLOW_US);
+}
+
+/* Returns the largest write that appends may have to wait for, if the last one of `bytes` took `us`. */
+static inline uint64_t fill_write_bytes_max(uint64_t bytes, uint64_t us)
+{
+    const uint64_t steps = bytes * FILL_WRITE_US_MAX / (us + 1) / FILL_STEP_BYTES;
+    return (steps ? steps : 1) * FILL_STEP_BYTES;
 }
 
 /* Returns how many zeros to write now, if `filled` of `bytes` are written, the current segment has `used` of its

@@ -48,9 +48,10 @@ struct nd_walprep {
     uint32_t spares_max;
     /* private to the thread */
     uint32_t spares;
-    uint64_t slow_until_us; /* the disk counts as slow until then */
-    uint64_t paced_used;    /* log_used when zeros were last paced */
-    bool is_log_idle;       /* it did not grow during the last wait */
+    uint64_t slow_until_us;   /* the disk counts as slow until then */
+    uint64_t write_bytes_max; /* while the disk is slow */
+    uint64_t paced_used;      /* log_used when zeros were last paced */
+    bool is_log_idle;         /* it did not grow during the last wait */
 };
 
 static void segment_name(char *name, uint64_t number)
@@ -112,8 +113,11 @@ static int write_zeros(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t off
     for (; rc == 0 && off < end; off += chunk) {
         const uint64_t n = end - off < chunk ? end - off : chunk, began_us = nd_clock_us();
         rc = write_all(fd, zeros, n, (off_t)off);
-        if (p != NULL && fill_write_is_slow(n, nd_clock_us() - began_us, began_us < p->slow_until_us))
+        const uint64_t took_us = nd_clock_us() - began_us;
+        if (p != NULL && fill_write_is_slow(n, took_us, began_us < p->slow_until_us))
             p->slow_until_us = began_us + SLOW_US;
+        if (p != NULL)
+            p->write_bytes_max = fill_write_bytes_max(n, took_us);
         if (rc == 0 && p != NULL && !pause_until(p, turn != 0 ? 0 : PAUSE_NS))
             rc = -ECANCELED;
     }
@@ -145,16 +149,19 @@ static uint64_t wait_for_paced_step(nd_walprep *p, uint64_t filled, uint64_t byt
 }
 
 /* Fills the file with zeros, so that a later sync has no block to allocate and no extent to convert. Does not pause if
- * p is NULL. If an append is waiting, the file ends early, at *bytes_made. */
+ * p is NULL. If an append is waiting, the file ends early, at *bytes_made. On a slow disk even that would take seconds,
+ * so the rest is then only allocated. */
 static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *bytes_made)
 {
     const uint64_t bytes = *bytes_made;
-    if (fallocate(fd, 0, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP && errno != ENOSYS)
+    const bool is_allocated = fallocate(fd, 0, 0, (off_t)bytes) == 0;
+    if (!is_allocated && errno != EOPNOTSUPP && errno != ENOSYS)
         return -errno;
     for (uint64_t off = 0, n; off < bytes; off += n) {
         uint64_t step = ND_BACKGROUND_TURN_BYTES, chunk = CHUNK_BYTES;
         if (p != NULL && nd_clock_us() < p->slow_until_us) {
-            step = chunk = wait_for_paced_step(p, off, bytes);
+            step = wait_for_paced_step(p, off, bytes);
+            step = chunk = step < p->write_bytes_max ? step : p->write_bytes_max;
         } else if (p != NULL) {
             p->paced_used = p->log_used;
             if (p->turns.urgent)
@@ -164,8 +171,9 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
         int rc = write_zeros(p, fd, zeros, off, off + n, chunk);
         if (rc < 0)
             return rc;
-        if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
-            *bytes_made = off + n;
+        const uint64_t awaited = p != NULL && off + n < bytes ? awaited_segment_size(p) : UINT64_MAX;
+        if (awaited != UINT64_MAX && (off + n >= awaited || (is_allocated && nd_clock_us() < p->slow_until_us))) {
+            *bytes_made = off + n > awaited ? off + n : awaited < bytes ? awaited : bytes;
             return ftruncate(fd, (off_t)*bytes_made) != 0 ? -errno : 0;
         }
     }

@@ -40,7 +40,8 @@ void nd_walprep_request_segment(nd_walprep *p,
 void nd_walprep_on_append(nd_walprep *p, uint64_t used, uint64_t size);
 /* Returns 1 and gives the caller the requested segment's *fd and size, 0 if it is not ready (the thread retries while
  * the disk is full), or -errno after a permanent failure. While the append waits, the thread stops pausing, and makes a
- * segment only a little larger than the append, which is ready sooner and fits on a fuller disk. */
+ * segment only a little larger than the append, which is ready sooner and fits on a fuller disk. On a slow disk, it does not
+ * finish the zeros either, so appends to that segment also update the file's metadata. */
 int nd_walprep_take_segment(nd_walprep *p, uint64_t append_bytes, int *fd, uint64_t *bytes);
 void nd_walprep_drop_before(nd_walprep *p, uint64_t number);
 void nd_walprep_set_spares_max(nd_walprep *p, uint32_t spares_max); /* spare files above that many are removed */

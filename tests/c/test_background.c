@@ -58,6 +58,17 @@ static uint64_t burst_share(uint32_t debt_percent, uint64_t pages, uint64_t burs
     return (100 * us[0] + (us[0] + us[1]) / 2) / (us[0] + us[1]);
 }
 
+static uint64_t commit_pages(uint64_t burst_page_us, uint64_t paced_page_us)
+{
+    nd_background_job job = {0};
+    uint64_t pages = 0;
+    nd_background_record_commit(&job, false, 1, burst_page_us);
+    nd_background_record_commit(&job, true, 1, paced_page_us);
+    while (nd_background_commit_has_room(&job, pages))
+        pages++;
+    return pages;
+}
+
 static void zeros_keep_step_with_appends(uint64_t size, uint64_t next_size, uint64_t append)
 {
     uint64_t filled = 0, used = 0;
@@ -74,6 +85,7 @@ int main(void)
 {
     zeros_keep_step_with_appends(64 << 20, 64 << 20, 500000);
     zeros_keep_step_with_appends(8 << 20, 16 << 20, 4096);
+    ND_ASSERT(fill_write_bytes_max(2 << 20, 250000) == 768 << 10 && fill_write_bytes_max(4096, 900000) == 128 << 10);
     nd_background_job job = {0};
     pthread_t threads[3];
     const int fd = memfd_create("turns", 0);
@@ -92,11 +104,15 @@ int main(void)
     ND_ASSERT(settled_turn_us(4000, 333) < 200000);                                  /* a request for each row */
     ND_ASSERT(settled_turn_us(50000, 5) > 90000);                                    /* a costly sync */
 
+    ND_ASSERT(commit_pages(262, 1300) > ND_BACKGROUND_PACED_PAGES); /* a cloud volume */
+    ND_ASSERT(commit_pages(8000, 16000) < 20 && commit_pages(262, 16000) < 40 && commit_pages(900000, 0) == 16);
+
     ND_ASSERT(burst_share(0, 256, 333) == 1);
     for (uint32_t debt = 60; debt <= 100; debt += 10)
         ND_ASSERT(burst_share(debt, 256, 333) == 2 * (debt - 50));
     ND_ASSERT(burst_share(0, 256, 10) >= 94);    /* the disk empties a queue quickly */
     ND_ASSERT(burst_share(0, 5000, 333) == 100); /* a paced commit would take too long */
+    ND_ASSERT(burst_share(0, 5000, 600) < 100);  /* but so would a burst */
 
     ND_ASSERT(nd_background_begin_turn() != 0); /* its holder dies */
     ND_ASSERT(pthread_create(&threads[0], NULL, take_turns, &job) == 0);

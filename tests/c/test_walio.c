@@ -31,6 +31,18 @@ int renameat2(int from_dir, const char *from, int to_dir, const char *to, unsign
     return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
 }
 
+static _Atomic uint64_t slow_clock_us, slow_bytes; /* while the clock is not 0, a byte of zeros takes a microsecond */
+
+/* Takes the place of libc's. */
+ssize_t pwrite(int fd, const void *p, size_t n, off_t at)
+{
+    if (slow_clock_us && n >= 65536 && !memcmp(p, &(uint64_t){0}, 8)) {
+        slow_bytes += n;
+        nd_clock_set(slow_clock_us += n);
+    }
+    return syscall(SYS_pwrite64, fd, p, n, at);
+}
+
 /* Takes the place of the library's: nothing is asked that came after Linux 5.4. */
 int io_uring_submit(struct io_uring *ring)
 {
@@ -249,7 +261,7 @@ static void rename_flags_may_be_missing(uint32_t backend)
 }
 
 /* An append that waits for a segment waits for the part that it needs, not for all of a large one. */
-static void who_waits_gets_what_is_ready(uint32_t backend)
+static void who_waits_gets_what_is_ready(uint32_t backend, bool is_slow)
 {
     nd_walio_cfg cfg = config(backend, 1, NULL);
     nd_walio_stats stats;
@@ -263,7 +275,11 @@ static void who_waits_gets_what_is_ready(uint32_t backend)
     const uint32_t turn = nd_background_begin_turn(); /* the next segment makes no progress until it is needed */
     clear();
     ND_ASSERT(turn != 0 && nd_walio_open(&cfg, &io) == 0);
+    slow_bytes = 0;
+    slow_clock_us = is_slow ? nd_clock_us() : 0;
     append_durably(io, 1, 11u << 20);
+    slow_clock_us = 0;
+    ND_ASSERT(!is_slow || (slow_bytes > 0 && slow_bytes < 8u << 20)); /* the rest is only allocated */
     nd_walio_stats_get(io, &stats);
     ND_ASSERT(stats.waits == 1 && stats.segment == 2);
     ND_ASSERT(stats.segment_bytes > 11u << 20 && stats.segment_bytes < cfg.segment_bytes);
@@ -289,7 +305,8 @@ int main(void)
         appends_rotate_and_stay(backend, 0);
         appends_rotate_and_stay(backend, 1);
         rename_flags_may_be_missing(backend);
-        who_waits_gets_what_is_ready(backend);
+        who_waits_gets_what_is_ready(backend, false);
+        who_waits_gets_what_is_ready(backend, true);
         dropped_files_are_used_again(backend);
         short_writes_go_on(backend);
         failures_are_final(backend, false, EIO, -EIO);
