@@ -22,7 +22,7 @@ from tools.support.wire import encode
 Command = tuple[bytes | str | int, ...]
 
 OVERLOAD = 10
-CONNECTIONS, CONSUMERS = 8, 4
+CONSUMERS = 4
 PEAK_BATCHES = 8  # unanswered on each connection while the peak is measured; enough to saturate a node
 LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
@@ -46,6 +46,7 @@ class Work:
     batches_max: int = 10**8  # after so many batches the names repeat, which bounds the data
     setup: Sequence[Command] = ()
     consumer: Command = ()  # what further connections wait in
+    connections: int = 8  # enough to reach the peak
     warm_up_s: float = 0  # before the peak is measured
     needs: tuple[str, ...] = ("disk-bytes", "disk-requests", "link", "cpu")
     has_engine: bool = False  # a sidecar does much of the work
@@ -54,7 +55,9 @@ class Work:
 WORKS = {
     "small": Work(lambda name, _: [("SET", f"small:{name}", SMALL)], 256, 4000),
     "large": Work(lambda name, _: [("SET", f"large:{name}", LARGE)], 1, 3000),
-    "multi": Work(lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)], 32),
+    "multi": Work(
+        lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)], 32, connections=16
+    ),
     "scripts": Work(lambda name, n: [("EVAL", SCRIPT, 2, f"job:{name}", f"wait:{n % 4}", SMALL)], 32),
     "pops": Work(lambda _, n: [("RPUSH", QUEUES[n % len(QUEUES)], SMALL)], 64, consumer=("BLPOP", *QUEUES, 0)),
     "publishing": Work(
@@ -84,6 +87,7 @@ WORKS = {
             ("SQL", "CREATE TABLE events (id bigserial PRIMARY KEY, name text)"),
             ("SQL", "SELECT count(*) FROM events"),
         ],
+        connections=24,  # each runs one statement at a time
         warm_up_s=0.5,
         has_engine=True,
     ),
@@ -162,7 +166,7 @@ class Load:
         if self._commands[0][0] == "AUTH":
             return [self._log_in() for _ in range(LOGIN_CLIENTS * (OVERLOAD if self._peak else 1))]
         consumers = [self._consume() for _ in range(CONSUMERS if self._work.consumer else 0)]
-        return consumers + [self._produce() for _ in range(CONNECTIONS * (OVERLOAD if self._peak else 1))]
+        return consumers + [self._produce() for _ in range(self._work.connections * (OVERLOAD if self._peak else 1))]
 
     async def _produce(self) -> None:
         while "SUBSCRIBE" in self._work.consumer and len(self._unread) < CONSUMERS:

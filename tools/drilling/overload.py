@@ -1,10 +1,14 @@
 """Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
 
-    tools/drill overload                        every cell, in about 40 minutes; half of that with --pairs 1
+    tools/drill overload                        every cell, in about 50 minutes; half of that with --pairs 1
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
 A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited so far that
 the work slows down. Runs at the peak alternate with runs of ten times the connections and the offered rate.
+
+A checkpoint takes longer than a run on such a disk, and would slow down whichever run it falls into. So checkpoints
+start early, and each run begins when the last one has ended. An imitated disk is slow even without limits, so the
+data is in memory where the link or the CPU is scarce.
 
 A cell fails on any error reply, any election, or memory above the limit that the node was given. Unless --no-timings
 is set, it also fails if:
@@ -12,6 +16,9 @@ is set, it also fails if:
 - throughput falls below 0.8 of the peak;
 - a light client's p99 exceeds 0.5 s;
 - the nodes name a bottleneck when idle, or do not name the scarce resource under overload.
+
+A small machine may lack the CPU time to exhaust even 4 MB/s, 100 requests a second or 10 Mbit/s. The drill then slows
+the resource further, and the bound on the p99 grows by the same factor.
 """
 
 from __future__ import annotations
@@ -29,10 +36,10 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from statistics import mean
@@ -40,8 +47,9 @@ from statistics import mean
 import msgspec
 
 from nodedb_node.admin.activity import TopReport
+from nodedb_node.config import StoreSection
 from nodedb_node.errors import StartError
-from tools.bench.proc import process_tree
+from tools.bench.proc import process_cpu_seconds, process_tree
 from tools.drilling.drill import isolate_network
 from tools.drilling.loads import WORKS, Command, Load, Tally, use_lightly
 from tools.support import live, volume
@@ -51,15 +59,20 @@ from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply
 
 SETUPS = {"one-worker": (1, 1), "four-workers": (1, 4), "three-nodes": (3, 1)}  # (nodes, workers of each)
-RESOURCES = ("disk-bytes", "disk-requests", "link", "cpu")
+DISK_RESOURCES, OTHER_RESOURCES = ("disk-bytes", "disk-requests"), ("link", "cpu")
+RESOURCES = DISK_RESOURCES + OTHER_RESOURCES
 SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_MAX": "auto"}
+DIRTY_SETTING, EARLY_DIRTY_BYTES = "NODEDB_STORE_DIRTY_BYTES_MAX", 2 * MIB
 NODE_MIB, WORKER_MIB = 128, 512
 SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
 DISK_BYTES_MIN, REQUESTS_MIN, REQUESTS_MAX = 4e6, 100, 300  # per second
 LINK_BYTES_MIN, LINK_BYTES_MAX = 1.25e6, 12.5e6  # shared by all lanes
-SCARCE_RATE = 0.6  # that limit is halved while the work keeps this part of its throughput
+LIMITS_MIN = {"disk-bytes": DISK_BYTES_MIN, "disk-requests": REQUESTS_MIN, "link": LINK_BYTES_MIN, "cpu": 0}
+SCARCE_RATE = 0.5  # that limit is halved while the work keeps this part of its throughput,
+SCARCE_USE = 0.8  # or uses less than this part of the limit
 HALVINGS_MAX = {"disk-bytes": 4, "disk-requests": 2, "link": 3, "cpu": 0}
 TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 10.0, 120.0
+IDLE_CORES = 0.2  # the most that an idle node uses
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 DISK_NAMES = {"disk_latency", "checkpoint"}
 BOTTLENECKS = {"disk-bytes": DISK_NAMES, "disk-requests": DISK_NAMES, "link": {"replicas"}, "cpu": {"cpu"}}
@@ -106,6 +119,21 @@ class LimitedCluster(LocalCluster):
                 if (not names and self.applied() == before) or time.monotonic() > until_s:
                     return names
 
+    def wait_for_background_work(self) -> None:
+        """Waits for the checkpoints, and for the removal of deleted rows."""
+        most = self.workers * int(self.settings.get(DIRTY_SETTING, StoreSection().dirty_bytes_max))
+        for node in map(self.node, self.numbers):
+            wait_for(partial(_has_dirty_bytes_within, node, most), "the end of the checkpoints", PATIENCE_S)
+        until_s = time.monotonic() + IDLE_S
+        while self._cores_in_use() > IDLE_CORES * len(self.numbers) and time.monotonic() < until_s:
+            pass
+
+    def _cores_in_use(self) -> float:
+        pids = [pid for node in self.numbers for pid in process_tree(self.pid(node))]
+        before_s = sum(map(process_cpu_seconds, pids))
+        time.sleep(SAMPLE_S)
+        return (sum(map(process_cpu_seconds, pids)) - before_s) / SAMPLE_S
+
     def applied(self) -> list[int]:
         return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
 
@@ -125,6 +153,10 @@ class LimitedCluster(LocalCluster):
                 wait_for(partial(has_run, command), str(command), PATIENCE_S)
 
 
+def _has_dirty_bytes_within(node: Node, most: int) -> bool:
+    return node.metric("store_dirty_bytes") <= most
+
+
 @contextmanager
 def running(directory: Path, setup: str, settings: dict[str, str]) -> Iterator[LimitedCluster]:
     nodes, workers = SETUPS[setup]
@@ -139,12 +171,15 @@ def running(directory: Path, setup: str, settings: dict[str, str]) -> Iterator[L
 
 
 def memory_mib(supervisor: int) -> int:
-    """Returns the memory of a node that the kernel cannot drop."""
+    """Returns the memory of a node that the kernel cannot drop, apart from data files that are kept in memory."""
     anonymous = shared = 0
     for pid in process_tree(supervisor):
         with suppress(*live.GONE):
             sizes = dict(re.findall(r"Rss(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
             anonymous, shared = anonymous + int(sizes.get("Anon", 0)), max(shared, int(sizes.get("Shmem", 0)))
+    with suppress(*live.GONE):  # the supervisor maps what the processes share, and no data file
+        mapped = re.findall(r"^(\w+)-(\w+) ...s ", Path(f"/proc/{supervisor}/maps").read_text(), re.MULTILINE)
+        shared = min(shared, sum(int(end, 16) - int(start, 16) for start, end in mapped) >> 10)
     return (anonymous + shared) >> 10
 
 
@@ -154,6 +189,9 @@ class Outcome:
     latencies_s: list[float]  # of the light clients
     memory_mib: int
     problems: list[str]
+    names: Sequence[str] = ()  # the bottleneck that each node has named meanwhile
+    idle_names: Collection[str] = ()  # those that they still named afterwards
+    used: float = 0  # the part of the scarce resource
 
 
 async def measure(
@@ -191,12 +229,10 @@ async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
         tally.note_error(repr(failures.exceptions[0]))
 
 
-async def measure_and_diagnose(
-    cluster: LimitedCluster, peaks: dict[str, float], seconds: float
-) -> tuple[Outcome, list[str]]:
-    """Like `measure`, and also returns the bottleneck that each node names meanwhile."""
+async def measure_and_diagnose(cluster: LimitedCluster, peaks: dict[str, float], seconds: float) -> Outcome:
+    """Like `measure`, and also asks each node for its bottleneck meanwhile."""
     names = asyncio.gather(*(asyncio.to_thread(cluster.bottleneck, node, 0.9 * seconds) for node in cluster.numbers))
-    return await measure(cluster, peaks, seconds), await names
+    return replace(await measure(cluster, peaks, seconds), names=await names)
 
 
 def describe_limit(resource: str, limit: float) -> str:
@@ -204,55 +240,72 @@ def describe_limit(resource: str, limit: float) -> str:
     return texts[RESOURCES.index(resource)]
 
 
-def total_use(resource: str, cluster: LimitedCluster, disk: volume.LimitedVolume) -> int:
-    """The bytes or requests that a link or disk has served so far."""
-    if resource == "link":
-        return cluster.lane_bytes()
-    done = disk.traffic()
-    return done.writes + done.reads if resource == "disk-requests" else done.written_bytes + done.read_bytes
+@dataclass
+class Cell:
+    """One kind of work on a cluster that lacks a resource."""
+
+    cluster: LimitedCluster
+    disks: Sequence[volume.LimitedVolume]  # empty if the data is in memory
+    work: str
+    resource: str
+    limit: float  # in `total_use` per second
+
+    def run(self, measurement: Coroutine[None, None, Outcome]) -> Outcome:
+        """Measures under the limit, on nodes that have finished all earlier work."""
+        with scarce(self.resource, self.cluster, self.disks, self.limit):
+            if not WORKS[self.work].setup:  # the other kinds store little, and would need another warm-up
+                self.cluster.set_up([("FLUSHALL",)])
+            self.cluster.wait_for_background_work()
+            before, began_s = self.total_use(), time.monotonic()
+            outcome = asyncio.run(measurement)
+            used = (self.total_use() - before) / (time.monotonic() - began_s) / self.limit
+            return replace(outcome, used=used, idle_names=self.cluster.wait_until_idle())
+
+    def run_at_peak(self, seconds: float, rate_max: float = math.inf) -> Outcome:
+        return self.run(measure(self.cluster, {self.work: 0}, seconds, rate_max))
+
+    def run_overloaded(self, seconds: float, peak: Outcome) -> Outcome:
+        return self.run(measure_and_diagnose(self.cluster, {self.work: peak.rate or 1}, seconds))
+
+    def total_use(self) -> int:
+        """The bytes or requests that the link or the first disk has served so far."""
+        if not self.disks:
+            sent = re.search(r"Sent (\d+) bytes", _traffic_control("-s class show dev lo"))
+            return int(sent[1]) if sent else self.cluster.lane_bytes()  # only the first includes the packets' headers
+        done = self.disks[0].traffic()
+        return done.writes + done.reads if self.resource == "disk-requests" else done.written_bytes + done.read_bytes
 
 
 def run_unlimited(
-    cluster: LimitedCluster, disk: volume.LimitedVolume, work: str, disk_mb: float
+    cluster: LimitedCluster, disks: Sequence[volume.LimitedVolume], work: str, disk_mb: float
 ) -> tuple[float, dict[str, float]]:
-    """Returns the work's rate without limits, and a first limit for each resource, in `total_use` per second."""
+    """Returns the work's rate without limits, and a first limit for each resource."""
     if WORKS[work].warm_up_s:
         asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s))
         cluster.wait_until_idle()
-    before, lane_bytes = disk.traffic(), cluster.lane_bytes()
+    cell = Cell(cluster, disks, work, "disk-bytes" if disks else "link", math.inf)
+    before = cell.total_use()
     rate = asyncio.run(measure(cluster, {work: 0}, TRIAL_S)).rate
-    written, part = disk.traffic().since(before).written_bytes, SCARCE_PART / TRIAL_S
+    scarce_bytes = (cell.total_use() - before) * SCARCE_PART / TRIAL_S
     limits = {
-        "disk-bytes": min(disk_mb * 1e6, max(DISK_BYTES_MIN, part * written)),
-        "disk-requests": min(REQUESTS_MAX, max(REQUESTS_MIN, part * written / volume.REQUEST_BYTES_MAX)),
-        "link": min(LINK_BYTES_MAX, max(LINK_BYTES_MIN, part * (cluster.lane_bytes() - lane_bytes))),
+        "disk-bytes": min(disk_mb * 1e6, max(DISK_BYTES_MIN, scarce_bytes)),
+        "disk-requests": min(REQUESTS_MAX, max(REQUESTS_MIN, scarce_bytes / volume.REQUEST_BYTES_MAX)),
+        "link": min(LINK_BYTES_MAX, max(LINK_BYTES_MIN, scarce_bytes)),
         "cpu": math.inf,
     }
     cluster.wait_until_idle()
     return rate, limits
 
 
-def find_limit(
-    cluster: LimitedCluster,
-    disks: Sequence[volume.LimitedVolume],
-    work: str,
-    resource: str,
-    limit: float,
-    *,
-    unlimited_rate: float,
-    seconds: float,
-) -> tuple[float, Outcome]:
-    """Halves the limit until it slows the work down, which is short of CPU time until then. Returns the limit, and a
-    run at the peak under it."""
+def find_limit(cell: Cell, unlimited_rate: float, seconds: float) -> Outcome:
+    """Halves the cell's limit until it is what slows the work down. Returns a run at the peak under it."""
     for halvings in itertools.count():
-        rate_max = SCARCE_RATE * unlimited_rate if halvings < HALVINGS_MAX[resource] else math.inf
-        with scarce(resource, cluster, disks, limit):
-            peak = asyncio.run(measure(cluster, {work: 0}, seconds, rate_max))
-            if peak.rate <= rate_max or peak.problems:
-                break
-            cluster.wait_until_idle()
-        limit /= 2
-    return limit, peak
+        rate_max = SCARCE_RATE * unlimited_rate if halvings < HALVINGS_MAX[cell.resource] else math.inf
+        peak = cell.run_at_peak(seconds, rate_max)
+        if peak.problems or rate_max == math.inf or (peak.rate <= rate_max and peak.used >= SCARCE_USE):
+            break
+        cell.limit /= 2
+    return peak
 
 
 @contextmanager
@@ -261,7 +314,7 @@ def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedV
         if resource == "cpu":
             cores, nodes = os.sched_getaffinity(0), [*map(cluster.pid, cluster.numbers)]
             stack.callback(_set_cores, [os.getpid(), *nodes], cores)
-            _set_cores([os.getpid()], cores - {max(cores)} or cores)  # or the disks would lack CPU time too
+            _set_cores([os.getpid()], cores - {max(cores)} or cores)
             _set_cores(nodes, {max(cores)})
         elif resource == "link":
             _traffic_control("qdisc add dev lo root handle 1: htb")
@@ -279,8 +332,8 @@ def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedV
         yield
 
 
-def _traffic_control(words: str) -> None:
-    subprocess.run(["tc", *words.split()], check=True)
+def _traffic_control(words: str) -> str:
+    return subprocess.run(["tc", *words.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
@@ -290,41 +343,27 @@ def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
                 os.sched_setaffinity(thread, cores)
 
 
-def run_cell(
-    cluster: LimitedCluster,
-    disks: Sequence[volume.LimitedVolume],
-    work: str,
-    resource: str,
-    limit: float,
-    *,
-    unlimited_rate: float,
-    options: argparse.Namespace,
-) -> tuple[str, list[str]]:
+def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
-    terms, peaks, loaded, names = cluster.terms(), list[Outcome](), list[Outcome](), Counter[str]()
-    idle_names, uses = set[str](), list[float]()
-    limit, first = find_limit(
-        cluster, disks, work, resource, limit, unlimited_rate=unlimited_rate, seconds=options.seconds
-    )
-    with scarce(resource, cluster, disks, limit):
-        for _ in range(options.pairs):
-            peaks.append(asyncio.run(measure(cluster, {work: 0}, options.seconds)) if peaks else first)
-            idle_names |= cluster.wait_until_idle()
-            before, began_s = total_use(resource, cluster, disks[0]), time.monotonic()
-            outcome, named = asyncio.run(measure_and_diagnose(cluster, {work: peaks[-1].rate or 1}, options.seconds))
-            uses.append((total_use(resource, cluster, disks[0]) - before) / (time.monotonic() - began_s))
-            loaded.append(outcome)
-            names.update(named)
-            idle_names |= cluster.wait_until_idle()
+    cluster, work, resource, seconds = cell.cluster, cell.work, cell.resource, options.seconds
+    terms, peaks = cluster.terms(), [find_limit(cell, unlimited_rate, seconds)]
+    loaded = [cell.run_overloaded(seconds, peaks[0])]
+    for pair in range(1, options.pairs):  # the order alternates, so that a drift affects both kinds alike
+        peaks += [] if pair % 2 else [cell.run_at_peak(seconds)]
+        loaded.append(cell.run_overloaded(seconds, peaks[-1]))
+        peaks += [cell.run_at_peak(seconds)] if pair % 2 else []
+    names = Counter(name for one in loaded for name in one.names)
+    idle_names = {name for one in (*peaks, *loaded) for name in one.idle_names}
     peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
     latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
     p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
-    used, expected = mean(uses) / limit, BOTTLENECKS[resource]
+    used, expected = mean(one.used for one in loaded), BOTTLENECKS[resource]
     if resource == "cpu" and WORKS[work].has_engine:  # the engine's process is what lacks CPU time
         expected = expected | {"engine"}
+    p99_s_max = P99_S_MAX * max(1, LIMITS_MIN[resource] / cell.limit)
     timings = {
         f"throughput is below {THROUGHPUT_MIN} of the peak": rate < THROUGHPUT_MIN * peak,
-        f"the light client's p99 is above {P99_S_MAX} s": p99_s > P99_S_MAX,
+        f"the light client's p99 is above {p99_s_max:.2g} s": p99_s > p99_s_max,
         f"most diagnoses are not {' or '.join(sorted(expected))}": 2 * sum(names[one] for one in expected)
         <= names.total(),
         f"idle nodes name {', '.join(sorted(idle_names))}": bool(idle_names),
@@ -333,33 +372,44 @@ def run_cell(
     problems += [problem for problem, applies in timings.items() if applies and options.timings]
     if elections := cluster.terms() - terms:
         problems.append(f"{elections} elections")
-    rates = f"{describe_limit(resource, limit):>12}{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
+    rates = f"{describe_limit(resource, cell.limit):>12}{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
     used_text = "-" if resource == "cpu" else f"{used:.0%}"
     named_text = ", ".join(name for name, _ in names.most_common())
     return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used_text:>4} {named_text}", problems
 
 
-def run_setup(directory: Path, setup: str, options: argparse.Namespace) -> int:
-    """Runs and prints the setup's cells, and returns how many have failed."""
+def mount_disks(stack: ExitStack, directory: Path, nodes: int, imitated: bool) -> list[volume.LimitedVolume]:
+    """Gives each node its data directory, and returns their volumes if those are imitated."""
+    disks, paths = list[volume.LimitedVolume](), [directory / f"volume-{n + 1}" for n in range(nodes)]
+    for node, path in enumerate(paths, 1):
+        if imitated:
+            disks.append(stack.enter_context(volume.LimitedVolume(path)))
+        else:
+            path.mkdir(parents=True)
+            subprocess.run(["mount", "-n", "-t", "tmpfs", "-o", "size=32g", "data", path], check=True)
+            stack.callback(subprocess.run, ["umount", "-n", "--lazy", path], check=True)
+        (path / "data").mkdir()
+        (directory / f"node-{node}").symlink_to(path / "data")
+    return disks
+
+
+def run_setup(directory: Path, setup: str, kinds: Sequence[str], options: argparse.Namespace) -> int:
+    """Runs and prints the setup's cells for DISK_RESOURCES or OTHER_RESOURCES, and returns how many have failed."""
     nodes, failed = SETUPS[setup][0], 0
-    resources = [one for one in options.scarce or RESOURCES if one != "link" or nodes > 1]
+    resources = [one for one in options.scarce or RESOURCES if one in kinds and (one != "link" or nodes > 1)]
     cells = {work: [one for one in resources if one in WORKS[work].needs] for work in options.work or WORKS}
     if not any(cells.values()):
         return 0
     with ExitStack() as stack:
-        disks = [stack.enter_context(volume.LimitedVolume(directory / f"volume-{n + 1}")) for n in range(nodes)]
-        for node, disk in enumerate(disks, 1):
-            (disk.path / "data").mkdir()
-            (directory / f"node-{node}").symlink_to(disk.path / "data")
-        settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
+        disks = mount_disks(stack, directory, nodes, kinds == DISK_RESOURCES)
+        settings = {DIRTY_SETTING: str(EARLY_DIRTY_BYTES)} if disks else {}
+        settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
         cluster = stack.enter_context(running(directory, setup, settings))
         for work in filter(cells.get, cells):
             cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
-            rate, limits = run_unlimited(cluster, disks[0], work, options.disk_mb)
+            rate, limits = run_unlimited(cluster, disks, work, options.disk_mb)
             for resource in cells[work]:
-                figures, problems = run_cell(
-                    cluster, disks, work, resource, limits[resource], unlimited_rate=rate, options=options
-                )
+                figures, problems = run_cell(Cell(cluster, disks, work, resource, limits[resource]), rate, options)
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
                 if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
@@ -386,9 +436,9 @@ def main() -> int:
         f"{'setup':13}{'work':11}{'scarce':14}{'limit':>12}{'peak/s':>9} {'loaded/s':>9} {'ratio':>6} {'p99 s':>6}",
         "  MiB      used limited by",
     )
-    for setup in options.setup or SETUPS:
+    for setup, kinds in itertools.product(options.setup or SETUPS, (DISK_RESOURCES, OTHER_RESOURCES)):
         try:
-            failed += run_setup(directory / setup, setup, options)
+            failed += run_setup(directory / f"{setup}-{kinds[-1]}", setup, kinds, options)
         except (Failed, StartError, AssertionError, OSError) as error:
             print(f"{setup} FAILED: {error}", flush=True)
             failed += 1
