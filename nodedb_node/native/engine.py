@@ -423,7 +423,7 @@ class Engine:
         return bool(lib.nd_engine_awaits_rows(self.handle, group))
 
     def take_postponed(self) -> list[tuple[int, int, int]]:
-        """Returns (group, first, last) of the entries that `commit` has left unapplied, because the store was full."""
+        """Returns (group, first, last) of the entries that `commit` has left waiting, for room or for rows."""
         rows = ffi.new("nd_commit[]", lib.ND_GROUPS_MAX)
         return [(row.group, row.first, row.last) for row in rows[0 : lib.nd_engine_take_postponed(self.handle, rows)]]
 
