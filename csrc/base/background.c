@@ -120,6 +120,8 @@ bool nd_background_commit_has_room(const nd_background_job *job, uint64_t pages)
 {
     const uint64_t shared_ns = job->paced_page_ns / PACED_SLOWDOWN;
     const uint64_t page_ns = job->burst_page_ns > shared_ns ? job->burst_page_ns : shared_ns;
+    if (job->debt_percent > DEBT_FREE_PERCENT) /* small commits waste a disk whose syncs are costly */
+        return true;
     return pages < COMMIT_PAGES_MIN || pages * page_ns / 1000 < COMMIT_US_MAX || !takes_turns(job);
 }
 

@@ -66,6 +66,8 @@ static uint64_t commit_pages(uint64_t burst_page_us, uint64_t paced_page_us)
     nd_background_record_commit(&job, true, 1, paced_page_us);
     while (nd_background_commit_has_room(&job, pages))
         pages++;
+    job.debt_percent = 60;
+    ND_ASSERT(nd_background_commit_has_room(&job, pages));
     return pages;
 }
 
