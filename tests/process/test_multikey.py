@@ -266,3 +266,21 @@ def test_slow_distributed_scripts_of_a_pipeline_keep_their_order(client):
         text = "for _ = 1, ARGV[1] do end return redis.call('rpush', KEYS[1], 1)"
         pipe.eval(text, 1 + len(OTHERS), "order", *OTHERS, 3_000_000 if n < 4 else 1)
     assert pipe.execute() == list(range(1, 301))
+
+
+def test_a_transaction_that_was_seen_does_not_abort_a_later_watch(node, client):
+    """The workers apply a transaction one after the other. SQL validates its reads by WATCH, and so relies on this."""
+    with node.client(protocol=2) as pooled:
+        reader, writer = (pooled.connection_pool.get_connection() for _ in range(2))
+
+        def read(*commands):
+            reader.send_packed_command(reader.pack_commands(commands))
+            return [reader.read_response() for _ in commands]
+
+        for turn in range(200):
+            seen, watched, value = OTHERS[turn % 8], OTHERS[turn // 8 % 8 :][: 1 + turn % 3], b"%d" % turn
+            writer.send_command("MSET", *(part for key in OTHERS for part in (key, value)))
+            while read(["UNWATCH"], ["GET", seen], ["WATCH", *watched])[1] != value:
+                pass
+            assert writer.read_response() == b"OK"
+            assert read(["MULTI"], ["GET", seen], ["EXEC"])[2] == [value]

@@ -179,9 +179,10 @@ bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vsha
     return !to || !v->first || !key_filter_has(&v->clients, client_hash(to));
 }
 
-bool locks_allow_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
+bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
-    return !watch_is_prefix(key) && !key_filter_has(&e->locks->v[vshard].covered.written, key_hash(key));
+    return e->locked_n && locks_blocking_vshard(e, e->txns->watch_row, vshard) != ND_VSHARD_NONE &&
+           (watch_is_prefix(key) || key_filter_has(&e->locks->v[vshard].covered.written, key_hash(key)));
 }
 
 void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp)

@@ -101,8 +101,8 @@ bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
 /* Applies a committed command of the distributed transaction protocol, such as a lock request (nd.claim). */
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                   uint32_t argc, const entry_time *when, nd_reply *reply);
-/* Whether a local transaction may rely on this watched key, although locks_blocking_vshard stops it at the key's vShard. */
-bool locks_allow_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key);
+/* Whether a WATCH of this key, or a local transaction that watches it, must wait for the vShard's lock. */
+bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key);
 /* Like locks_enqueue, for a local transaction or script that has waited `waits` times before. */
 void locks_enqueue_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                        const dest *to, uint32_t waits);

@@ -40,7 +40,7 @@ static void check_lock_conflict(const nd_engine *e, txn *t, const command *c)
         locks_blocking_vshard(e, e->txns->exec_row, c->vshard) == ND_VSHARD_NONE)
         return;
     const bool passes = c->row == e->txns->watch_row
-                            ? locks_allow_watched_key(e, c->vshard, &c->argv[1])
+                            ? !locks_block_watched_key(e, c->vshard, &c->argv[1])
                             : locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, &t->to);
     if (!passes)
         t->locked = c->vshard;

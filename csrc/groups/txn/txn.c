@@ -629,6 +629,32 @@ static bool route_watch_request(nd_engine *e, const nd_cmdrow *row, const nd_arg
     return !error && t.away == ND_VSHARD_NONE;
 }
 
+/* Returns true if the WATCH can run now, and otherwise queues it. It waits as a read of its keys would: for a lock that
+ * may write them, because other vShards may show that transaction already, and for a valid lease. */
+static bool watch_can_run_else_queue(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                     const dest *to)
+{
+    uint32_t vshard = ND_VSHARD_NONE;
+    bool is_locked = false, lacks_lease = false, spans_vshards = false;
+    for (uint32_t i = 1; (e->locked_n || e->shared_n) && i < argc; i++) {
+        const uint32_t previous = vshard;
+        vshard = nd_vshard_of_key(&argv[i]);
+        const group *g = replicated_group_of(e, vshard);
+        spans_vshards |= i > 1 && vshard != previous;
+        is_locked |= locks_block_watched_key(e, vshard, &argv[i]);
+        lacks_lease |= g && !holds_leader_lease(g) && txn_may_forward(e, to);
+    }
+    if (!is_locked && !lacks_lease)
+        return true;
+    if (spans_vshards) /* each vShard waits by itself, as all may never be free at once */
+        coordinator_run_watch_command(e, argv + 1, argc - 1, to);
+    else if (lacks_lease)
+        forward_enqueue(e, vshard_group(e, vshard), row, vshard, argv, argc, to);
+    else
+        locks_enqueue(e, vshard, row, vshard, argv, argc, to);
+    return false;
+}
+
 static void handle_script_request(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     script_call call;
@@ -648,7 +674,7 @@ void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, 
         return;
     }
     if (row == e->txns->watch_row) {
-        if (!route_watch_request(e, row, argv, argc, to))
+        if (!route_watch_request(e, row, argv, argc, to) || !watch_can_run_else_queue(e, row, argv, argc, to))
             return;
         bytes marks = {0};
         watch_keys(e, argv + 1, argc - 1, &marks);
