@@ -58,6 +58,11 @@ int nd_lock_get(nd_store *s, uint32_t vshard, nd_lock *out)
     return found;
 }
 
+void nd_lock_list_for_prefetch(nd_store *s, nd_prefetch_list *l, uint32_t vshard)
+{
+    nd_store_list_for_prefetch(s, l, vshard, ND_TYPE_PAGE, &LOCK);
+}
+
 static int read_lock_page(nd_store *s, uint32_t vshard, lock_page *p)
 {
     nd_row row;

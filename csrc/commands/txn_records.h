@@ -27,6 +27,7 @@ int64_t nd_coordinator_epoch(nd_store *s);                   /* returns the newe
 int nd_coordinator_raise_epoch(nd_store *s, uint64_t least); /* returns < 0 on a fatal error */
 /* cffi:end */
 
+void nd_lock_list_for_prefetch(nd_store *s, nd_prefetch_list *l, uint32_t vshard);
 /* Decodes a transaction number from a command argument. Returns false if the length is wrong. */
 bool nd_tx_decode(const nd_arg *arg, nd_tx *tx);
 /* Returns the transactions whose lock times must outlive this lock request, as an array of nd_tx. They follow the first

@@ -263,7 +263,7 @@ static void prefetch_rows(nd_engine *e, const batch *b, uint32_t first, nd_place
     near[0] = (nd_placed){0};
     for (uint32_t i = 0; i < n && n > 1; i++) {
         near[i] = (nd_placed){0};
-        if (vshard_for_log_entry(o[i].row, o[i].vshard) != ND_VSHARD_NONE &&
+        if (vshard_for_log_entry(o[i].row, o[i].vshard) != ND_VSHARD_NONE && !(o[i].row->flags & ND_CMD_TXN) &&
             first_key(o[i].read ? &b->reads : &b->entry, o[i].offset + 4, &near[i].key))
             near[i].place = nd_store_prefetch(e->store, o[i].vshard, &near[i].key);
     }
@@ -418,11 +418,26 @@ uint32_t nd_engine_take_postponed(nd_engine *e, nd_commit *out)
     return n;
 }
 
+/* Prefetches for the steps of distributed transactions in all groups together, as each entry has only a few. */
+static void prefetch_transaction_steps(nd_engine *e, const nd_commit *commits, uint32_t n)
+{
+    nd_prefetch_list rows;
+    rows.n = 0;
+    for (uint32_t i = 0; i < n; i++) {
+        ND_ASSERT(commits[i].group < e->groups_n);
+        if (e->groups[commits[i].group].flying)
+            locks_list_rows_for_prefetch(e, e->groups[commits[i].group].flying, &rows);
+    }
+    nd_store_prefetch_list(&rows);
+}
+
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us)
 {
     int stopped = 0;
     ND_ASSERT(!nd_store_has_savepoint(e->store)); /* no undo log may be active: it would undo committed writes */
     e->now_us = now_us;
+    if (e->locked_n)
+        prefetch_transaction_steps(e, commits, n);
     for (uint32_t i = 0; i < n; i++) {
         ND_ASSERT(commits[i].group < e->groups_n);
         group *g = &e->groups[commits[i].group];

@@ -66,6 +66,8 @@ void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const nd_cmdrow *row, u
  * unlock) or nd.glance (optimistic read). Returns false for any other command. */
 bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                           const dest *to);
+/* Lists the rows that a batch's lock requests and slices will use, before it is applied. */
+void locks_list_rows_for_prefetch(nd_engine *e, const struct batch *b, nd_prefetch_list *rows);
 /* Increments the vShard's change counters when its write fence on a mirror changes, so that optimistic reads and cached
  * copies notice the change. */
 void locks_bump_change_counters(nd_engine *e, uint32_t vshard);

@@ -24,6 +24,7 @@
 #include "channels/notify.h"
 #include "clients/costs.h"
 #include "groups/apply.h"
+#include "groups/batch.h"
 #include "groups/deferred.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
@@ -33,7 +34,8 @@
 /* Flag in the index of a command that is nested in a distributed transaction's apply request (nd.slice). It keeps the
  * index distinct from those of the log entry's top-level commands. */
 #define INNER 0x80000000u
-#define COUNTING_TICKS 20 /* writes are counted by key for so long after an optimistic read */
+#define PREFETCHED_COMMANDS 8 /* of each slice */
+#define COUNTING_TICKS 20     /* writes are counted by key for so long after an optimistic read */
 /* The results of a slice travel in one message, together with the errors for those that are left out. */
 #define RESULTS_BYTES_MAX (ND_RING_MESSAGE_BYTES_MAX - (16u << 20))
 
@@ -76,6 +78,12 @@ void locks_free(nd_engine *e)
 }
 
 static bool is_locked_or_has_waiters(const vshard_lock *v) { return v->state != STATE_UNLOCKED || v->first; }
+
+static void prefetch_lock_state(const vshard_lock *v)
+{
+    for (size_t at = 0; at < sizeof *v; at += ND_CACHE_LINE)
+        __builtin_prefetch((const uint8_t *)v + at);
+}
 
 static void set_lock_state(nd_engine *e, uint32_t vshard, int state)
 {
@@ -369,6 +377,7 @@ static uint32_t blocking_vshard(const nd_engine *e, uint32_t vshard, const nd_tx
 static void handle_lock_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     vshard_lock *v = &e->locks->v[vshard];
+    prefetch_lock_state(v);
     const char *halted = halted_vshard_error(e, vshard);
     nd_tx tx;
     if (!nd_tx_decode(&argv[1], &tx))
@@ -667,7 +676,9 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
     const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(argv[1].ptr + 1)};
     bool is_quiet = !checks;
     uint32_t changes = 0, keys = 0;
+    nd_prefetch_list rows;
     command c;
+    rows.n = 0;
     k->counting = COUNTING_TICKS;
     for (size_t at = 0; next_command(e, &ask, &at, &c); keys++) {
         if (!can_read_at_once(e, &c)) {
@@ -675,8 +686,11 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
             return;
         }
         __builtin_prefetch(locks_key_change_counter(k, &c.argv[1]));
-        nd_store_prefetch(e->store, c.vshard, &c.argv[1]);
+        __builtin_prefetch(&k->unkeyed[c.vshard]);
+        __builtin_prefetch(&k->quiet_ns[c.vshard]);
+        nd_store_list_for_prefetch(e->store, &rows, c.vshard, ND_TYPE_STRING, &c.argv[1]);
     }
+    nd_store_prefetch_list(&rows);
     for (size_t at = 0; next_command(e, &ask, &at, &c);) {
         changes += k->unkeyed[c.vshard] + *locks_key_change_counter(k, &c.argv[1]);
         is_quiet = is_quiet && is_unchanged_since(e, c.vshard, when.seed);
@@ -744,6 +758,30 @@ bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
 }
 
 /* ---- applying log entries ---- */
+
+static void list_slice_keys(nd_engine *e, const bytes *entry, const op *o, nd_prefetch_list *rows)
+{
+    size_t at = o->offset + 4;
+    ND_ASSERT(decode_args(e, entry->p, entry->len, &at) == 3);
+    const txn_request slice = {.commands = e->argv[2]};
+    command c;
+    at = 0;
+    for (uint32_t n = 0; n < PREFETCHED_COMMANDS && next_command(e, &slice, &at, &c); n++)
+        if (c.row != e->time_row && c.argc > 1)
+            nd_store_list_for_prefetch(e->store, rows, o->vshard, ND_TYPE_STRING, &c.argv[1]);
+}
+
+void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows)
+{
+    for (const op *o = b->ops; o < b->ops + b->n_ops; o++) {
+        if (o->row != e->lock_row && o->row != e->slice_row)
+            continue;
+        prefetch_lock_state(&e->locks->v[o->vshard]);
+        nd_lock_list_for_prefetch(e->store, rows, o->vshard);
+        if (o->row == e->slice_row)
+            list_slice_keys(e, &b->entry, o, rows);
+    }
+}
 
 /* Updates the in-memory lock state from the stored lock `held`, after a lock or unlock entry of `tx` was applied. Does
  * nothing unless `tx` is the latest transaction to request the lock. An earlier transaction may still hold the lock, if
