@@ -302,6 +302,7 @@ class Worker:
             checkpoint_thread=self.checkpoint_thread,
             poll=self._poll_components,
             background=self._background_step,
+            slow_step=self._slow_step,
             append_age_us=self.log.inflight_us,
             stopping=lambda: self.shutdown.begun,
         )
@@ -502,16 +503,20 @@ class Worker:
         unfinished = self._housekeeping.step(now)
         self._store_health.check_disk_errors()
         self.on_committed()
+        self.turns.reject_halted_group_commands()
+        self.link.pace_snapshots()
+        self.turns.enable_fast_path()
+        return unfinished or self.log.busy
+
+    def _slow_step(self) -> None:
+        """Does the periodic work that may wait for half a second. It takes the log from C."""
         if self.link.members is None:  # otherwise they tick the log, and also send what that produces
             self.log.tick()
-        self.turns.reject_halted_group_commands()
         self.events.write_suppressed_counts()
         self.statistics.publish()
         self.link.log_clock_offset()
-        self.link.pace_snapshots()
         self.link.report_load_if_alone()
         self.turns.enable_fast_path()
-        return unfinished or self.log.busy
 
     # ---- shared cluster state ----
 

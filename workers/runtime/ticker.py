@@ -21,8 +21,18 @@ from workers.runtime.checkpoint_thread import CheckpointThread
 TICK_S = 0.1
 CALM_TICK_S = 0.25  # while there are no requests and no background work
 CALM_TICKS = 4
+BUSY_TICKS = 10  # after so many ticks with requests, only every SLOW_STEP_TICKS-th runs the slow step
+SLOW_STEP_TICKS = 4
 DIAGNOSIS_TICKS = 4  # a worker alternates between work and waits, so one tick says too little
 NO_SPACE_RETRY_TICKS = 10
+
+
+def is_slow_step_due(calm_ticks: int, busy_ticks: int) -> bool:
+    """calm_ticks: idle ticks in a row, including this one. busy_ticks: those with work directly before this one."""
+    has_skipped = busy_ticks >= BUSY_TICKS
+    if calm_ticks:
+        return has_skipped or calm_ticks % CALM_TICKS == 0
+    return not has_skipped or busy_ticks % SLOW_STEP_TICKS == 0
 
 
 @dataclass(kw_only=True)
@@ -34,13 +44,14 @@ class PeriodicWork:
     checkpoint_thread: CheckpointThread
     poll: Callable[[int, bool], None]  # runs on every tick, with the time and whether the tick is late
     background: Callable[[int], bool]  # runs on every CALM_TICKS-th tick while idle; returns whether work is left
+    slow_step: Callable[[], None]  # follows `background`, but less often under a lasting load
     stopping: Callable[[], bool]
     append_age_us: Callable[[], int]
 
     def __post_init__(self) -> None:
         self._due_us = now_us()
         self._samples = deque([self._take_sample(self._due_us, cpu_wait_us())], DIAGNOSIS_TICKS)
-        self._turns_seen = self._calm_ticks = self._refused_ticks = 0
+        self._turns_seen = self._calm_ticks = self._busy_ticks = self._refused_ticks = 0
         self._unfinished = False
 
     def refuse_writes(self) -> None:
@@ -70,6 +81,9 @@ class PeriodicWork:
             self.checkpoint_thread.pin_to_other_cores()
         if self._calm_ticks % CALM_TICKS == 0:
             self._unfinished = self.background(now)
+        if is_slow_step_due(self._calm_ticks, self._busy_ticks):
+            self.slow_step()
+        self._busy_ticks = 0 if calm else self._busy_ticks + 1
         wait_s = CALM_TICK_S if calm else TICK_S
         self._due_us = now_us() + int(wait_s * 1e6)
         self.loop.call_later(wait_s, self.tick)
