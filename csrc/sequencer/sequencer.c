@@ -54,6 +54,7 @@ struct nd_sequencer {
     uint32_t n;
     txn *first, **end; /* the transactions, in order of arrival */
     bool more;
+    bool delays_slices;
     bool logs; /* a commit record was just submitted, so the next run adds pending deletions to its append */
     uint64_t arrivals;
     uint64_t ran_ms;    /* the time of the last run */
@@ -380,7 +381,7 @@ static void advance_txn(const run *r, txn *t, const uint64_t busy[WORDS])
         revoke_commit_record(r, t);
     if (t->stage == LOGS)
         log_commit_record(r, t);
-    if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))
+    if (t->stage == SLICES && (t->parts[0].asked || !r->o->delays_slices) && send_to_participants(r, t, ND_DUE_SLICE))
         report_result(r, t);
     if (t->stage == SETTLES && (r->logs || r->now_ms - t->since_ms >= ND_SETTLE_MS))
         emit_txn_step_if_due(r, t, ND_DUE_SETTLE);
@@ -429,6 +430,8 @@ bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
     }
     return o->more;
 }
+
+void nd_sequencer_delay_slices(nd_sequencer *o, bool delays) { o->delays_slices = delays; }
 
 /* ---- results of steps ---- */
 

@@ -119,6 +119,8 @@ bool nd_sequencer_awaits_step(const nd_sequencer *o, const nd_due_step *step);
 void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *step, enum nd_answer answer, uint64_t now_ms);
 /* Makes the outstanding requests to these vShards due again, after their worker has died. */
 void nd_sequencer_resend_requests(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last);
+/* While this is set, committed transactions that have sent no slice yet keep their locks and wait. */
+void nd_sequencer_delay_slices(nd_sequencer *o, bool delays);
 /* Handles a participant's query about an open lock. Returns true if the transaction never committed and the
  * sequencer will not release the lock, so the caller must. */
 bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard);

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <string.h>
+#include <sys/timerfd.h>
 
 #define SOURCE 0xFFFFFE00u /* epoll data of a source: SOURCE | its bit */
 
@@ -12,10 +13,23 @@ int events_add_source(nd_engine *e, int fd, uint32_t bit, bool edge_triggered)
     return epoll_ctl(e->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
 }
 
+void events_set_alarm(nd_engine *e, uint64_t at_us)
+{
+    turn_events *polled = e->polled;
+    if (!polled || polled->alarm_us == at_us)
+        return;
+    const struct itimerspec at = {.it_value = {(time_t)(at_us / 1000000), (long)(at_us % 1000000) * 1000}};
+    if (at_us || polled->alarm_us > e->now_us)
+        ND_ASSERT(timerfd_settime(polled->alarm_fd, TFD_TIMER_ABSTIME, &at, NULL) == 0);
+    polled->alarm_us = at_us;
+}
+
 static int poll_set(nd_engine *e, int timeout_ms, struct epoll_event *out)
 {
     const int n = epoll_wait(e->epoll_fd, out, EVENTS_PER_POLL, timeout_ms);
     uint32_t sources = n == EVENTS_PER_POLL ? EVENTS_ALL_SOURCES : 0; /* they must not wait behind many clients */
+    if (n < 0 && e->polled)
+        sources = e->polled->interrupting;
     int own = 0;
     for (int i = 0; i < n; i++)
         if ((out[i].data.u32 & ~EVENTS_ALL_SOURCES) == SOURCE)

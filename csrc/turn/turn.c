@@ -27,6 +27,7 @@
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
 #include "peers/peer.h"
+#include "turn/events.h"
 #include "turn/input.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
@@ -109,6 +110,8 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
         latency_on_flush(e, c, replied_us);
         if (c->watch_out && !c->cut && conn_unsent_bytes(c) <= e->cfg.output_bytes_max)
             continue; /* epoll reports when the socket has room */
+        if (conn_output_waits_for_exec(c))
+            continue;
         if (!c->left_us && !(c->listens && pubsub_delays_output(e, c)) && !(c->tracker && tracking_delays_output(e, c)))
             conn_flush(e, c);
     }

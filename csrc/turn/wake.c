@@ -4,6 +4,8 @@
 #include <errno.h>
 #include <string.h>
 #include <sys/random.h>
+#include <sys/timerfd.h>
+#include <unistd.h>
 
 #include "engine/entry.h"
 #include "engine/remotes.h"
@@ -66,6 +68,10 @@ struct nd_wake {
 nd_wake *nd_wake_new(nd_engine *e, nd_fast_path *s, nd_walio *io, nd_wal_index *wal_index, uint64_t *last)
 {
     nd_wake *w = calloc(1, sizeof *w);
+    if (w && (w->polled.alarm_fd = timerfd_create(CLOCK_BOOTTIME, TFD_NONBLOCK | TFD_CLOEXEC)) < 0) {
+        free(w);
+        return NULL;
+    }
     if (w) {
         w->engine = e;
         w->fast_path = s;
@@ -105,6 +111,7 @@ void nd_wake_free(nd_wake *w)
     free(w->left);
     free(w->log.recs);
     free(w->out.p);
+    close(w->polled.alarm_fd);
     if (w->watched)
         w->engine->polled = NULL;
     free(w);
@@ -154,7 +161,13 @@ void nd_wake_reclaim_log(nd_wake *w, nd_wake_log *log)
 
 int nd_wake_watch_fd(nd_wake *w, int fd, uint32_t what)
 {
+    if (!w->watched) {
+        const int code = events_add_source(w->engine, w->polled.alarm_fd, ND_WAKE_CLIENTS, true);
+        if (code < 0)
+            return code;
+    }
     w->watched |= what & ~ND_WAKE_EDGE;
+    w->polled.interrupting |= what & ND_WAKE_DISK;
     w->engine->polled = &w->polled;
     return events_add_source(w->engine, fd, what & ~ND_WAKE_EDGE, what & (ND_WAKE_EDGE | ND_WAKE_BELL));
 }

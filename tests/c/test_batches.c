@@ -290,13 +290,15 @@ static void reads_of_other_keys_pass_a_lock(void)
 static void writes_of_other_keys_pass_a_lock(const char *holder)
 {
     start();
+    SEND(&cs[4], "watch %s\n", near);
     SEND(blocker, "%s", holder);
     commit_once(ws, 0);
     SEND(&cs[0], "incr {%s}a\nget {%s}a\nget {%s}read\n", near, near, near);
     SEND(&cs[1], "watch {%s}read\nmulti\nincr {%s}b\nget {%s}read\nexec\n", near, near, near);
     SEND(&cs[2], "del %s\n", near);
     SEND(&cs[3], "incr {%s}read\nget {%s}read\n", near, near); /* the write waits, so its client's read must too */
-    SEND(&cs[4], "watch %s\nmulti\nincr {%s}c\nexec\n", near, near);
+    SEND(&cs[4], "multi\nincr {%s}c\nexec\n", near);
+    SEND(&cs[6], "watch %s\n", near);
     SEND(&cs[5], "multi\nincr {%s}c\nget %s\nexec\n", near, near);
     for (uint32_t i = 0; i < 4; i++)
         commit_once(ws, 0);
@@ -304,7 +306,10 @@ static void writes_of_other_keys_pass_a_lock(const char *holder)
     expect(ws, &cs[1], "+OK\r\n" QUEUED_2 "*2\r\n:1\r\n$-1\r\n");
     SEND(&cs[0], "get {%s}read\nget {%s}c\n", near, near);
     expect(ws, &cs[0], "$-1\r\n$-1\r\n");
+    client_io(&cs[6]);
+    ND_ASSERT(cs[6].in_len == 0); /* WATCH waits like a read */
     finish(&cs[2], ":1\r\n");
+    expect(ws, &cs[6], "+OK\r\n");
     expect(ws, &cs[3], ":1\r\n$1\r\n1\r\n");
     expect(ws, &cs[4], "+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
     end();

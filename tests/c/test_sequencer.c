@@ -231,6 +231,7 @@ static uint32_t history(uint64_t seed)
             ask_outcome(&w);
         if (next && draw(&w, 500) == 0)
             cannot_be_done(&w, draw(&w, next));
+        nd_sequencer_delay_slices(w.sequencer, !w.kind && w.now / 7 % 4 == 0);
         nd_sequencer_run(w.sequencer, w.now, on_due, &w);
         deliver(&w);
     }
@@ -345,10 +346,25 @@ static void test_the_deadline_holds_while_locks_are_released(bool at_once)
     nd_sequencer_free(w.o);
 }
 
+static void test_slices_are_delayed(void)
+{
+    willing w = {nd_sequencer_new(), false, 0};
+    nd_sequencer_lead(w.o, 1);
+    nd_sequencer_add(w.o, 1, (uint16_t[]){0, 1}, 2, 4000, true);
+    nd_sequencer_delay_slices(w.o, true);
+    run_until_idle(&w, 0);
+    ND_ASSERT(w.results == 0);
+    nd_sequencer_delay_slices(w.o, false);
+    run_until_idle(&w, 1);
+    ND_ASSERT(w.results == 1);
+    nd_sequencer_free(w.o);
+}
+
 int main(int argc, char **argv)
 {
     uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
     test_pauses();
+    test_slices_are_delayed();
     test_the_deadline_holds_while_locks_are_released(false);
     test_the_deadline_holds_while_locks_are_released(true);
     test_queued_pauses_share_a_turn();

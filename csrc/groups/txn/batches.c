@@ -195,6 +195,7 @@ void txn_batches_add(nd_engine *e, batch_member *m)
     q->last = m;
     e->pending++;
     e->coordinator->due = true;
+    gathering_count_arrival(&q->gathering);
 }
 
 bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
@@ -298,12 +299,16 @@ static bool waits_for_outage(const nd_engine *e, batch_uses *blocked, const batc
     return waits;
 }
 
+static bool is_logging_unconditional_batch(const dist_txn *s)
+{
+    return s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged;
+}
+
 /* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at
  * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
 static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
 {
-    return !e->shared_n && s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged &&
-           dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
+    return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
 }
 
 /* Dequeues into `b` the first member that is not blocked, and the later ones that fit. A member is blocked by what is
@@ -474,8 +479,24 @@ static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
     }
 }
 
+/* Delays the next round for the clients of a finished batch, if another batch is about to begin that round. */
+static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
+{
+    coordinator *all = e->coordinator;
+    gathering *g = &all->queue.gathering;
+    bool has_successor = false;
+    if (e->shared_n || !e->polled || finished->judged)
+        return;
+    for (uint32_t i = 0; i < all->cap && !has_successor; i++)
+        has_successor = all->v[i] && all->v[i]->batch && is_logging_unconditional_batch(all->v[i]);
+    if (has_successor)
+        gathering_begin(g, e->now_us, finished->n);
+    nd_sequencer_delay_slices(all->sequencer, g->until_us != 0);
+}
+
 void txn_batch_finish(nd_engine *e, dist_txn *s)
 {
+    wait_for_answered_clients(e, s->batch);
     reply_to_batch_members(e, s, true);
     free_members(e, detach_list(&s->batch->first));
     dist_txn_mark_answered(e, s);

@@ -821,6 +821,10 @@ void coordinator_advance(nd_engine *e)
         return;
     locks_resume_waiting(e);
     optimistic_advance(e);
+    if (gathering_try_end(&all->queue.gathering, e->now_us)) {
+        nd_sequencer_delay_slices(all->sequencer, false);
+        all->due = true;
+    }
     if (!all->sequencer || !all->due)
         return;
     if (all->stale)
@@ -851,6 +855,9 @@ void coordinator_tick(nd_engine *e)
     e->coordinator->due |= e->coordinator->sequencer && nd_sequencer_txn_count(e->coordinator->sequencer);
     e->coordinator->due |= e->coordinator->transfers != NULL || e->coordinator->queue.first != NULL;
     e->coordinator->queue.ticked = true;
+    const nd_metrics *m = e->m;
+    gathering_tick(&e->coordinator->queue.gathering,
+                   &(gathering_totals){m->wal_sync_us.count, m->wal_sync_us.sum, m->loop_cpu_us, m->loop_run_queue_us});
     txn_progress_report(e);
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {

@@ -36,6 +36,7 @@
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H
 #include "groups/scripts/key_cache.h"
+#include "groups/txn/gathering.h"
 #include "groups/txn/txn.h"
 #include "sequencer/sequencer.h"
 
@@ -87,6 +88,7 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     uint64_t moved_ms;    /* when any transaction last made progress */
     vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
     uint64_t renewed_ms;  /* when the deadlines were last renewed */
+    gathering gathering;
 } batch_queue;
 
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */
