@@ -561,6 +561,7 @@ static void close_gracefully(nd_engine *e, conn *c)
 void conn_flush(nd_engine *e, conn *c)
 {
     bool told = c->out.len > c->sent;
+    c->exec_acks = 0;
     if (!c->cut)
         send_output(e, c);
     size_t left = c->out.len - c->sent;
@@ -651,10 +652,14 @@ static bool linger_is_over(const nd_engine *e, const conn *c)
 
 void conn_check_deadlines(nd_engine *e, conn *c)
 {
+    const bool has_held_output = conn_output_waits_for_exec(c);
+    c->exec_acks = 0;
+    if (has_held_output)
+        conn_schedule_flush(e, c);
     if (c->head != c->tail)
         time_out_pending_replies(e, c, (uint32_t)(e->now_us / 1000));
     budget_check_deadline(e, c);
-    if (has_stopped_reading(e, c) &&
+    if (!has_held_output && has_stopped_reading(e, c) &&
         (window_is_stuck(e, c) || (budget_has_waiting_clients(e) && c->weight >= BUDGET_LARGE)))
         close_slow_reader(e, c);
     else if (linger_is_over(e, c) || idle_timeout_elapsed(e, c) || tls_handshake_timed_out(e, c) ||

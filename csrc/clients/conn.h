@@ -104,6 +104,7 @@ struct conn {
     uint8_t python;          /* PY_*: a command for Python stops the scan until it is answered */
     bool queued;             /* in the queue for Python */
     bool queueing;           /* between MULTI and EXEC */
+    uint32_t exec_acks;      /* size of the OK and QUEUED replies that may wait to be sent with that of EXEC, or 0 */
     bool in_family;          /* the current command or transaction names a key of a family (moved.h) */
     uint8_t solo;            /* SOLO_*: a command that needs an idle connection waits or runs, and stops the input */
     struct waiting *waiting; /* the state of its blocking command, which is in py_argv */
@@ -193,6 +194,12 @@ static inline bool conn_has_unanswered_commands(const conn *c)
 {
     return c->head != c->tail || c->python || c->solo ||
            (c->in.len && (c->wait.kinds || c->resuming || c->origin.fetch.waits));
+}
+
+/* Whether the output only acknowledges a transaction whose EXEC is under way. One system call can then send both. */
+static inline bool conn_output_waits_for_exec(const conn *c)
+{
+    return c->exec_acks && c->exec_acks == conn_unsent_bytes(c) && c->head + 1 == c->tail && !c->closing && !c->cut;
 }
 
 /* Returns NULL if the connection has been closed. */

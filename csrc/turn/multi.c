@@ -339,6 +339,7 @@ static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t arg
             exec_in_python(e, c, &request, needs_locks);
         else if (!submit_transaction(e, c, &request, m->writes, needs_locks, m->worker, m->vshard))
             return false;
+        c->exec_acks = (uint32_t)(strlen("+OK\r\n") + m->n * strlen("+QUEUED\r\n"));
     }
     multi_end(e, c);
     return true;

@@ -121,6 +121,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     budget_resume_waiting(e);
     admission_resume_waiting(e);
     publishers_resume(e);
+    events_set_alarm(e, e->coordinator->queue.gathering.until_us);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     more = more || e->coordinator->due_scripts.n || turn_time_exceeds_budget(e, e->remote_ns);
     more = more || (e->py_queue.n && !may_run_python_command(e));

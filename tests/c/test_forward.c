@@ -261,6 +261,10 @@ static client start_tracking(cluster *c, uint32_t flags)
 }
 
 /* A node without a replica hears of no change: what its clients read there must not be kept. */
+/* After other replies, the acknowledgements of a transaction are sent without waiting for its result. */
+#define EMPTY "MULTI\r\nEXEC\r\n"
+#define EMPTY_REPLY "+OK\r\n*0\r\n"
+
 /* Its lease is over: what it has may be old, and is no answer in the place of one command. */
 static void a_transaction_that_reads_waits_for_the_next_leader(void)
 {
@@ -270,11 +274,16 @@ static void a_transaction_that_reads_waits_for_the_next_leader(void)
     client one = connect_to(&c.nodes[0]), other = connect_to(&c.nodes[1]);
     for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
         nd_engine_set_role(c.nodes[0].engine, group, 1, 1, c.term, 1);
-    say_raw(&one, "MULTI\r\nGET n\r\nEXEC\r\n");
-    say_raw(&other, "MULTI\r\nGET n\r\nEXEC\r\n");
-    hears(&c, &one, "+OK\r\n+QUEUED\r\n");
-    hears(&c, &other, "+OK\r\n+QUEUED\r\n");
+    client watcher = connect_to(&c.nodes[0]);
+    say_raw(&one, EMPTY "MULTI\r\nGET n\r\nEXEC\r\n");
+    say_raw(&other, EMPTY "MULTI\r\nGET n\r\nEXEC\r\n");
+    say_raw(&watcher, EMPTY "WATCH n\r\n");
+    hears(&c, &one, EMPTY_REPLY "+OK\r\n+QUEUED\r\n");
+    hears(&c, &other, EMPTY_REPLY "+OK\r\n+QUEUED\r\n");
+    hears(&c, &watcher, EMPTY_REPLY);
     lead(&c, 2);
+    hears(&c, &watcher, "+OK\r\n");
+    client_end(&watcher);
     hears(&c, &one, "*1\r\n$-1\r\n");
     hears(&c, &other, "*1\r\n$-1\r\n");
     client_end(&one);
@@ -438,8 +447,8 @@ static void a_transaction_publishes_once(void)
     go_on(&c, &listener, 1);
     for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
         nd_engine_set_role(c.nodes[0].engine, group, 1, 1, c.term, 1);
-    say_raw(&one, "MULTI\r\nGET n\r\nPUBLISH news a\r\nEXEC\r\n");
-    hears(&c, &one, "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+    say_raw(&one, EMPTY "MULTI\r\nGET n\r\nPUBLISH news a\r\nEXEC\r\n");
+    hears(&c, &one, EMPTY_REPLY "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
     lead(&c, 1);
     hears(&c, &one, "*2\r\n$-1\r\n:1\r\n");
     size_t kept = 0; /* the listener's output waits for worker 1, which this test does not have */

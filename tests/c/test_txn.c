@@ -106,7 +106,11 @@ static void of_two_that_watch_a_key_one_goes_on(void)
     lines(&two, "multi\nincr %s\nincr %s\nexec\n", a, b);
     listen_only(&ws[0], &two);
     ND_ASSERT(nd_engine_pending_count(ws[0].engine) == 2);
-    one.in_len = two.in_len = 0;
+    listen_only(&ws[0], &one);
+    ND_ASSERT(one.in_len == 0 && two.in_len == 0); /* the acknowledgements wait for the results, or for a tick */
+    nd_engine_check_timeouts(ws[0].engine, now_us);
+    expect(ws, &one, "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+    expect(ws, &two, "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
     ws[0].stopped = false;
     ws[0].more = true;
     expect(ws, &one, "*2\r\n:1\r\n:1\r\n");
@@ -162,8 +166,7 @@ static void writes_of_a_group_wait_behind_its_transaction_and_others_go_on(void)
     ND_ASSERT(nd_engine_commit(ws[0].engine, ends + 1, 1, now_us) == ND_TURN_PROPOSE);
     ws[0].stopped = false;
     ws[0].more = true;
-    c.in_len = 0;
-    expect(ws, &c, "*1\r\n:1\r\n");
+    expect(ws, &c, "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
     expect(ws, &same, ":1\r\n:2\r\n");
     client_end(&c);
     client_end(&same);

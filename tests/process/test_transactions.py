@@ -6,6 +6,7 @@ import contextlib
 import os
 import random
 import signal
+import socket
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ from tests.process.accounts import ACCOUNTS, OPENING, transfer
 from tests.process.node import PATIENT, Node, wait_for
 from tests.seeds import chosen
 from tools.support.raw import RawConnection, elements
+from tools.support.wire import encode
 
 pytestmark = pytest.mark.process
 
@@ -378,3 +380,17 @@ def test_one_that_is_too_long_does_nothing(node: Node) -> None:
             pipe.execute()
         assert client.exists(*[f"long:{i}" for i in range(20)]) == 0
         assert client.pipeline(transaction=False).set("a", 1).get("a").execute() == [True, b"1"]
+
+
+def test_a_transaction_that_arrives_whole_is_answered_in_one_packet(two_workers: Node) -> None:
+    """A tick during EXEC sends the acknowledgements ahead, so not all replies are whole."""
+    request = b"".join([encode("MULTI"), *(encode("SET", key, "1") for key in SPREAD), encode("EXEC")])
+    queued, result = b"+OK\r\n" + b"+QUEUED\r\n" * len(SPREAD), b"*%d\r\n" % len(SPREAD) + b"+OK\r\n" * len(SPREAD)
+    with socket.create_connection(("127.0.0.1", two_workers.port), 30) as client:
+        whole = 0
+        for _ in range(40):
+            client.sendall(request)
+            first = client.recv(1000)
+            whole += first == queued + result
+            assert first == queued + result or (first == queued and client.recv(1000) == result)
+        assert whole > 5
