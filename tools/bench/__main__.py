@@ -28,6 +28,7 @@ from tools.bench import lanes as lane_run
 from tools.bench import large as large_run
 from tools.bench import memory as memory_run
 from tools.bench import mirror as mirror_run
+from tools.bench import paired as paired_run
 from tools.bench import pauses as pause_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
@@ -208,6 +209,21 @@ def applications(base: Path, json_path: Path | None, names: tuple[str, ...], run
     report.print_facts(console, facts)
     console.print(application_run.details_table(rows, samples))
     console.print(application_run.summary_table(rows, samples))
+
+
+@main.command()
+@directory_option
+@click.argument("baseline", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path))
+@click.argument("workloads", nargs=-1, required=True, type=click.Choice(application_run.WORKLOADS))
+@click.option("--workers", default=4, show_default=True, type=click.IntRange(1))
+@click.option("--turns", default=30, show_default=True, type=click.IntRange(2), help="Of each server.")
+def paired(base: Path, baseline: Path, workloads: tuple[str, ...], workers: int, turns: int) -> None:
+    """Compares CPU time and throughput with those of BASELINE, a built checkout, in short alternating turns."""
+    with contextlib.closing(paired_run.compare(base, baseline, workers, workloads, turns)) as measured:
+        console.print(f"{'':9}{'CPU ÷ baseline':20}{'rate ÷ baseline':20}rate ÷ Redis")
+        for workload, *figures in measured:
+            cells = (f"{median:.2f} ({low:.2f}–{high:.2f})".ljust(20) for low, median, high in figures)
+            console.print(f"{workload:9}{''.join(cells)}", highlight=False)
 
 
 @main.command()

@@ -144,9 +144,15 @@ def client_command(workload: str) -> list[str | Path]:
     return ["env", "C_FORCE_ROOT=1", python, CLIENTS / "clients.py", workload]  # Celery refuses root otherwise
 
 
+@dataclass(frozen=True)
+class RunningClients:
+    process_group: int
+    completed: Callable[[], int]
+    """Counts their operations, or raises if one has failed."""
+
+
 @contextlib.contextmanager
-def running_clients(workload: str, port: int, directory: Path) -> Iterator[Callable[[], int]]:
-    """Runs the workload's clients. Yields a function that counts their operations, or raises if one has failed."""
+def running_clients(workload: str, port: int, directory: Path) -> Iterator[RunningClients]:
     counters, output = directory / "counters", directory / "clients.log"
     counters.write_bytes(bytes(2 * COUNTERS * 8))
     with output.open("wb") as log:
@@ -159,7 +165,7 @@ def running_clients(workload: str, port: int, directory: Path) -> Iterator[Calla
         return sum(memoryview(counters.read_bytes()).cast("q")[:COUNTERS])
 
     try:
-        yield completed_operations
+        yield RunningClients(process.pid, completed_operations)
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
@@ -169,8 +175,8 @@ def running_clients(workload: str, port: int, directory: Path) -> Iterator[Calla
 def measure_workload(run: int, setup: RunningSetup, workload: str, seconds: float, directory: Path) -> Sample:
     if (reply := raw.run_command(setup.port, b"FLUSHALL", timeout_s=30)) != b"+OK\r\n":
         raise RuntimeError(f"{setup.name}: FLUSHALL replied {reply!r}")
-    with running_clients(workload, setup.port, directory) as completed:
-        deadline = time.monotonic() + FIRST_OPERATION_S
+    with running_clients(workload, setup.port, directory) as clients:
+        completed, deadline = clients.completed, time.monotonic() + FIRST_OPERATION_S
         while not completed() and time.monotonic() < deadline:
             time.sleep(0.02)
         time.sleep(WARM_UP_S)
