@@ -676,13 +676,15 @@ static bool run_turns(nd_wake *w, uint32_t what)
 {
     const uint64_t began_us = nd_clock_us();
     int bits;
-    for (uint64_t now_us = began_us;; what = nd_wake_wait(w, 0) | ND_WAKE_CLIENTS) {
+    for (uint64_t now_us = began_us;;) {
         const int64_t wall_ms = (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000);
         const int64_t time_ms = w->lent ? nd_cluster_time_read(w->time, wall_ms, (int64_t)(now_us / 1000)) : -1;
         bits = time_ms < 0 ? ND_WAKE_UNDONE : nd_wake_run(w, what, now_us, (uint64_t)time_ms);
         /* Another worker's message often arrives during a turn, and Python would only schedule the next one. */
-        if ((bits & w->reported_bits) != ND_TURN_MORE || (now_us = nd_clock_us()) - began_us >= REPEAT_US)
+        if ((bits & w->reported_bits) != ND_TURN_MORE || nd_clock_us() - began_us >= REPEAT_US)
             break;
+        what = nd_wake_wait(w, 0) | ND_WAKE_CLIENTS;
+        now_us = nd_clock_us(); /* after the wait, or a turn could take an alarm whose time has not come for it */
     }
     w->polled.is_fresh = false;
     if ((bits & w->reported_bits) == ND_TURN_MORE && (w->watched & ND_WAKE_LOOP)) {
