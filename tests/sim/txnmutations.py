@@ -28,8 +28,8 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 ORDER,
-                "if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);",
-                "if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);\n"
+                "send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);",
+                "send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);\n"
                 "    if (t->stage == SLICES)\n        emit_step(r, t, ND_DUE_SETTLE, 0);",
             ),
         ),
