@@ -16,14 +16,14 @@
 #define GROWTH_MAX 1023
 #define LEASE_MS 500
 #define RECHECK_NS 20000000
-#define HAND_OVER_US 200      /* lets the woken thread take the turn, before this one asks again */
-#define PACED_RECENT_MS 1000  /* pacing is costly, so it ends sooner than turns do */
-#define PACED_US_MAX 2000000  /* a commit cannot be hurried once it has begun */
-#define PACED_PAGE_NS 1000000 /* assumed until it is measured */
-#define PACED_SLOWDOWN_MAX 12 /* beyond this, the disk empties a queue quickly, or its syncs are costly */
-#define PACED_SLOWDOWN 4      /* the usual factor; bursts can be too rare to show that the disk has become slow */
-#define COMMIT_US_MAX 150000  /* at full speed; only a disk far slower than a cloud volume needs this limit */
-#define COMMIT_PAGES_MIN 16
+#define HAND_OVER_US 200           /* lets the woken thread take the turn, before this one asks again */
+#define PACED_RECENT_MS 1000       /* pacing is costly, so it ends sooner than turns do */
+#define PACED_US_MAX 2000000       /* a commit cannot be hurried once it has begun */
+#define PACED_PAGE_NS 1000000      /* assumed until it is measured */
+#define PACED_SLOWDOWN_MAX 12      /* beyond this, the disk empties a queue quickly, or its syncs are costly */
+#define COMMIT_US_MAX 150000       /* at full speed; only a disk far slower than a cloud volume needs this limit */
+#define PACED_COMMIT_US_MAX 300000 /* about half of this goes to the appends in between */
+#define COMMIT_PAGES_MIN 24
 #define DEBT_FREE_PERCENT 50
 #define BURST_PERCENT_MIN 1 /* both kinds of commits go on, so that their costs stay known */
 #define BURST_PERCENT_MAX 95
@@ -116,13 +116,21 @@ void nd_background_resize_turns(nd_background_job *job, uint64_t us)
     job->growth = times > GROWTH_MAX ? GROWTH_MAX : (uint32_t)times - 1;
 }
 
-bool nd_background_commit_has_room(const nd_background_job *job, uint64_t pages)
+void nd_background_restart_commits(nd_background_job *job) { job->pages_max[false] = job->pages_max[true] = 0; }
+
+/* The limit follows the last commit's speed, but only doubles beyond a size that has been tried. */
+static void resize_commits(nd_background_job *job, bool paced, uint64_t pages, uint64_t us)
 {
-    const uint64_t shared_ns = job->paced_page_ns / PACED_SLOWDOWN;
-    const uint64_t page_ns = job->burst_page_ns > shared_ns ? job->burst_page_ns : shared_ns;
+    const uint64_t fitting = pages * (paced ? PACED_COMMIT_US_MAX : COMMIT_US_MAX) / (us + 1);
+    const uint64_t tried = job->pages_max[paced] > 2 * pages ? job->pages_max[paced] : 2 * pages;
+    job->pages_max[paced] = fitting < tried ? fitting : tried;
+}
+
+bool nd_background_commit_has_room(const nd_background_job *job, bool paced, uint64_t pages)
+{
     if (job->debt_percent > DEBT_FREE_PERCENT) /* small commits waste a disk whose syncs are costly */
         return true;
-    return pages < COMMIT_PAGES_MIN || pages * page_ns / 1000 < COMMIT_US_MAX || !takes_turns(job);
+    return pages < COMMIT_PAGES_MIN || pages < job->pages_max[paced] || !takes_turns(job);
 }
 
 /* ---- pacing ---- */
@@ -163,6 +171,7 @@ void nd_background_record_commit(nd_background_job *job, bool paced, uint64_t pa
     uint64_t *cost_ns = paced ? &job->paced_page_ns : &job->burst_page_ns;
     const uint64_t sample_ns = 1000 * us / (pages ? pages : 1);
     *cost_ns = *cost_ns ? (3 * *cost_ns + sample_ns) / 4 : sample_ns;
+    resize_commits(job, paced, pages, us);
     job->excess_burst_us += (int64_t)us * ((paced ? 0 : 100) - burst_percent(job)) / 100;
     if (job->excess_burst_us > EXCESS_BURST_US_MAX)
         job->excess_burst_us = EXCESS_BURST_US_MAX;

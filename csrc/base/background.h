@@ -34,6 +34,7 @@ typedef struct nd_background_job {
     _Atomic uint32_t debt_percent;         /* how much of the backlog's limit is used; any thread may set it */
     int64_t excess_burst_us;               /* how far bursts are ahead of their share; paced commits work it off */
     uint64_t burst_page_ns, paced_page_ns; /* what a page has cost lately in each kind of commit; 0 = unknown */
+    uint64_t pages_max[2];                 /* of a burst, and of a paced commit */
 } nd_background_job;
 
 void nd_background_on_append(uint64_t us); /* reports the duration of a small append */
@@ -43,8 +44,10 @@ bool nd_background_turn_has_room(const nd_background_job *job, uint64_t rows, ui
 /* Sizes the job's next turns, after one that had no more room took this long. */
 void nd_background_resize_turns(nd_background_job *job, uint64_t us);
 
-/* Whether a commit of either kind may grow beyond so many pages. Even a paced one writes adjacent pages at once. */
-bool nd_background_commit_has_room(const nd_background_job *job, uint64_t pages);
+/* Whether a commit may grow beyond so many pages. Even a paced one writes up to 64 adjacent pages at once. */
+bool nd_background_commit_has_room(const nd_background_job *job, bool paced, uint64_t pages);
+/* Makes the next commits small again. Call it after a pause, in which the disk may have become slower. */
+void nd_background_restart_commits(nd_background_job *job);
 
 #define ND_BACKGROUND_PACED_PAGES 256 /* the size of a paced commit, unless it cannot be divided */
 

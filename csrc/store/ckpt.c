@@ -317,8 +317,8 @@ static bool txn_has_room(nd_ckpt *c, uint64_t rows, uint64_t leaves, uint64_t by
     const uint64_t pages = written_pages(c, leaves, bytes);
     c->turn_is_full =
         c->paces ? pages >= ND_BACKGROUND_PACED_PAGES : !nd_background_turn_has_room(&c->turns, rows, bytes);
-    return !c->turn_is_full && nd_background_commit_has_room(&c->turns, pages) && rows < c->cfg->txn_rows_max &&
-           bytes < c->cfg->txn_bytes_max && leaves < nd_ckpt_txn_leaves_max(c) &&
+    return !c->turn_is_full && nd_background_commit_has_room(&c->turns, c->paces, pages + COMMIT_PAGES) &&
+           rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max && leaves < nd_ckpt_txn_leaves_max(c) &&
            estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
 }
 
@@ -430,6 +430,7 @@ static uint32_t write_small_jobs(nd_ckpt *c, uint32_t first, int *rc)
 static int write_checkpoint(nd_ckpt *c)
 {
     uint32_t first = 0;
+    nd_background_restart_commits(&c->turns);
     do {
         int rc;
         uint32_t end = first + 1;

@@ -58,17 +58,30 @@ static uint64_t burst_share(uint32_t debt_percent, uint64_t pages, uint64_t burs
     return (100 * us[0] + (us[0] + us[1]) / 2) / (us[0] + us[1]);
 }
 
-static uint64_t commit_pages(uint64_t burst_page_us, uint64_t paced_page_us)
+/* Runs the first commits of a checkpoint, and returns the pages of the largest. */
+static uint64_t largest_commit(nd_background_job *job, bool paced, uint64_t page_us)
+{
+    uint64_t largest = 0;
+    nd_background_restart_commits(job);
+    for (int commits = 0; commits < 6; commits++) {
+        uint64_t pages = 0;
+        while (pages < ND_BACKGROUND_PACED_PAGES && nd_background_commit_has_room(job, paced, pages))
+            pages++;
+        nd_background_record_commit(job, paced, pages, pages * page_us);
+        largest = pages > largest ? pages : largest;
+    }
+    return largest;
+}
+
+static void no_commit_is_long_on_a_slow_disk(void)
 {
     nd_background_job job = {0};
-    uint64_t pages = 0;
-    nd_background_record_commit(&job, false, 1, burst_page_us);
-    nd_background_record_commit(&job, true, 1, paced_page_us);
-    while (nd_background_commit_has_room(&job, pages))
-        pages++;
+    ND_ASSERT(largest_commit(&job, true, 16000) == 24); /* its speed is unknown */
+    ND_ASSERT(largest_commit(&job, true, 1300) > 200 && largest_commit(&job, false, 262) > 200);   /* a cloud volume */
+    ND_ASSERT(largest_commit(&job, true, 16000) == 24 && largest_commit(&job, false, 5000) <= 30); /* now throttled */
+    ND_ASSERT(largest_commit(&job, false, 900000) == 24);
     job.debt_percent = 60;
-    ND_ASSERT(nd_background_commit_has_room(&job, pages));
-    return pages;
+    ND_ASSERT(nd_background_commit_has_room(&job, false, 10000));
 }
 
 static void zeros_keep_step_with_appends(uint64_t size, uint64_t next_size, uint64_t append)
@@ -106,8 +119,7 @@ int main(void)
     ND_ASSERT(settled_turn_us(4000, 333) < 200000);                                  /* a request for each row */
     ND_ASSERT(settled_turn_us(50000, 5) > 90000);                                    /* a costly sync */
 
-    ND_ASSERT(commit_pages(262, 1300) > ND_BACKGROUND_PACED_PAGES); /* a cloud volume */
-    ND_ASSERT(commit_pages(8000, 16000) < 20 && commit_pages(262, 16000) < 40 && commit_pages(900000, 0) == 16);
+    no_commit_is_long_on_a_slow_disk();
 
     ND_ASSERT(burst_share(0, 256, 333) == 1);
     for (uint32_t debt = 60; debt <= 100; debt += 10)
