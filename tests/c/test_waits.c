@@ -72,7 +72,11 @@ static void the_minimum_follows_the_speed_of_the_disk(void)
         run_rounds(&d, bytes_per_ms, 1, 8);
         const uint64_t took_ms = run_rounds(&d, bytes_per_ms, 1, 100) / bytes_per_ms;
         ND_ASSERT(took_ms > DRAIN_MS / 2 && took_ms < DRAIN_MS * 3 / 2);
-        run_rounds(&d, 100000, 1, 100);
+        const uint64_t before = d.bytes;
+        while (d.bytes <= before)
+            run_rounds(&d, 100000, 1, 1);
+        ND_ASSERT(d.bytes <= 2 * before);
+        run_rounds(&d, 100000, 1, 500);
         ND_ASSERT(d.bytes >= MIB);
     }
 }
@@ -81,6 +85,23 @@ static void a_distant_disk_keeps_its_throughput(void)
 {
     for (uint64_t latency_ms = 5; latency_ms < 2000; latency_ms += latency_ms / 4)
         ND_ASSERT(run_rounds(&(drain_rate){0}, 1000000, latency_ms, 1000) > MIB * 2 / 3);
+}
+
+static void a_queue_that_others_drain_late_is_no_fixed_delay(void)
+{
+    drain_rate d = {0};
+    run_rounds(&d, 1000000, 900, 6);
+    ND_ASSERT(run_rounds(&d, 1000, 1, 4) / 1000 < DRAIN_MS * 3 / 2);
+}
+
+/* A queue that other nodes keep full looks like a fixed delay. */
+static void a_delay_that_grows_with_the_work_is_no_longer_allowed(void)
+{
+    drain_rate d = {0};
+    run_rounds(&d, 1000000, 300, 20);
+    ND_ASSERT(d.fixed_ms > 250);
+    run_rounds(&d, 1000, 1, 8);
+    ND_ASSERT(run_rounds(&d, 1000, 1, 4) / 1000 < DRAIN_MS * 3 / 2);
 }
 
 static void timeouts_keep_their_order(void)
@@ -98,6 +119,8 @@ int main(void)
     a_lone_command_of_medium_size_passes_the_queue();
     the_minimum_follows_the_speed_of_the_disk();
     a_distant_disk_keeps_its_throughput();
+    a_queue_that_others_drain_late_is_no_fixed_delay();
+    a_delay_that_grows_with_the_work_is_no_longer_allowed();
     timeouts_keep_their_order();
     return 0;
 }
