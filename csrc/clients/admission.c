@@ -2,9 +2,11 @@
 #include "clients/admission.h"
 
 #define QUEUE_MS 30         /* the time that admitted work should spend in queues */
+#define JOINED_MS_MAX 70    /* see admission_record_latency */
 #define HALVING_LAG_MS 100  /* a CPU lag of this much halves the minimum */
 #define SMALL_BYTES 4096    /* a connection without work in flight never waits with a command up to this size */
-#define RESERVE_BYTES 65536 /* nor with a larger one, while this reserve lasts */
+#define RESERVE_BYTES 98304 /* nor with a larger one, while this reserve lasts */
+#define MEDIUM_BYTES 16384  /* a command up to this size may use all of it */
 #define RESERVE_PART 4      /* the reserve gains one byte for so many that complete */
 
 static bool fits_share(const wait_state *w, const conn_waits *who, size_t cost)
@@ -17,18 +19,26 @@ static bool fits_share(const wait_state *w, const conn_waits *who, size_t cost)
 
 static bool is_lone(const conn_waits *who) { return !who->admitted && !who->ticket; }
 
+/* Larger commands leave a part of the reserve to the others. On a slow disk or link, even one may be too much. */
+static uint64_t reserve_for(const admission *a, size_t cost)
+{
+    const uint64_t part = a->limit / RESERVE_PART, most = RESERVE_BYTES - 2 * MEDIUM_BYTES;
+    return cost <= MEDIUM_BYTES ? RESERVE_BYTES : part < most ? part : most;
+}
+
 static uint64_t reserve_used(const admission *a)
 {
     return a->reserve_full_at > a->completed ? (a->reserve_full_at - a->completed) / RESERVE_PART : 0;
 }
 
-/* Many small commands could keep the limit reached for ever, so a turn also comes when that much has completed. */
-static bool is_turn_overdue(const admission *a) { return a->completed - a->completed_at_turn >= a->limit; }
+/* Many small commands could keep the limit reached for ever, so a turn also comes when more has completed than is in
+ * flight. With less, each large command that ends would let another in, and an excess would never drain. */
+static bool is_turn_overdue(const admission *a) { return a->completed - a->completed_at_turn >= a->bytes + a->limit; }
 
 bool admission_request(wait_state *w, conn_waits *who, size_t cost)
 {
     admission *a = &w->admission;
-    if (fits_share(w, who, cost) || (is_lone(who) && reserve_used(a) + cost <= RESERVE_BYTES))
+    if (fits_share(w, who, cost) || (is_lone(who) && reserve_used(a) + cost <= reserve_for(a, cost)))
         return true;
     if (who->has_turn && (a->bytes < a->limit || is_turn_overdue(a)))
         return true;
@@ -64,13 +74,20 @@ void admission_release(nd_engine *e, conn *c, slot *s)
     s->cost = 0;
 }
 
+void admission_record_latency(admission *a, uint32_t took_ms, bool was_joined)
+{
+    /* The estimate rises slowly, since the write may have waited for other workers' clients. A write that others have
+     * joined took as long as their batch: without a bound, the batches and the limit would enlarge each other. */
+    const bool may_rise = !was_joined || a->latency_ms < JOINED_MS_MAX;
+    const uint32_t most_ms = may_rise ? a->latency_ms * 5 / 4 + 1 : a->latency_ms;
+    a->latency_ms = took_ms < most_ms ? took_ms : most_ms;
+}
+
 void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes)
 {
     admission *a = &e->waits.admission;
-    if (s->is_alone) { /* the estimate rises slowly, since the write may have waited for other workers' clients */
-        const uint32_t took_ms = (uint32_t)(e->now_us / 1000) - s->start_ms, most_ms = a->latency_ms * 5 / 4 + 1;
-        a->latency_ms = took_ms < most_ms ? took_ms : most_ms;
-    }
+    if (s->is_alone)
+        admission_record_latency(a, (uint32_t)(e->now_us / 1000) - s->start_ms, a->bytes > s->cost + SMALL_BYTES);
     if (!s->write)
         c->reply_bytes = (uint32_t)((7ull * c->reply_bytes + reply_bytes) / 8);
     a->completed += s->cost;

@@ -36,6 +36,8 @@ bool admission_request(wait_state *w, conn_waits *who, size_t cost);
 void admission_charge(nd_engine *e, conn *c);
 void admission_release(nd_engine *e, conn *c, slot *s);                      /* the unanswered slot no longer counts */
 void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes); /* the same, because its reply has come */
+/* Takes the time of a write that was admitted while nothing else was in flight. */
+void admission_record_latency(admission *a, uint32_t took_ms, bool was_joined);
 void admission_lift_limit(nd_engine *e);
 void admission_resume_waiting(nd_engine *e); /* call at the end of each turn */
 void admission_update_limit(nd_engine *e);   /* call at the start, and about every 100 ms */

@@ -47,8 +47,45 @@ static void a_lone_command_of_medium_size_passes_the_queue(void)
     conn_waits busy = {0}, light = {0};
     wait_add_admitted(&w, &busy, 100000);
     ND_ASSERT(!admission_request(&w, &busy, 9000) && admission_request(&w, &light, 9000));
+    conn_waits large = {0}, other = {0};
+    ND_ASSERT(!admission_request(&w, &large, 30000));
+    w.admission.limit = 1000000;
+    wait_add_admitted(&w, &busy, 1000000);
+    w.admission.contenders = 1000;
+    w.admission.reserve_full_at = 4 * 60000; /* larger commands have used their part */
+    ND_ASSERT(!admission_request(&w, &other, 18000) && admission_request(&w, &light, 9000));
     w.admission.reserve_full_at = 1000000;
     ND_ASSERT(!admission_request(&w, &light, 9000));
+}
+
+static void an_excess_of_large_commands_drains(void)
+{
+    wait_state w = {.admission.limit = 30000};
+    conn_waits busy = {0}, next = {.ticket = 1};
+    wait_add_admitted(&w, &busy, 5 * 90000);
+    for (int replies = 0; replies < 20; replies++) {
+        wait_remove_admitted(&w, &busy, 90000);
+        w.admission.completed += 90000;
+        next.has_turn = true;
+        if (admission_request(&w, &next, 90000)) {
+            wait_add_admitted(&w, &busy, 90000);
+            w.admission.completed_at_turn = w.admission.completed;
+        } else {
+            wait_end(&w, &next, WAIT_ADMISSION);
+        }
+    }
+    ND_ASSERT(w.admission.bytes == 90000);
+}
+
+static void long_batches_do_not_count_as_latency(void)
+{
+    admission a = {0};
+    for (int rounds = 0; rounds < 50; rounds++)
+        admission_record_latency(&a, 100 + 2 * a.latency_ms, true);
+    ND_ASSERT(a.latency_ms >= 70 && a.latency_ms < 100);
+    for (int writes = 0; writes < 10; writes++)
+        admission_record_latency(&a, 300, false);
+    ND_ASSERT(a.latency_ms == 300);
 }
 
 #define MIB 1048576
@@ -117,6 +154,8 @@ int main(void)
     queues_stay_consistent();
     a_turn_without_room_keeps_the_place();
     a_lone_command_of_medium_size_passes_the_queue();
+    an_excess_of_large_commands_drains();
+    long_batches_do_not_count_as_latency();
     the_minimum_follows_the_speed_of_the_disk();
     a_distant_disk_keeps_its_throughput();
     a_queue_that_others_drain_late_is_no_fixed_delay();
