@@ -28,8 +28,10 @@ LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
 BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
 LIGHT_PAUSE_S = 0.02
+SEND_BUFFER_BYTES = 64 << 10  # by default, a gigabyte of unsent commands would fill the memory of the nodes' host
 UNREAD_BYTES_MAX = 16 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
 SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
+TEXT = LARGE[:9000].hex()  # with short rows, SQL runs out of CPU time before any disk or link is busy
 SCRIPT = "redis.call('HSET', KEYS[1], 'data', ARGV[1]) return redis.call('RPUSH', KEYS[2], KEYS[1])"
 LIGHT_COMMANDS: list[Callable[[str], Command]] = [
     lambda key: ("INCR", key),
@@ -81,13 +83,12 @@ WORKS = {
         has_engine=True,
     ),
     "sql": Work(
-        lambda name, _: [("SQL", f"INSERT INTO events (name) VALUES ('{name}')")],
+        lambda name, _: [("SQL", f"INSERT INTO events (name, body) VALUES ('{name}', '{TEXT}')")],
         1,
         setup=[
-            ("SQL", "CREATE TABLE events (id bigserial PRIMARY KEY, name text)"),
+            ("SQL", "CREATE TABLE events (id bigserial PRIMARY KEY, name text, body text)"),
             ("SQL", "SELECT count(*) FROM events"),
         ],
-        connections=24,  # each runs one statement at a time
         warm_up_s=0.5,
         has_engine=True,
     ),
@@ -141,7 +142,9 @@ class Link:
 async def connect(port: int, tally: Tally) -> AsyncIterator[Link]:
     """The connection ends with a reset, which discards the commands that it has not sent yet."""
     reader, writer = await asyncio.open_connection(HOST, port, limit=1 << 20)
-    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    own = writer.get_extra_info("socket")
+    own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
     try:
         yield Link(reader, writer, tally)
     finally:
