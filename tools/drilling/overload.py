@@ -1,14 +1,17 @@
 """Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
 
-    tools/drill overload                        every cell, in about 50 minutes; half of that with --pairs 1
+    tools/drill overload                        every cell, in about 45 minutes
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
 A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited so far that
 the work slows down. Runs at the peak alternate with runs of ten times the connections and the offered rate.
 
-A checkpoint takes longer than a run on such a disk, and would slow down whichever run it falls into. So checkpoints
-start early, and each run begins when the last one has ended. An imitated disk is slow even without limits, so the
-data is in memory where the link or the CPU is scarce.
+All runs begin alike: with logs that reuse their files, and without a checkpoint or other background work. Checkpoints
+start early on an imitated disk, so that one falls into every run. Such a disk is slow even without limits, so the data
+is in memory where the link or the CPU is scarce.
+
+The speed of a virtual machine's core can halve within seconds. So where the CPU is scarce, the throughputs are compared
+at the same time: a second cluster shares the core, and one runs at its peak while the other is overloaded.
 
 A cell fails on any error reply, any election, or memory above the limit that the node was given. Unless --no-timings
 is set, it also fails if:
@@ -47,7 +50,7 @@ from statistics import mean
 import msgspec
 
 from nodedb_node.admin.activity import TopReport
-from nodedb_node.config import StoreSection
+from nodedb_node.config import WalSection
 from nodedb_node.errors import StartError
 from tools.bench.proc import process_cpu_seconds, process_tree
 from tools.drilling.drill import isolate_network
@@ -56,23 +59,27 @@ from tools.support import live, volume
 from tools.support.cluster import MIB, LocalCluster
 from tools.support.node import HOST, Failed, Node, wait_for
 from tools.support.ports import free_ports
+from tools.support.resident import resident_free_memory
 from tools.support.wire import Connection, ErrorReply
 
 SETUPS = {"one-worker": (1, 1), "four-workers": (1, 4), "three-nodes": (3, 1)}  # (nodes, workers of each)
 DISK_RESOURCES, OTHER_RESOURCES = ("disk-bytes", "disk-requests"), ("link", "cpu")
 RESOURCES = DISK_RESOURCES + OTHER_RESOURCES
 SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_MAX": "auto"}
-DIRTY_SETTING, EARLY_DIRTY_BYTES = "NODEDB_STORE_DIRTY_BYTES_MAX", 2 * MIB
+DIRTY_SETTING, EARLY_DIRTY_BYTES = "NODEDB_STORE_DIRTY_BYTES_MAX", MIB
 NODE_MIB, WORKER_MIB = 128, 512
+NEW_SEGMENTS = 5  # a log reuses its files after it has written this many
+RESIDENT_MIB = 4096  # about the most that the nodes and their data take
 SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
 DISK_BYTES_MIN, REQUESTS_MIN, REQUESTS_MAX = 4e6, 100, 300  # per second
 LINK_BYTES_MIN, LINK_BYTES_MAX = 1.25e6, 12.5e6  # shared by all lanes
 LIMITS_MIN = {"disk-bytes": DISK_BYTES_MIN, "disk-requests": REQUESTS_MIN, "link": LINK_BYTES_MIN, "cpu": 0}
 SCARCE_RATE = 0.5  # that limit is halved while the work keeps this part of its throughput,
-SCARCE_USE = 0.8  # or uses less than this part of the limit
+SCARCE_USE = 0.9  # or uses less than this part of the limit
 HALVINGS_MAX = {"disk-bytes": 4, "disk-requests": 2, "link": 3, "cpu": 0}
-TRIAL_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 0.2, 10.0, 120.0
-IDLE_CORES = 0.2  # the most that an idle node uses
+TRIAL_S, SHARED_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 3.0, 0.2, 10.0, 120.0
+SETTLING_PART = 0.2  # of a run; its rate is taken afterwards, when the queues have filled
+IDLE_CORES, IDLE_BYTES = 0.2, 500_000  # the most that an idle node uses, and writes in a second
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 DISK_NAMES = {"disk_latency", "checkpoint"}
 BOTTLENECKS = {"disk-bytes": DISK_NAMES, "disk-requests": DISK_NAMES, "link": {"replicas"}, "cpu": {"cpu"}}
@@ -119,20 +126,21 @@ class LimitedCluster(LocalCluster):
                 if (not names and self.applied() == before) or time.monotonic() > until_s:
                     return names
 
-    def wait_for_background_work(self) -> None:
+    def wait_for_background_work(self, disks: Sequence[volume.LimitedVolume]) -> None:
         """Waits for the checkpoints, and for the removal of deleted rows."""
-        most = self.workers * int(self.settings.get(DIRTY_SETTING, StoreSection().dirty_bytes_max))
-        for node in map(self.node, self.numbers):
-            wait_for(partial(_has_dirty_bytes_within, node, most), "the end of the checkpoints", PATIENCE_S)
-        until_s = time.monotonic() + IDLE_S
-        while self._cores_in_use() > IDLE_CORES * len(self.numbers) and time.monotonic() < until_s:
-            pass
+        wait_for(partial(self._is_at_rest, disks), "the end of the background work", PATIENCE_S)
 
-    def _cores_in_use(self) -> float:
-        pids = [pid for node in self.numbers for pid in process_tree(self.pid(node))]
-        before_s = sum(map(process_cpu_seconds, pids))
+    def cpu_seconds(self) -> float:
+        return sum(process_cpu_seconds(pid) for node in self.numbers for pid in process_tree(self.pid(node)))
+
+    def _is_at_rest(self, disks: Sequence[volume.LimitedVolume]) -> bool:
+        def use() -> tuple[float, int]:
+            return self.cpu_seconds(), sum(disk.traffic().written_bytes for disk in disks)
+
+        before = use()
         time.sleep(SAMPLE_S)
-        return (sum(map(process_cpu_seconds, pids)) - before_s) / SAMPLE_S
+        cores, written = ((now - then) / SAMPLE_S / len(self.numbers) for now, then in zip(use(), before, strict=True))
+        return cores <= IDLE_CORES and written <= IDLE_BYTES
 
     def applied(self) -> list[int]:
         return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
@@ -151,10 +159,6 @@ class LimitedCluster(LocalCluster):
         with Connection(self.port(1), PATIENCE_S) as link:
             for command in commands:
                 wait_for(partial(has_run, command), str(command), PATIENCE_S)
-
-
-def _has_dirty_bytes_within(node: Node, most: int) -> bool:
-    return node.metric("store_dirty_bytes") <= most
 
 
 @contextmanager
@@ -186,6 +190,7 @@ def memory_mib(supervisor: int) -> int:
 @dataclass
 class Outcome:
     rate: float
+    cores: float  # what the nodes have used meanwhile
     latencies_s: list[float]  # of the light clients
     memory_mib: int
     problems: list[str]
@@ -206,10 +211,14 @@ async def measure(
     clients = [(client, load.tally) for load in loads.values() for client in load.clients()]
     clients += [(use_lightly(port, light, latencies_s), light) for port in (ports * 3)[:3]]
     tasks = [asyncio.create_task(_note_failure(*client)) for client in clients]
+    samples = [(time.monotonic(), 0.0, cluster.cpu_seconds())]
     while time.monotonic() - light.began_s < (seconds if all(one.done for one in tallies.values()) else PATIENCE_S):
         await asyncio.sleep(SAMPLE_S)
         memory = max(memory, *map(memory_mib, supervisors))
-        rate = sum(load.tally.rate for load in loads.values())
+        samples.append((time.monotonic(), sum(load.tally.done for load in loads.values()), cluster.cpu_seconds()))
+        first = samples[int(len(samples) * SETTLING_PART)]
+        passed_s, done, cpu_s = (now - then for now, then in zip(samples[-1], first, strict=True))
+        rate, cores = done / passed_s, cpu_s / passed_s
         if rate > rate_max and light.done and time.monotonic() - light.began_s > TRIAL_S:
             break
     for task in tasks:
@@ -219,7 +228,7 @@ async def measure(
     problems += [f"{name}: no reply" for name, one in tallies.items() if not one.done]
     if memory > cluster.limit_mib:
         problems.append(f"a node held {memory} MiB, and its limit is {cluster.limit_mib}")
-    return Outcome(rate, latencies_s, memory, problems)
+    return Outcome(rate, cores, latencies_s, memory, problems)
 
 
 async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
@@ -249,16 +258,24 @@ class Cell:
     work: str
     resource: str
     limit: float  # in `total_use` per second
+    twin: LimitedCluster | None = None  # an equal cluster, where the CPU is scarce
+
+    def terms(self) -> int:
+        return self.cluster.terms() + (self.twin.terms() if self.twin else 0)
+
+    def prepare(self) -> None:
+        if not WORKS[self.work].setup:  # the other kinds would need another warm-up
+            self.cluster.set_up([("FLUSHALL",)])
+        self.cluster.wait_for_background_work(self.disks)
 
     def run(self, measurement: Coroutine[None, None, Outcome]) -> Outcome:
         """Measures under the limit, on nodes that have finished all earlier work."""
+        self.prepare()
         with scarce(self.resource, self.cluster, self.disks, self.limit):
-            if not WORKS[self.work].setup:  # the other kinds store little, and would need another warm-up
-                self.cluster.set_up([("FLUSHALL",)])
-            self.cluster.wait_for_background_work()
             before, began_s = self.total_use(), time.monotonic()
             outcome = asyncio.run(measurement)
             used = (self.total_use() - before) / (time.monotonic() - began_s) / self.limit
+            used = outcome.cores if self.resource == "cpu" else used
             return replace(outcome, used=used, idle_names=self.cluster.wait_until_idle())
 
     def run_at_peak(self, seconds: float, rate_max: float = math.inf) -> Outcome:
@@ -276,13 +293,27 @@ class Cell:
         return done.writes + done.reads if self.resource == "disk-requests" else done.written_bytes + done.read_bytes
 
 
+def warm_up_logs(cluster: LimitedCluster) -> None:
+    """Writes until the logs reuse their files. New ones are filled with zeros, which would slow down only some runs."""
+    wanted = cluster.workers * NEW_SEGMENTS * WalSection().segment_bytes
+    while min(cluster.node(node).metric("wal_appended_bytes_total") for node in cluster.numbers) < wanted:
+        if problems := asyncio.run(measure(cluster, {"large": 0}, TRIAL_S)).problems:
+            raise Failed("; ".join(problems))
+    cluster.wait_until_idle()
+
+
+def warm_up_work(cluster: LimitedCluster, disks: Sequence[volume.LimitedVolume], work: str) -> None:
+    cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
+    if WORKS[work].warm_up_s:
+        asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s))
+        cluster.wait_until_idle()
+    cluster.wait_for_background_work(disks)
+
+
 def run_unlimited(
     cluster: LimitedCluster, disks: Sequence[volume.LimitedVolume], work: str, disk_mb: float
 ) -> tuple[float, dict[str, float]]:
     """Returns the work's rate without limits, and a first limit for each resource."""
-    if WORKS[work].warm_up_s:
-        asyncio.run(measure(cluster, {work: 0}, WORKS[work].warm_up_s))
-        cluster.wait_until_idle()
     cell = Cell(cluster, disks, work, "disk-bytes" if disks else "link", math.inf)
     before = cell.total_use()
     rate = asyncio.run(measure(cluster, {work: 0}, TRIAL_S)).rate
@@ -312,10 +343,7 @@ def find_limit(cell: Cell, unlimited_rate: float, seconds: float) -> Outcome:
 def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], limit: float) -> Iterator[None]:
     with ExitStack() as stack:
         if resource == "cpu":
-            cores, nodes = os.sched_getaffinity(0), [*map(cluster.pid, cluster.numbers)]
-            stack.callback(_set_cores, [os.getpid(), *nodes], cores)
-            _set_cores([os.getpid()], cores - {max(cores)} or cores)
-            _set_cores(nodes, {max(cores)})
+            stack.enter_context(one_core([cluster]))
         elif resource == "link":
             _traffic_control("qdisc add dev lo root handle 1: htb")
             stack.callback(_traffic_control, "qdisc del dev lo root")
@@ -332,6 +360,18 @@ def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedV
         yield
 
 
+@contextmanager
+def one_core(clusters: Sequence[LocalCluster]) -> Iterator[None]:
+    """Confines the nodes to one core, and everything else that the drill runs to the others."""
+    cores, nodes = os.sched_getaffinity(0), [cluster.pid(node) for cluster in clusters for node in cluster.numbers]
+    try:
+        _set_cores([os.getpid()], cores - {max(cores)} or cores)
+        _set_cores(nodes, {max(cores)})
+        yield
+    finally:
+        _set_cores([os.getpid(), *nodes], cores)
+
+
 def _traffic_control(words: str) -> str:
     return subprocess.run(["tc", *words.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
 
@@ -343,18 +383,49 @@ def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
                 os.sched_setaffinity(thread, cores)
 
 
+def alternate(cell: Cell, peak: Outcome, options: argparse.Namespace) -> tuple[list[Outcome], list[Outcome]]:
+    """Returns the runs at the peak, the first of which is given, and those under overload."""
+    peaks, loaded = [peak], [cell.run_overloaded(options.seconds, peak)]
+    for pair in range(1, 1 if cell.twin else options.pairs):  # the order alternates, so that a drift affects both alike
+        peaks += [] if pair % 2 else [cell.run_at_peak(options.seconds)]
+        loaded.append(cell.run_overloaded(options.seconds, peaks[-1]))
+        peaks += [cell.run_at_peak(options.seconds)] if pair % 2 else []
+    return peaks, loaded
+
+
+def share_core(cells: Sequence[Cell], peak: Outcome) -> tuple[Outcome, Outcome]:
+    """Runs the first cell at its peak and the second under overload, at the same time."""
+
+    async def measure_both() -> tuple[Outcome, Outcome]:
+        return await asyncio.gather(
+            measure(cells[0].cluster, {cells[0].work: 0}, SHARED_S),
+            measure(cells[1].cluster, {cells[1].work: peak.rate or 1}, SHARED_S),
+        )
+
+    for cell in cells:
+        cell.prepare()
+    with one_core([cell.cluster for cell in cells]):
+        outcomes = asyncio.run(measure_both())
+    for cell in cells:
+        cell.cluster.wait_until_idle()
+    return outcomes
+
+
 def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
-    cluster, work, resource, seconds = cell.cluster, cell.work, cell.resource, options.seconds
-    terms, peaks = cluster.terms(), [find_limit(cell, unlimited_rate, seconds)]
-    loaded = [cell.run_overloaded(seconds, peaks[0])]
-    for pair in range(1, options.pairs):  # the order alternates, so that a drift affects both kinds alike
-        peaks += [] if pair % 2 else [cell.run_at_peak(seconds)]
-        loaded.append(cell.run_overloaded(seconds, peaks[-1]))
-        peaks += [cell.run_at_peak(seconds)] if pair % 2 else []
+    cluster, work, resource, terms = cell.cluster, cell.work, cell.resource, cell.terms()
+    peaks, loaded = alternate(cell, find_limit(cell, unlimited_rate, options.seconds), options)
+    problems = [problem for one in (*peaks, *loaded) for problem in one.problems]
+    peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
+    if cell.twin:
+        cells = cell, replace(cell, cluster=cell.twin)
+        shared = [share_core(cells, peaks[0]), share_core(cells[::-1], peaks[0])]
+        problems += [problem for pair in shared for one in pair for problem in one.problems]
+        # Sharing hides a node's idle time, so the runs alone tell how much of the core it uses.
+        peak = mean(one.rate / one.cores for one, _ in shared) * peaks[0].cores
+        rate = mean(one.rate / one.cores for _, one in shared) * loaded[0].cores
     names = Counter(name for one in loaded for name in one.names)
     idle_names = {name for one in (*peaks, *loaded) for name in one.idle_names}
-    peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
     latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
     p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
     used, expected = mean(one.used for one in loaded), BOTTLENECKS[resource]
@@ -368,14 +439,12 @@ def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> 
         <= names.total(),
         f"idle nodes name {', '.join(sorted(idle_names))}": bool(idle_names),
     }
-    problems = [problem for one in (*peaks, *loaded) for problem in one.problems]
     problems += [problem for problem, applies in timings.items() if applies and options.timings]
-    if elections := cluster.terms() - terms:
+    if elections := cell.terms() - terms:
         problems.append(f"{elections} elections")
     rates = f"{describe_limit(resource, cell.limit):>12}{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
-    used_text = "-" if resource == "cpu" else f"{used:.0%}"
     named_text = ", ".join(name for name, _ in names.most_common())
-    return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used_text:>4} {named_text}", problems
+    return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used:4.0%} {named_text}", problems
 
 
 def mount_disks(stack: ExitStack, directory: Path, nodes: int, imitated: bool) -> list[volume.LimitedVolume]:
@@ -401,15 +470,24 @@ def run_setup(directory: Path, setup: str, kinds: Sequence[str], options: argpar
     if not any(cells.values()):
         return 0
     with ExitStack() as stack:
+        stack.enter_context(resident_free_memory(RESIDENT_MIB * MIB))
         disks = mount_disks(stack, directory, nodes, kinds == DISK_RESOURCES)
         settings = {DIRTY_SETTING: str(EARLY_DIRTY_BYTES)} if disks else {}
         settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
         cluster = stack.enter_context(running(directory, setup, settings))
+        twin = None
+        if "cpu" in resources:
+            mount_disks(stack, directory / "twin", nodes, False)
+            twin = stack.enter_context(running(directory / "twin", setup, settings))
+        for one in filter(None, (cluster, twin)):
+            warm_up_logs(one)
         for work in filter(cells.get, cells):
-            cluster.set_up([("FLUSHALL",), *WORKS[work].setup])
+            for one in filter(None, (cluster, twin)):
+                warm_up_work(one, disks, work)
             rate, limits = run_unlimited(cluster, disks, work, options.disk_mb)
             for resource in cells[work]:
-                figures, problems = run_cell(Cell(cluster, disks, work, resource, limits[resource]), rate, options)
+                cell = Cell(cluster, disks, work, resource, limits[resource], twin if resource == "cpu" else None)
+                figures, problems = run_cell(cell, rate, options)
                 print(f"{setup:13}{work:11}{resource:14}{figures}", *problems, sep="\n    FAILED: ", flush=True)
                 failed += bool(problems)
                 if problems and nodes > 1:  # so that the next cell is not blamed for leaders that move back
@@ -424,7 +502,9 @@ def main() -> int:
         parser.add_argument(name, action="append", choices=choices, help="may be repeated; the default is all")
     parser.add_argument("--seconds", type=float, default=5, help="of each run; the default outlasts deadline_ms")
     parser.add_argument("--disk-mb", type=float, default=125, help="the most per second, where bytes are scarce")
-    parser.add_argument("--pairs", type=int, default=2, help="of runs at the peak and under overload, in each cell")
+    parser.add_argument(
+        "--pairs", type=int, default=2, help="of runs at the peak and under overload, where a disk or link is scarce"
+    )
     parser.add_argument("--no-timings", dest="timings", action="store_false", help="for a busy machine")
     options = parser.parse_args()
     if why := volume.unavailable():
