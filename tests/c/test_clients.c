@@ -24,14 +24,21 @@ static const char *key_in(uint32_t group)
     }
 }
 
+/* Stops the log, and lets the worker take all that it can of the client's `n` large writes. */
+static void gather_writes(worker *w, client *c, uint32_t n)
+{
+    w->stopped = true;
+    while (nd_engine_pending_count(w->engine) < (n < GATHERED ? n : GATHERED))
+        ND_ASSERT(client_io(c) || turn_if_called(w, 2000) || client_io(c));
+    listen_only(w, c);
+}
+
 static client write_much(worker *w, uint32_t group, uint32_t n)
 {
     client c = connect_to(w);
     for (uint32_t i = 0; i < n; i++)
         say(&c, "set", key_in(group), large, sizeof large);
-    w->stopped = true;
-    for (int still = 0; still < 20;)
-        still = client_io(&c) + turn_if_called(w, 0) ? 0 : still + 1;
+    gather_writes(w, &c, n);
     return c;
 }
 
@@ -85,9 +92,7 @@ static void who_makes_rows_grow_waits_too(void)
                                      "*4\r\n$8\r\nsetrange\r\n$%zu\r\n%s\r\n$%zu\r\n%s\r\n$1\r\nx\r\n", strlen(key),
                                      key, strlen(at), at);
     }
-    ws[0].stopped = true;
-    for (int still = 0; still < 20;)
-        still = client_io(&c) + turn_if_called(&ws[0], 0) ? 0 : still + 1;
+    gather_writes(&ws[0], &c, LARGE_WRITES);
     ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED);
     ws[0].stopped = false;
     ws[0].more = true;
