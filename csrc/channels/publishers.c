@@ -7,14 +7,17 @@
 
 #define CHECK_BYTES 4096 /* a client is checked whenever it has published this much */
 #define BACKLOG_BYTES_MAX 1048576
-#define LANE_BYTES_MAX 262144 /* less on a slow link, since other clients' commands wait behind the messages */
+/* For each worker or lane, since other clients' commands and replies wait behind the messages. Less on a slow link. */
+#define IN_FLIGHT_BYTES_MAX 262144
+_Static_assert(PUBSUB_ACKNOWLEDGE_BYTES < IN_FLIGHT_BYTES_MAX, "publishers would wait for ever");
 
-/* The ring's overflow queue counts too: other clients' commands and replies wait behind the messages in it. */
+/* Scales the backlog to BACKLOG_BYTES_MAX. */
 static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
 {
     if (!e->rings || worker == e->cfg.self)
         return 0;
-    return e->pubsub->peers[worker].messages.len + nd_ringset_queued_bytes(e->rings, worker + 1);
+    const pubsub_peer *p = &e->pubsub->peers[worker];
+    return (p->messages.len + p->bytes_in_flight) * (BACKLOG_BYTES_MAX / IN_FLIGHT_BYTES_MAX);
 }
 
 /* Scales a lane's backlog to BACKLOG_BYTES_MAX. Forwarded commands are not scaled, or they alone could hold the
@@ -22,7 +25,7 @@ static uint64_t worker_backlog(const nd_engine *e, uint32_t worker)
 static uint64_t lane_backlog(const nd_engine *e, remote *r)
 {
     const uint64_t all = remote_backlog(e, r), commands = e->waits.admission.bytes;
-    const uint64_t most = r->drain.bytes && r->drain.bytes < LANE_BYTES_MAX ? r->drain.bytes : LANE_BYTES_MAX;
+    const uint64_t most = r->drain.bytes && r->drain.bytes < IN_FLIGHT_BYTES_MAX ? r->drain.bytes : IN_FLIGHT_BYTES_MAX;
     return all <= commands ? all : commands + (all - commands) * BACKLOG_BYTES_MAX / most;
 }
 

@@ -1,7 +1,7 @@
 /* pubsub.c: see pubsub.h. Messages between workers (little-endian, unaligned, any number of items in one):
  *
  *   MSG_TOPICS   u64 number of the change, u8 kind, u32 subscribers, u32 those on other nodes, u32 length, name
- *   MSG_HEARD    u64 number of the last change taken in
+ *   MSG_HEARD    u64 number of the last change taken in, or 0; u64 bytes of messages taken since the last MSG_HEARD
  *   MSG_PUBLISH  u64 time (inbox.h; not between nodes), u8 kind (channel or shard channel; between nodes also those of wait_queue.h and remote_changes.h), u32 length, u32 length, name, message
  *
  * and between nodes also PUBSUB_TOPIC, whose message is u8 kind of the name, u32 sender, u32 its subscribers. Kind
@@ -308,6 +308,16 @@ static bool push_to_ring(nd_engine *e, uint32_t worker, uint8_t type, bytes *b)
     return rc >= 0;
 }
 
+static void acknowledge_if_due(nd_engine *e, uint32_t worker)
+{
+    pubsub_peer *p = &e->pubsub->peers[worker];
+    if (!p->to_acknowledge && p->bytes_taken < PUBSUB_ACKNOWLEDGE_BYTES)
+        return;
+    const uint64_t fields[2] = {p->to_acknowledge, p->bytes_taken};
+    if (nd_ringset_push(e->rings, worker + 1, MSG_HEARD, 0, &(nd_arg){(const uint8_t *)fields, sizeof fields}, 1) != 0)
+        p->to_acknowledge = p->bytes_taken = 0;
+}
+
 void pubsub_send_to_worker(nd_engine *e, uint32_t worker)
 {
     pubsub_peer *p = &e->pubsub->peers[worker];
@@ -316,10 +326,10 @@ void pubsub_send_to_worker(nd_engine *e, uint32_t worker)
         p->acknowledged = e->pubsub->announced;
         release_subscribe_replies(e);
     }
-    push_to_ring(e, worker, MSG_PUBLISH, &p->messages);
-    nd_arg number = {(const uint8_t *)&p->to_acknowledge, 8};
-    if (p->to_acknowledge && nd_ringset_push(e->rings, worker + 1, MSG_HEARD, 0, &number, 1) != 0)
-        p->to_acknowledge = 0;
+    const size_t unsent = p->messages.len;
+    if (push_to_ring(e, worker, MSG_PUBLISH, &p->messages))
+        p->bytes_in_flight += unsent - p->messages.len;
+    acknowledge_if_due(e, worker);
 }
 
 /* Reads the message at p[0..n), and returns its size; 0 if it is not whole. */
@@ -380,14 +390,21 @@ bool pubsub_receive_remote(nd_engine *e, uint32_t member, const uint8_t *p, size
 
 bool pubsub_receive_from_worker(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n)
 {
+    pubsub_peer *peer = &e->pubsub->peers[worker];
     if (type == MSG_TOPICS)
         return handle_topic_counts(e, worker, p, n);
-    if (type == MSG_PUBLISH)
+    if (type == MSG_PUBLISH) {
+        peer->bytes_taken += n;
         return collect_messages(e, p, n);
-    if (n != 8)
+    }
+    if (n != 16)
         return false;
-    e->pubsub->peers[worker].acknowledged = get64(p);
-    release_subscribe_replies(e);
+    const uint64_t change = get64(p), taken = get64(p + 8);
+    peer->bytes_in_flight -= taken < peer->bytes_in_flight ? taken : peer->bytes_in_flight;
+    if (change) {
+        peer->acknowledged = change;
+        release_subscribe_replies(e);
+    }
     return true;
 }
 
@@ -395,7 +412,7 @@ bool pubsub_receive_from_worker(nd_engine *e, uint32_t worker, uint8_t type, con
 void pubsub_peer_died(nd_engine *e, uint32_t worker)
 {
     pubsub_peer *p = &e->pubsub->peers[worker];
-    p->changes.len = p->messages.len = p->to_acknowledge = 0;
+    p->changes.len = p->messages.len = p->to_acknowledge = p->bytes_in_flight = p->bytes_taken = 0;
     p->acknowledged = e->pubsub->announced;
     topics_forget_worker(e, worker);
     release_subscribe_replies(e);

@@ -17,7 +17,8 @@
 #include "clients/conn.h"
 #include "engine/remotes.h"
 
-#define PUBSUB_BYTES_MAX 33554432 /* most unsent bytes for one subscriber */
+#define PUBSUB_BYTES_MAX 33554432      /* most unsent bytes for one subscriber */
+#define PUBSUB_ACKNOWLEDGE_BYTES 65536 /* a worker acknowledges another's messages when it has taken this much */
 
 enum { PUBSUB_CHANNEL = 0, PUBSUB_PATTERN = 1, PUBSUB_SHARD = 2, PUBSUB_KINDS = 3, PUBSUB_TOPIC = 10 };
 enum { PUBSUB_MONITOR = 3, PUBSUB_ALL_KINDS = 4 }; /* MONITOR stays within the node (monitor.h) */
@@ -31,10 +32,12 @@ void nd_engine_publish(nd_engine *e, const uint8_t *channel, uint32_t channel_le
 /* cffi:end */
 
 typedef struct topic topic;
-typedef struct pubsub_peer { /* one for each other worker */
-    uint64_t acknowledged;   /* our last subscription change that the worker has acknowledged */
-    uint64_t to_acknowledge; /* the worker's last subscription change, if we have yet to acknowledge it; or 0 */
-    bytes changes, messages; /* outgoing bytes that are not yet in the ring */
+typedef struct pubsub_peer {  /* one for each other worker */
+    uint64_t acknowledged;    /* our last subscription change that the worker has acknowledged */
+    uint64_t to_acknowledge;  /* the worker's last subscription change, if we have yet to acknowledge it; or 0 */
+    uint64_t bytes_in_flight; /* of messages in the ring, or taken by the worker and not yet acknowledged */
+    uint64_t bytes_taken;     /* of the worker's messages, since our last acknowledgement */
+    bytes changes, messages;  /* outgoing bytes that are not yet in the ring */
 } pubsub_peer;
 
 typedef struct pubsub { /* one per worker */

@@ -261,6 +261,30 @@ static void a_publisher_waits_for_another_worker(void)
     end_all(ws, cs, 2);
 }
 
+/* The ring would hold more, but other clients' commands would wait until the worker has delivered all of it. */
+static void few_small_messages_wait_for_another_worker(void)
+{
+    enum { N = 2000, BYTES = 1000 };
+    static const char head[] = "*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1000\r\n";
+    worker ws[WORKERS];
+    start_both(ws);
+    client cs[2] = {connect_to(&ws[0]), connect_to(&ws[1])};
+    lines(&cs[1], "SUBSCRIBE c\r\n");
+    expect(ws, &cs[1], "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
+    for (int i = 0; i < N; i++)
+        say(&cs[0], "publish", "c", value, BYTES);
+    while (!ws[0].engine->waits.queues[WAIT_SUBSCRIBERS].n) {
+        client_io(&cs[0]);
+        turn_if_called(&ws[0], 0);
+        ND_ASSERT(replies(&cs[0]) < 300);
+    }
+    while (cs[1].in_len < N * (strlen(head) + BYTES + 2))
+        if (!client_io(&cs[1]) && !turn_if_called(&ws[1], 0) && !turn_if_called(&ws[0], 0) && !client_io(&cs[0]))
+            ND_ASSERT(somebody_is_called(ws, cs, 2));
+    expect_only(ws, &cs[0], ":1\r\n", N);
+    end_all(ws, cs, 2);
+}
+
 /* Each has begun a command of several large arguments, and together they hold all the memory for clients. */
 static void partly_read_commands_do_not_block_each_other(void)
 {
@@ -334,6 +358,7 @@ int main(void)
     a_worker_that_waits_for_a_cpu_is_not_stuck(false);
     a_worker_that_waits_for_a_cpu_is_not_stuck(true);
     a_publisher_waits_for_another_worker();
+    few_small_messages_wait_for_another_worker();
     partly_read_commands_do_not_block_each_other();
     reads_shrink_while_turns_are_long();
     short_reads_lose_nothing();
