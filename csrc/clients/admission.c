@@ -2,7 +2,9 @@
 #include "clients/admission.h"
 
 #define QUEUE_MS 30         /* the time that admitted work should spend in queues */
-#define JOINED_MS_MAX 70    /* see admission_record_latency */
+#define WINDOW_MS 10000     /* writes must be slow for this long before that counts as latency */
+#define BATCH_PART 2        /* waiting connections resume when this part of the limit has completed, */
+#define BATCH_US_MAX 200000 /* or after this time, since some of the work in flight may be stuck */
 #define HALVING_LAG_MS 100  /* a CPU lag of this much halves the minimum */
 #define SMALL_BYTES 4096    /* a connection without work in flight never waits with a command up to this size */
 #define RESERVE_BYTES 98304 /* nor with a larger one, while this reserve lasts */
@@ -31,6 +33,12 @@ static uint64_t reserve_used(const admission *a)
     return a->reserve_full_at > a->completed ? (a->reserve_full_at - a->completed) / RESERVE_PART : 0;
 }
 
+/* A command may exceed the limit by half of its size, so that the work in flight matches the limit on average. */
+static bool has_room(const admission *a, size_t cost)
+{
+    return a->bytes + (cost < a->limit ? cost : a->limit) / 2 < a->limit;
+}
+
 /* Many small commands could keep the limit reached for ever, so a turn also comes when more has completed than is in
  * flight. With less, each large command that ends would let another in, and an excess would never drain. */
 static bool is_turn_overdue(const admission *a) { return a->completed - a->completed_at_turn >= a->bytes + a->limit; }
@@ -40,7 +48,7 @@ bool admission_request(wait_state *w, conn_waits *who, size_t cost)
     admission *a = &w->admission;
     if (fits_share(w, who, cost) || (is_lone(who) && reserve_used(a) + cost <= reserve_for(a, cost)))
         return true;
-    if (who->has_turn && (a->bytes < a->limit || is_turn_overdue(a)))
+    if (who->has_turn && (has_room(a, cost) || is_turn_overdue(a)))
         return true;
     if (!w->queues[WAIT_ADMISSION].n && !who->ticket)
         a->completed_at_turn = a->completed;
@@ -74,25 +82,38 @@ void admission_release(nd_engine *e, conn *c, slot *s)
     s->cost = 0;
 }
 
-void admission_record_latency(admission *a, uint32_t took_ms, bool was_joined)
+void admission_record_latency(admission *a, uint32_t now_ms, uint32_t took_ms, bool was_joined)
 {
-    /* The estimate rises slowly, since the write may have waited for other workers' clients. A write that others have
-     * joined took as long as their batch: without a bound, the batches and the limit would enlarge each other. */
-    const bool may_rise = !was_joined || a->latency_ms < JOINED_MS_MAX;
-    const uint32_t most_ms = may_rise ? a->latency_ms * 5 / 4 + 1 : a->latency_ms;
-    a->latency_ms = took_ms < most_ms ? took_ms : most_ms;
+    /* A write that others have joined took as long as their batch. If it could raise the estimate, the batches and the
+     * limit would enlarge each other. */
+    if (!was_joined && now_ms - a->window_began_ms >= WINDOW_MS) {
+        a->latency_ms = a->window_min_ms;
+        a->window_min_ms = took_ms;
+        a->window_began_ms = now_ms;
+    }
+    a->window_min_ms = took_ms < a->window_min_ms ? took_ms : a->window_min_ms;
+    a->latency_ms = took_ms < a->latency_ms ? took_ms : a->latency_ms;
 }
 
 void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes)
 {
     admission *a = &e->waits.admission;
-    if (s->is_alone)
-        admission_record_latency(a, (uint32_t)(e->now_us / 1000) - s->start_ms, a->bytes > s->cost + SMALL_BYTES);
+    if (s->is_alone) {
+        const uint32_t now_ms = (uint32_t)(e->now_us / 1000);
+        admission_record_latency(a, now_ms, now_ms - s->start_ms, a->bytes > s->cost + SMALL_BYTES);
+    }
     if (!s->write)
         c->reply_bytes = (uint32_t)((7ull * c->reply_bytes + reply_bytes) / 8);
     a->completed += s->cost;
     c->wait.has_turn &= c->resuming;
     admission_release(e, c, s);
+}
+
+bool admission_is_batch_due(const admission *a, uint64_t now_us)
+{
+    const uint64_t batch = a->limit / BATCH_PART;
+    return a->bytes <= a->limit - batch || a->completed - a->completed_at_batch >= batch ||
+           now_us - a->batch_us >= BATCH_US_MAX;
 }
 
 void admission_resume_waiting(nd_engine *e)
@@ -101,8 +122,10 @@ void admission_resume_waiting(nd_engine *e)
     drain_rate_update(&a->drain, e->now_us, a->bytes, a->completed, a->latency_ms);
     uint64_t room = a->bytes < a->limit ? a->limit - a->bytes : is_turn_overdue(a);
     const conn_queue *queue = &e->waits.queues[WAIT_ADMISSION];
-    if (__builtin_expect(!queue->n, 1) || !(room || a->eased))
+    if (__builtin_expect(!queue->n, 1) || !(room || a->eased) || !admission_is_batch_due(a, e->now_us))
         return;
+    a->completed_at_batch = a->completed;
+    a->batch_us = e->now_us;
     a->contenders = a->active + queue->n;
     for (conn_waits *who = queue->first, *next; who; who = next) {
         next = who->next[WAIT_ADMISSION];

@@ -6,8 +6,8 @@
  * leaves room for bursts, and shrinks where it would take long to drain (engine/drain_rate.h).
  *
  * A connection may always use an equal share of the limit, and send one small command. Beyond that, connections take
- * turns as room appears. A round of turns can take seconds, so a part of the throughput is reserved for commands of
- * medium size from connections with nothing in flight.
+ * turns as room appears, in batches. A round of turns can take seconds, so a part of the throughput is reserved for
+ * commands of medium size from connections with nothing in flight.
  *
  * A command that waits here has no deadline. So when admitted work stalls, the limit is lifted for a while: the waiting
  * commands then either run or get their errors, within the limits on memory (backpressure.h). While a worker
@@ -37,7 +37,9 @@ void admission_charge(nd_engine *e, conn *c);
 void admission_release(nd_engine *e, conn *c, slot *s);                      /* the unanswered slot no longer counts */
 void admission_complete(nd_engine *e, conn *c, slot *s, size_t reply_bytes); /* the same, because its reply has come */
 /* Takes the time of a write that was admitted while nothing else was in flight. */
-void admission_record_latency(admission *a, uint32_t took_ms, bool was_joined);
+void admission_record_latency(admission *a, uint32_t now_ms, uint32_t took_ms, bool was_joined);
+/* Whether the waiting connections may resume. They do so together, so that they share appends and packets. */
+bool admission_is_batch_due(const admission *a, uint64_t now_us);
 void admission_lift_limit(nd_engine *e);
 void admission_resume_waiting(nd_engine *e); /* call at the end of each turn */
 void admission_update_limit(nd_engine *e);   /* call at the start, and about every 100 ms */

@@ -37,13 +37,15 @@ typedef struct conn_queue { /* oldest first */
 typedef struct admission {
     uint64_t bytes, limit; /* the cost of the work in flight, and its limit */
     uint64_t measured;     /* the part of the limit that follows the rate of completions */
-    uint64_t completed;    /* the cost of all completed work, of which the next two are earlier values */
-    uint64_t completed_at_tick, completed_at_turn;
-    uint64_t tick_us, tickets;
+    uint64_t completed;    /* the cost of all completed work, of which the next three are earlier values */
+    uint64_t completed_at_tick, completed_at_turn, completed_at_batch;
+    uint64_t tick_us, batch_us, tickets;
     drain_rate drain;
     uint64_t reserve_full_at; /* the value of `completed` at which the reserve for lone commands is full again */
     uint64_t lifted_until_us; /* the limit does not apply until then */
     uint32_t latency_ms;      /* how long a write takes that waits for no other */
+    uint32_t window_began_ms; /* `latency_ms` is the minimum since the window before this one began */
+    uint32_t window_min_ms;   /* the minimum in this window */
     uint32_t active;          /* connections with work in flight */
     uint32_t contenders;      /* connections that were active or waiting when some were last resumed */
     bool eased;               /* work has completed since they were last checked */

@@ -77,15 +77,47 @@ static void an_excess_of_large_commands_drains(void)
     ND_ASSERT(w.admission.bytes == 90000);
 }
 
+static void large_commands_match_the_limit_on_average(void)
+{
+    wait_state w = {.admission = {.limit = 25000, .contenders = 27}};
+    conn_waits busy = {0}, next = {.ticket = 1, .has_turn = true}, huge = next;
+    wait_add_admitted(&w, &busy, 9000);
+    ND_ASSERT(admission_request(&w, &next, 18000) && admission_request(&w, &huge, 1000000));
+    wait_add_admitted(&w, &busy, 9000);
+    ND_ASSERT(!admission_request(&w, &next, 18000));
+}
+
 static void long_batches_do_not_count_as_latency(void)
 {
     admission a = {0};
-    for (int rounds = 0; rounds < 50; rounds++)
-        admission_record_latency(&a, 100 + 2 * a.latency_ms, true);
-    ND_ASSERT(a.latency_ms >= 70 && a.latency_ms < 100);
-    for (int writes = 0; writes < 10; writes++)
-        admission_record_latency(&a, 300, false);
+    for (uint32_t now_ms = 0; now_ms < 100000; now_ms += 500)
+        admission_record_latency(&a, now_ms, 100 + 2 * a.latency_ms, true);
+    ND_ASSERT(a.latency_ms == 0);
+}
+
+static void only_a_lasting_delay_counts_as_latency(void)
+{
+    admission a = {0};
+    uint32_t now_ms = UINT32_MAX - 50000;
+    for (int writes = 0; writes < 1000; writes++) /* other workers keep the disk busy for 6 s at a time */
+        admission_record_latency(&a, now_ms += 300, writes % 21 ? 300 : 2, false);
+    ND_ASSERT(a.latency_ms == 2);
+    for (int writes = 0; writes < 70; writes++)
+        admission_record_latency(&a, now_ms += 300, 300, false);
     ND_ASSERT(a.latency_ms == 300);
+    admission_record_latency(&a, now_ms, 5, true);
+    ND_ASSERT(a.latency_ms == 5);
+}
+
+static void waiting_connections_resume_in_batches(void)
+{
+    admission a = {.limit = 100000, .bytes = 99000, .completed = 1000};
+    ND_ASSERT(!admission_is_batch_due(&a, 1000));
+    ND_ASSERT(admission_is_batch_due(&a, 200000)); /* the rest may be stuck */
+    a.completed = 50000;                           /* and small commands have taken the room */
+    ND_ASSERT(admission_is_batch_due(&a, 1000));
+    a = (admission){.limit = 100000, .bytes = 50000};
+    ND_ASSERT(admission_is_batch_due(&a, 1000));
 }
 
 #define MIB 1048576
@@ -155,7 +187,10 @@ int main(void)
     a_turn_without_room_keeps_the_place();
     a_lone_command_of_medium_size_passes_the_queue();
     an_excess_of_large_commands_drains();
+    large_commands_match_the_limit_on_average();
     long_batches_do_not_count_as_latency();
+    only_a_lasting_delay_counts_as_latency();
+    waiting_connections_resume_in_batches();
     the_minimum_follows_the_speed_of_the_disk();
     a_distant_disk_keeps_its_throughput();
     a_queue_that_others_drain_late_is_no_fixed_delay();
