@@ -15,13 +15,15 @@
 #define TURN_US 20000
 #define GROWTH_MAX 1023
 #define LEASE_MS 500
+#define PACED_LEASE_MS 3000 /* if commits overlapped, an append would wait behind a write of each */
 #define RECHECK_NS 20000000
 #define HAND_OVER_US 200           /* lets the woken thread take the turn, before this one asks again */
 #define PACED_RECENT_MS 1000       /* pacing is costly, so it ends sooner than turns do */
 #define PACED_US_MAX 2000000       /* a commit cannot be hurried once it has begun */
+#define LARGE_PAGES_MAX 6000       /* a commit up to this size may take longer while the debt is low */
 #define PACED_PAGE_NS 1000000      /* assumed until it is measured */
 #define PACED_SLOWDOWN_MAX 12      /* beyond this, the disk empties a queue quickly, or its syncs are costly */
-#define COMMIT_US_MAX 150000       /* at full speed; only a disk far slower than a cloud volume needs this limit */
+#define COMMIT_US_MAX 150000       /* at full speed */
 #define PACED_COMMIT_US_MAX 300000 /* about half of this goes to the appends in between */
 #define COMMIT_PAGES_MIN 24
 #define DEBT_FREE_PERCENT 50
@@ -66,13 +68,13 @@ static bool takes_turns(const nd_background_job *job)
     return node != NULL && !job->urgent && node->append_us >= SLOW_APPEND_US && ms_since(node->appended_ms) < RECENT_MS;
 }
 
-static uint32_t take_lease(_Atomic uint32_t *lease, const nd_background_job *job,
+static uint32_t take_lease(_Atomic uint32_t *lease, uint32_t lease_ms, const nd_background_job *job,
                            bool (*is_needed)(const nd_background_job *))
 {
     while (is_needed(job)) {
         uint32_t held = *lease;
         const uint32_t turn = now_ms();
-        if (held != 0 && turn - held < LEASE_MS)
+        if (held != 0 && turn - held < lease_ms)
             syscall(SYS_futex, lease, FUTEX_WAIT, held, &(struct timespec){0, RECHECK_NS}, NULL, 0);
         else if (atomic_compare_exchange_strong(lease, &held, turn))
             return turn;
@@ -88,7 +90,7 @@ static void release_lease(_Atomic uint32_t *lease, uint32_t turn)
 
 uint32_t nd_background_begin_job_turn(const nd_background_job *job)
 {
-    return node == NULL ? 0 : take_lease(&node->turn, job, takes_turns);
+    return node == NULL ? 0 : take_lease(&node->turn, LEASE_MS, job, takes_turns);
 }
 
 uint32_t nd_background_begin_turn(void) { return nd_background_begin_job_turn(&(nd_background_job){0}); }
@@ -144,17 +146,29 @@ static int64_t burst_percent(const nd_background_job *job)
     return percent > BURST_PERCENT_MIN ? percent : BURST_PERCENT_MIN;
 }
 
-bool nd_background_wants_pacing(const nd_background_job *job)
+static bool may_pace(const nd_background_job *job)
 {
-    return takes_turns(job) && ms_since(node->appended_ms) < PACED_RECENT_MS && job->excess_burst_us > 0 &&
-           job->debt_percent < 100;
+    return takes_turns(job) && ms_since(node->appended_ms) < PACED_RECENT_MS && job->debt_percent < 100;
+}
+
+/* Whether a burst of this size might hold up the log for long, although the job is in no hurry. A burst is never slower
+ * than a paced commit, so the limits of both kinds show what is safe. */
+static bool must_avoid_burst(const nd_background_job *job, uint64_t pages)
+{
+    return pages <= LARGE_PAGES_MAX && !nd_background_commit_has_room(job, false, pages) &&
+           !nd_background_commit_has_room(job, true, pages);
+}
+
+bool nd_background_wants_pacing(const nd_background_job *job, uint64_t pages)
+{
+    return may_pace(job) && (job->excess_burst_us > 0 || must_avoid_burst(job, pages));
 }
 
 uint32_t nd_background_begin_paced_turn(nd_background_job *job, uint64_t pages)
 {
     const uint64_t page_ns = job->paced_page_ns ? job->paced_page_ns : PACED_PAGE_NS;
-    if (pages * page_ns / 1000 <= PACED_US_MAX || page_ns < 2 * job->burst_page_ns)
-        return node == NULL ? 0 : take_lease(&node->paced_turn, job, nd_background_wants_pacing);
+    if (pages * page_ns / 1000 <= PACED_US_MAX || page_ns < 2 * job->burst_page_ns || must_avoid_burst(job, pages))
+        return node == NULL ? 0 : take_lease(&node->paced_turn, PACED_LEASE_MS, job, may_pace);
     if (job->paced_page_ns > PACED_PAGE_NS) /* one stall of the disk must not end pacing for ever */
         job->paced_page_ns -= job->paced_page_ns / 64;
     return 0;

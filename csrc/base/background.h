@@ -7,7 +7,7 @@
  *
  * A commit of scattered pages fills the disk's queue however small it is. So a checkpoint's commits are paced: they keep one
  * write in flight, and take turns only with each other. The more a job owes, the more of its time goes to bursts, which are
- * commits at full speed in ordinary turns.
+ * commits at full speed in ordinary turns. While it owes little, a large commit that cannot be divided is always paced.
  */
 #ifndef ND_BACKGROUND_H
 #define ND_BACKGROUND_H
@@ -51,7 +51,8 @@ void nd_background_restart_commits(nd_background_job *job);
 
 #define ND_BACKGROUND_PACED_PAGES 256 /* the size of a paced commit, unless it cannot be divided */
 
-bool nd_background_wants_pacing(const nd_background_job *job); /* for the job's next commit */
+/* Decides for the job's next commit, which cannot be smaller than so many pages. */
+bool nd_background_wants_pacing(const nd_background_job *job, uint64_t pages);
 /* Waits for the turn of a paced commit. Returns 0 if the commit must be a burst after all: it would take too long, and much
  * longer than a burst, or the job has become urgent. */
 uint32_t nd_background_begin_paced_turn(nd_background_job *job, uint64_t pages);

@@ -369,7 +369,7 @@ static int write_rows_in_batches(nd_ckpt *c, nd_job *job, part_fn fn, bool mergi
     int rc = 0;
     for (part p = {.job = job}; rc == 0 && p.row < job->rows.count; p.row = p.row_end) {
         uint64_t leaves = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
-        c->paces = nd_background_wants_pacing(&c->turns);
+        c->paces = nd_background_wants_pacing(&c->turns, 0);
         do {
             bytes += sizeof(nd_rec) + c->sorted[p.row_end].rec->klen + c->sorted[p.row_end].rec->vlen;
             p.row_end++;
@@ -408,14 +408,22 @@ static int write_staged_job(nd_ckpt *c, uint32_t number)
     return rc < 0 ? rc : run_merge_txn(c, estimate_txn_bytes(c, 0, 0), finish_staged_merge, &whole);
 }
 
+static bool job_needs_pacing(const nd_ckpt *c, uint32_t number)
+{
+    const nd_job *job = &c->jobs[number];
+    return nd_background_wants_pacing(&c->turns,
+                                      number < c->job_count ? written_pages(c, job->leaves, job->rows.bytes) : 0);
+}
+
 /* Writes as many jobs from `first` on as fit in one transaction. Returns the index after the last. */
 static uint32_t write_small_jobs(nd_ckpt *c, uint32_t first, int *rc)
 {
     part p = {.first = first, .end = first};
     uint64_t rows = 0, leaves = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
-    c->paces = nd_background_wants_pacing(&c->turns);
+    c->paces = job_needs_pacing(c, first);
     while (p.end < c->job_count && !c->jobs[p.end].stage &&
-           (p.end == first || txn_has_room(c, rows, leaves, bytes, disk_bytes))) {
+           (p.end == first ||
+            (txn_has_room(c, rows, leaves, bytes, disk_bytes) && (c->paces || !job_needs_pacing(c, p.end))))) {
         leaves += c->jobs[p.end].leaves;
         rows += c->jobs[p.end].rows.count + 1;
         bytes += c->jobs[p.end++].rows.bytes;

@@ -49,7 +49,7 @@ static uint64_t burst_share(uint32_t debt_percent, uint64_t pages, uint64_t burs
     nd_background_job job = {.debt_percent = debt_percent};
     uint64_t us[2] = {0};
     for (int i = 0; i < 20000; i++) {
-        const uint32_t turn = nd_background_begin_paced_turn(&job, pages);
+        const uint32_t turn = nd_background_wants_pacing(&job, pages) ? nd_background_begin_paced_turn(&job, pages) : 0;
         const uint64_t took_us = pages * (turn ? 1000 : burst_page_us);
         nd_background_record_commit(&job, turn != 0, pages, took_us);
         nd_background_end_paced_turn(turn);
@@ -82,6 +82,41 @@ static void no_commit_is_long_on_a_slow_disk(void)
     ND_ASSERT(largest_commit(&job, false, 900000) == 24);
     job.debt_percent = 60;
     ND_ASSERT(nd_background_commit_has_room(&job, false, 10000));
+}
+
+/* The disk was fast before, so the job is far behind with its bursts. */
+static void a_hot_vshard_is_paced_while_the_debt_is_low(void)
+{
+    nd_background_job job = {.burst_page_ns = 5000, .paced_page_ns = 18000000, .excess_burst_us = -1000000};
+    ND_ASSERT(!nd_background_wants_pacing(&job, 10) && nd_background_wants_pacing(&job, 700));
+    const uint32_t turn = nd_background_begin_paced_turn(&job, 700);
+    ND_ASSERT(turn != 0);
+    nd_background_end_paced_turn(turn);
+    job.debt_percent = 60;
+    ND_ASSERT(!nd_background_wants_pacing(&job, 700));
+    job.debt_percent = 0;
+    nd_background_record_commit(&job, true, 700, 70000); /* the disk is fast again */
+    ND_ASSERT(!nd_background_wants_pacing(&job, 700));
+}
+
+static void *take_paced_turn(void *job) { return (void *)(uintptr_t)nd_background_begin_paced_turn(job, 100); }
+
+static void slow_paced_commits_do_not_overlap(void)
+{
+    nd_background_job job = {.excess_burst_us = 1};
+    pthread_t thread;
+    void *second;
+    const uint32_t first = nd_background_begin_paced_turn(&job, 100);
+    nd_clock_set(nd_clock_us() + 2000000);
+    appends_take(1000);
+    ND_ASSERT(first != 0 && pthread_create(&thread, NULL, take_paced_turn, &job) == 0);
+    struct timespec until;
+    clock_gettime(CLOCK_REALTIME, &until);
+    until.tv_sec++;
+    ND_ASSERT(pthread_timedjoin_np(thread, &second, &until) != 0);
+    nd_background_end_paced_turn(first);
+    ND_ASSERT(pthread_join(thread, &second) == 0 && second);
+    nd_background_end_paced_turn((uint32_t)(uintptr_t)second);
 }
 
 static void zeros_keep_step_with_appends(uint64_t size, uint64_t next_size, uint64_t append)
@@ -120,19 +155,21 @@ int main(void)
     ND_ASSERT(settled_turn_us(50000, 5) > 90000);                                    /* a costly sync */
 
     no_commit_is_long_on_a_slow_disk();
+    a_hot_vshard_is_paced_while_the_debt_is_low();
+    slow_paced_commits_do_not_overlap();
 
     ND_ASSERT(burst_share(0, 256, 333) == 1);
     for (uint32_t debt = 60; debt <= 100; debt += 10)
         ND_ASSERT(burst_share(debt, 256, 333) == 2 * (debt - 50));
     ND_ASSERT(burst_share(0, 256, 10) >= 94);    /* the disk empties a queue quickly */
-    ND_ASSERT(burst_share(0, 5000, 333) == 100); /* a paced commit would take too long */
-    ND_ASSERT(burst_share(0, 5000, 600) < 100);  /* but so would a burst */
+    ND_ASSERT(burst_share(0, 7000, 333) == 100); /* a paced commit would take too long */
+    ND_ASSERT(burst_share(0, 7000, 600) < 100);  /* but so would a burst */
 
     ND_ASSERT(nd_background_begin_turn() != 0); /* its holder dies */
     ND_ASSERT(pthread_create(&threads[0], NULL, take_turns, &job) == 0);
     job.urgent = true;
     pthread_join(threads[0], NULL);
-    nd_clock_set(2000000);
+    nd_clock_set(nd_clock_us() + 1000000);
     ND_ASSERT(nd_background_begin_turn() != 0);
     nd_clock_set(60000000); /* no client writes any more */
     ND_ASSERT(nd_background_begin_turn() == 0);
