@@ -55,6 +55,11 @@ class WorkerMemoryBudget(NamedTuple):
         guaranteed = max(self.clients // GUARANTEED_PART, CLIENTS_BYTES_MIN)
         return min(pooled_limit(self.clients, guaranteed, used, worker), max(self.clients, self.process // 4))
 
+    def resident_limit(self, rows_limit: int, clients_limit: int, sidecar_bytes: int) -> int:
+        """Returns all the memory that a worker may hold at present. sidecar_bytes: what sidecars use, per worker."""
+        buffers = clients_limit + 2 * self.gather + 2 * self.transaction
+        return WORKER_BYTES + rows_limit + buffers + max(0, self.spare - sidecar_bytes)
+
     @property
     def sidecar_data_max(self) -> int:
         """The most data that one sidecar may hold, however little the others do."""

@@ -80,6 +80,13 @@ def test_neither_a_setting_nor_the_limit_per_process_is_exceeded_by_borrowing() 
     assert limited.clients_limit([GIB, 0, 0, 0], 0) == limited.clients
 
 
+def test_the_workers_and_their_sidecars_together_stay_within_the_node() -> None:
+    share = compute_worker_limits(640 * MIB, None, 1, StoreSection())
+    for sidecar_bytes in (0, share.spare, share.sidecars):
+        rows, clients = share.rows_limit([0], 0, sidecar_bytes), share.clients_limit([0], 0)
+        assert share.resident_limit(rows, clients, sidecar_bytes) + sidecar_bytes + node_overhead_bytes(1) == 640 * MIB
+
+
 def test_rings_grow_no_faster_than_the_workers() -> None:
     assert [ring_bytes(RingSection(), workers) >> 10 for workers in (1, 5, 15, 64)] == [1024, 1024, 128, 32]
     assert ring_bytes(RingSection(bytes=MIB), 64) == MIB

@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from nodedb_node.host.budget import WorkerMemoryBudget
 from nodedb_node.host.ledger import CLIENTS, ROWS, Ledger
+from nodedb_node.host.resident import own_anonymous_bytes
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
+from workers.shard.reclaim import HeapLimiter
 from workers.sidecar.memory import SidecarMemory
 
 STEP_ROWS = 2_000  # per turn of the event loop
@@ -29,13 +31,17 @@ class MemoryLimits:
     def __post_init__(self) -> None:
         self.rows_limit, self._compact_after_s = self.budget.rows, 0.0
         self._evicting = self._compacting = False
+        self._heap = HeapLimiter(self.store.trim_heap, own_anonymous_bytes)
 
     def update(self) -> None:
         """Publishes this worker's use of memory and sets its limits. The worker calls it on each tick."""
         rows, clients, worker = self.ledger[ROWS], self.ledger[CLIENTS], self.worker
         rows[worker], clients[worker] = self._held_bytes(), self.engine.client_memory()
-        self.engine.limit_client_memory(self.budget.clients_limit(clients.tolist(), worker))
-        limit = self.budget.rows_limit(rows.tolist(), worker, self.sidecars.enforce_budget())
+        clients_limit = self.budget.clients_limit(clients.tolist(), worker)
+        self.engine.limit_client_memory(clients_limit)
+        sidecar_bytes = self.sidecars.enforce_budget()
+        limit = self.budget.rows_limit(rows.tolist(), worker, sidecar_bytes)
+        self._heap.trim_if_due(self.budget.resident_limit(limit, clients_limit, sidecar_bytes // len(rows)))
         has_fallen, self.rows_limit = limit < self.rows_limit, limit
         self.store.set_memory_limit(limit)
         if has_fallen and not self._evicting:

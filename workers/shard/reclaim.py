@@ -1,15 +1,19 @@
 """Decides when a worker releases the memory and disk space of deleted rows. Pure.
 
 Neither comes back by itself: malloc keeps the holes in its heap, and LMDB keeps the free pages of its file, which also
-stay mapped. Returning them costs time and makes the next growth slower, so it happens only after a large drop.
+stay mapped. Returning them costs time and makes the next growth slower, so it happens only after a large drop, or
+when the worker's memory nears its limit.
 """
 
+from collections.abc import Callable
 from typing import Protocol
 
 MEMORY_DROP_BYTES = 32 << 20
 DATA_DROP_BYTES = 32 << 20
 DATA_DROP_SHARE = 4  # the data must also have shrunk by a quarter of its peak
 SETTLE_US = 1_000_000  # the data must have stopped shrinking for this long
+HEADROOM_PART = 8  # of the limit; the process goes on growing until it is measured again
+REGROWTH_BYTES = 16 << 20  # a process near its limit must grow this much between two trims
 
 
 class ReclaimableStore(Protocol):
@@ -26,6 +30,25 @@ class Checkpoints(Protocol):
 
     @property
     def running(self) -> bool: ...
+
+
+class HeapLimiter:
+    """Trims the heap before the process exceeds its limit.
+
+    The limits on rows and buffers count only what is allocated. Buffers that come and go touch one hole of the heap
+    after the other, and each then stays resident.
+    """
+
+    def __init__(self, trim_heap: Callable[[], None], resident_bytes: Callable[[], int]) -> None:
+        self._trim_heap, self._resident_bytes = trim_heap, resident_bytes
+        self._lowest = resident_bytes()  # since the last trim
+
+    def trim_if_due(self, limit: int) -> None:
+        resident = self._resident_bytes()
+        self._lowest = min(self._lowest, resident)
+        if resident > max(limit - limit // HEADROOM_PART, self._lowest + REGROWTH_BYTES):
+            self._trim_heap()
+            self._lowest = self._resident_bytes()
 
 
 class Reclaimer:

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 
 from nodedb_node import log
 from nodedb_node.config import MIB
+from nodedb_node.host import resident
 from nodedb_node.host.budget import WorkerMemoryBudget
 from nodedb_node.host.ledger import DATA, SIDECARS, Ledger
 from workers.sidecar.link import Refused
 
 DATA_BYTES_MIN = 4 * MIB  # a sidecar that could hold less is not worth starting
 OVERHEAD = 1.5  # memory per byte of data: queries need room to work
-PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 ADVICE = "give the node more memory, or start it with fewer workers"
 
 
@@ -31,7 +31,7 @@ class TrackedProcess:
 
     kind: str
     pid: int
-    statm: int  # an open /proc/PID/statm, which never refers to a later process with the same pid
+    statm: int  # from resident.open_statm
     base_bytes: int
     on_kill: Callable[[str], None]
 
@@ -63,9 +63,7 @@ class SidecarMemory:
     def add_sidecar(self, kind: str, pid: int, base_bytes: int, on_kill: Callable[[str], None]) -> None:
         """Counts a child process until it is reaped. on_kill receives an error for clients before it is killed."""
         try:
-            self._tenants.append(
-                TrackedProcess(kind, pid, os.open(f"/proc/{pid}/statm", os.O_RDONLY), base_bytes, on_kill)
-            )
+            self._tenants.append(TrackedProcess(kind, pid, resident.open_statm(pid), base_bytes, on_kill))
         except OSError as error:
             log.warning(f"the memory of the {kind} process cannot be measured", error=error)
 
@@ -96,12 +94,12 @@ class SidecarMemory:
         sizes = {tenant.kind: 0 for tenant in self._tenants}
         for tenant in [*self._tenants]:
             try:
-                _, resident, shared, *_ = map(int, os.pread(tenant.statm, 256, 0).split())
+                size = resident.anonymous_bytes(tenant.statm)
             except ProcessLookupError:
                 os.close(tenant.statm)
                 self._tenants.remove(tenant)
             else:
-                sizes[tenant.kind] += max(tenant.base_bytes, (resident - shared) * PAGE_BYTES)
+                sizes[tenant.kind] += max(tenant.base_bytes, size)
         for kind, size in sizes.items():
             self._ledger[kind][self._worker] = size
             if not size:
