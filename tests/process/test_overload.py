@@ -13,8 +13,9 @@ import pytest
 
 from tests.process.node import BUSY_MACHINE
 from tests.seeds import run_seed
+from tools.drilling.limited_cluster import running
 from tools.drilling.loads import WORKS
-from tools.drilling.overload import measure, running
+from tools.drilling.measurement import measure
 from tools.support.delays import InjectedDelays
 from tools.support.wire import Connection, ErrorReply
 

@@ -1,6 +1,6 @@
 """Offers nodes ten times the work that they can take, with default deadlines and without key families. Needs root.
 
-    tools/drill overload                        every cell, in about 45 minutes
+    tools/drill overload                        every cell, in about 40 minutes
     tools/drill overload --setup three-nodes --work large --work scripts --scarce link
 
 A cell is a setup, a kind of work and a scarce resource that the work needs. A disk or link is limited so far that
@@ -31,43 +31,45 @@ import asyncio
 import itertools
 import math
 import os
-import re
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Coroutine, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from statistics import mean
 
-import msgspec
-
-from nodedb_node.admin.activity import TopReport
 from nodedb_node.config import WalSection
 from nodedb_node.errors import StartError
-from tools.bench.proc import process_cpu_seconds, process_tree
 from tools.drilling.drill import isolate_network
-from tools.drilling.loads import WORKS, Command, Load, Tally, use_lightly
-from tools.support import live, volume
-from tools.support.cluster import MIB, LocalCluster
-from tools.support.node import HOST, Failed, Node, wait_for
-from tools.support.ports import free_ports
+from tools.drilling.limited_cluster import (
+    PATIENCE_S,
+    SETUPS,
+    LimitedCluster,
+    mount_disks,
+    running,
+)
+from tools.drilling.loads import WORKS
+from tools.drilling.measurement import TRIAL_S, Outcome, measure, measure_and_diagnose
+from tools.drilling.scarcity import (
+    DISK_RESOURCES,
+    OTHER_RESOURCES,
+    RESOURCES,
+    describe_limit,
+    link_bytes,
+    one_core,
+    scarce,
+)
+from tools.support import volume
+from tools.support.cluster import MIB
+from tools.support.node import Failed, wait_for
 from tools.support.resident import resident_free_memory
-from tools.support.wire import Connection, ErrorReply
 
-SETUPS = {"one-worker": (1, 1), "four-workers": (1, 4), "three-nodes": (3, 1)}  # (nodes, workers of each)
-DISK_RESOURCES, OTHER_RESOURCES = ("disk-bytes", "disk-requests"), ("link", "cpu")
-RESOURCES = DISK_RESOURCES + OTHER_RESOURCES
-SETTINGS = {"NODEDB_KEYS_BUILT_IN_FAMILIES": "off", "NODEDB_STORE_MEMORY_BYTES_MAX": "auto"}
 DIRTY_SETTING, EARLY_DIRTY_BYTES = "NODEDB_STORE_DIRTY_BYTES_MAX", MIB
-NODE_MIB, WORKER_MIB = 128, 512
 NEW_SEGMENTS = 5  # a log reuses its files after it has written this many
 RESIDENT_MIB = 4096  # about the most that the nodes and their data take
 SCARCE_PART = 0.25  # of the unlimited use, but within the next bounds
@@ -77,176 +79,10 @@ LIMITS_MIN = {"disk-bytes": DISK_BYTES_MIN, "disk-requests": REQUESTS_MIN, "link
 SCARCE_RATE = 0.5  # that limit is halved while the work keeps this part of its throughput,
 SCARCE_USE = 0.9  # or uses less than this part of the limit
 HALVINGS_MAX = {"disk-bytes": 4, "disk-requests": 2, "link": 3, "cpu": 0}
-TRIAL_S, SHARED_S, SAMPLE_S, IDLE_S, PATIENCE_S = 1.0, 3.0, 0.2, 10.0, 120.0
-SETTLING_PART = 0.2  # of a run; its rate is taken afterwards, when the queues have filled
-IDLE_CORES, IDLE_BYTES = 0.2, 500_000  # the most that an idle node uses, and writes in a second
+SHARED_S = 3.0
 THROUGHPUT_MIN, P99_S_MAX = 0.8, 0.5
 DISK_NAMES = {"disk_latency", "checkpoint"}
 BOTTLENECKS = {"disk-bytes": DISK_NAMES, "disk-requests": DISK_NAMES, "link": {"replicas"}, "cpu": {"cpu"}}
-
-
-class LimitedCluster(LocalCluster):
-    """Its nodes see a container's memory limit, which nothing enforces."""
-
-    @property
-    def limit_mib(self) -> int:
-        return NODE_MIB + WORKER_MIB * self.workers
-
-    def node(self, number: int) -> Node:
-        node = super().node(number)
-        limit = f"mount -t tmpfs none /sys/fs/cgroup && echo {self.limit_mib * MIB} >/sys/fs/cgroup/memory.max"
-        node.wrapper = ["unshare", "--mount", "sh", "-c", f'{limit} && exec "$@"', "sh", *node.wrapper]
-        return node
-
-    def terms(self) -> int:
-        return max(sum(replica.term for replica in self.document(node).replicas) for node in self.numbers)
-
-    def bottleneck(self, node: int, seconds: float) -> str:
-        """Returns what `nodedb-node top` names after watching for this long."""
-        with Connection(self.port(node), PATIENCE_S) as link:
-            reply = link.call("LATENCY", "TOP", int(min(seconds, 20) * 1000))
-        if not isinstance(reply, bytes):
-            raise Failed(f"LATENCY TOP got {reply!r}")
-        return msgspec.json.decode(reply, type=TopReport).limited_by.name
-
-    def lane_bytes(self) -> int:
-        return sum(lane.bytes_out for node in self.numbers for lane in self.document(node).lanes)
-
-    def wait_until_idle(self) -> set[str]:
-        """Discards the commands that closed connections have left in their sockets, and waits for the admitted ones.
-        Returns the bottlenecks that the nodes still name after IDLE_S."""
-        for node in self.numbers:
-            with Connection(self.port(node), PATIENCE_S) as link:
-                link.call("CLIENT", "KILL", "LADDR", f"{HOST}:{self.port(node)}")
-        until_s = time.monotonic() + IDLE_S
-        with ThreadPoolExecutor(len(self.numbers)) as pool:
-            while True:
-                before = self.applied()
-                names = set(pool.map(partial(self.bottleneck, seconds=SAMPLE_S), self.numbers)) - {"none"}
-                if (not names and self.applied() == before) or time.monotonic() > until_s:
-                    return names
-
-    def wait_for_background_work(self, disks: Sequence[volume.LimitedVolume]) -> None:
-        """Waits for the checkpoints, and for the removal of deleted rows."""
-        wait_for(partial(self._is_at_rest, disks), "the end of the background work", PATIENCE_S)
-
-    def cpu_seconds(self) -> float:
-        return sum(process_cpu_seconds(pid) for node in self.numbers for pid in process_tree(self.pid(node)))
-
-    def _is_at_rest(self, disks: Sequence[volume.LimitedVolume]) -> bool:
-        def use() -> tuple[float, int]:
-            return self.cpu_seconds(), sum(disk.traffic().written_bytes for disk in disks)
-
-        before = use()
-        time.sleep(SAMPLE_S)
-        cores, written = ((now - then) / SAMPLE_S / len(self.numbers) for now, then in zip(use(), before, strict=True))
-        return cores <= IDLE_CORES and written <= IDLE_BYTES
-
-    def applied(self) -> list[int]:
-        return [replica.applied for node in self.numbers for replica in self.document(node).replicas]
-
-    def set_up(self, commands: Sequence[Command]) -> None:
-        """Runs the commands. One that times out, as it may while a sidecar starts, is repeated."""
-
-        def has_run(command: Command) -> bool:
-            reply = link.call(*command)
-            if isinstance(reply, ErrorReply) and reply.kind not in ("DEADLINE", "TRYAGAIN", "UNKNOWN"):
-                if "already exists" not in str(reply):
-                    raise Failed(f"{command[0]!s} got {reply}")
-                return True
-            return not isinstance(reply, ErrorReply)
-
-        with Connection(self.port(1), PATIENCE_S) as link:
-            for command in commands:
-                wait_for(partial(has_run, command), str(command), PATIENCE_S)
-
-
-@contextmanager
-def running(directory: Path, setup: str, settings: dict[str, str]) -> Iterator[LimitedCluster]:
-    nodes, workers = SETUPS[setup]
-    cluster = LimitedCluster(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", SETTINGS | settings)
-    try:
-        cluster.up()
-        wait_for(lambda: nodes == 1 or cluster.leaders_are_balanced(), "leaders on all nodes", PATIENCE_S)
-        yield cluster
-    finally:
-        for node in filter(cluster.pid, cluster.numbers):
-            cluster.signal(node, signal.SIGKILL)
-
-
-def memory_mib(supervisor: int) -> int:
-    """Returns the memory of a node that the kernel cannot drop, apart from data files that are kept in memory."""
-    anonymous = shared = 0
-    for pid in process_tree(supervisor):
-        with suppress(*live.GONE):
-            sizes = dict(re.findall(r"Rss(\w+):\s+(\d+)", Path(f"/proc/{pid}/status").read_text()))
-            anonymous, shared = anonymous + int(sizes.get("Anon", 0)), max(shared, int(sizes.get("Shmem", 0)))
-    with suppress(*live.GONE):  # the supervisor maps what the processes share, and no data file
-        mapped = re.findall(r"^(\w+)-(\w+) ...s ", Path(f"/proc/{supervisor}/maps").read_text(), re.MULTILINE)
-        shared = min(shared, sum(int(end, 16) - int(start, 16) for start, end in mapped) >> 10)
-    return (anonymous + shared) >> 10
-
-
-@dataclass
-class Outcome:
-    rate: float
-    cores: float  # what the nodes have used meanwhile
-    latencies_s: list[float]  # of the light clients
-    memory_mib: int
-    problems: list[str]
-    names: Sequence[str] = ()  # the bottleneck that each node has named meanwhile
-    idle_names: Collection[str] = ()  # those that they still named afterwards
-    used: float = 0  # the part of the scarce resource
-
-
-async def measure(
-    cluster: LimitedCluster, peaks: dict[str, float], seconds: float, rate_max: float = math.inf
-) -> Outcome:
-    """Runs each work of `peaks` (see Load) and the light clients for `seconds`, and until all have had replies.
-    It ends early if their rate exceeds `rate_max`."""
-    ports, supervisors = [*map(cluster.port, cluster.numbers)], [*map(cluster.pid, cluster.numbers)]
-    loads = {name: Load(WORKS[name], ports, peak) for name, peak in peaks.items()}
-    light, latencies_s, memory = Tally(), [0.0], 0
-    tallies = {name: load.tally for name, load in loads.items()} | {"light client": light}
-    clients = [(client, load.tally) for load in loads.values() for client in load.clients()]
-    clients += [(use_lightly(port, light, latencies_s), light) for port in (ports * 3)[:3]]
-    tasks = [asyncio.create_task(_note_failure(*client)) for client in clients]
-    samples = [(time.monotonic(), 0.0, cluster.cpu_seconds())]
-    while time.monotonic() - light.began_s < (seconds if all(one.done for one in tallies.values()) else PATIENCE_S):
-        await asyncio.sleep(SAMPLE_S)
-        memory = max(memory, *map(memory_mib, supervisors))
-        samples.append((time.monotonic(), sum(load.tally.done for load in loads.values()), cluster.cpu_seconds()))
-        first = samples[int(len(samples) * SETTLING_PART)]
-        passed_s, done, cpu_s = (now - then for now, then in zip(samples[-1], first, strict=True))
-        rate, cores = done / passed_s, cpu_s / passed_s
-        if rate > rate_max and light.done and time.monotonic() - light.began_s > TRIAL_S:
-            break
-    for task in tasks:
-        task.cancel()
-    await asyncio.wait(tasks)
-    problems = [f"{name}: {count} × {error}" for name, one in tallies.items() for error, count in one.errors.items()]
-    problems += [f"{name}: no reply" for name, one in tallies.items() if not one.done]
-    if memory > cluster.limit_mib:
-        problems.append(f"a node held {memory} MiB, and its limit is {cluster.limit_mib}")
-    return Outcome(rate, cores, latencies_s, memory, problems)
-
-
-async def _note_failure(client: Awaitable[None], tally: Tally) -> None:
-    try:
-        await client
-    except* Exception as failures:  # noqa: BLE001 - it is reported
-        tally.note_error(repr(failures.exceptions[0]))
-
-
-async def measure_and_diagnose(cluster: LimitedCluster, peaks: dict[str, float], seconds: float) -> Outcome:
-    """Like `measure`, and also asks each node for its bottleneck meanwhile."""
-    names = asyncio.gather(*(asyncio.to_thread(cluster.bottleneck, node, 0.9 * seconds) for node in cluster.numbers))
-    return replace(await measure(cluster, peaks, seconds), names=await names)
-
-
-def describe_limit(resource: str, limit: float) -> str:
-    texts = f"{limit / 1e6:.1f} MB/s", f"{limit:.0f}/s", f"{limit * 8e-6:.1f} Mbit/s", "1 core"
-    return texts[RESOURCES.index(resource)]
 
 
 @dataclass
@@ -287,8 +123,8 @@ class Cell:
     def total_use(self) -> int:
         """The bytes or requests that the link or the first disk has served so far."""
         if not self.disks:
-            sent = re.search(r"Sent (\d+) bytes", _traffic_control("-s class show dev lo"))
-            return int(sent[1]) if sent else self.cluster.lane_bytes()  # only the first includes the packets' headers
+            sent = link_bytes()
+            return self.cluster.lane_bytes() if sent is None else sent
         done = self.disks[0].traffic()
         return done.writes + done.reads if self.resource == "disk-requests" else done.written_bytes + done.read_bytes
 
@@ -339,50 +175,6 @@ def find_limit(cell: Cell, unlimited_rate: float, seconds: float) -> Outcome:
     return peak
 
 
-@contextmanager
-def scarce(resource: str, cluster: LocalCluster, disks: Sequence[volume.LimitedVolume], limit: float) -> Iterator[None]:
-    with ExitStack() as stack:
-        if resource == "cpu":
-            stack.enter_context(one_core([cluster]))
-        elif resource == "link":
-            _traffic_control("qdisc add dev lo root handle 1: htb")
-            stack.callback(_traffic_control, "qdisc del dev lo root")
-            _traffic_control(f"class add dev lo parent 1: classid 1:1 htb rate {limit * 8:.0f}bit quantum 60000")
-            _traffic_control("filter add dev lo parent 1: protocol ip u32 match ip protocol 17 0xff flowid 1:1")  # UDP
-        else:
-            for disk in disks:
-                stack.callback(disk.limit, volume.UNLIMITED)
-                disk.limit(
-                    volume.CLOUD._replace(requests_per_s=limit)
-                    if resource == "disk-requests"
-                    else volume.CLOUD._replace(bytes_per_s=limit)
-                )
-        yield
-
-
-@contextmanager
-def one_core(clusters: Sequence[LocalCluster]) -> Iterator[None]:
-    """Confines the nodes to one core, and everything else that the drill runs to the others."""
-    cores, nodes = os.sched_getaffinity(0), [cluster.pid(node) for cluster in clusters for node in cluster.numbers]
-    try:
-        _set_cores([os.getpid()], cores - {max(cores)} or cores)
-        _set_cores(nodes, {max(cores)})
-        yield
-    finally:
-        _set_cores([os.getpid(), *nodes], cores)
-
-
-def _traffic_control(words: str) -> str:
-    return subprocess.run(["tc", *words.split()], check=True, stdout=subprocess.PIPE, text=True).stdout
-
-
-def _set_cores(parents: Sequence[int], cores: set[int]) -> None:
-    for pid in (pid for parent in parents for pid in process_tree(parent)):
-        for thread in live.thread_files(pid, "comm"):
-            with suppress(*live.GONE):
-                os.sched_setaffinity(thread, cores)
-
-
 def alternate(cell: Cell, peak: Outcome, options: argparse.Namespace) -> tuple[list[Outcome], list[Outcome]]:
     """Returns the runs at the peak, the first of which is given, and those under overload."""
     peaks, loaded = [peak], [cell.run_overloaded(options.seconds, peak)]
@@ -405,27 +197,27 @@ def share_core(cells: Sequence[Cell], peak: Outcome) -> tuple[Outcome, Outcome]:
     for cell in cells:
         cell.prepare()
     with one_core([cell.cluster for cell in cells]):
-        outcomes = asyncio.run(measure_both())
-    for cell in cells:
-        cell.cluster.wait_until_idle()
-    return outcomes
+        at_peak, loaded = asyncio.run(measure_both())
+    at_peak.idle_names, loaded.idle_names = (cell.cluster.wait_until_idle() for cell in cells)
+    return at_peak, loaded
 
 
 def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> tuple[str, list[str]]:
     """Returns the cell's figures and its problems."""
     cluster, work, resource, terms = cell.cluster, cell.work, cell.resource, cell.terms()
     peaks, loaded = alternate(cell, find_limit(cell, unlimited_rate, options.seconds), options)
-    problems = [problem for one in (*peaks, *loaded) for problem in one.problems]
+    runs = [*peaks, *loaded]
     peak, rate = mean(one.rate for one in peaks), mean(one.rate for one in loaded)
     if cell.twin:
         cells = cell, replace(cell, cluster=cell.twin)
         shared = [share_core(cells, peaks[0]), share_core(cells[::-1], peaks[0])]
-        problems += [problem for pair in shared for one in pair for problem in one.problems]
+        runs += itertools.chain(*shared)
         # Sharing hides a node's idle time, so the runs alone tell how much of the core it uses.
         peak = mean(one.rate / one.cores for one, _ in shared) * peaks[0].cores
         rate = mean(one.rate / one.cores for _, one in shared) * loaded[0].cores
     names = Counter(name for one in loaded for name in one.names)
-    idle_names = {name for one in (*peaks, *loaded) for name in one.idle_names}
+    problems = [problem for one in runs for problem in one.problems]
+    idle_names = {name for one in runs for name in one.idle_names}
     latencies_s = sorted(seconds for one in loaded for seconds in one.latencies_s)
     p99_s, memory = latencies_s[len(latencies_s) * 99 // 100], max(one.memory_mib for one in loaded)
     used, expected = mean(one.used for one in loaded), BOTTLENECKS[resource]
@@ -445,21 +237,6 @@ def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> 
     rates = f"{describe_limit(resource, cell.limit):>12}{peak:9,.0f} {rate:9,.0f} {rate / (peak or 1):6.2f}"
     named_text = ", ".join(name for name, _ in names.most_common())
     return f"{rates} {p99_s:6.2f} {memory:5}/{cluster.limit_mib:<4} {used:4.0%} {named_text}", problems
-
-
-def mount_disks(stack: ExitStack, directory: Path, nodes: int, imitated: bool) -> list[volume.LimitedVolume]:
-    """Gives each node its data directory, and returns their volumes if those are imitated."""
-    disks, paths = list[volume.LimitedVolume](), [directory / f"volume-{n + 1}" for n in range(nodes)]
-    for node, path in enumerate(paths, 1):
-        if imitated:
-            disks.append(stack.enter_context(volume.LimitedVolume(path)))
-        else:
-            path.mkdir(parents=True)
-            subprocess.run(["mount", "-n", "-t", "tmpfs", "-o", "size=32g", "data", path], check=True)
-            stack.callback(subprocess.run, ["umount", "-n", "--lazy", path], check=True)
-        (path / "data").mkdir()
-        (directory / f"node-{node}").symlink_to(path / "data")
-    return disks
 
 
 def run_setup(directory: Path, setup: str, kinds: Sequence[str], options: argparse.Namespace) -> int:
