@@ -33,12 +33,6 @@ static uint64_t reserve_used(const admission *a)
     return a->reserve_full_at > a->completed ? (a->reserve_full_at - a->completed) / RESERVE_PART : 0;
 }
 
-/* A command may exceed the limit by half of its size, so that the work in flight matches the limit on average. */
-static bool has_room(const admission *a, size_t cost)
-{
-    return a->bytes + (cost < a->limit ? cost : a->limit) / 2 < a->limit;
-}
-
 /* Many small commands could keep the limit reached for ever, so a turn also comes when more has completed than is in
  * flight. With less, each large command that ends would let another in, and an excess would never drain. */
 static bool is_turn_overdue(const admission *a) { return a->completed - a->completed_at_turn >= a->bytes + a->limit; }
@@ -48,7 +42,7 @@ bool admission_request(wait_state *w, conn_waits *who, size_t cost)
     admission *a = &w->admission;
     if (fits_share(w, who, cost) || (is_lone(who) && reserve_used(a) + cost <= reserve_for(a, cost)))
         return true;
-    if (who->has_turn && (has_room(a, cost) || is_turn_overdue(a)))
+    if (who->has_turn && (a->bytes < a->limit || is_turn_overdue(a)))
         return true;
     if (!w->queues[WAIT_ADMISSION].n && !who->ticket)
         a->completed_at_turn = a->completed;

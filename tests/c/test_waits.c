@@ -77,16 +77,6 @@ static void an_excess_of_large_commands_drains(void)
     ND_ASSERT(w.admission.bytes == 90000);
 }
 
-static void large_commands_match_the_limit_on_average(void)
-{
-    wait_state w = {.admission = {.limit = 25000, .contenders = 27}};
-    conn_waits busy = {0}, next = {.ticket = 1, .has_turn = true}, huge = next;
-    wait_add_admitted(&w, &busy, 9000);
-    ND_ASSERT(admission_request(&w, &next, 18000) && admission_request(&w, &huge, 1000000));
-    wait_add_admitted(&w, &busy, 9000);
-    ND_ASSERT(!admission_request(&w, &next, 18000));
-}
-
 static void long_batches_do_not_count_as_latency(void)
 {
     admission a = {0};
@@ -187,7 +177,6 @@ int main(void)
     a_turn_without_room_keeps_the_place();
     a_lone_command_of_medium_size_passes_the_queue();
     an_excess_of_large_commands_drains();
-    large_commands_match_the_limit_on_average();
     long_batches_do_not_count_as_latency();
     only_a_lasting_delay_counts_as_latency();
     waiting_connections_resume_in_batches();
