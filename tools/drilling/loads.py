@@ -28,6 +28,7 @@ LOGIN_CLIENTS, USERS = 32, 8
 QUEUES = [f"jobs:{number}" for number in range(4)]
 BATCH = "########"  # stands for the batch's number, so that a batch is encoded only once
 LIGHT_PAUSE_S = 0.02
+INCOMPLETE = object()  # what the parser returns instead of a reply
 SEND_BUFFER_BYTES = 64 << 10  # by default, a gigabyte of unsent commands would fill the memory of the nodes' host
 UNREAD_BYTES_MAX = 16 << 20  # below the lag at which a node, like Redis, disconnects a subscriber
 SMALL, LARGE = "v" * 100, random.Random(1).randbytes(100_000)
@@ -80,6 +81,7 @@ WORKS = {
             ("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "title", "TEXT", "size", "NUMERIC"),
             ("FT.SEARCH", "docs", "fox"),
         ],
+        warm_up_s=3,  # or only a cluster's first run would add documents, which costs more than changing them
         has_engine=True,
     ),
     "sql": Work(
@@ -114,7 +116,9 @@ class Tally:
 
 class Link:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tally: Tally) -> None:
-        self.writer, self._reader, self._tally, self._parser = writer, reader, tally, hiredis.Reader()
+        self.writer, self._reader = writer, reader
+        # The parser reports the errors. A loop over the replies in Python would be slower than the node.
+        self._parser = hiredis.Reader(replyError=tally.note_error, notEnoughData=INCOMPLETE)
 
     async def receive(self) -> bytes:
         if not (data := await self._reader.read(1 << 20)):
@@ -126,11 +130,7 @@ class Link:
         count = 0
         while not count:
             self._parser.feed(await self.receive())
-            while (reply := self._parser.gets()) is not False:
-                count += 1
-                for part in reply if type(reply) is list else (reply,):
-                    if isinstance(part, hiredis.ReplyError):
-                        self._tally.note_error(part)
+            count = len([*iter(self._parser.gets, INCOMPLETE)])
         return count
 
     async def call(self, command: Command) -> None:
