@@ -203,6 +203,21 @@ def mirror_process(node):
     return pid
 
 
+def test_an_archive_that_vanishes_during_a_write_begins_again(tmp_path):
+    folder = tmp_path / "archive"
+    with Node(tmp_path) as node:
+        verb("archive", "start", f"file://{folder}", "--data-dir", node.start().data_dir)
+        await_archived(node)
+        os.kill(mirror_process(node), signal.SIGSTOP)
+        folder.rename(tmp_path / "gone")
+        folder.touch()  # so that the next write fails
+        os.kill(mirror_process(node), signal.SIGCONT)
+        wait_for(lambda: archive_status(node).state == "failing", "the write to fail", 90)
+        folder.unlink()
+        wait_for(lambda: "is missing" in archive_status(node).damage, "the node to notice", 90)
+        await_archived(node)
+
+
 def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_expire(tmp_path):
     url, rng = f"file://{tmp_path}/archive", random.Random(run_seed())
     with Node(tmp_path, {"store.log_bytes_max": 1 << 20, "wal.segment_bytes": 20 << 20}) as node:

@@ -55,10 +55,11 @@ class _PendingBaseBackup(NamedTuple):
 class Archiver:
     """Writes the archive until it is cancelled or raises Refused. The next Archiver resumes from the stored objects."""
 
-    def __init__(self, source: LogServer, archive: ArchiveSettings, before: ArchiveStatus) -> None:
-        """before: the status of the previous Archiver, shown until this one has its own."""
+    def __init__(self, source: LogServer, archive: ArchiveSettings, previous: Archiver | None) -> None:
+        """previous: the one that has just failed on this node. Its status is shown until this one has its own."""
         self._source, self._node, self._archive = source, source.node, archive
-        self._before = before
+        self._before = previous.status() if previous else ArchiveStatus()
+        self._has_seen_storage: bool = previous is not None and previous._has_seen_storage
         self._history = ArchiveHistory(archive.history, [], HistoryHead(-1, 0), [])
         self._stream: ReplicationStream | None = None
         self._copying: MergeBookmark | None = None
@@ -87,7 +88,9 @@ class Archiver:
         self._before = replace(self._before, problem=why)
 
     async def run(self) -> None:
-        self._shelf = await asyncio.to_thread(ArchiveStorage, self._archive.url, create=False)
+        # A directory that this node has never seen may be a share that it lacks. One that has vanished is damage.
+        self._shelf = await asyncio.to_thread(ArchiveStorage, self._archive.url, create=self._has_seen_storage)
+        self._has_seen_storage = True
         resumes = self._archive.of_history == self._node.history
         while True:
             try:

@@ -63,7 +63,7 @@ class ArchiveManager:
         if archive is not None and may_begin and (self._task is None or self._task.done()) and find_spec("obstore"):
             from nodedb_node.mirror.archive.archiver import Archiver
 
-            self._writer = Archiver(self._source, archive, self._writer.status() if self._writer else ArchiveStatus())
+            self._writer = Archiver(self._source, archive, self._writer)
             self._task, self._settings = asyncio.create_task(self._run_writer(self._writer)), settings
 
     async def _run_writer(self, writer: Archiver) -> None:
