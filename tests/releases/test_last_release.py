@@ -32,7 +32,7 @@ from tools.support.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-RELEASE, RELEASE_LEVEL = "b012db45", 11
+RELEASE, RELEASE_LEVEL = "2c3fd92c", 12
 WAIT_S = 120
 AGED_KEYS, AGING_CHECKPOINTS = 10_000, 20
 MOVE = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)"
