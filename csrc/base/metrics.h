@@ -160,6 +160,9 @@ typedef struct nd_metrics {
     uint64_t orders_steps, orders_busy_permille; /* the sequencer's load (workers/shard/sequencer_load.py) */
     uint64_t transactions_staged_bytes;          /* bytes of large values sent to their new vShards */
     uint64_t transactions_damaged;
+    uint64_t gathering_waits; /* groups/txn/gathering.h */
+    uint64_t apply_pauses;    /* groups/apply_pace.h */
+    uint64_t fallbacks;       /* the bits of Fallback in nodedb_node/host/fallbacks.py */
     uint64_t transactions_copied_bytes, transactions_page_requests;
     uint64_t snapshots_sending, rdma_bytes, rdma_fallbacks;
     uint64_t loop_cpu_us, loop_run_queue_us; /* how long the event loop's thread has run, and waited for a core */

@@ -316,6 +316,8 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         noop_record_outcome(e, o->row, o->vshard, argc);
         if (__builtin_expect(o->row == e->expire_row, 0)) /* count only deletes that removed a key, not duplicates */
             e->m->store_expired += e->reply.len == 4 && e->reply.buf[1] == '1';
+        if (__builtin_expect(o->row == e->evict_row, 0))
+            e->m->keys_evicted += e->reply.len == 4 && e->reply.buf[1] == '1';
         if (__builtin_expect(o->row == e->hexpire_row, 0) && e->reply.len && e->reply.buf[0] == ':')
             e->m->fields_expired += strtoull((const char *)e->reply.buf + 1, NULL, 10);
         if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
@@ -359,7 +361,7 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
         const uint64_t began_us = e->probes ? nd_clock_us() : 0;
         int rc = replay_entry(e, &rec);
         if (began_us)
-            apply_pace_record(&e->parking->pace, began_us, nd_clock_us());
+            e->m->apply_pauses += apply_pace_record(&e->parking->pace, began_us, nd_clock_us());
         if (rc == -EBADMSG && !e->fatal) {
             g->stopped_at = index;
             return 0;

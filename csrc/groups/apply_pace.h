@@ -19,13 +19,16 @@ typedef struct apply_pace { /* begins as zero */
     uint64_t paused_us;     /* when the last pause began */
 } apply_pace;
 
-static inline void apply_pace_record(apply_pace *p, uint64_t began_us, uint64_t ended_us)
+/* Returns whether a pause begins. */
+static inline bool apply_pace_record(apply_pace *p, uint64_t began_us, uint64_t ended_us)
 {
     const uint64_t between_us = began_us - p->ended_us;
     p->excess_us = (p->excess_us > between_us ? p->excess_us - between_us : 0) + ended_us - began_us;
     p->ended_us = ended_us;
-    if (p->excess_us > APPLY_EXCESS_US_MAX)
-        *p = (apply_pace){.ended_us = ended_us, .paused_us = ended_us};
+    if (p->excess_us <= APPLY_EXCESS_US_MAX)
+        return false;
+    *p = (apply_pace){.ended_us = ended_us, .paused_us = ended_us};
+    return true;
 }
 
 static inline bool apply_pace_delays(const apply_pace *p, uint64_t now_us, bool is_fetching)

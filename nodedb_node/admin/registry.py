@@ -174,6 +174,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter("received_bytes", "bytes_in", "bytes", "Bytes read from clients."),
     _define_counter("sent_bytes", "bytes_out", "bytes", "Bytes written to clients."),
     _define_counter(
+        "gathering_waits", "gathering_waits", "waits", "Times that a batch of transactions waited for more clients."
+    ),
+    _define_counter(
         "orders_steps",
         "orders_steps",
         "commands",
@@ -225,6 +228,7 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter("journal_writes", "journal_writes", "writes", "Batches of appends written to the journal."),
     _define_counter("wal_appended_bytes", "wal_bytes", "bytes", "Bytes appended to the write-ahead log."),
     _define_gauge("wal_backend", "wal_backend", "1", "Log backend: 2 io_uring, 1 thread, 0 not open yet."),
+    _define_gauge("fallbacks", "fallbacks", "1", "Above 0 if the host forces a slower method, which `status` names."),
     _define_gauge("wal_segments", "wal_segments", "files", "Segment files of the write-ahead log."),
     _define_gauge("wal_segment_bytes", "wal_segment_bytes", "bytes", "Disk space of the segment files."),
     _define_gauge("store_rows", "store_rows", "rows", "Keys in the store, on disk and in memory."),
@@ -274,6 +278,9 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_gauge("store_fetches_outstanding", "store_fetches_outstanding", "reads", "Fetches queued or in progress."),
     _define_counter(
         "store_blocking_reads", "store_blocking_reads", "reads", "Slow disk reads that held up the whole worker."
+    ),
+    _define_counter(
+        "apply_pauses", "apply_pauses", "pauses", "Times that a follower paused entries that kept waiting for the disk."
     ),
     _define_gauge("store_damaged_vshards", "store_damaged_vshards", "vShards", "Number of vShards damaged on disk."),
     _define_gauge(

@@ -77,13 +77,16 @@ static void where_no_key_may_leave_turns_stay_short(worker *w)
     const uint64_t before = w->engine->m->keys_evicted;
     ask(w, 5, (const char *const[]){"set", "brief", "v", "px", "1000000"});
     flush(w);
-    ND_ASSERT(w->engine->m->keys_evicted == before && w->engine->refuse == ND_TEXT_OOM);
-    for (uint32_t look = 0; look < 1000 && w->engine->m->keys_evicted == before; look++) { /* at some of the keys */
+    ND_ASSERT(!w->engine->evictor->evicting && w->engine->refuse == ND_TEXT_OOM);
+    for (uint32_t look = 0; look < 1000 && !w->engine->evictor->evicting; look++) { /* at some of the keys */
         now_us += 100000;
         flush(w);
     }
-    ND_ASSERT(w->engine->m->keys_evicted == before + 1); /* once */
+    now_us += 2000000; /* the log is so slow that the key is chosen again */
+    flush(w);
+    ND_ASSERT(w->engine->m->keys_evicted == before);
     commit(w);
+    ND_ASSERT(w->engine->m->keys_evicted == before + 1);
 }
 
 /* Where no key may leave, a little more room lets in no more than that, however soon it is full again. */

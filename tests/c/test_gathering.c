@@ -13,7 +13,8 @@ static void tick(gathering *g, uint64_t sync_us, uint64_t run_queue_us)
 static uint64_t wait_us(gathering *g, uint32_t returning)
 {
     uint64_t waited_us = 0;
-    gathering_begin(g, 1000, 4);
+    const bool began = gathering_begin(g, 1000, 4);
+    ND_ASSERT(began == (g->until_us != 0));
     while (returning--)
         gathering_count_arrival(g);
     while (g->until_us && !gathering_try_end(g, 1000 + waited_us))

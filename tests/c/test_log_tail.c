@@ -223,7 +223,7 @@ static void entries_pause_only_once_they_take_most_of_the_time(void)
     }
     int entries = 0;
     for (; !apply_pace_delays(&pace, us, false); us += 10000, entries++)
-        apply_pace_record(&pace, us, us + 10000);
+        ND_ASSERT(apply_pace_record(&pace, us, us + 10000) == (entries == 5));
     ND_ASSERT(entries == 6 && !apply_pace_delays(&pace, us + APPLY_PAUSE_US, false));
     ND_ASSERT(apply_pace_delays(&pace, us + APPLY_PAUSE_US, true));
     ND_ASSERT(!apply_pace_delays(&pace, us + APPLY_WARY_US, true)); /* so a lost fetch stops no replica */

@@ -490,7 +490,7 @@ static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
     for (uint32_t i = 0; i < all->cap && !has_successor; i++)
         has_successor = all->v[i] && all->v[i]->batch && is_logging_unconditional_batch(all->v[i]);
     if (has_successor)
-        gathering_begin(g, e->now_us, finished->n);
+        e->m->gathering_waits += gathering_begin(g, e->now_us, finished->n);
     nd_sequencer_delay_slices(all->sequencer, g->until_us != 0);
 }
 

@@ -19,13 +19,14 @@ void gathering_tick(gathering *g, const gathering_totals *now)
         g->suspended_ticks = g->waits = g->expected = g->missed = 0;
 }
 
-void gathering_begin(gathering *g, uint64_t now_us, uint32_t answered)
+bool gathering_begin(gathering *g, uint64_t now_us, uint32_t answered)
 {
     if (g->until_us || !g->limit_us || g->suspended_ticks)
-        return;
+        return false;
     g->until_us = now_us + g->limit_us;
     g->missing = answered;
     g->expected += answered;
+    return true;
 }
 
 static void count_finished_wait(gathering *g)

@@ -30,8 +30,8 @@ typedef struct gathering {
 } gathering;
 
 void gathering_tick(gathering *g, const gathering_totals *now); /* sets the limit of later waits */
-/* Begins a wait for so many transactions, unless one is under way or waits do not pay. */
-void gathering_begin(gathering *g, uint64_t now_us, uint32_t answered);
+/* Begins a wait for so many transactions, unless one is under way or waits do not pay. Returns whether it did. */
+bool gathering_begin(gathering *g, uint64_t now_us, uint32_t answered);
 static inline void gathering_count_arrival(gathering *g) { g->missing -= g->missing > 0; }
 /* Ends the wait if the clients are back or its time is over. Returns whether it did. */
 bool gathering_try_end(gathering *g, uint64_t now_us);
