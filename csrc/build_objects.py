@@ -26,8 +26,8 @@ NEWER_LMDB = BUILD / "lmdb"  # tools/setup builds one here if the system's fails
 LINK_FLAGS = ["-Xlinker", f"-rpath={NEWER_LMDB}"] if (NEWER_LMDB / "liblmdb.so.0").exists() else []
 QUIC_LIBRARIES = ["ngtcp2_crypto_gnutls", "ngtcp2", "gnutls"]
 MAKE_WORD = re.compile(r"(?:\\.|[^\s\\])+")
-# Replicas must compute the same bits: `char` is signed and no multiplication is fused with an addition, as on x86-64.
-MACHINE_FLAGS = {"x86_64": ["-msse4.2"], "aarch64": ["-fsigned-char", "-ffp-contract=off"]}
+# Replicas must compute the same bits: `char` is signed and no multiplication is fused with an addition.
+MACHINE_FLAGS = {"x86_64": ["-msse4.2", "-ffp-contract=off"], "aarch64": ["-fsigned-char", "-ffp-contract=off"]}
 
 
 class BuildError(Exception):

@@ -7,6 +7,8 @@
 
 #include <math.h>
 
+#include "base/trig.h"
+
 #define STEPS 26
 #define LATITUDE_MAX 85.05112878
 #define LONGITUDE_MAX 180.0
@@ -64,10 +66,21 @@ static geo_point decode_geohash(double score)
 
 static double radians(double degrees) { return degrees * (M_PI / 180); }
 
-static double distance(geo_point a, geo_point b)
+typedef struct trigonometry {
+    double (*sin)(double), (*cos)(double), (*asin)(double);
+} trigonometry;
+
+/* A write must have the same result on all replicas. A read, whose level is 0, may use the host's faster functions. */
+static const trigonometry *trigonometry_for(const nd_cmd *c)
 {
-    double u = sin((radians(b.lat) - radians(a.lat)) / 2), v = sin((radians(b.lon) - radians(a.lon)) / 2);
-    return 2 * RADIUS_M * asin(sqrt(u * u + cos(radians(a.lat)) * cos(radians(b.lat)) * v * v));
+    static const trigonometry portable = {nd_sin, nd_cos, nd_asin}, of_host = {sin, cos, asin};
+    return c->level >= ND_LEVEL_PORTABLE_DISTANCES ? &portable : &of_host;
+}
+
+static double distance(const trigonometry *t, geo_point a, geo_point b)
+{
+    double u = t->sin((radians(b.lat) - radians(a.lat)) / 2), v = t->sin((radians(b.lon) - radians(a.lon)) / 2);
+    return 2 * RADIUS_M * t->asin(sqrt(u * u + t->cos(radians(a.lat)) * t->cos(radians(b.lat)) * v * v));
 }
 
 /* Returns the metres in the unit at argv[i], or 0 after replying with an error. */
@@ -198,7 +211,7 @@ static void cmd_geodist(nd_cmd *c)
     nd_coll h;
     cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     if (zset_score(&h, cmd_arg(c, 2), &from) && zset_score(&h, cmd_arg(c, 3), &to))
-        reply_distance(c, distance(decode_geohash(from), decode_geohash(to)) / metres);
+        reply_distance(c, distance(trigonometry_for(c), decode_geohash(from), decode_geohash(to)) / metres);
     else
         cmd_reply_nil(c);
 }
@@ -244,13 +257,13 @@ static void add_match(search *s, const nd_arg *member, double score, double away
     s->n++;
 }
 
-static bool shape_contains(const search *s, geo_point p, double *away)
+static bool shape_contains(const trigonometry *t, const search *s, geo_point p, double *away)
 {
-    *away = distance(s->centre, p);
+    *away = distance(t, s->centre, p);
     if (!s->box)
         return *away <= s->width;
     return RADIUS_M * fabs(radians(p.lat) - radians(s->centre.lat)) <= s->height / 2 &&
-           distance(p, (geo_point){s->centre.lon, p.lat}) <= s->width / 2;
+           distance(t, p, (geo_point){s->centre.lon, p.lat}) <= s->width / 2;
 }
 
 /* Searches one cell of the grid with `step` bits in each direction. */
@@ -265,7 +278,7 @@ static void search_cell(nd_cmd *c, nd_coll *h, search *s, uint32_t step, uint32_
     nd_walker_begin(&w, h, ND_TREE_MAIN, from, to - from, false);
     while (!(s->any && s->n == s->count) && !cmd_stopped(c) && nd_walker_next(&w, &e)) {
         double score = score_decode(e.key.ptr);
-        if (shape_contains(s, decode_geohash(score), &away))
+        if (shape_contains(trigonometry_for(c), s, decode_geohash(score), &away))
             add_match(s, &(nd_arg){e.key.ptr + SCORE_BYTES, e.key.len - SCORE_BYTES}, score, away);
     }
     nd_walker_end(&w);
@@ -278,10 +291,11 @@ static void search_covering_cells(nd_cmd *c, nd_coll *h, search *s)
     double half_height = s->box ? s->height / 2 : s->height, half_width = s->box ? s->width / 2 : s->width;
     double up = half_height / RADIUS_M * (180 / M_PI) + 1e-6, side = LONGITUDE_MAX;
     double low = fmax(s->centre.lat - up, -LATITUDE_MAX), high = fmin(s->centre.lat + up, LATITUDE_MAX);
-    double narrowest = cos(radians(fmax(fabs(s->centre.lat - up), fabs(s->centre.lat + up))));
     if (fabs(s->centre.lat) + up < 90 && half_width / RADIUS_M < M_PI) {
-        double half = sin(half_width / RADIUS_M / 2) / narrowest;
-        side = half < 1 ? fmin(2 * asin(half) * (180 / M_PI) + 1e-6, LONGITUDE_MAX) : LONGITUDE_MAX;
+        const trigonometry *t = trigonometry_for(c);
+        double narrowest = t->cos(radians(fmax(fabs(s->centre.lat - up), fabs(s->centre.lat + up))));
+        double half = t->sin(half_width / RADIUS_M / 2) / narrowest;
+        side = half < 1 ? fmin(2 * t->asin(half) * (180 / M_PI) + 1e-6, LONGITUDE_MAX) : LONGITUDE_MAX;
     }
     for (uint32_t step = STEPS;; step--) {
         double rows = 1u << step, height = 2 * LATITUDE_MAX / rows, width = 2 * LONGITUDE_MAX / rows;

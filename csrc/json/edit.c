@@ -8,6 +8,7 @@ void json_edit_add(json_edits *e, json_edit one)
         e->v = realloc(e->v, e->cap * sizeof *e->v);
         ND_ASSERT(e->v);
     }
+    one.number = e->n;
     e->v[e->n++] = one;
 }
 
@@ -44,7 +45,9 @@ static int compare_edit_offsets(const void *a, const void *b)
     const json_edit *x = a, *y = b;
     if (x->at != y->at)
         return x->at < y->at ? -1 : 1;
-    return (x->in < y->in) - (x->in > y->in);
+    if (x->in != y->in)
+        return x->in > y->in ? -1 : 1;
+    return (x->number > y->number) - (x->number < y->number); /* qsort need not be stable */
 }
 
 static bool is_inside_removed_value(const json_edit *e, const json_edit *gone)

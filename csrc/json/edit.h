@@ -11,6 +11,7 @@ typedef struct json_edit {
     uint32_t cut;       /* bytes to remove; 0 for an insertion */
     uint32_t in;        /* offset of the array or object that gets the insertion */
     uint32_t from, add; /* the new value, in `bytes` */
+    uint32_t number;    /* how many edits were added before this one */
     bool removes;       /* an object member's name is removed too */
 } json_edit;
 

@@ -111,6 +111,8 @@ GRAPH_DEFERRED = 12  # ghosts, and range indexes that are filled in steps: worke
 SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clients: csrc/groups/scripts/keyspace.h
 DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/scripts/speculate.h
 
+PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/base/trig.h
+
 
 def format_nodes(numbers: Sequence[int]) -> str:
     """Formats node numbers for a message, as in "node 1 and node 3"."""

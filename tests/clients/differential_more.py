@@ -51,7 +51,8 @@ def area(rng: random.Random) -> list[bytes]:
 
 
 def store_to(rng: random.Random) -> list[bytes]:
-    return [one_of(b"STORE", b"STOREDIST")(rng), b"{t}zset2"] if rng.random() < 0.3 else [b"ASC"]
+    """The last bit of Redis's STOREDIST depends on the host, so test_any_host.py covers that option."""
+    return [one_of(b"STORE", b"store")(rng), b"{t}zset2"] if rng.random() < 0.3 else [b"ASC"]
 
 
 def joins(weights: bool, scores: bool) -> Made:
@@ -106,7 +107,7 @@ COMMANDS: dict[bytes, tuple[object, ...]] = {
     b"GEOHASH": (1, geo_key, some(town)),
     b"GEODIST": (1, geo_key, town, town, unit),
     b"GEOSEARCH": (4, geo_key, area, result),
-    b"GEOSEARCHSTORE": (1, pick_from([b"{t}zset2"]), geo_key, area, words(b"STOREDIST", most=1)),
+    b"GEOSEARCHSTORE": (1, pick_from([b"{t}zset2"]), geo_key, area, words(b"DESC", most=1)),
     b"GEORADIUS": (1, geo_key, place, length, unit, store_to),
     b"GEORADIUS_RO": (1, geo_key, place, length, unit, result),
     b"GEORADIUSBYMEMBER": (1, geo_key, town, length, unit, store_to),
