@@ -2,6 +2,7 @@
 headers. All else is in pyproject.toml."""
 
 import copy
+import shutil
 import sys
 from pathlib import Path
 
@@ -17,6 +18,14 @@ import setup_headers
 
 class IncrementalBuild(build_ext):
     """Compiles with csrc/build_objects.py, using the flags that setuptools chose. setuptools only links."""
+
+    def run(self) -> None:
+        """Also puts this checkout's LMDB and its licence into the package, which may outlive the checkout."""
+        super().run()
+        if (build_objects.NEWER_LMDB / "liblmdb.so.0").exists():
+            bundled = Path(self.get_ext_fullpath("nodedb_node._native")).with_name(build_objects.BUNDLED_LIBRARIES)
+            shutil.rmtree(bundled, ignore_errors=True)  # overwriting would crash a node that has the library mapped
+            shutil.copytree(build_objects.NEWER_LMDB, bundled)
 
     def build_extension(self, ext: Extension) -> None:
         command = [*self.compiler.compiler_so, *ext.extra_compile_args]

@@ -23,6 +23,8 @@ BUILD = ROOT / "build"
 EXTENSION_OBJECTS = BUILD / "extension"
 LIBRARIES = ["lmdb", "uring", "ssl", "crypto", "lua5.1", "utf8proc", "pthread", "m"]
 NEWER_LMDB = BUILD / "lmdb"  # tools/setup builds one here if the system's fails with large pages
+BUNDLED_LIBRARIES = "libs"  # the directory beside the extension that gets a copy of it
+# For the tests' programs, which never leave this checkout.
 LINK_FLAGS = ["-Xlinker", f"-rpath={NEWER_LMDB}"] if (NEWER_LMDB / "liblmdb.so.0").exists() else []
 QUIC_LIBRARIES = ["ngtcp2_crypto_gnutls", "ngtcp2", "gnutls"]
 MAKE_WORD = re.compile(r"(?:\\.|[^\s\\])+")

@@ -49,7 +49,8 @@ SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # the pseudo group number under which 
 DAMAGED = errno.EBADE  # the errno of a call that met a damaged vShard: csrc/store/damage.h
 LARGE_PAGES = (
     "the store {path} has pages larger than 4 KiB, with which LMDB {version} would fail sooner or later; "
-    "install LMDB 0.9.30 or later, as docs/deploy.md describes under Large pages"
+    "convert it with `nodedb-node compact --data-dir DIR`, or install LMDB 0.9.30 or later, "
+    "as docs/deploy.md describes under Large pages"
 )
 
 

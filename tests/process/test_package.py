@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from csrc.build_objects import NEWER_LMDB
 from nodedb_node import __version__
 from tests.process.node import ROOT, Node
 
@@ -57,7 +58,11 @@ def test_a_node_starts_from_what_a_source_distribution_installs(source: Path, tm
     with tarfile.open(built(tmp_path / "sdist")) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     assert {"csrc/build_native.py", "csrc/base/nd.h", "nodedb_node/py.typed", "setup.py", "LICENSE"} <= names
-    run(*PIP, "wheel", *HERE, "-w", tmp_path / "wheel", built(tmp_path / "sdist"), cwd=tmp_path)
+    run("tar", "-xf", built(tmp_path / "sdist"), cwd=tmp_path)
+    if has_own_lmdb := (NEWER_LMDB / "liblmdb.so.0").exists():
+        shutil.copytree(NEWER_LMDB, built(tmp_path) / "build/lmdb")
+    run(*PIP, "wheel", *HERE, "-w", tmp_path / "wheel", built(tmp_path), cwd=tmp_path)
+    shutil.rmtree(built(tmp_path))
     assert "-cp311-abi3-linux" in built(tmp_path / "wheel").name, "one wheel for all later versions of Python"
     with zipfile.ZipFile(built(tmp_path / "wheel")) as wheel:
         assert {"nodedb_node/admin/page.html", "nodedb_node/admin/console_views.js"} <= set(wheel.namelist())
@@ -68,6 +73,7 @@ def test_a_node_starts_from_what_a_source_distribution_installs(source: Path, tm
         assert client.set("a", 1) and client.get("a") == b"1"
         maps = Path(f"/proc/{one.pids()['worker-0']}/maps").read_text()
         assert f"{tmp_path}/site/nodedb_node/_native" in maps and f"{ROOT}/nodedb_node" not in maps
+        assert (f"{tmp_path}/site/nodedb_node/libs/liblmdb.so.0" in maps) == has_own_lmdb
 
 
 def test_pip_accepts_the_repository(source: Path, tmp_path: Path) -> None:

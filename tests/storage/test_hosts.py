@@ -45,7 +45,7 @@ def test_large_pages_are_refused_unless_lmdb_is_mended(tmp_path: Path) -> None:
             fill(store, GROUP, [(key, key * 50) for key in keys_of_group(GROUP, 100)], 5)
             assert sum(count for count, _ in contents(store, GROUP)) == 100
         return
-    with pytest.raises(StartError, match=r"LMDB 0\.9\.\d+ .* install LMDB 0\.9\.30 or later") as raised:
+    with pytest.raises(StartError, match=r"LMDB 0\.9\.\d+ .*nodedb-node compact.* install LMDB") as raised:
         open_store(tmp_path, [GROUP])
     assert raised.value.code is ExitCode.CONFIG
 
