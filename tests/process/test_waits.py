@@ -156,6 +156,17 @@ def test_the_slow_log_hides_what_its_reader_may_not_read(ask, watcher):
     ]
 
 
+def test_the_slow_log_hides_arguments_that_may_name_undeclared_keys(ask, watcher):
+    ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    ask("SLOWLOG", "RESET")
+    ask("EVAL", "return redis.call('set', ARGV[1], ARGV[2])", 1, "public:1", "secret:1", "secret value")
+    ask("EVAL_RO", "return redis.call('get', 'secret:1')", 1, "public:1")
+    ask("SORT", "public:list", "BY", "secret:1")
+    names = {b"EVAL", b"EVAL_RO", b"SORT"}
+    wait_for(lambda: names <= {argv[0].upper() for argv in slow_commands(watcher)}, "the entries", 60)
+    assert "secret" not in str(slow_commands(watcher)) and "secret value" in str(slow_commands(ask))
+
+
 def test_hotkeys(ask, watcher):
     def by_bytes(call):
         [fields] = call("HOTKEYS", "GET")

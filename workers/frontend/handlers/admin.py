@@ -9,6 +9,8 @@ from nodedb_node.native.metrics import read_error_counts
 from nodedb_node.routing.table import groups_of_slots
 from workers import resp
 from workers.acl.user import READ
+from workers.commands import table
+from workers.commands.row import Flag
 from workers.frontend import live_settings
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
@@ -109,13 +111,23 @@ async def _collect_slowlog(ctx: HandlerContext, reset: bool) -> list[SlowCommand
     )
 
 
+def _all_named_keys(argv: list[bytes]) -> list[bytes]:
+    """Returns the keys of a logged command, or [] if its arguments may also concern others."""
+    row = table.find_command(argv)
+    if row and Flag.ONCE in row.flags and len(argv) > 2:
+        row = table.find_command(argv[2:])
+    if row is None or row.flags & (Flag.SCRIPT | Flag.PATTERNS) or len(argv) >= SLOW_ARGUMENTS_MAX:
+        return []
+    found = extract_keys(argv)
+    return [key for key, _ in found] if isinstance(found, list) else []
+
+
 def _readable_arguments(ctx: HandlerContext, argv: list[bytes]) -> list[bytes]:
     """Hides the arguments unless the user may read the command's keys. If those are unknown, it must read all."""
     known = ctx.access.find_user(ctx.user)
     if len(argv) == 1 or (known and known.user.may_access_prefix(b"", READ, "slowlog|get")):
         return argv
-    found = extract_keys(argv) if len(argv) < SLOW_ARGUMENTS_MAX else []
-    keys = [key for key, _ in found] if isinstance(found, list) else []
+    keys = _all_named_keys(argv)
     if (
         known
         and keys
