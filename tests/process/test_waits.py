@@ -265,6 +265,24 @@ def test_the_panel_shows_a_key_as_text_and_only_to_its_readers(node, tmp_path):
             assert "img" not in tab.text("#top")
 
 
+@pytest.mark.parametrize(
+    ("library", "version", "last_field"),
+    [
+        ("go-redis(,go1.23.4)", "9.7.3", b"lib-ver"),
+        ("go-redis(app,go1.25)", "9.18.0-beta.2", b"lib-ver"),
+        ("go-redis(,go1.25)", "9.19.0", b"wait"),
+        ("redis-py", "9.1.0", b"wait"),
+    ],
+)
+def test_an_older_go_redis_gets_only_the_client_fields_that_it_knows(ask, watcher, library, version, last_field):
+    ask("CLIENT", "SETINFO", "LIB-NAME", library)
+    ask("CLIENT", "SETINFO", "LIB-VER", version)
+    watcher("GET", "secret:1")
+    (entry,) = wait_for(lambda: ask("ACL", "LOG", 1), "the denial", 60)
+    for line in ask("CLIENT", "INFO"), entry[entry.index(b"client-info") + 1]:
+        assert line.split()[-1].startswith(last_field + b"=")
+
+
 def test_info_and_client_list_have_totals(node, ask):
     client = node.client()
     ask("CONFIG", "RESETSTAT")

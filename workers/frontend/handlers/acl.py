@@ -16,6 +16,7 @@ from workers.acl.access import LoadedUser
 from workers.acl.user import DEFAULT, Selector, User, encode
 from workers.commands import table
 from workers.commands.row import Flag
+from workers.frontend.handlers.connection import client_line_for
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
 
@@ -208,7 +209,8 @@ async def acl_log(ctx: HandlerContext, argv: list[bytes]) -> bytes:
         ]
         parts += [resp.bulk(b"username"), resp.bulk(entry.username), resp.bulk(b"age-seconds")]
         parts += [resp.double((now_ms - entry.at_ms) / 1000, ctx.resp)]
-        parts += [resp.bulk(b"client-info"), resp.bulk(entry.client.encode("latin-1", "replace"))]
+        client = client_line_for(ctx.session, entry.client)
+        parts += [resp.bulk(b"client-info"), resp.bulk(client.encode("latin-1", "replace"))]
         parts += [resp.bulk(b"entry-id"), resp.encode(entry.number, ctx.resp)]
         parts += [resp.bulk(b"timestamp-created"), resp.encode(entry.first_ms, ctx.resp)]
         parts += [resp.bulk(b"timestamp-last-updated"), resp.encode(entry.at_ms, ctx.resp)]

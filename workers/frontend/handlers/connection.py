@@ -1,5 +1,8 @@
 """Commands about the client's own connection: CLIENT, SELECT, RESET, QUIT and READONLY."""
 
+import re
+
+from workers.frontend.context import Session
 from collections.abc import Callable
 
 from nodedb_node.config import STALE_MS_MAX
@@ -90,8 +93,15 @@ def client_on_off(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     return resp.OK if argv[2].lower() in (b"on", b"off") else resp.error(Kind.SYNTAX.value)
 
 
+def client_line_for(reader: Session, line: str) -> str:
+    """Drops the fields after `lib-ver` for go-redis before 9.19, which fails on those that Redis 7.4 lacks."""
+    version = re.match(rb"9\.(\d{1,4})\.", reader.lib_ver)
+    is_strict = reader.lib_name.startswith(b"go-redis") and version is not None and int(version[1]) < 19
+    return line.partition(" tot-net-in=")[0] if is_strict else line
+
+
 def client_info(ctx: HandlerContext, argv: list[bytes]) -> bytes:
-    return resp.verbatim(ctx.client_line() + "\n", ctx.resp)
+    return resp.verbatim(client_line_for(ctx.session, ctx.client_line()) + "\n", ctx.resp)
 
 
 def is_valid_client_name(name: bytes) -> bool:
