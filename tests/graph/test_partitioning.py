@@ -2,8 +2,10 @@
 
 from contextlib import closing
 from functools import partial
+from unittest.mock import Mock
 
 import numpy as np
+import pymetis
 import pytest
 
 from tests.graph.memory import graph_of
@@ -33,6 +35,18 @@ def test_few_edges_of_a_shuffled_graph_cross_four_workers(count):
     new_ids = _number_by_community(count, ends, KEYS)
     workers = np.array([KEYS.vshard(part) // 256 for part in range(8)])[new_ids[ends] >> PART_BITS]
     assert np.array_equal(np.sort(new_ids), np.arange(count)) and np.mean(workers[0] != workers[1]) < 0.15
+
+
+def test_small_components_stay_together_without_metis(monkeypatch):
+    part_graph = Mock(wraps=pymetis.part_graph)
+    monkeypatch.setattr(pymetis, "part_graph", part_graph)
+    count, chain = 60_000, 10_000
+    sources = np.concatenate([np.arange(chain - 1), np.arange(chain, 40_000, 2)])  # a chain, pairs and isolated nodes
+    ends = np.random.default_rng(1).permutation(count)[np.stack([sources, sources + 1])]
+    new_ids = _number_by_community(count, ends, KEYS)
+    parts = new_ids[ends] >> PART_BITS
+    assert np.array_equal(np.sort(new_ids), np.arange(count)) and np.sum(parts[0] != parts[1]) < 100
+    assert len(part_graph.call_args.kwargs["eweights"]) == 2 * (chain - 1)
 
 
 def test_the_copy_has_the_same_contents_and_indexes():

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -19,6 +19,8 @@ from workers.engines.graph.storage.layout import SPREAD, GraphKeys
 from workers.engines.graph.storage.reading import GraphReader
 
 SHARE_UNITS = 1 << 40  # pymetis wants shares that add up to exactly 1, which fractions of a power of two do.
+# METIS takes quadratic time in the number of components, so small ones bypass it and follow one another.
+SMALL_COMPONENT_NODES = 128
 
 
 class GraphSplit(NamedTuple):
@@ -34,21 +36,37 @@ def _count_cut(ends: Ids) -> int:
     return int(np.count_nonzero(places[0] != places[1]))
 
 
+def _order_by_piece(weights: Any, limits: Ids) -> Ids:
+    """Orders the nodes of a sparse matrix so that few edges cross these ascending positions."""
+    import pymetis  # an optional package
+
+    count = weights.shape[0]
+    if count <= limits[0]:
+        return np.arange(count)
+    bounds = np.array([0, *limits[limits < count], count])
+    shares = (np.diff(np.round(bounds / count * SHARE_UNITS)) / SHARE_UNITS).tolist()
+    adjacency = pymetis.CSRAdjacency(weights.indptr, weights.indices)
+    _, pieces = pymetis.part_graph(len(shares), adjacency, eweights=weights.data, tpwgts=shares, recursive=True)
+    return np.argsort(pieces, kind="stable")
+
+
 def _number_by_community(count: int, ends: Ids, keys: GraphKeys) -> Ids:
     """Returns a new id for each of `count` nodes. `ends` has a row of sources and a row of targets."""
-    import pymetis  # an optional package
     from scipy.sparse import csr_array
+    from scipy.sparse.csgraph import connected_components
 
     one, other = ends[:, ends[0] != ends[1]]
     directed = csr_array((np.ones(len(one), np.int64), (one, other)), (count, count))
     weights = (directed + directed.T).tocsr()
     parts = sorted(range(-(-count // PART_NODES)), key=keys.vshard)
     slots = [np.arange(part * PART_NODES, min(count, (part + 1) * PART_NODES)) for part in parts]
-    shares = np.diff(np.round(np.cumsum([0, *map(len, slots)]) / count * SHARE_UNITS)) / SHARE_UNITS
-    adjacency = pymetis.CSRAdjacency(weights.indptr, weights.indices)
-    _, pieces = pymetis.part_graph(len(parts), adjacency, eweights=weights.data, tpwgts=shares.tolist(), recursive=True)
+    _, components = connected_components(weights, directed=False)
+    is_small = np.bincount(components)[components] <= SMALL_COMPONENT_NODES
+    large, small = np.flatnonzero(~is_small), np.flatnonzero(is_small)
+    large = large[_order_by_piece(weights[large][:, large], np.cumsum([*map(len, slots)]))]
+    small = small[np.argsort(components[small], kind="stable")]
     new_ids = np.empty(count, np.int64)
-    new_ids[np.argsort(pieces, kind="stable")] = np.concatenate(slots)
+    new_ids[np.concatenate([large, small])] = np.concatenate(slots)
     return new_ids
 
 
