@@ -103,9 +103,14 @@ class CpuAffinity:
                 os.sched_setaffinity(thread_id, [*cores, own] if own_core and own is not None else cores)
 
 
-def cpu_wait_us(pid: int | str = "self") -> int:
-    """Returns how long a process's main thread has waited for a core so far, or 0 if the kernel does not say."""
-    return run_queue_wait_ns(_read_proc_file(f"/proc/{pid}/schedstat")) // 1000
+def cpu_wait_us() -> int:
+    """Returns how long the main thread has waited for a core so far, or 0 if the kernel does not say."""
+    return run_queue_wait_ns(_read_proc_file("/proc/self/schedstat")) // 1000
+
+
+def read_scheduler_files(pid: int) -> tuple[str, str]:
+    """Returns `schedstat` and `stat` of a process's main thread."""
+    return _read_proc_file(f"/proc/{pid}/schedstat"), _read_proc_file(f"/proc/{pid}/task/{pid}/stat")
 
 
 def _read_proc_file(path: str) -> str:

@@ -24,7 +24,7 @@ from nodedb_node.families import FIXED, families_from_settings
 from nodedb_node.host import descriptors, extras, pinplan, reserve, set_aside, syscalls
 from nodedb_node.host.boot import BootParams, NodePorts, encode
 from nodedb_node.host.budget import ring_bytes
-from nodedb_node.host.child import cpu_wait_us, inherited_fds
+from nodedb_node.host.child import inherited_fds, read_scheduler_files
 from nodedb_node.host.datadir import DataDir, open_data_dir, reason_not_to_rejoin
 from nodedb_node.host.ports import PortReservation
 from nodedb_node.ids import Process, process_name
@@ -503,7 +503,8 @@ class Supervisor:
         reserve.ensure_reserve_file(self.boot.data_dir, self.boot.workers)
         beats_us = self.shared.heartbeats_us()
         for pid, process in self.pids.items():
-            self.watch.on_cpu_wait(process, beats_us[process], cpu_wait_us(pid))
+            waited_us = self.watch.children[process].cpu_wait_meter.total_us(now, *read_scheduler_files(pid))
+            self.watch.on_cpu_wait(process, beats_us[process], waited_us)
         stalled = self.watch.stalled_children(now, beats_us)
         self._kill_children(stalled, "stalled")
         if self.notifier.watchdog_us and not stalled:

@@ -9,11 +9,28 @@ from dataclasses import dataclass, field
 
 from nodedb_node.config import SuperviseSection
 from nodedb_node.errors import EXIT_TO_HEAL, PERMANENT, ExitCode
+from nodedb_node.host.aside import run_queue_wait_ns
 
 # Exit codes of a child that has logged what to fix. Before the node's first readiness, a retry cannot help.
 EXPLAINED_EXIT_CODES = frozenset(code.value for code in (*PERMANENT, ExitCode.IO, ExitCode.TEMPORARY))
 FAILURES_BEFORE_READY_MAX = 3
 HEALING_EXITS_MAX = 10  # each start may find further damage
+
+
+class CpuWaitMeter:
+    """Measures how long a thread has waited for a core. The kernel counts a wait only when it has ended."""
+
+    def __init__(self) -> None:
+        self._schedstat = ""  # as last seen, if the thread was runnable then
+        self._since_us = 0
+
+    def total_us(self, now_us: int, schedstat: str, stat: str) -> int:
+        """Takes the texts of these files in /proc. A thread waits while it is runnable and its counters stand still."""
+        is_runnable = stat.rpartition(")")[2].startswith(" R")
+        is_counted = any(map(int, schedstat.split()))
+        if not (is_runnable and is_counted and schedstat == self._schedstat):
+            self._schedstat, self._since_us = schedstat if is_runnable else "", now_us
+        return run_queue_wait_ns(schedstat) // 1000 + now_us - self._since_us
 
 
 @dataclass
@@ -31,6 +48,7 @@ class Child:
     turned_us: int = -1  # the last turn of its loop that on_cpu_wait has seen
     earlier_cpu_wait_us: int = 0  # its total wait for a core when that turn was first seen
     cpu_wait_us: int = 0  # its wait for a core since then
+    cpu_wait_meter: CpuWaitMeter = field(default_factory=CpuWaitMeter)
 
 
 @dataclass

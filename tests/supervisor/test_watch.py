@@ -4,7 +4,7 @@
 
 from nodedb_node.config import SuperviseSection
 from nodedb_node.errors import EXIT_TO_HEAL
-from nodedb_node.supervisor.watch import RestartPolicy
+from nodedb_node.supervisor.watch import CpuWaitMeter, RestartPolicy
 
 LIMITS = SuperviseSection(backoff_first_ms=100, backoff_max_ms=300, stable_ms=1000, stall_ms=2000, drain_ms=500)
 MS = 1000
@@ -62,6 +62,17 @@ def test_time_spent_waiting_for_a_core_is_no_stall() -> None:
         assert watch.stalled_children(second * 1000 * MS, [0, 0]) == [0] * (second > 11) + [1] * (second > 2)
     watch.on_cpu_wait(0, 30_000 * MS, 80_000 * MS)  # earlier waits do not excuse a later stall
     assert watch.stalled_children(32_001 * MS, [30_000 * MS, 32_000 * MS]) == [0]
+
+
+def test_a_wait_for_a_core_counts_before_it_has_ended() -> None:
+    def totals(states: str, schedstats: list[str]) -> list[int]:
+        meter = CpuWaitMeter()
+        return [meter.total_us(100 * n, text, f"7 (a) R) {states[n]} 1") for n, text in enumerate(schedstats)]
+
+    assert totals("SRRRR", ["9 5000 1"] * 4 + ["10 305000 2"]) == [5, 5, 105, 205, 305]
+    assert totals("RRR", ["9 5000 1", "19 5000 1", "29 5000 1"]) == [5] * 3, "an endless loop"
+    assert totals("SSDDTT", ["9 5000 1"] * 6) == [5] * 6, "blocked or stopped"
+    assert totals("RRRR", ["", "", "0 0 0", "0 0 0"]) == [0] * 4, "kernels that do not count"
 
 
 def test_a_child_that_recovers_is_not_stalled() -> None:
