@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "store/file_usage.h"
 #include "store/quarantine.h"
 
 #define FORMAT_BYTES 52 /* u32 version, sip k0 k1, sip2 k0 k1, u64 opens, u64 indexed */
@@ -781,16 +782,14 @@ int nd_lmdb_punch_step(nd_lmdb *io, uint64_t *page)
 bool nd_lmdb_file_usage(nd_lmdb *io, uint64_t *used, uint64_t *allocated)
 {
     MDB_txn *txn;
-    struct stat file;
     if (nd_lmdb_shared_read_begin(io, &txn) < 0)
         return false;
     const nd_table_view meta = nd_table_view_of(txn, "meta");
     *used = (meta.pages + nd_table_view_of(txn, "rows").pages + nd_table_view_of(txn, "expiry").pages) * io->page_bytes;
     nd_lmdb_shared_read_end(io, txn);
-    if (!meta.map || fstat(meta.fd, &file) != 0)
-        return false;
-    *allocated = (uint64_t)file.st_blocks * 512;
-    return true;
+    const int64_t bytes = meta.map ? nd_file_allocated_bytes(meta.fd) : -1;
+    *allocated = (uint64_t)bytes;
+    return bytes >= 0;
 }
 
 bool nd_lmdb_has_old_reader(nd_lmdb *io)

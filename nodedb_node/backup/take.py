@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node import __version__
+from nodedb_node.native.store import allocated_bytes
 from nodedb_node.backup.disk_guard import DiskGuard
 from nodedb_node.backup.logs import TRIES, LogChanged, LogFile, copy_log, oldest_segment_header
 from nodedb_node.backup.members import (
@@ -117,7 +118,7 @@ def estimate_size(data_dir: str) -> int:
     for path in found:
         if os.path.basename(path) == "data.mdb" or "/wal-" in path:
             try:
-                total += os.stat(path).st_blocks * 512
+                total += allocated_bytes(path)
             except FileNotFoundError:  # a segment that was dropped just now
                 continue
     return total

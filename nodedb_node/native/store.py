@@ -91,6 +91,12 @@ def require_page_size(page_bytes: int) -> None:
         raise StartError(ExitCode.CONFIG, f"{line}; see docs/deploy.md, Large pages")
 
 
+def allocated_bytes(path: str) -> int:
+    """Returns the disk space of a file's contents, without holes and without what is reserved beyond its end."""
+    with open(path, "rb", buffering=0) as file:
+        return check(lib.nd_file_allocated_bytes(file.fileno()), path)
+
+
 def load_into_page_cache(fd: int, at: int, end: int) -> None:
     """Reads a part of a file, in turns with the node's other background work. It blocks."""
     lib.nd_page_cache_load(fd, at, end)

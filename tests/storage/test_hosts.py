@@ -11,7 +11,7 @@ import pytest
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.lmdb_format import ForeignFormat
 from nodedb_node.metadata.catalog import Catalog
-from nodedb_node.native.store import lmdb_version
+from nodedb_node.native.store import allocated_bytes, lmdb_version
 from tests.storage.rows import contents, fill, keys_of_group, open_store
 from tests.transport.test_namespaces import absent
 
@@ -81,3 +81,12 @@ def test_a_copy_succeeds_although_a_worker_in_another_container_has_its_process_
         assert worker.stdout.readline() == b"open\n"
         next_id = subprocess.check_output([*CONTAINED, sys.executable, "-c", BACKUP, str(tmp_path)])
     assert int(next_id) > 4, "the second reader and its thread had 3 and 4"
+
+
+def test_space_beyond_the_end_of_a_file_does_not_count(tmp_path: Path) -> None:
+    """XFS reserves such space by itself."""
+    path = tmp_path / "data.mdb"
+    path.write_bytes(b"x" * (1 << 20))
+    if subprocess.run(["fallocate", "--keep-size", "--offset=1M", "--length=8M", path]).returncode:
+        pytest.skip("this file system reserves no space")
+    assert 0 < allocated_bytes(str(path)) <= 1 << 20

@@ -10,7 +10,7 @@ import threading
 from contextlib import suppress
 
 from nodedb_node import log
-from nodedb_node.native.store import load_into_page_cache
+from nodedb_node.native.store import allocated_bytes, load_into_page_cache
 
 COLD_READS = 100  # more than an idle worker does
 REQUEST_BYTES = 128 << 10  # about what one disk request of the preload reads
@@ -29,7 +29,7 @@ class Preloader:
     def measure(self) -> None:
         """Updates `fits`, after the file may have changed its size."""
         with suppress(OSError):  # the store reports a failing disk
-            self.fits = os.stat(self._file).st_blocks * 512 <= self._bytes_max
+            self.fits = allocated_bytes(self._file) <= self._bytes_max
 
     def start_if_needed(self, cold_reads: int) -> None:
         """cold_reads: how many rows the worker has read from the file."""

@@ -8,6 +8,7 @@ import errno
 import os
 import shutil
 
+from nodedb_node.native.store import allocated_bytes
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import sync_dir
@@ -29,7 +30,7 @@ def store_path(worker_dir: str) -> str:
 
 def has_space_to_rebuild(worker_dir: str, margin: float = 1) -> bool:
     """Whether the disk has room for a copy of the store, which may be somewhat larger than the original."""
-    used = os.stat(os.path.join(worker_dir, "store", "data.mdb")).st_blocks * 512
+    used = allocated_bytes(os.path.join(worker_dir, "store", "data.mdb"))
     return shutil.disk_usage(worker_dir).free > margin * (used + used // 4)
 
 
