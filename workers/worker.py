@@ -20,6 +20,7 @@ from nodedb_node import log
 from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import EXIT_TO_HEAL, StartError
+from nodedb_node.host import fallbacks
 from nodedb_node.host import child, descriptors
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.ledger import ROWS, Ledger
@@ -44,6 +45,7 @@ from workers.commands.table import build_cmdtab
 from workers.frontend.http_clients import HttpClients
 from workers.frontend.listeners import Listeners
 from workers.frontend.sessions import CommandDispatcher, OwningWorker
+from workers.runtime.host_features import find_fallbacks
 from workers.runtime.checkpoint_thread import CheckpointThread
 from workers.runtime.cluster_link import ClusterLink
 from workers.runtime.control_mail import ControlMessageHandler
@@ -150,6 +152,7 @@ class Worker:
         sync_us = native.histogram_pointer(self.metrics, "wal_sync_us")
         self.log = recovery.open_log(boot, self.store, self.engine, now_us, sync_us, self.disk, self._preloader)
         self.groups = self.log.groups
+        self._adapt_to_host()
         self.turns = TurnRunner(
             self.engine,
             self.log,
@@ -386,6 +389,13 @@ class Worker:
         log.error("worker cannot serve", reason=error)
         self.exit_code = error.code.value
         self.loop.stop()
+
+    def _adapt_to_host(self) -> None:
+        self.metrics.fallbacks = found = find_fallbacks(self.boot, self.log.stats())
+        if found & fallbacks.Fallback.ZFS:
+            self.store.disable_page_waits()
+        if found:
+            log.info("the host forces slower methods", reasons="; ".join(fallbacks.describe(found)))
 
     def _start_serving(self) -> None:
         boot = self.boot

@@ -24,6 +24,8 @@ bool nd_page_wait_is_over(nd_store *s, nd_page_wait *wait, uint64_t missing)
     return wait->page == 0;
 }
 
+void nd_store_disable_page_waits(nd_store *s) { s->waits_for_pages_from_ns = UINT64_MAX; }
+
 bool nd_store_scan_is_cached(nd_store *s, uint32_t vshard, uint64_t cursor, uint32_t rows, nd_page_wait *wait)
 {
     const nd_vs *v = nd_vshard_state(s, vshard);

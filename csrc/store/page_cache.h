@@ -9,6 +9,8 @@
 bool nd_vshard_export_is_cached(nd_vshard_export *c, uint64_t bytes);
 /* Reads a part of a file into the page cache, in turns with other background work. Any thread but the loop's may call it. */
 void nd_page_cache_load(int fd, uint64_t at, uint64_t end);
+/* Lets walks go on as soon as they have requested their pages: for a file system that reads them into its own cache. */
+void nd_store_disable_page_waits(nd_store *s);
 /* cffi:end */
 
 /* A walk's wait for its next pages. Zeros are the initial state. */

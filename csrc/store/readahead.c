@@ -2,9 +2,11 @@
 #define _GNU_SOURCE
 #include "store/readahead.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "store/lmdb_impl.h"
@@ -148,13 +150,22 @@ static uint32_t find_node(const nd_table_view *v, const page_head *page, uint32_
     return low;
 }
 
+/* Stands in for mincore, which a system call filter may forbid. It requests the bytes first, because the trial read
+ * would fetch only its own memory page. */
+static bool request_and_try_read(int fd, uint64_t at, uint64_t bytes)
+{
+    uint8_t last;
+    nd_request_file_bytes(fd, at, bytes);
+    return preadv2(fd, &(struct iovec){&last, 1}, 1, (off_t)(at + bytes - 1), RWF_NOWAIT) >= 0 || errno != EAGAIN;
+}
+
 /* Bytes that cannot be examined count as cached, so that nobody waits for them. Only the first REQUEST_BYTES are examined. */
 static bool is_cached(const nd_table_view *v, uint64_t at, uint64_t bytes)
 {
     unsigned char cached[REQUEST_BYTES / ND_SMALL_PAGE_BYTES + 1];
     const uint64_t unit = (uint64_t)getpagesize(), length = at % unit + (bytes < REQUEST_BYTES ? bytes : REQUEST_BYTES);
     if (mincore((void *)(v->map + at - at % unit), length, cached) != 0)
-        return true;
+        return request_and_try_read(v->fd, at, length - at % unit);
     for (uint64_t i = 0; i * unit < length; i++)
         if (!(cached[i] & 1))
             return false;

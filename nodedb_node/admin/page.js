@@ -115,6 +115,7 @@
     const found = [...now.reasons, ...now.warnings].map((reason) => [reason, true]);
     if (now.nodes.length > 2 && now.nodes_to_lose === 0) found.push(["No further node may fail, or some keys cannot be written.", true]);
     if (now.limited_by.name !== "none") found.push([`Limited by ${now.limited_by.name}: ${now.limited_by.detail}`, false]);
+    for (const text of now.fallbacks) found.push([`Fallback: ${text}.`, false]);
     if (now.peers.insecure) found.push(["Peers are not authenticated: anyone can act as a node.", false]);
     if (now.archive.state !== "off") {
       const reach = now.archive.until_ms ? `, complete up to ${Math.round(now.archive.lag_ms / 1000)} s ago` : "";

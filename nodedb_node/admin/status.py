@@ -36,6 +36,7 @@ from nodedb_node.admin.facts import (
 )
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import ReadinessCheck, run_readiness_checks
+from nodedb_node.host import fallbacks
 from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, node_of
@@ -244,6 +245,7 @@ class StatusDocument(Struct, frozen=True, kw_only=True):
     reasons: tuple[str, ...]
     warnings: tuple[str, ...] = ()  # what needs an operator, although this node may be ready
     damage: tuple[str, ...] = ()  # the warnings about damaged disks, of any node
+    fallbacks: tuple[str, ...] = ()  # the slower methods that this host forces on the node
     checks: tuple[ReadinessCheck, ...]
     uptime_seconds: float
     interval_seconds: float | None
@@ -312,6 +314,7 @@ def build_status_document(
         warnings=(*damage, *_collect_warnings(nodes, now.subsystems), *_sidecar_warnings(now), *_tcp_warnings(now)),
         damage=damage,
         checks=checks,
+        fallbacks=_describe_fallbacks(now),
         uptime_seconds=now.uptime_seconds,
         interval_seconds=interval,
         limited_by=worst_bottleneck(now, pairs, interval),
@@ -379,6 +382,14 @@ def _collect_warnings(nodes: Iterable[NodeStatus], subsystems: Iterable[Subsyste
         elif node.report is not None and not node.report.ready:
             yield f"node {node.number} is not ready: {node.report.reason}"
     yield from (f"subsystem {one.name} is {one.state}: {one.detail}" for one in subsystems if one.state != "ok")
+
+
+def _describe_fallbacks(now: NodeFacts) -> tuple[str, ...]:
+    uses_aioquic = any(board.carrier == "aioquic" for _, board in now.lanes)
+    found = fallbacks.Fallback.NO_NGTCP2 if uses_aioquic else 0
+    for worker in now.workers:
+        found |= worker.counters.values["fallbacks"]
+    return fallbacks.describe(found)
 
 
 def _describe_store_damage(now: NodeFacts) -> str:

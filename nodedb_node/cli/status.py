@@ -147,6 +147,7 @@ def status_lines(document: StatusDocument) -> Iterator[str]:
     yield f"limited by: {document.limited_by.name}" + (
         f" ({document.limited_by.detail})" if document.limited_by.name != "none" else ""
     )
+    yield from (f"fallback: {text}" for text in document.fallbacks)
     if document.archive.state != "off":
         yield format_archive_status(document.archive)
     if document.mirror.state is not None:

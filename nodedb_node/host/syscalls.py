@@ -25,6 +25,11 @@ def write_back_range(fd: int, offset: int, length: int) -> None:
     _check_result(_libc.sync_file_range(fd, *map(ctypes.c_int64, (offset, length)), _SYNC_FILE_RANGE_WRITE_AND_WAIT))
 
 
+def has_mincore() -> bool:
+    """Whether this process may ask which pages are in the page cache."""
+    return bool(_libc.mincore(None, ctypes.c_size_t(0), ctypes.create_string_buffer(1)) == 0)
+
+
 def _check_result(result: int) -> int:
     if result < 0:
         number = ctypes.get_errno()

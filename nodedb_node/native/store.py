@@ -197,6 +197,10 @@ class Store:
             found.append(vshard)
         return found
 
+    def disable_page_waits(self) -> None:
+        """Lets walks go on without waiting for their pages to appear in the page cache. Call it before any walk."""
+        lib.nd_store_disable_page_waits(self.handle)
+
     def file_damaged(self) -> bool:
         """Whether LMDB's structure is damaged, which only rebuilding the file can repair."""
         return bool(lib.nd_store_file_damaged(self.handle))

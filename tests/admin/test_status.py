@@ -8,6 +8,7 @@ import pytest
 from nodedb_node.admin.facts import DiskUsage, MemberLiveness, NodeFacts, ProcessState, SubsystemHealth
 from nodedb_node.admin.status import StatusDocument, build_status_document, local_node_report
 from nodedb_node.cli.status import status_lines
+from nodedb_node.host.fallbacks import TEXTS, Fallback
 from nodedb_node.membership.swim.messages import MemberState as Liveness
 from nodedb_node.multiraft.messages import StallReason
 from nodedb_node.native.metrics import CommandRow, GroupRow, Histogram, IndexRow, IndexState, WaitReason, WaitRow
@@ -22,6 +23,12 @@ def test_document_survives_json() -> None:
     assert made.uptime_seconds == 60.0
     assert made.vshards == 1024
     assert [worker.wal_backend for worker in made.workers] == ["io_uring", "io_uring"]
+
+
+@pytest.mark.parametrize("fallback", Fallback)
+def test_a_fallback_of_any_worker_is_named(fallback: Fallback) -> None:
+    made = build_status_document(with_worker(1, counters=block({"fallbacks": fallback})), None)
+    assert made.ready and made.fallbacks == (TEXTS[fallback],) and f"fallback: {TEXTS[fallback]}" in status_lines(made)
 
 
 def test_a_dead_node_and_a_failed_subsystem_are_warnings() -> None:

@@ -16,6 +16,7 @@ from nodedb_node.native.copy import StoreCopy
 from nodedb_node.native.move import VShardSnapshot
 from nodedb_node.native.salvage import repack
 from nodedb_node.native.store import PAGE_POLL_S
+from tests.process.seccomp import filtered
 from tests.storage.rows import fill, keys_of_group, open_store
 from tests.storage.test_damage import GROUP, SHORT, VSHARDS, stored
 from tools.support.damage import flip, list_row_locations
@@ -60,6 +61,21 @@ def test_a_snapshot_that_waits_for_its_pages_does_not_wait_for_the_disk(path: Pa
         has_given_up = longest_s >= 0.5  # on a stalled disk, walks read by themselves
         assert has_given_up or major_faults() - before < 30
         assert stored(store) == ROWS
+
+
+def test_pages_are_also_requested_where_mincore_is_forbidden(path: Path) -> None:
+    with filtered(denied=["mincore"]) as (run, refused):
+        run(test_a_snapshot_that_waits_for_its_pages_does_not_wait_for_the_disk, path)
+    assert refused == {"mincore"}
+
+
+def test_a_walk_need_not_wait_for_pages_that_never_appear(path: Path) -> None:
+    drop_from_page_cache(path)
+    with open_store(path, [GROUP]) as store:
+        store.disable_page_waits()
+        for vshard in VSHARDS:
+            with VShardSnapshot(store, vshard) as cut:
+                assert cut.is_cached(MIB) and cut.read(MIB)
 
 
 def test_a_store_is_preloaded_if_it_fits_and_is_needed(path: Path) -> None:
