@@ -4,6 +4,7 @@ Invariant: each step of a turn is one C call. Nothing here runs per command, exc
 A negative return code is fatal for the worker and becomes an OSError.
 """
 
+import locale
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, cast
@@ -156,11 +157,20 @@ def _to_c_args(argv: list[bytes]) -> tuple[Any, list[Any]]:
     return array, keep
 
 
+def _use_neutral_locale() -> None:
+    """Python adopts the host's LC_CTYPE, by which C compares options. In Turkish, "MIN" is not "min" in capitals."""
+    try:
+        locale.setlocale(locale.LC_CTYPE, "C.UTF-8")
+    except locale.Error:
+        locale.setlocale(locale.LC_CTYPE, "C")
+
+
 class Engine:
     """A worker's data path in C (nd_engine). The store, command table, metrics and rings are borrowed and must outlive
     it."""
 
     def __init__(self, config: EngineConfig, store: Store, table: Any, metrics: Any) -> None:
+        _use_neutral_locale()
         cfg = ffi.new("nd_engine_cfg *")
         cfg.self, cfg.workers, cfg.groups = config.worker, config.workers, config.groups
         for group, first in config.bound_splits.items():

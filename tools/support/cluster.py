@@ -72,6 +72,7 @@ SPREAD_S = 15.0
 MIB = 1 << 20
 # Nodes on one machine share a disk: no move relieves it, and other users of the machine decide how full it is.
 SHARED_DISK = {"NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100", "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100"}
+OLDER_PROCESSOR = "glibc.cpu.hwcaps=-FMA,-FMA4,-AVX2"  # makes the C library choose other code on x86-64
 ROWS_BYTES_MIN = 128 * MIB  # twice the default of [store] dirty_bytes_max
 
 
@@ -88,6 +89,7 @@ class LocalCluster:
     checkout: str = str(ROOT)  # the checkout whose code the nodes run
     zones: list[str] = field(default_factory=list, kw_only=True)  # each node's zone; empty if there are none
     sizes: list[int] = field(default_factory=list, kw_only=True)  # workers in node order, if they are not all `workers`
+    older_processor: int = field(default=0, kw_only=True)  # the node that runs with OLDER_PROCESSOR, if any
 
     # ---- ports and paths ----
 
@@ -268,7 +270,10 @@ class LocalCluster:
         # The default would collide with the SQL port.
         sql |= {"NODEDB_MIRROR_PORT": str(self.port(node, 6))} if sql else {}
         sentinel = {SENTINEL_PORT: str(self.port(node, SENTINEL_PORT_OFFSET))} if SENTINEL_PORT in self.settings else {}
-        return inherited | ours | self.settings | sql | sentinel | {"PYTHONPATH": self.checkout}
+        env = inherited | ours | self.settings | sql | sentinel | {"PYTHONPATH": self.checkout}
+        if node == self.older_processor:
+            env["GLIBC_TUNABLES"] = ":".join(filter(None, (env.get("GLIBC_TUNABLES"), OLDER_PROCESSOR)))
+        return env
 
     def wait_until_serving(self, node: int, deadline: float) -> None:
         """Waits until the node logs that all its processes are ready."""

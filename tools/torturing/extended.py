@@ -98,6 +98,18 @@ def _random_bloom_command(rng: random.Random) -> Command:
     )
 
 
+def _random_distance_command(rng: random.Random) -> Command:
+    """Stored distances show whether a node's processor affects its arithmetic. Redis's do depend on it."""
+
+    def place() -> Command:
+        return (b"%.5f" % rng.uniform(-180, 180), b"%.5f" % rng.uniform(-85, 85))
+
+    if rng.random() < 0.3:
+        return (b"GEOADD", b"{t}places", *(word for n in range(500) for word in (*place(), b"%d" % n)))
+    area = (b"FROMLONLAT", *place(), b"BYRADIUS", b"15000", b"km")
+    return (b"GEOSEARCHSTORE", _random_key(rng, b"distances"), b"{t}places", *area, b"STOREDIST")
+
+
 class ExtendedTypeCommands:
     """Draws commands; remembers the time of the newest sample."""
 
@@ -115,6 +127,7 @@ class ExtendedTypeCommands:
             self._random_series_command,
             self._random_json_command,
             _random_bloom_command,
+            _random_distance_command,
         )
         return kinds[kind % len(kinds)](self._rng)
 

@@ -110,7 +110,7 @@ class ClusterUnderTest:
 
     def __init__(self, directory: Path, nodes: int, workers: int, checkout: Path = ROOT) -> None:
         self.cluster = LocalCluster(
-            str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout)
+            str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout), older_processor=1
         )
         self.counts: Counter[str] = Counter()  # of COUNTED, over all starts
         self.delays: dict[str, str] = {}  # settings that slow its syncs
