@@ -20,8 +20,7 @@ from nodedb_node import log
 from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import EXIT_TO_HEAL, StartError
-from nodedb_node.host import fallbacks
-from nodedb_node.host import child, descriptors
+from nodedb_node.host import child, descriptors, fallbacks
 from nodedb_node.host.boot import BootParams
 from nodedb_node.host.ledger import ROWS, Ledger
 from nodedb_node.ids import GroupId
@@ -45,12 +44,12 @@ from workers.commands.table import build_cmdtab
 from workers.frontend.http_clients import HttpClients
 from workers.frontend.listeners import Listeners
 from workers.frontend.sessions import CommandDispatcher, OwningWorker
-from workers.runtime.host_features import find_fallbacks
 from workers.runtime.checkpoint_thread import CheckpointThread
 from workers.runtime.cluster_link import ClusterLink
 from workers.runtime.control_mail import ControlMessageHandler
 from workers.runtime.event_log import EventLog
 from workers.runtime.expiry import KeyExpirer
+from workers.runtime.host_features import find_fallbacks
 from workers.runtime.housekeeping import Housekeeping
 from workers.runtime.memory_limits import MemoryLimits
 from workers.runtime.shutdown import Shutdown

@@ -17,7 +17,6 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node import __version__
-from nodedb_node.native.store import allocated_bytes
 from nodedb_node.backup.disk_guard import DiskGuard
 from nodedb_node.backup.logs import TRIES, LogChanged, LogFile, copy_log, oldest_segment_header
 from nodedb_node.backup.members import (
@@ -42,6 +41,7 @@ from nodedb_node.host.datadir import LayoutFile, lock_holder, read_cluster_file,
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.native import background
 from nodedb_node.native.copy import StoreCopy
+from nodedb_node.native.store import allocated_bytes
 
 SMALL = ("node.json", "layout", "cluster.json", "admin.token", "tls")
 """Files and directories that are copied as they are."""

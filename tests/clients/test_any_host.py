@@ -57,7 +57,13 @@ def taylor_series(x, power):
 
 def test_the_portable_functions_are_accurate():
     rng = random.Random(1)
-    angles = [0.0, 1e-300, 1e-9, *(n * math.pi / 4 for n in range(-4, 5)), *(rng.uniform(-3.9, 3.9) for _ in range(999))]
+    angles = [
+        0.0,
+        1e-300,
+        1e-9,
+        *(n * math.pi / 4 for n in range(-4, 5)),
+        *(rng.uniform(-3.9, 3.9) for _ in range(999)),
+    ]
     with localcontext(prec=60):
         for x in angles:
             for y, power in (lib.nd_sin(x), 1), (lib.nd_cos(x), 0):

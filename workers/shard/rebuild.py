@@ -8,11 +8,11 @@ import errno
 import os
 import shutil
 
-from nodedb_node.native.store import allocated_bytes
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import set_aside
 from nodedb_node.host.datadir import sync_dir
 from nodedb_node.native.salvage import SalvageResult, salvage
+from nodedb_node.native.store import allocated_bytes
 
 NEW, OLD = ".new", ".old"
 

@@ -16,9 +16,9 @@ from workers.acl.access import LoadedUser
 from workers.acl.user import DEFAULT, Selector, User, encode
 from workers.commands import table
 from workers.commands.row import Flag
-from workers.frontend.handlers.connection import client_line_for
 from workers.frontend.context import HandlerContext
 from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.connection import client_line_for
 
 Handler = Callable[[HandlerContext, list[bytes]], bytes]
 

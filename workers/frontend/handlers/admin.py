@@ -116,7 +116,7 @@ def _all_named_keys(argv: list[bytes]) -> list[bytes]:
     row = table.find_command(argv)
     if row and Flag.ONCE in row.flags and len(argv) > 2:
         row = table.find_command(argv[2:])
-    if row is None or row.flags & (Flag.SCRIPT | Flag.PATTERNS) or len(argv) >= SLOW_ARGUMENTS_MAX:
+    if row is None or row.flags & (Flag.SCRIPT | Flag.PATTERNS | Flag.PUBSUB) or len(argv) >= SLOW_ARGUMENTS_MAX:
         return []
     found = extract_keys(argv)
     return [key for key, _ in found] if isinstance(found, list) else []

@@ -1,14 +1,12 @@
 """Commands about the client's own connection: CLIENT, SELECT, RESET, QUIT and READONLY."""
 
 import re
-
-from workers.frontend.context import Session
 from collections.abc import Callable
 
 from nodedb_node.config import STALE_MS_MAX
 from nodedb_node.errors import Kind
 from workers import resp
-from workers.frontend.context import HandlerContext, Login
+from workers.frontend.context import HandlerContext, Login, Session
 
 Handler = Callable[[HandlerContext, list[bytes]], bytes]
 
