@@ -21,7 +21,7 @@ def find_fallbacks(boot: BootParams, wal: IoStats) -> int:
     config, cores = boot.config, set(boot.pins[boot.process])
     applies = {
         Fallback.NO_IO_URING: config.wal.backend == "auto" and wal.backend == "thread",
-        Fallback.NO_DIRECT_IO: config.wal.direct and not wal.direct,
+        Fallback.NO_DIRECT_IO: not wal.direct,
         Fallback.NO_MINCORE: not has_mincore(),
         Fallback.ZFS: is_on_zfs(boot.worker_dir),
         Fallback.OLD_LMDB: config.store.page_bytes == "auto" and not supports_large_pages(),
