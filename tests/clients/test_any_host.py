@@ -23,10 +23,10 @@ ONLY_FOR_READS = {"cmd_geo.c": {"sin", "cos", "asin"}, "cmd_suggest.c": {"exp"},
 
 PLACES = [(n * 7919 % 36_000 / 100 - 180, n * 104_729 % 16_999 / 100 - 85, n) for n in range(12_000)]
 STORE_DISTANCES = [
-    ["GEOADD", "{t}places", *(str(word) for place in PLACES for word in place)],
+    *(["GEOADD", "{t}places", *(str(word) for place in PLACES[n::120] for word in place)] for n in range(120)),
     ["GEOSEARCHSTORE", "{t}far", "{t}places", "FROMLONLAT", "10", "51", "BYRADIUS", "30000", "km", "STOREDIST"],
 ]
-DISTANCES_DIGEST = "XXX"  # logs hold such commands, so it must never change
+DISTANCES_DIGEST = "61fb27ab67d1df4b"  # logs hold such commands, so it must never change
 
 
 def digest(scores):
@@ -35,14 +35,16 @@ def digest(scores):
 
 def test_no_write_calls_a_function_whose_result_depends_on_the_host():
     libm, libc, found = ctypes.CDLL("libm.so.6"), ctypes.CDLL("libc.so.6"), {}
-    for source in build_objects.core_files():
-        if source.relative_to(build_objects.CSRC).parts[0] not in APPLYING_LAYERS:
-            continue
-        compiled = build_objects.object_path(source, build_objects.EXTENSION_OBJECTS)
-        for name in subprocess.check_output(["nm", "--undefined-only", compiled], text=True).split()[1::2]:
-            is_mathematics = hasattr(libm, name) and not hasattr(libc, name)
-            if (is_mathematics and not EXACT.fullmatch(name)) or HOST_DEPENDENT.fullmatch(name):
-                found.setdefault(source.name, set()).add(name)
+    objects = [
+        build_objects.object_path(source, build_objects.EXTENSION_OBJECTS)
+        for source in build_objects.core_files()
+        if source.relative_to(build_objects.CSRC).parts[0] in APPLYING_LAYERS
+    ]
+    listing = subprocess.check_output(["nm", "--undefined-only", "--print-file-name", *objects], text=True)
+    for file, name in re.findall(r"(\w+)\.o: +U (\w+)", listing):
+        is_mathematics = hasattr(libm, name) and not hasattr(libc, name)
+        if (is_mathematics and not EXACT.fullmatch(name)) or HOST_DEPENDENT.fullmatch(name):
+            found.setdefault(f"{file}.c", set()).add(name)
     assert found == ONLY_FOR_READS
     assert all("-ffp-contract=off" in flags for flags in build_objects.MACHINE_FLAGS.values())
 
@@ -81,8 +83,7 @@ def test_stored_distances_are_fixed_and_agree_with_those_of_reads(tmp_path):
             return harness.run(*(word.encode() for word in words))
 
         def stored(*commands):
-            for command in commands:
-                assert run(*command) == b":12000\r\n"
+            assert [run(*command) for command in commands][-1] == b":12000\r\n"
             return [*map(float, texts(run("ZRANGE", "{t}far", "0", "-1", "WITHSCORES"))[1::2])]
 
         portable = stored(*STORE_DISTANCES)
@@ -91,4 +92,4 @@ def test_stored_distances_are_fixed_and_agree_with_those_of_reads(tmp_path):
         assert stored((*around, "STOREDIST", "{t}far")) == portable
         assert re.findall(rb"\d+\.\d+", run(*around, "WITHDIST", "ASC")) == [b"%.4f" % one for one in portable]
         harness.level(levels.PORTABLE_DISTANCES - 1)
-        assert stored(STORE_DISTANCES[1]) == pytest.approx(portable, rel=1e-13)
+        assert stored(STORE_DISTANCES[-1]) == pytest.approx(portable, rel=1e-13)
