@@ -30,3 +30,8 @@ SELECT jsonb_array_elements_text('[1, "a", null]'), '{"a": 1}'::jsonb ? 'a'
 UPDATE j SET doc = jsonb_set(doc - 'k', '{a}', to_jsonb(price)) || '{"z": []}' WHERE doc ? 'k' RETURNING doc
 DELETE FROM j WHERE doc @> '[1]' RETURNING id
 DROP TABLE j
+SELECT d -> '$', d ->> '$', d ->> '/a', d ->> '$.a', d -> '$[0]', d ->> '*', d::json ->> '$' FROM (SELECT '{"$": 1, "/a": 2, "a": 3, "$.a": 4, "$[0]": 5, "*": 6}'::jsonb AS d) AS s
+SELECT k, d -> k, d ->> k, d::json ->> k FROM (SELECT '{"$": 1, "/a": 2, "a": 3, "": 4, "x\"y": 5, "a.b": 6}'::jsonb AS d) AS s, (VALUES ('$'), ('/a'), ('a'), ('$.a'), (''), ('*'), ('x"y'), ('a.b'), ('$x'), (NULL)) AS v (k) ORDER BY k
+SELECT jsonb_each_text.key FROM jsonb_each_text('{"x": "1", "y": "2"}'::jsonb) WHERE jsonb_each_text.value = '1'
+SELECT array_agg(ARRAY[k::bytea, '\xff00'::bytea, NULL] ORDER BY k), ARRAY[ARRAY[1, 2], ARRAY[3, NULL]] FROM (VALUES ('a'), ('b')) AS v (k)
+SELECT ARRAY[ARRAY[1, 2], ARRAY[3]]

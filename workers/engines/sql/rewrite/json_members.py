@@ -21,7 +21,7 @@ from workers.engines.sql.rewrite.sql_type import JSON, JSONB, TEXT, Family
 from workers.engines.sql.schema.column_types import json_value
 
 EXTRACTION = "extraction"  # the field for a node's position in Conversions.extractions
-MISREAD_KEY = re.compile(r"|\*|/.*|\$[^.\[].*", re.DOTALL)  # duckdb takes '', '/a' and '$ref' for paths
+IS_MISREAD = r"""regexp_matches(y, '^([$/*]|$)|["\\]')"""  # duckdb takes such a key for a path
 PLAIN_KEY = re.compile(r"\w[\w -]*")  # it needs no escapes in a path, a document or a pattern
 NAMED_KEYS = re.compile(r"\['[^\W\d][\w -]*'(, '[^\W\d][\w -]*')*\]")  # a list without positions, in duckdb's spelling
 TESTS_MAX = 8  # each test of a member parses the document again
@@ -49,15 +49,30 @@ def member(call: Call) -> Node | str:
     """-> and ->>."""
     (document, step), key = call.arguments, call.text(1) or ""
     is_position = call.kinds[1].family is Family.INTEGER
-    if not is_position and MISREAD_KEY.fullmatch(key):
-        return member_at_arguments(call)
-    if call.kinds[0] != JSONB or key.startswith("$"):
+    if not is_position and not PLAIN_KEY.fullmatch(key):
+        return _member_by_any_key(call, key)
+    if call.kinds[0] != JSONB:
         return "json_extract(x, y)" if call.name == "->" else call.node
-    if is_position and (digits := key or step.get("literal", {}).get("text", "")).isdecimal():
-        return _extract_constant_path(call, [int(digits)])
-    if not is_position and PLAIN_KEY.fullmatch(key):
+    if not is_position:
         return _extract_constant_path(call, [key])
+    if (digits := key or step.get("literal", {}).get("text", "")).isdecimal():
+        return _extract_constant_path(call, [int(digits)])
     return _extract(call, ELEMENT_NUMBER, [document, step, expand("to_json([x::VARCHAR])", [step])])
+
+
+def _member_by_any_key(call: Call, constant: str) -> Node:
+    """Earlier releases read a constant such as '$.a' as a path. It still is one if the document lacks that key."""
+    sign, function = ("#>>", "json_extract_string") if _gives_text(call) else ("#>", "json_extract")
+    is_key, usual = IS_MISREAD, f"{function}(x, y)::VARCHAR"
+    if constant.startswith(("$.", "$[")):
+        is_key = "list_contains(json_keys(x), y)"
+    elif constant.startswith(("$", "/")) or '"' in constant:
+        return member_at_arguments(call)
+    elif call.kinds[0] == JSONB:
+        usual = (AS_TEXT if _gives_text(call) else AS_COMPACT_JSONB).replace("number", ELEMENT_NUMBER)
+    template = f"CASE WHEN {is_key} THEN json_operation('{sign}', [x::VARCHAR, z::VARCHAR]) ELSE {usual} END"
+    found = expand(template.replace("z::", "to_json([y::VARCHAR])::"), call.arguments)
+    return cast_to(found, TEXT if _gives_text(call) else JSONB if call.kinds[0] == JSONB else JSON)
 
 
 def member_at_arguments(call: Call) -> Node:

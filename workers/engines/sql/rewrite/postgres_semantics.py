@@ -232,6 +232,7 @@ class Rewriter:
                 if (name := call["function_name"].lower()) == "generate_series":
                     self.calls.rewrite_call(call, name, arguments_of(call))
                 if rows := table_functions.as_subquery(source):
+                    source["alias"] = source["alias"] or name
                     replace_node(source, rows)
                     columns = self._binder.selected_columns(rows["subquery"]["node"]["select_list"], ())
                 else:

@@ -10,12 +10,14 @@ import json
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
+from itertools import islice
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import CHAR, INET, JSONB, jsonb_text
 from workers.engines.sql.schema.times import Interval, format_interval
@@ -113,13 +115,13 @@ def _maps_to_dicts(value: Any) -> Any:
     if isinstance(value, list):
         pairs = value and all(isinstance(item, tuple) and len(item) == 2 for item in value)
         return (
-            {str(key): _maps_to_dicts(item) for key, item in value}
+            {str(_maps_to_dicts(key)): _maps_to_dicts(item) for key, item in value}
             if pairs
             else [_maps_to_dicts(item) for item in value]
         )
     if isinstance(value, dict):
         return {key: _maps_to_dicts(item) for key, item in value.items()}
-    return value
+    return "\\x" + value.hex() if isinstance(value, bytes) else value
 
 
 # ---- text ----
@@ -272,25 +274,46 @@ def encode_binary_numeric(value: Decimal) -> bytes:
 
 
 def _encode_arrays(column: pa.Array, binary: bool) -> pa.Array:
-    """Encodes a column of one-dimensional arrays, converting all elements in one batch."""
-    kind = column.type
-    column = column.cast(pa.list_(kind.value_type))
-    values = encode_column(column.flatten(), binary).to_pylist()
-    lengths, at, rows = column.value_lengths().to_pylist(), 0, list[bytes | None]()
-    for length in lengths:
-        some = values[at : at + (length or 0)]
-        at += length or 0
-        if length is None:
+    """Raises SqlError."""
+    oid, rows = postgres_type_for_arrow(column.type).oid, list[bytes | None]()
+    for array in _encode_elements(column, binary):
+        if array is None:
             rows.append(None)
-        elif binary:
-            rows.append(_encode_binary_array(some, postgres_type_for_arrow(kind).oid))
-        else:
-            rows.append(format_array([None if one is None else one.decode() for one in some]).encode())
+            continue
+        sizes, values = _flatten_array(array)
+        rows.append(_encode_binary_array(sizes, values, oid) if binary else _encode_text_array(sizes, values))
     return pa.array(rows, pa.binary())
 
 
-def _encode_binary_array(values: list[bytes | None], oid: int) -> bytes:
-    if not values:
-        return struct.pack(">iii", 0, 0, oid)
-    head = struct.pack(">iiiii", 1, None in values, oid, len(values), 1)
+def _encode_elements(column: pa.Array, binary: bool) -> list[Any]:
+    """The column's nested lists, whose elements are all converted in one batch."""
+    if not is_list(column.type):
+        return list(encode_column(column, binary).to_pylist())
+    column = column.cast(pa.list_(column.type.value_type))
+    values = iter(_encode_elements(column.flatten(), binary))
+    return [None if length is None else [*islice(values, length)] for length in column.value_lengths().to_pylist()]
+
+
+def _flatten_array(values: list[Any]) -> tuple[list[int], list[bytes | None]]:
+    """The size of each dimension, and the elements. An empty array has no dimensions. Raises SqlError."""
+    sizes = [len(values)]
+    while list in map(type, values):
+        if None in values or len({*map(len, values)}) > 1:
+            message = "multidimensional arrays must have sub-arrays with matching dimensions"
+            raise SqlError("2202E", message, "use to_json for other lists")
+        sizes.append(len(values[0]))
+        values = [value for inner in values for value in inner]
+    return sizes if values else [], values
+
+
+def _encode_text_array(sizes: list[int], values: list[bytes | None]) -> bytes:
+    if len(sizes) < 2:
+        return format_array([None if one is None else one.decode() for one in values]).encode()
+    step = len(values) // sizes[0]
+    parts = (_encode_text_array(sizes[1:], values[at : at + step]) for at in range(0, len(values), step))
+    return b"{" + b",".join(parts) + b"}"
+
+
+def _encode_binary_array(sizes: list[int], values: list[bytes | None], oid: int) -> bytes:
+    head = struct.pack(">iii", len(sizes), None in values, oid) + b"".join(struct.pack(">ii", n, 1) for n in sizes)
     return head + b"".join(b"\xff\xff\xff\xff" if v is None else struct.pack(">i", len(v)) + v for v in values)

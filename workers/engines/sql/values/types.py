@@ -87,8 +87,8 @@ def is_bytes(kind: pa.DataType) -> bool:
 
 
 def is_nested(kind: pa.DataType) -> bool:
-    """Whether the type is a struct, map or nested list, which clients receive as JSON."""
-    return pa.types.is_nested(kind) and not (is_list(kind) and not pa.types.is_nested(kind.value_type))
+    """Whether the type is or contains a struct or a map, which clients receive as JSON."""
+    return is_nested(kind.value_type) if is_list(kind) else bool(pa.types.is_nested(kind))
 
 
 def postgres_type_for_arrow(kind: pa.DataType) -> Type:
