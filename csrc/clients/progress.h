@@ -42,6 +42,13 @@ static inline void progress_renew(nd_engine *e, const dest *to, uint32_t *start_
     if (progress_restart_wait(e, start_ms, moved_ms))
         progress_send(e, to, PROGRESS_MADE);
 }
+/* Whether a client of this node may have got UNKNOWN for a command that has waited since start_ms. Its next read must
+ * settle the outcome, so the command must not go to another leader. A sender on another node decides that itself. */
+static inline bool progress_is_overdue(const nd_engine *e, const dest *to, uint32_t start_ms)
+{
+    return !(to->src & SRC_REMOTE) &&
+           timeout_has_elapsed(start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.last_notice_ms);
+}
 /* Takes a notice for a command of this worker's own clients or calls. */
 void progress_restart_deadline(nd_engine *e, const dest *to, uint8_t notice);
 #endif

@@ -631,7 +631,10 @@ void retry_overwritten_batch(nd_engine *e, batch *b)
         release_pending_op(e, o);
         uint32_t argc =
             o->read ? decode_args(e, b->reads.p, b->reads.len, &at) : decode_args(e, b->entry.p, b->entry.len, &at);
-        forward_to_new_leader(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
+        if (progress_is_overdue(e, &o->to, b->start_ms))
+            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
+        else
+            forward_to_new_leader(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
     }
     txns_forward_to_new_leader(e, b);
     batch_recycle(e, b);

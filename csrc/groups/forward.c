@@ -32,9 +32,10 @@
 
 enum outcome {
     ANSWERED = 0,
-    NOT_LEADER = 1,     /* the receiver did not lead in the sender's term: neither this command nor later ones ran */
-    LEADS_NO_MORE = 2,  /* the receiver lost its leadership: this command did not run, but later ones may have */
-    TO_BE_CONTINUED = 3 /* a part of a reply; more parts follow */
+    NOT_LEADER = 1,       /* the receiver did not lead in the sender's term: neither this command nor later ones ran */
+    LEADS_NO_MORE = 2,    /* the receiver lost its leadership: this command did not run, but later ones may have */
+    TO_BE_CONTINUED = 3,  /* a part of a reply; more parts follow */
+    NEEDS_COORDINATOR = 4 /* the request did not run; the bytes are an undeclared key that its script needs, if any */
 };
 
 static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
@@ -64,6 +65,11 @@ static void queue_reply(nd_engine *e, const dest *to, uint32_t outcome, const ui
 }
 
 void forward_reply_not_leader(nd_engine *e, const dest *to) { queue_reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+
+void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg *found)
+{
+    queue_reply(e, to, NEEDS_COORDINATOR, found->ptr, found->len);
+}
 
 /* ---- the sending worker ---- */
 
@@ -392,7 +398,7 @@ static bool retry_would_reorder(const forward_cmd *k)
     return false;
 }
 
-static void reply_leadership_lost(nd_engine *e, const dest *to)
+void forward_reply_leadership_lost(nd_engine *e, const dest *to)
 {
     e->reply.len = 0;
     nd_reply_error(&e->reply, e->texts[ND_TEXT_DEPOSED]);
@@ -404,7 +410,7 @@ void forward_to_new_leader(nd_engine *e, group *g, const nd_cmdrow *row, uint32_
 {
     const origin *from = find_client_origin(e, to);
     if (to->src & SRC_REMOTE)
-        reply_leadership_lost(e, to);
+        forward_reply_leadership_lost(e, to);
     else if (to->patient && !(from && from->pending))
         forward_enqueue(e, g, row, vshard, argv, argc, to);
     else
@@ -426,12 +432,13 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
             continue;
         }
         forward_cmd *k = NULL;
-        if (in_order && o->to.patient)
+        if (in_order && o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
             k = copy_command(e, o->row, o->vshard, e->argv, argc, &o->to);
         else
             deliver_error(e, &o->to, text);
         if (!k)
             continue;
+        k->start_ms = b->start_ms;
         k->next = rest;
         if (before)
             before->next = k;
@@ -478,6 +485,18 @@ static void relay_progress_notice(nd_engine *e, group *g, uint32_t id, uint8_t n
     progress_send(e, &k->to, notice);
 }
 
+static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *found)
+{
+    nd_arg *argv = args_decode(k->args, k->argc);
+    progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
+    if (progress_is_overdue(e, &k->to, k->start_ms))
+        deliver_error(e, &k->to, e->texts[ND_TEXT_DEADLINE]);
+    else
+        coordinator_submit_returned(e, k->row, argv, k->argc, found, &k->to);
+    free(argv);
+    free(k);
+}
+
 static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
@@ -509,6 +528,8 @@ static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n,
         g->away.unsent = g->away.first;
         g->away.refused = k->overtook_in ? k->overtook_in : g->away.term;
         g->away.has_no_steps &= !may_overtake(e, k);
+    } else if (outcome == NEEDS_COORDINATOR) {
+        redirect_to_coordinator(e, dequeue_command(e, g, before, k), &(nd_arg){q + REPLY_PREFIX, get32(q + 12)});
     } else {
         if (get32(q + 12) && q[REPLY_PREFIX] != '-') {
             from->answered_id = k->id;
@@ -708,7 +729,7 @@ static void fail_in_flight(nd_engine *e, group *g, uint32_t member)
         /* Return a relayed command to its sender, because only that node knows the client's later commands. */
         if (k->to.src & SRC_REMOTE) {
             dequeue_command(e, g, before, k);
-            reply_leadership_lost(e, &k->to);
+            forward_reply_leadership_lost(e, &k->to);
             free(k);
             continue;
         }

@@ -8,8 +8,11 @@
  * keep their order, and none runs twice. A write that is in flight when the connection breaks gets UNKNOWN. Commands
  * for a group without a leader wait until there is one, or until shortly before their deadline.
  *
+ * Only the client's node sends a write to another leader, since no other knows whether the client still waits. So a
+ * leader returns a write that needs the coordinator. Below ND_LEVEL_RETURNED_WRITES, it passes the write on.
+ *
  * After a change of leader, commands wait for the replies of the old one. The steps of distributed transactions do not:
- * the old leader may have passed a script to the coordinator, and then its reply depends on them.
+ * the old leader may have passed a request to the coordinator, and then its reply depends on them.
  *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.
@@ -69,6 +72,11 @@ void forward_reset_time_budget(nd_engine *e);
 void forward_dispatch(nd_engine *e, group *g);
 /* Replies NOT_LEADER to the node that forwarded a command, which means that the command did not run. */
 void forward_reply_not_leader(nd_engine *e, const dest *to);
+/* As forward_reply_not_leader, but the sender's later commands may have run. */
+void forward_reply_leadership_lost(nd_engine *e, const dest *to);
+/* Returns a transaction or script to the node that forwarded it, which submits it to the coordinator. `found` is an
+ * undeclared key that the script needs, or empty. */
+void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg *found);
 /* Divides the parent group's queued commands between the parent and the new child group after a split. Unsent commands
  * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
 void forward_on_group_split(nd_engine *e, group *parent, group *child);

@@ -78,6 +78,9 @@ void locks_bump_change_counters(nd_engine *e, uint32_t vshard);
  * (nd.fate), or to log one of the coordinator's own records. Returns false for any other command. */
 bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                                 const dest *to);
+/* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
+void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                 const nd_arg *found, const dest *to);
 /* Whether the command is a distributed transaction request that only the leader of the vShard's group may handle. */
 bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row);
 void coordinator_on_leader_change(

@@ -112,6 +112,7 @@ SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clien
 DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/scripts/speculate.h
 
 PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/base/trig.h
+RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/forward.h
 
 
 def format_nodes(numbers: Sequence[int]) -> str:

@@ -592,8 +592,98 @@ static void a_leaving_leader_answers_what_it_has_and_gets_no_more(void)
     cluster_end(&c);
 }
 
+/* Turns one node, which logs nothing, until it has taken the client's request. */
+static void take_without_logging(worker *w, client *one)
+{
+    w->stopped = true;
+    while (!nd_engine_pending_count(w->engine)) {
+        client_io(one);
+        turn_if_called(w, 5);
+    }
+}
+
+/* Node 2 gets a script, and runs it only after the sender has given up. It is deposed by then, or finds a key of another
+ * group. Node 3 coordinates. */
+static void a_script_does_not_land_after_its_sender_gave_up(bool is_deposed)
+{
+    cluster c;
+    char a[16], b[16], text[160];
+    nd_remote_out out;
+    cluster_start(&c);
+    name_in(1, a);
+    name_in(is_deposed ? 1 : 0, b);
+    lead(&c, 3);
+    lead_group(&c, 1, 2);
+    client one = connect_to(&c.nodes[0]);
+    snprintf(text, sizeof text, "EVAL \"redis.call('set', KEYS[1], 0) return redis.call('incr', '%s')\" 1 %s\r\n", b,
+             a);
+    say_raw(&one, text);
+    take_without_logging(&c.nodes[0], &one);
+    while (nd_engine_next_outgoing_message(c.nodes[0].engine, &out))
+        ND_ASSERT(nd_engine_remote_receive(c.nodes[out.member - 1].engine, 1, out.kind, out.p, out.n, now_us,
+                                           now_us / 1000 << 16) >= 0);
+    connect_lanes(&c, 0, 1, false);
+    if (is_deposed)
+        lead_group(&c, 1, 3);
+    c.nodes[0].more = c.nodes[1].more = true;
+    go_on(&c, &one, 2);
+    ND_ASSERT(one.in_len == 10 && memcmp(one.in, "-UNKNOWN\r\n", 10) == 0);
+    connect_lanes(&c, 0, 1, true);
+    say(&one, "GET", b, NULL, 0);
+    hears(&c, &one, "$-1\r\n");
+    say_raw(&one, text);
+    hears(&c, &one, ":1\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* A leader that is cut off keeps its own client's write beyond the deadline, and then learns of its successor. */
+static void a_write_is_not_passed_on_after_its_deadline(const char *request, const char *reply, bool is_proposed)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 1);
+    nd_engine *e = c.nodes[0].engine;
+    nd_wal_rec *record = nd_engine_sealed_records(e);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, request);
+    take_without_logging(&c.nodes[0], &one);
+    if (is_proposed) {
+        ND_ASSERT(nd_engine_seal_batches(e, now_us / 1000 << 16, 0, now_us, 0) == 1);
+        record->term = record->index = 1;
+        nd_engine_on_batches_proposed(e, 1);
+    }
+    now_us += 5000000;
+    ND_ASSERT(nd_engine_check_timeouts(e, now_us) >= 0);
+    flush(&c.nodes[0]);
+    while (one.in_len < strlen(reply))
+        client_io(&one);
+    ND_ASSERT(memcmp(one.in, reply, strlen(reply)) == 0);
+    lead(&c, 2);
+    if (is_proposed) { /* the successor's first entry overwrites it */
+        nd_engine_cache_entry(e, record->group, 1, c.term, ND_WAL_NOOP, (const uint8_t *)"", 0);
+        ND_ASSERT(nd_engine_commit(e, &(nd_commit){record->group, 1, 1}, 1, now_us) >= 0);
+    }
+    commit(&c.nodes[0]);
+    c.nodes[0].more = true;
+    go_on(&c, &one, UINT32_MAX);
+    say_raw(&one, "GET n\r\n");
+    hears(&c, &one, "$-1\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    for (uint32_t is_proposed = 0; is_proposed < 2; is_proposed++) {
+        a_write_is_not_passed_on_after_its_deadline("INCR n\r\n", "-UNKNOWN\r\n", is_proposed);
+        a_write_is_not_passed_on_after_its_deadline("MULTI\r\nINCR n\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n-UNKNOWN\r\n",
+                                                    is_proposed);
+        a_write_is_not_passed_on_after_its_deadline("EVAL \"redis.call('incr', 'n')\" 1 n\r\n", "-UNKNOWN\r\n",
+                                                    is_proposed);
+    }
+    a_script_does_not_land_after_its_sender_gave_up(true);
+    a_script_does_not_land_after_its_sender_gave_up(false);
     a_leaving_leader_answers_what_it_has_and_gets_no_more();
     a_broken_lane_fails_only_its_own_commands(1);
     a_broken_lane_fails_only_its_own_commands(2);

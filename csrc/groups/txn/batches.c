@@ -244,7 +244,9 @@ void txn_batches_forward(nd_engine *e)
         next = m->next;
         e->pending--;
         const nd_arg found = bytes_view(&m->found);
-        if (m->call)
+        if (progress_is_overdue(e, &m->to, (uint32_t)m->began_ms))
+            deliver_error(e, &m->to, e->texts[ND_TEXT_DEPOSED]);
+        else if (m->call)
             coordinator_submit_script(e, m->call, m->found.p ? &found : NULL, &m->to);
         else
             coordinator_submit(e, &m->ask, m->writes, &m->to);

@@ -220,11 +220,30 @@ static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, c
     return true;
 }
 
+/* Returns the undeclared key that a single script is known to need, or an empty one. */
+static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
+{
+    command c;
+    const bool has_one =
+        asked->single && next_command(e, asked, &(size_t){0}, &c) && is_script(&c) && get16(c.argv[1].ptr + 6);
+    return has_one ? c.argv[c.argc - 1] : (nd_arg){(const uint8_t *)"", 0};
+}
+
 void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
     const bool was_sent_to_coordinator = to->src & SRC_REMOTE && to->seq <= e->groups[0].last;
+    const bool was_sent_to_leader = to->src & SRC_REMOTE && !was_sent_to_coordinator;
+    if (writes && was_sent_to_leader && !vshard_group(e, to->seq)->leads) {
+        forward_reply_leadership_lost(e, to);
+        return;
+    }
     if (writes && (!was_sent_to_coordinator || is_coordinator(e)) && optimistic_submit(e, asked, to))
         return;
+    if (writes && was_sent_to_leader && !is_coordinator(e) && e->level >= ND_LEVEL_RETURNED_WRITES) {
+        const nd_arg found = found_key_of(e, asked);
+        forward_reply_needs_coordinator(e, to, &found);
+        return;
+    }
     if ((writes || asked->watches.len || was_sent_to_coordinator) && e->coordinator->sequencer && !is_coordinator(e)) {
         /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
          * vShard), send the request back, even a read. Going on could deadlock: if the sender is the new leader, it
@@ -277,6 +296,25 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
     free(all);
 }
 
+void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                 const nd_arg *found, const dest *to)
+{
+    if (row == e->txns->exec_row || row == e->txns->read_row) {
+        const txn_request asked = txn_decode_request(argv, argc);
+        coordinator_submit(e, &asked, true, to);
+        return;
+    }
+    script_call call;
+    const char *error = row == e->script->call_row ? call_decode(e, argv, argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
+    if (error) {
+        deliver_error(e, to, error);
+        return;
+    }
+    call.flags &= ~CALL_EXCLUSIVE; /* the leader has found that it needs locks */
+    coordinator_submit_script(e, &call, found->len ? found : NULL, to);
+    call_release_references(&call);
+}
+
 /* Starts coordinating by logging a new coordinator epoch (nd.epoch). on_new_epoch_reply then resumes the previous coordinator's
  * unfinished transactions. */
 static void start_coordinating(nd_engine *e)
@@ -307,6 +345,8 @@ static void stop_coordinating(nd_engine *e)
             txn_batch_on_coordinator_resign(e, s);
         } else if (!s->answered && dist_txn_may_commit(s)) {
             dist_txn_fail(e, s, e->texts[ND_TEXT_UNKNOWN]);
+        } else if (!s->answered && progress_is_overdue(e, &s->to, (uint32_t)s->began_ms)) {
+            dist_txn_fail(e, s, e->texts[ND_TEXT_DEPOSED]);
         } else if (!s->answered) {
             dist_txn_mark_answered(e, s);
             forward_to_coordinator(e, &s->ask, s->writes, &s->to);
@@ -743,8 +783,7 @@ bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
     } else if (row == all->pages_row) {
         lending_serve_request(e, vshard, argv, to);
     } else if (row == e->spread_row) {
-        txn_request asked = {
-            .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};
+        const txn_request asked = txn_decode_request(argv, argc);
         const bool needs_locks = argv[1].ptr[4] & READ_FAILED && is_coordinator(e);
         if (!needs_locks || !txn_batches_try_enqueue(e, &asked, false, to, dist_txn_now(e)))
             coordinator_submit(e, &asked, argv[1].ptr[4] & 2, to);

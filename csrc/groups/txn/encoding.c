@@ -28,6 +28,13 @@ const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, 
 
 /* ---- decoding ---- */
 
+txn_request txn_decode_request(const nd_arg *argv, uint32_t argc)
+{
+    ND_ASSERT(argc == 4 && argv[1].len == TXN_HEAD_BYTES);
+    return (txn_request){
+        .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};
+}
+
 bool next_command(nd_engine *e, const txn_request *ask, size_t *at, command *c)
 {
     if (*at == ask->commands.len)

@@ -453,6 +453,18 @@ static const char *recheck_queued_txn(nd_engine *e, txn *t)
     return error;
 }
 
+/* Whether this worker no longer leads a group that the queued transaction is known to need. */
+static bool needs_other_leader(const nd_engine *e, const txn *t)
+{
+    group_set needed = t->groups;
+    if (t->call && t->call->keys_n)
+        group_set_add(&needed, group_number_of_vshard(e, nd_vshard_of_key(&t->call->argv[0])));
+    for (uint32_t i = 0; i < e->groups_n; i++)
+        if (group_set_contains(&needed, i) && e->groups[i].shared && !e->groups[i].leads)
+            return true;
+    return false;
+}
+
 /* Decides which groups keep their other writes out of the append, once its transactions are chosen. */
 static void choose_blocked_groups(nd_engine *e, const txn_append *a, bool alone)
 {
@@ -501,6 +513,8 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
         const char *error = !t->wide || alone             ? NULL
                             : distributed_txns_enabled(e) ? TXN_DISTRIBUTED
                                                           : e->texts[ND_TEXT_GROUPS];
+        if (!alone && progress_is_overdue(e, &t->to, t->start_ms) && needs_other_leader(e, t))
+            error = e->texts[ND_TEXT_DEPOSED];
         if (t->tried && !error) {
             tried_ns = tried_ns ? tried_ns : nd_clock_ns(CLOCK_MONOTONIC);
             if (run_and_log_script(e, &a, before, t, &m)) {
@@ -600,7 +614,7 @@ void txns_forward_to_new_leader(nd_engine *e, batch *b)
     while (b->txns) {
         txn *t = b->txns;
         b->txns = t->next;
-        if (txn_may_forward(e, &t->to))
+        if (txn_may_forward(e, &t->to) && !progress_is_overdue(e, &t->to, b->start_ms))
             defer_or_forward(e, t, e->groups[b->group].first);
         else
             deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
@@ -684,8 +698,7 @@ void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, 
         deliver_reply(e, to, e->reply.buf, e->reply.len);
         return;
     }
-    ND_ASSERT(argc == 4 && argv[1].len == TXN_HEAD_BYTES);
-    txn_request ask = {.commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] != 0};
+    const txn_request ask = txn_decode_request(argv, argc);
     txn_submit(e, &ask, to);
 }
 

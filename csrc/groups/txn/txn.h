@@ -157,6 +157,7 @@ void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
  * points into `head` and the buffers of `ask`. */
 const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
                                     uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
+txn_request txn_decode_request(const nd_arg *argv, uint32_t argc);
 bool watches_are_well_formed(const nd_arg *watches);
 
 /* Starts a script. A script that is probably read-only is tried at once; others wait for the next WAL append. */
