@@ -4,7 +4,8 @@ Operations overlap in real time; the search looks for an order, one point inside
 sequential model gives every answer that was given (Wing and Gong 1993). A configuration (set of operations done, state)
 that was tried once is never tried again (Lowe 2017). Histories are split by key first: a history is linearizable if and
 only if each key's is (Herlihy and Wing 1990, locality). An operation without an answer may take effect at any time
-after its call, or never. It knows no clock and no consensus: it judges what clients saw.
+after its call, or never; but not after the read that settles it, if it names one. It knows no clock and no consensus:
+it judges what clients saw.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -22,6 +23,7 @@ class Operation(NamedTuple):
     return_us: int | None  # None: no answer came, and none will
     request: tuple[Any, ...]
     answer: Any = None
+    settled_us: int | None = None  # without an answer: when its client called the read that shows the outcome
 
 
 # step(state, request, answer, known) -> the state after, or None when the model would have answered otherwise; with
@@ -64,6 +66,8 @@ class _Search:
         self.operations, self.step, self.state = operations, step, initial
         n = len(operations)
         self.unknown = sorted((op.call_us, i) for i, op in enumerate(operations) if op.return_us is None)
+        calls = {(op.client, op.call_us): 1 << i for i, op in enumerate(operations)}
+        self.settling = [calls.get((op.client, op.settled_us), 0) for op in operations]  # as bits of `done`
         # Node 2i is the call of operation i, 2i + 1 its return; 2n is the head. At equal times calls come first: then
         # both orders are allowed.
         times = [(op.call_us, 0, 2 * i) for i, op in enumerate(operations) if op.return_us is not None]
@@ -135,8 +139,9 @@ class _Search:
             if call_us > first_return_us:
                 return
             # Of equal ones the earliest will do: it could be anywhere where the others could.
-            if not self.spent >> i & 1 and self.operations[i].request not in tried:
-                tried.add(self.operations[i].request)
+            kind = self.operations[i].request, self.settling[i]
+            if not self.spent >> i & 1 and not self.done & self.settling[i] and kind not in tried:
+                tried.add(kind)
                 yield i
 
     def _is_new(self, done: int, spent: int, state: Any) -> bool:

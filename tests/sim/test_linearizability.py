@@ -156,3 +156,15 @@ def fits(order: tuple[Operation, ...], kind: str) -> bool:
         if op.return_us is not None and answer != op.answer:
             return False
     return True
+
+
+def test_an_unknown_write_does_not_follow_the_read_that_settles_it() -> None:
+    unknown = Operation(1, 0, None, ("add", 1))
+
+    def is_allowed(write: Operation, first: int, second: int) -> bool:
+        reads = [Operation(1, 10, 20, ("read",), first), Operation(2, 30, 40, ("read",), second)]
+        return models.judge("counter", [write, *reads]).ok
+
+    settled = unknown._replace(settled_us=10)
+    assert is_allowed(unknown, 0, 1) and not is_allowed(settled, 0, 1)
+    assert is_allowed(settled, 0, 0) and is_allowed(settled, 1, 1)

@@ -1,10 +1,11 @@
 """Clients that use registers, counters and lists, and the check that their histories are linearizable.
 
-Each client has one command in flight, sometimes inside MULTI. Most use a node's shared port, and the others a worker's
-port, following MOVED. A written key is often read back at once, to test reads across a change of leader. Invariant: a
-history holds every operation that may have taken effect, including those without a reply or with UNKNOWN. A refused
-write is left out, so seeing its value is a violation. A key is replaced before its history is too long to check, and
-every key is read again at the end.
+Each client has one command in flight, sometimes inside MULTI or a script. Most use a node's shared port, and the others
+a worker's port, following MOVED. A written key is often read back at once, to test reads across a change of leader.
+Invariant: a history holds every operation that may have taken effect, including those without a reply or with UNKNOWN.
+After UNKNOWN, the client reads the key on the same connection, and the write must not take effect after that read. A
+refused write is left out, so seeing its value is a violation. A key is replaced before its history is too long to
+check, and every key is read again at the end.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import itertools
 import random
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -137,7 +138,7 @@ class HistoryClients(ClientThreads):
             self._uses[kind, place] += 1
             family = f"family:{place}:" if place % IN_FAMILY == 0 else ""
             key = (kind, f"{family}{kind}-{place}.{self._uses[kind, place] // OPERATIONS_PER_KEY}")
-            link.in_transactions = rng.random() < 0.25
+            link.send = rng.choice((Connection.call, Connection.call, _call_in_multi, _call_in_script))
             request = self._random_request(kind, rng)
             done = self._run_and_record(number, link, key, request)
             if done and request[0] != "read" and rng.random() < READ_BACK:
@@ -153,8 +154,8 @@ class HistoryClients(ClientThreads):
         verb = {"register": "write", "counter": "add", "list": "append"}[kind]
         return (verb, 1 if kind == "counter" else next(self._serials))
 
-    def _run_and_record(self, number: int, link: _RedirectingConnection, key: Key, request: tuple[Any, ...]) -> bool:
-        """Runs a request and records it in the key's history. Returns false if it failed or its outcome is unknown."""
+    def _run_and_record(self, number: int, link: _RedirectingConnection, key: Key, request: tuple[Any, ...]) -> int:
+        """Runs a request and records it in the key's history. Returns the time of its call, or 0 after an error."""
         called = now_us()
         open_one = Operation(number, called, None, request)
         try:
@@ -168,13 +169,21 @@ class HistoryClients(ClientThreads):
                 hashed = key[1].rpartition(":")[0] or key[1]  # the key's family, if it has one
                 group = group_of_vshard(vshard_of_slot(slot(hashed.encode())), self._groups)
                 self.acknowledged[group].append(now_us())
-            return True
+            return called
         if reply.kind not in RETRYABLE:
             if request[0] != "read":
-                self.histories[key].append(open_one)
+                self.histories[key].append(open_one._replace(settled_us=self._read_outcome(number, link, key)))
             if reply.kind != "UNKNOWN":
                 self.strange.append(f"{' '.join(map(str, command_for_request(key, request)))}: {reply}")
-        return False
+        return 0
+
+    def _read_outcome(self, number: int, link: _RedirectingConnection, key: Key) -> int | None:
+        """Reads the key until that succeeds, and returns the time of that call; None if the connection has ended."""
+        connection = link.connection
+        while connection and link.connection is connection and not self._stopping.wait(RECONNECT_S):
+            if (called := self._run_and_record(number, link, key, ("read",))) and link.connection is connection:
+                return called
+        return None
 
 
 class _RedirectingConnection:
@@ -182,21 +191,21 @@ class _RedirectingConnection:
 
     def __init__(self, ports: Sequence[int], rng: random.Random) -> None:
         self._ports, self._rng = ports, rng
-        self.in_transactions = False  # commands are sent between MULTI and EXEC
-        self._connection: Connection | None = None
+        self.send: Callable[..., Reply] = Connection.call
+        self.connection: Connection | None = None
 
     def call(self, words: tuple[bytes | str | int, ...]) -> Reply:
         """Runs a command. Raises OSError if it may have run, and returns TRYAGAIN if no connection could be opened."""
         reply: Reply = None
         port = 0
         for _ in range(MOVES_MAX):
-            if self._connection is None:
+            if self.connection is None:
                 try:
-                    self._connection = Connection(port or self._rng.choice(self._ports), REPLY_S_MAX)
+                    self.connection = Connection(port or self._rng.choice(self._ports), REPLY_S_MAX)
                 except OSError as error:
                     return ErrorReply(f"TRYAGAIN {error}")
             try:
-                reply = (_call_in_multi if self.in_transactions else Connection.call)(self._connection, *words)
+                reply = self.send(self.connection, *words)
             except OSError:
                 self.close()
                 raise
@@ -207,9 +216,9 @@ class _RedirectingConnection:
         return reply
 
     def close(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        if self.connection is not None:
+            self.connection.close()
+            self.connection = None
 
 
 def _call_in_multi(connection: Connection, *words: bytes | str | int) -> Reply:
@@ -220,6 +229,11 @@ def _call_in_multi(connection: Connection, *words: bytes | str | int) -> Reply:
         return queued
     reply = connection.call("EXEC")
     return reply[0] if isinstance(reply, list) else reply
+
+
+def _call_in_script(connection: Connection, *words: bytes | str | int) -> Reply:
+    name, key, *others = words
+    return connection.call("EVAL", "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))", 1, key, name, *others)
 
 
 def now_us() -> int:
