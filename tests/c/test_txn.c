@@ -417,6 +417,57 @@ static void a_read_sees_keys_expire_together(void)
     }
 }
 
+/* Serves the client while worker 1's clock is a millisecond ahead, until a reply of this many lines has come. */
+static void serve_with_skew(worker *ws, client *c, uint32_t wanted)
+{
+    c->in_len = 0;
+    while (replies(c) < wanted) {
+        rest_one(&ws[0], c);
+        now_us += 1000;
+        rest_one(&ws[1], c);
+        now_us -= 1000;
+    }
+}
+
+/* The keys have expired by the clock of worker 1, which may have deleted its own, but not by that of worker 0. */
+static void a_read_judges_expiry_by_one_clock(const char *request, bool is_swept)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    lines(&c, "set %s 1 px 10\nset %s 2 px 10\n", keys[0][0], keys[1][0]);
+    expect(ws, &c, "+OK\r\n+OK\r\n");
+    now_us += 10000;
+    if (is_swept) {
+        ND_ASSERT(nd_engine_sweep_expired(ws[1].engine, now_us / 1000 << 16, now_us, 10, 0) == 1);
+        commit(&ws[1]);
+    }
+    now_us -= 1000;
+    for (uint32_t i = 0; i < 2; i++) { /* the second read finds the vShards unchanged */
+        lines(&c, "%s %s %s\n", request, keys[0][0], keys[1][0]);
+        serve_with_skew(ws, &c, 3);
+        ND_ASSERT(c.in_len == 14 && memcmp(c.in, "*2\r\n$-1\r\n$-1\r\n", 14) == 0);
+    }
+    client_end(&c);
+    end_both(ws);
+}
+
+static void a_read_of_many_groups_counts_once_in_each(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    client c = connect_to(&ws[0]);
+    lines(&c, "mget %s %s\n", keys[0][0], keys[1][0]);
+    lines(&c, "multi\nget %s\nget %s\nexec\n", keys[0][0], keys[1][0]);
+    expect(ws, &c, "*2\r\n$-1\r\n$-1\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$-1\r\n$-1\r\n");
+    for (uint32_t i = 0; i < WORKERS; i++) {
+        const nd_arg key = {(const uint8_t *)keys[i][0], (uint32_t)strlen(keys[i][0])};
+        ND_ASSERT(ws[i].engine->vshard_commands[nd_vshard_of_key(&key)] == 2);
+    }
+    client_end(&c);
+    end_both(ws);
+}
+
 int main(void)
 {
     choose_keys();
@@ -434,6 +485,12 @@ int main(void)
     a_read_of_unchanged_vshards_takes_one_round();
     a_read_sees_no_write_without_an_earlier_one();
     a_read_sees_keys_expire_together();
+    for (uint32_t is_swept = 0; is_swept < 2; is_swept++) {
+        a_read_judges_expiry_by_one_clock("mget", is_swept);
+        a_read_judges_expiry_by_one_clock("eval return{redis.call([[get]],KEYS[1]),redis.call([[get]],KEYS[2])} 2",
+                                          is_swept);
+    }
+    a_read_of_many_groups_counts_once_in_each();
     a_read_of_many_vshards_asks_each_worker_once();
     return 0;
 }

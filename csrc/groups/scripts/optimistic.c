@@ -24,7 +24,7 @@
 typedef struct script_read {
     bytes command, reply; /* the command is encoded as in a log entry */
     uint64_t hash, keys_hash;
-    uint64_t seen[3];    /* what the validating read must find again (txn/locks.c) */
+    read_mark seen;
     uint32_t draw;       /* the number of a command that chooses at random, or 0 */
     uint32_t split_argc; /* the arguments of a command that can be split by key, or 0 */
     uint16_t vshard;
@@ -40,9 +40,7 @@ typedef struct attempt {
     uint32_t awaited, runs;
     uint32_t answered; /* all reads below this index have their replies */
     size_t bytes;
-    uint64_t read_seed;             /* on a single node, the time at which the attempt began */
-    int64_t earliest_ms, latest_ms; /* the times of the reads that found their vShards unchanged */
-    bool needs_validation, validating, has_conflict;
+    bool validating, has_conflict;
     bool last_was_alone; /* the last read was made after all others were answered */
     repeated_run run;
 } attempt;
@@ -142,12 +140,13 @@ static void send_read(optimistic_script *o, uint32_t i)
                      .src = SRC_LOCAL,
                      .resp = r->resp,
                      .patient = true};
-    uint8_t how[HOW_BYTES] = {o->a.validating ? HOW_CHECKS : r->is_of_script ? HOW_FOR_SCRIPT : 0};
-    put64(how + 1, o->a.read_seed - r->draw); /* an earlier time is safe */
+    uint8_t buffer[HOW_BYTES];
+    const uint8_t flags = o->a.validating ? HOW_CHECKS : r->is_of_script ? HOW_FOR_SCRIPT : 0;
+    const nd_arg how = validation_encode(&o->s->validation, flags, r->draw, buffer);
     r->sent = r->awaited = true;
     o->a.awaited++;
-    participants_send_with_reply_dest(
-        e, row, r->vshard, (nd_arg[]){command_name_arg(row), {how, sizeof how}, bytes_view(&r->command)}, 3, &to);
+    participants_send_with_reply_dest(e, row, r->vshard,
+                                      (nd_arg[]){command_name_arg(row), how, bytes_view(&r->command)}, 3, &to);
 }
 
 static void schedule(optimistic_script *o)
@@ -170,14 +169,7 @@ static void record_reply(optimistic_script *o, script_read *r, const uint8_t *p,
     if (o->needs_locks)
         return;
     bytes_add(&r->reply, p + skipped, n - skipped);
-    memcpy(r->seen, p + 1, sizeof r->seen);
-    if (p[0] == OPTIMISTIC_READ_QUIET) { /* the time takes the place of the term, which is 0 */
-        const int64_t now_ms = (int64_t)r->seen[1];
-        a->earliest_ms = now_ms < a->earliest_ms ? now_ms : a->earliest_ms;
-        a->latest_ms = now_ms > a->latest_ms ? now_ms : a->latest_ms;
-        r->seen[1] = 0;
-    }
-    a->needs_validation |= p[0] != OPTIMISTIC_READ_QUIET || a->latest_ms - a->earliest_ms > QUIET_EXPIRY_MS;
+    r->seen = validation_record_read(&o->s->validation, p);
 }
 
 void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p, size_t n)
@@ -191,7 +183,7 @@ void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p,
     if (n < OPTIMISTIC_READ_BYTES || p[0] == '-')
         o->needs_locks = true; /* the coordinator retries, or finds the error for the client */
     else if (a->validating)
-        a->has_conflict |= memcmp(r->seen, p + 1, sizeof r->seen) != 0;
+        a->has_conflict |= !validation_check_agrees(&o->s->validation, &r->seen, p);
     else
         record_reply(o, r, p, n);
     if (--a->awaited == 0 || o->needs_locks)
@@ -318,10 +310,9 @@ nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, con
 static void begin_attempt(optimistic_script *o)
 {
     clear_attempt(&o->a);
-    o->a.earliest_ms = INT64_MAX;
-    o->a.needs_validation = o->e->shared_n != 0; /* other nodes have other clocks */
     o->a.run.seed = random_seed_for_read(o->e);
-    o->a.read_seed = o->e->shared_n ? o->a.run.seed : nd_clock_ns(CLOCK_MONOTONIC);
+    const bool is_local = !o->e->shared_n;
+    validation_begin(&o->s->validation, o->e->level, is_local, is_local ? nd_clock_ns(CLOCK_MONOTONIC) : o->a.run.seed);
 }
 
 static void swap_called_commands(optimistic_script *o)
@@ -331,8 +322,8 @@ static void swap_called_commands(optimistic_script *o)
     o->e->script->speculation.called = own;
 }
 
-/* Keeps the result of a complete run, and sends the second reads. If one read was made after all others and they are
- * unchanged afterwards, the script takes effect at that read. */
+/* Keeps the result of a complete run, and sends the second reads. If one read was made after all others, at the
+ * latest time, and they are unchanged afterwards, the script takes effect at that read. */
 static void begin_validation(optimistic_script *o)
 {
     attempt *a = &o->a;
@@ -341,7 +332,9 @@ static void begin_validation(optimistic_script *o)
     bytes_add(&o->s->reply, answer->buf, answer->len);
     swap_called_commands(o);
     a->validating = true;
-    const uint32_t n = a->needs_validation ? a->n - (a->last_was_alone && !a->run.time_us) : 0;
+    const validation *v = &o->s->validation;
+    const bool skips_last = a->last_was_alone && !a->run.time_us && a->reads[a->n - 1].seen.now_ms == v->latest_ms;
+    const uint32_t n = validation_needs_checks(v) ? a->n - skips_last : 0;
     for (uint32_t i = 0; i < n; i++)
         send_read(o, i);
 }

@@ -133,7 +133,7 @@ static void request_value(reconnaissance *r, const key_copy *c, bool whole, cons
 {
     nd_engine *e = r->e;
     const nd_cmdrow *row = e->locks->optimistic_read_row, *borrow = e->locks->borrow_row;
-    const uint8_t how[HOW_BYTES] = {HOW_PASSES_LOCKS};
+    const uint8_t how[HOW_UNTIMED_BYTES] = {HOW_PASSES_LOCKS};
     bytes reads = {0};
     distributed_encode_time(e, r->s->scripts, c->vshard, &reads);
     if (whole)

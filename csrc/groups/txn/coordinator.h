@@ -60,11 +60,7 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
 void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clients] stage_bytes */
 /* cffi:end */
 
-#define OPTIMISTIC_TRIES 3        /* optimistic read attempts before falling back to locks */
-#define OPTIMISTIC_READ_BYTES 25  /* header size of the reply to an optimistic (lock-free) read */
-#define OPTIMISTIC_READ_QUIET 'q' /* status byte of an optimistic read that needs no validating second read */
-#define QUIET_EXPIRY_MS 100       /* largest spread of read times at which validation may be skipped */
-#define LOCK_REPLY_BYTES 17       /* header size of the reply to a lock request; the read results follow */
+#define LOCK_REPLY_BYTES 17 /* header size of the reply to a lock request; the read results follow */
 
 #define SCRIPT_HISTORIES 1024
 #define SPARE_ARRAYS 8

@@ -43,6 +43,8 @@ void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const 
         return;
     }
     bump_change_counters(e, row, vshard, argv, argc);
+    if (__builtin_expect(row == e->expire_row || row == e->hexpire_row, 0))
+        e->locks->swept_ms[vshard] = when->now_ms;
     if (__builtin_expect(is_mirror_command(e, row), 0)) {
         mirror_apply(e, row, vshard, argv, reply);
         return;

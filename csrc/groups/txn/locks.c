@@ -10,10 +10,8 @@
  *   o   The transaction does not hold the lock, and can no longer take it. The time is 0 if it was not kept.
  *   b   An earlier transaction still holds the lock: retry. To nd.readkeys: ask each vShard instead.
  *   d   The transaction's commands for this vShard (its slice) were applied. Results follow as for h.
- *   g   An optimistic read. u64 change count of its keys, u64 leader's term, u64 hash of the results, then the
- *       results unless the request was only a check.
- *   q   As g, but no second read is needed: the results have held since the read began, and for QUIET_EXPIRY_MS of
- *       expiry time. That time, an i64, replaces the term. Only the workers of a single node exchange this reply.
+ *
+ * validation.h describes the replies to optimistic reads.
  */
 #include "groups/txn/locks.h"
 
@@ -48,9 +46,11 @@ void locks_init(nd_engine *e)
     k->barriers = calloc(ND_GROUPS_MAX, sizeof *k->barriers);
     k->terms = calloc(ND_GROUPS_MAX, sizeof *k->terms);
     k->quiet_ns = calloc(ND_VSHARDS, sizeof *k->quiet_ns);
+    k->swept_ms = calloc(ND_VSHARDS, sizeof *k->swept_ms);
     k->by_key = calloc(KEY_COUNTERS, sizeof *k->by_key);
     k->unkeyed = calloc(ND_VSHARDS, sizeof *k->unkeyed);
-    ND_ASSERT(k->v && k->changes && k->foreign && k->barriers && k->terms && k->quiet_ns && k->by_key && k->unkeyed);
+    ND_ASSERT(k->v && k->changes && k->foreign && k->barriers && k->terms && k->quiet_ns && k->swept_ms && k->by_key &&
+              k->unkeyed);
     const uint64_t now_ns = nd_clock_ns(CLOCK_MONOTONIC);
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
         k->quiet_ns[v] = now_ns;
@@ -73,6 +73,7 @@ void locks_free(nd_engine *e)
     free(k->barriers);
     free(k->terms);
     free(k->quiet_ns);
+    free(k->swept_ms);
     free(k->written.v);
     free(k->ended.v);
 }
@@ -550,6 +551,10 @@ static bool is_unaffected_by_expiry(nd_engine *e, uint32_t vshard, const nd_arg 
     const size_t end = r->len, size = end - OPTIMISTIC_READ_BYTES;
     const uint64_t hits = e->m->keyspace_hits, misses = e->m->keyspace_misses;
     when.now_ms -= QUIET_EXPIRY_MS;
+    command c;
+    for (size_t at = 0; next_command(e, &(txn_request){.commands = *reads}, &at, &c);)
+        if (e->locks->swept_ms[c.vshard] > when.now_ms) /* a deleted key would be missing at any time */
+            return false;
     const costs_attempt attempt = costs_begin_attempt(e);
     run_commands(e, vshard, reads, &when, false, r);
     costs_end_attempt(e, attempt, false);
@@ -588,17 +593,30 @@ static uint32_t key_change_count(nd_engine *e, uint32_t vshard, const nd_arg *re
     return sum;
 }
 
+static entry_time time_of_optimistic_read(const nd_engine *e, const nd_arg *how)
+{
+    entry_time when = {e->stamp, read_ms(e), get64(how->ptr + 1)};
+    if (how->len == HOW_BYTES) {
+        const int64_t given_ms = (int64_t)get64(how->ptr + HOW_UNTIMED_BYTES);
+        when.now_ms = (how->ptr[0] & HOW_CHECKS) || given_ms > when.now_ms ? given_ms : when.now_ms;
+    }
+    return when;
+}
+
 /* Sends the results in e->reply. `is_quiet`: they need no second read. */
-static void finish_optimistic_read(nd_engine *e, const nd_arg *reads, bool checks, bool is_quiet, const dest *to)
+static void finish_optimistic_read(nd_engine *e, const nd_arg *how, const nd_arg *reads, bool is_quiet, const dest *to)
 {
     nd_reply *r = &e->reply;
+    const bool checks = how->ptr[0] & HOW_CHECKS, is_timed = how->len == HOW_BYTES;
     if (__builtin_expect(!checks && e->notify->classes & ND_NOTIFY_MISS, 0))
         notify_key_misses(e, reads);
-    put64(r->buf + 17, nd_rowhash_key(r->buf + OPTIMISTIC_READ_BYTES, (uint32_t)(r->len - OPTIMISTIC_READ_BYTES)));
-    if (is_quiet) {
+    const uint64_t hash = nd_rowhash_key(r->buf + OPTIMISTIC_READ_BYTES, (uint32_t)(r->len - OPTIMISTIC_READ_BYTES));
+    const uint64_t term = get64(r->buf + 9);
+    put64(r->buf + 17, is_timed ? hash + term : hash);
+    if (is_timed || is_quiet)
+        put64(r->buf + 9, (uint64_t)time_of_optimistic_read(e, how).now_ms);
+    if (is_quiet)
         r->buf[0] = OPTIMISTIC_READ_QUIET;
-        put64(r->buf + 9, e->stamp >> 16);
-    }
     deliver_reply(e, to, r->buf, checks ? OPTIMISTIC_READ_BYTES : r->len);
 }
 
@@ -608,7 +626,7 @@ static nd_reply *begin_optimistic_reply(nd_engine *e, uint32_t changes, uint64_t
     const uint64_t header[3] = {changes | (uint64_t)e->life << 32, term, 0};
     r->len = 0;
     r->resp = to->resp;
-    nd_reply_raw(r, "g", 1);
+    nd_reply_raw(r, &(uint8_t){OPTIMISTIC_READ_PLAIN}, 1);
     nd_reply_raw(r, header, sizeof header);
     return r;
 }
@@ -625,9 +643,7 @@ static void run_optimistic_reads(nd_engine *e, uint32_t vshard, uint8_t how, con
     costs_end_attempt(e, attempt, !(how & (HOW_CHECKS | HOW_PASSES_LOCKS)));
 }
 
-/* Serves an optimistic read: `nd.glance how reads`. The coordinator sends it twice to verify that nothing changed in
- * between, unless no vShard was written since the read began. `how` is a u8 of HOW_* flags and a u64 random
- * seed. On a single node, the seed is the monotonic time at which the read began. */
+/* Serves an optimistic read or its check: `nd.glance how reads` (validation.h). */
 static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     const char *halted = halted_vshard_error(e, vshard);
@@ -644,7 +660,7 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
         return;
     }
     const bool checks = asked[1].ptr[0] & HOW_CHECKS;
-    const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(asked[1].ptr + 1)};
+    const entry_time when = time_of_optimistic_read(e, &asked[1]);
     nd_reply *r = begin_optimistic_reply(e, key_change_count(e, vshard, &reads), g ? g->term : 0, to);
     e->place = vshard_group(e, vshard)->applied;
     run_optimistic_reads(e, vshard, asked[1].ptr[0], &reads, &when);
@@ -654,7 +670,9 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     }
     const bool is_quiet = !checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
                           is_unaffected_by_expiry(e, vshard, &reads, when, r);
-    finish_optimistic_read(e, &reads, checks, is_quiet, to);
+    if (!(asked[1].ptr[0] & (HOW_CHECKS | HOW_PASSES_LOCKS)))
+        count_group_command(e, vshard);
+    finish_optimistic_read(e, &asked[1], &reads, is_quiet, to);
 }
 
 static bool can_read_at_once(const nd_engine *e, const command *c)
@@ -671,9 +689,9 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
 {
     locks *k = e->locks;
     const txn_request ask = {.commands = argv[2]};
-    const uint8_t how = argv[1].ptr[0];
-    const bool checks = how & HOW_CHECKS;
-    const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(argv[1].ptr + 1)};
+    const nd_arg how = argv[1];
+    const bool checks = how.ptr[0] & HOW_CHECKS;
+    const entry_time when = time_of_optimistic_read(e, &how);
     bool is_quiet = !checks;
     uint32_t changes = 0, keys = 0;
     nd_prefetch_list rows;
@@ -694,13 +712,15 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
     for (size_t at = 0; next_command(e, &ask, &at, &c);) {
         changes += k->unkeyed[c.vshard] + *locks_key_change_counter(k, &c.argv[1]);
         is_quiet = is_quiet && is_unchanged_since(e, c.vshard, when.seed);
+        if (!checks)
+            count_group_command(e, c.vshard);
     }
     nd_reply *r = begin_optimistic_reply(e, changes, 0, to);
     const uint64_t hits = e->m->keyspace_hits;
-    run_optimistic_reads(e, ND_VSHARD_NONE, how, &ask.commands, &when);
+    run_optimistic_reads(e, ND_VSHARD_NONE, how.ptr[0], &ask.commands, &when);
     const bool found_all = e->m->keyspace_hits - hits == keys; /* so none had expired earlier either */
     is_quiet = is_quiet && (found_all || is_unaffected_by_expiry(e, ND_VSHARD_NONE, &ask.commands, when, r));
-    finish_optimistic_read(e, &ask.commands, checks, is_quiet, to);
+    finish_optimistic_read(e, &how, &ask.commands, is_quiet, to);
 }
 
 /* Whether the commands are validly encoded, as in a log entry, and all belong to this vShard. */
@@ -724,7 +744,8 @@ static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint3
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     if (row == e->locks->optimistic_read_row)
-        return argc == 3 && argv[1].len == HOW_BYTES && commands_are_well_formed(e, &argv[2], vshard);
+        return argc == 3 && (argv[1].len == HOW_BYTES || argv[1].len == HOW_UNTIMED_BYTES) &&
+               commands_are_well_formed(e, &argv[2], vshard);
     if (row == e->slice_row)
         return argc == 3 && argv[1].len == ND_TX_BYTES && commands_are_well_formed(e, &argv[2], vshard);
     return argc == 5 && argv[1].len == ND_TX_BYTES && watches_are_well_formed(&argv[3]) &&

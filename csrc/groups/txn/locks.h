@@ -19,14 +19,10 @@
 #include "commands/txn_records.h"
 #include "groups/entry_time.h"
 #include "groups/txn/key_sets.h"
+#include "groups/txn/validation.h"
 #include "groups/txn_hooks.h"
 
 #define KEY_COUNTERS (1u << 18)
-
-#define HOW_BYTES 9        /* size of an optimistic read's first argument, which begins with these flags */
-#define HOW_CHECKS 1       /* omit the results */
-#define HOW_PASSES_LOCKS 2 /* the results only serve as a prediction (scripts/reconnaissance.h) */
-#define HOW_FOR_SCRIPT 4   /* only statistics depend on it, so older versions may ignore it */
 
 struct deferred_cmd;
 
@@ -74,6 +70,7 @@ typedef struct locks { /* a worker's vShard locks and change counters */
     uint32_t counting;  /* for how many more ticks writes are counted by key */
     uint32_t *foreign;  /* by vShard: count of writes that invalidate the coordinator's key cache */
     uint64_t *quiet_ns; /* by vShard: monotonic time of the last write or later; LOCKS_WRITTEN if not yet set */
+    int64_t *swept_ms;  /* by vShard: the time of the last deletion of an expired key or field */
     list written;       /* vShards written since the last optimistic read, which are due a new `quiet_ns` time */
     bool copied;        /* the write being applied was already made in the coordinator's key cache */
     bool known;         /* the stored locks of all unreplicated groups have been loaded */

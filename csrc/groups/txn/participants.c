@@ -463,7 +463,7 @@ static bool rows_unchanged_since_read(const nd_engine *e, const participant *p)
 bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s)
 {
     const uint16_t *places = participant_index_table(e, s);
-    workspace *w = workspace_acquire(e, (int64_t)(e->stamp >> 16));
+    workspace *w = workspace_acquire(e, s->validation.latest_ms > read_ms(e) ? s->validation.latest_ms : read_ms(e));
     const char *error = NULL;
     for (uint32_t i = 0; i < s->keys.n && !error && !e->fatal; i++) {
         participant *p = &s->parts[places[s->keys.v[i].vshard] - 1u];

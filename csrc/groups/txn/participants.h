@@ -11,6 +11,7 @@
 #include "engine/entry.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
+#include "groups/txn/validation.h"
 #include "groups/txn/workspace.h"
 
 #define DIST_TXN_TOO_LARGE "ERR this is more than 17 MiB of writes at once: send it in several parts"
@@ -25,8 +26,7 @@ typedef struct participant { /* one vShard's share of a transaction */
     bool awaited; /* a request to this vShard has not been answered yet */
     bool applied; /* the vShard has applied its commands, and their results have arrived */
     bool lost;    /* the vShard has applied its commands, but their results were lost */
-    bool quiet;   /* the vShard is unchanged since the optimistic read began, so no validating read is needed */
-    uint64_t seen[3];
+    read_mark seen;
     uint32_t changes;     /* this worker's count of the vShard's writes when the optimistic read began */
     int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
     uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
@@ -93,8 +93,7 @@ typedef struct dist_txn {
     uint32_t failing_writes;
     uint64_t began_ms;           /* start of its deadline */
     uint64_t heard_ms, moved_ms; /* its latest answer or notice, and its latest progress (txn_progress.h) */
-    uint64_t seed;               /* random seed, so that an optimistic read and its validating reread choose alike */
-    bool timed;                  /* `seed` doubles as the optimistic read's monotonic start time (single node only) */
+    validation validation;       /* of its optimistic reads */
     size_t size;
     char error[WORKSPACE_ERROR_BYTES]; /* why the transaction must fail, or "" */
     participant *parts;

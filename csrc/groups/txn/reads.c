@@ -19,13 +19,12 @@ bool reads_may_group_by_worker(nd_engine *e, const txn_request *ask)
 void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 {
     const nd_cmdrow *row = s->by_worker ? e->locks->worker_read_row : e->locks->optimistic_read_row;
-    uint8_t how[HOW_BYTES] = {what == ASK_CHECK ? HOW_CHECKS : 0};
+    uint8_t buffer[HOW_BYTES];
     const uint32_t id = s->id, n = s->n;
-    if (what == ASK_OPTIMISTIC_READ) {
-        s->timed = !e->shared_n;
-        s->seed = s->timed ? nd_clock_ns(CLOCK_MONOTONIC) : s->began_ms + s->id;
-    }
-    put64(how + 1, s->seed);
+    if (what == ASK_OPTIMISTIC_READ)
+        validation_begin(&s->validation, e->level, !e->shared_n,
+                         e->shared_n ? s->began_ms + s->id : nd_clock_ns(CLOCK_MONOTONIC));
+    const nd_arg how = validation_encode(&s->validation, what == ASK_CHECK ? HOW_CHECKS : 0, 0, buffer);
     txn_progress_renew(e, &s->to, &s->began_ms, dist_txn_now(e));
     s->left = n;
     for (participant *p = s->parts; p < s->parts + n; p++) {
@@ -35,23 +34,7 @@ void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
     }
     for (uint32_t i = 0; i < n && dist_txn_find(e, id) == s; i++) /* an error reply frees the transaction */
         participants_send_request(e, s, what, i, row, s->parts[i].vshard,
-                                  (nd_arg[]){command_name_arg(row), {how, 9}, bytes_view(&s->parts[i].reads)}, 3);
-}
-
-/* Whether an optimistic read needs no validating second read: no vShard has changed since the read began, and all
- * results are valid for one common key-expiry time. The workers of a node share the clock. The read cannot have seen a
- * half-applied transaction: that transaction's remaining vShards were locked, so reads there waited for its writes. */
-static bool needs_no_validation(const dist_txn *s)
-{
-    int64_t earliest = INT64_MAX, latest = 0;
-    for (uint32_t i = 0; i < s->n; i++) {
-        const participant *p = &s->parts[i];
-        if (!p->quiet)
-            return false;
-        earliest = p->now_ms < earliest ? p->now_ms : earliest;
-        latest = p->now_ms > latest ? p->now_ms : latest;
-    }
-    return s->timed && latest - earliest <= QUIET_EXPIRY_MS;
+                                  (nd_arg[]){command_name_arg(row), how, bytes_view(&s->parts[i].reads)}, 3);
 }
 
 /* Submits an optimistic read again as a transaction that takes locks, like a write. */
@@ -74,32 +57,26 @@ static void finish_read(nd_engine *e, dist_txn *s)
 }
 
 /* Stores the results of a read, or compares a check with them. Returns false if the attempt has failed. */
-static bool take_reply(participant *p, uint32_t what, const uint8_t *answer, size_t n)
+static bool take_reply(dist_txn *s, participant *p, uint32_t what, const uint8_t *answer, size_t n)
 {
-    uint64_t seen[3];
     if (n == 1 && answer[0] == LOCK_BUSY)
         return false;
     ND_ASSERT(n >= OPTIMISTIC_READ_BYTES);
-    memcpy(seen, answer + 1, sizeof seen);
-    if (what == ASK_OPTIMISTIC_READ) {
-        p->quiet = answer[0] == OPTIMISTIC_READ_QUIET;
-        if (p->quiet) { /* the reply has the read's time in the Raft term field; on a single node the term is 0 */
-            p->now_ms = (int64_t)seen[1];
-            seen[1] = 0;
-        }
-        memcpy(p->seen, seen, sizeof seen);
-        participant_results(p, answer + OPTIMISTIC_READ_BYTES, n - OPTIMISTIC_READ_BYTES);
-    }
-    return memcmp(p->seen, seen, sizeof seen) == 0;
+    if (what == ASK_CHECK)
+        return validation_check_agrees(&s->validation, &p->seen, answer);
+    p->seen = validation_record_read(&s->validation, answer);
+    participant_results(p, answer + OPTIMISTIC_READ_BYTES, n - OPTIMISTIC_READ_BYTES);
+    return true;
 }
 
 void on_optimistic_read(nd_engine *e, dist_txn *s, uint32_t what, participant *p, const uint8_t *answer, size_t n)
 {
-    if (!take_reply(p, what, answer, n))
+    if (!take_reply(s, p, what, answer, n))
         s->conflict = CONFLICT_READ;
     if (s->left)
         return;
-    if (what == ASK_OPTIMISTIC_READ && s->conflict == CONFLICT_NONE && s->n > 1 && !needs_no_validation(s)) {
+    if (what == ASK_OPTIMISTIC_READ && s->conflict == CONFLICT_NONE && s->n > 1 &&
+        validation_needs_checks(&s->validation)) {
         send_optimistic_reads(e, s, ASK_CHECK);
     } else if (s->conflict == CONFLICT_NONE) {
         finish_read(e, s);
