@@ -87,3 +87,17 @@ def test_neither_a_sum_nor_an_error_comes_from_half_a_transfer(node, link):
         finally:
             stopping.set()
         writer.result()
+
+
+def test_time_is_chosen_after_the_reads(node, link):
+    """A first run that is still computing has not sent its reads, so its TIME would precede the next heartbeat."""
+    now = "local t = redis.call('time') local now = t[1] * 1e6 + t[2] "
+    beat = now + "return redis.call('set', KEYS[1], string.format('%.0f', now))"
+    age = f"local last = math.max(redis.call('get', KEYS[1]), redis.call('get', KEYS[2])) {now}"
+    age += "for _ = 1, 300000 do end return now - last"
+    with Connection(node.port, 60) as other:
+        for n in range(100):
+            keys = "ab" if n % 2 else "ba"
+            link.send(("EVAL_RO", f"{age} -- {n}", 2, *keys))
+            other.call("EVAL", beat, 1, keys[1])
+            assert link.read() >= 0

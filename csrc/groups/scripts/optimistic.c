@@ -262,6 +262,12 @@ static const script_read *find_guess(optimistic_script *o, const script_read *wa
 
 bool optimistic_run_is_void(const optimistic_script *o) { return o->is_void || o->time_is_stale; }
 
+int64_t optimistic_choose_time(optimistic_script *o)
+{
+    o->time_is_stale |= o->is_void; /* the reads so far are sent only after this run */
+    return o->s->validation.latest_ms > read_ms(o->e) ? o->s->validation.latest_ms : read_ms(o->e);
+}
+
 void optimistic_run_command_part(optimistic_script *o, const command *c, nd_reply *reply)
 {
     const script_read *r = find_or_add_read(o, c, reply->resp);

@@ -39,6 +39,8 @@ void optimistic_free(optimistic_script *o);
 /* ---- for speculate.c, during a run ---- */
 
 bool optimistic_run_is_void(const optimistic_script *o);
+/* Call when the run chooses its TIME. Returns the time in ms that it must not precede. */
+int64_t optimistic_choose_time(optimistic_script *o);
 /* Runs a command, or ends the run: with SPECULATE_WAITS for a reply, and with SPECULATE_CHANGES if it needs locks. */
 nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  nd_reply *reply);

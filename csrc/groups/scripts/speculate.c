@@ -243,9 +243,9 @@ int64_t speculate_now_ms(const nd_engine *e)
 
 /* Returns a new script's TIME, which is later than that of every earlier script on this node, unless the clock was set
  * back. The clock only supplies the microseconds within the script's millisecond. */
-static uint64_t next_time_us(const nd_engine *e, uint64_t *latest)
+static uint64_t next_time_us(int64_t now_ms, uint64_t *latest)
 {
-    const uint64_t first = (uint64_t)speculate_now_ms(e) * 1000, clock = nd_clock_ns(CLOCK_REALTIME) / 1000;
+    const uint64_t first = (uint64_t)now_ms * 1000, clock = nd_clock_ns(CLOCK_REALTIME) / 1000;
     const uint64_t own = clock < first ? first : clock < first + 999 ? clock : first + 999;
     uint64_t last = __atomic_load_n(latest, __ATOMIC_RELAXED), us;
     do
@@ -261,13 +261,13 @@ static uint64_t script_time_us(nd_engine *e)
     key_cache *cs = t->key_cache;
     uint64_t *latest = e->evictor->shm ? nd_shm_script_time(e->evictor->shm) : &t->time_us;
     if (!cs && !t->repeated) {
-        t->time_us = t->has_time ? t->time_us : next_time_us(e, latest);
+        t->time_us = t->has_time ? t->time_us : next_time_us(speculate_now_ms(e), latest);
         t->has_time = true;
         return t->time_us;
     }
     uint64_t *first_us = cs ? &cs->time_us : &t->repeated->time_us;
     if (!*first_us)
-        *first_us = next_time_us(e, latest);
+        *first_us = next_time_us(cs ? speculate_now_ms(e) : optimistic_choose_time(t->optimistic), latest);
     const uint64_t us = *first_us + (cs ? cs->evals : t->repeated->evals) - 1;
     uint64_t last = __atomic_load_n(latest, __ATOMIC_RELAXED);
     while (last < us && !__atomic_compare_exchange_n(latest, &last, us, true, __ATOMIC_RELAXED, __ATOMIC_RELAXED))
