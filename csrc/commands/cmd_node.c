@@ -398,7 +398,10 @@ static void cmd_nd_randomkey(nd_cmd *c)
 /* ---- SCAN ---- */
 
 #define SCAN_VSHARD_MASK (ND_VSHARDS - 1u)
-#define SCAN_HASH_SHIFT 11      /* keeps cursors below 2^53: many clients hold them as a double */
+#define SCAN_GRANULARITY (1ull << 47) /* keeps cursors within the 14 digits that Lua prints of a number */
+#define SCAN_POSITION_SHIFT 29
+#define SCAN_TAG_SHIFT 11
+#define SCAN_LAYOUT (1u << 11)  /* inverted in the tag, so that a cursor of 0.8.0, with its finer position, restarts */
 #define SCAN_EXACT (1ull << 53) /* a flag in a request's cursor (see cmd_nd_scan); older versions ignore it */
 #define SCAN_HIDDEN_MAX 4096u   /* extra rows per call that may be skipped as ONCE replies or expired */
 #define SCAN_ROWS_STEP 256u     /* rows between checks of the reply's size */
@@ -487,10 +490,12 @@ static void collect_key_if_scan_matches(void *ctx, const nd_arg *key, const nd_r
 /* Returns the cursor bits for a position in a vShard. They include the store's tag, except at the vShard's start. */
 static uint64_t encode_cursor_position(const nd_cmd *c, uint64_t hash)
 {
-    return hash ? (hash | nd_store_scan_cursor_tag(c->store)) >> SCAN_HASH_SHIFT & ~(uint64_t)SCAN_VSHARD_MASK : 0;
+    const uint64_t tag =
+        (nd_store_scan_cursor_tag(c->store) >> SCAN_TAG_SHIFT & ~(uint64_t)SCAN_VSHARD_MASK) ^ SCAN_LAYOUT;
+    return hash ? hash / SCAN_GRANULARITY << SCAN_POSITION_SHIFT | tag : 0;
 }
 
-static uint64_t decode_cursor_position(uint64_t cursor) { return cursor << SCAN_HASH_SHIFT & ~ND_SCAN_FREE_BITS; }
+static uint64_t decode_cursor_position(uint64_t cursor) { return (cursor >> SCAN_POSITION_SHIFT) * SCAN_GRANULARITY; }
 
 /* Whether another store issued the cursor, so that its position means nothing here. */
 static bool is_cursor_of_other_store(const nd_cmd *c, uint64_t cursor)
@@ -544,7 +549,8 @@ static uint64_t scan_keys_from_cursor(nd_cmd *c, scan *s, uint64_t cursor)
         uint32_t step = left < step_max ? (uint32_t)left : step_max;
         const uint64_t from = hash;
         s->met_family = false;
-        int rows = nd_store_scan(c->store, vshard, &hash, step, c->now_ms, collect_key_if_scan_matches, s);
+        int rows = nd_store_scan_coarsely(c->store, vshard, &hash, SCAN_GRANULARITY, step, c->now_ms,
+                                          collect_key_if_scan_matches, s);
         if (rows < 0) {
             cmd_record_store_error(c, rows);
             return 0;
@@ -560,7 +566,7 @@ static uint64_t scan_keys_from_cursor(nd_cmd *c, scan *s, uint64_t cursor)
 }
 
 /* nd.scan cursor [MATCH p] [COUNT n] [TYPE t] [nd.slot n] [nd.db n]: [next cursor, keys] over the vShards of one group.
- * A cursor is a vShard (low 10 bits), the store's tag (19 bits) and a position in the vShard (24 bits); after the
+ * A cursor is a vShard (low 10 bits), the store's tag (19 bits) and a position in the vShard (17 bits); after the
  * group's last vShard it names the next one, of another group. A cursor of a vShard before this group's begins at its
  * first. With the tag of another store the vShard restarts, so no key is lost and some come twice. A caller that must
  * not get a key twice adds SCAN_EXACT, and gets ND_SCAN_RESTART_TEXT instead. */

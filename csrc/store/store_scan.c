@@ -139,6 +139,12 @@ uint64_t nd_store_scan_cursor_tag(const nd_store *s)
 int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,
                   void *ctx)
 {
+    return nd_store_scan_coarsely(s, vshard, cursor, CURSOR_STEP, rows_max, now_ms, fn, ctx);
+}
+
+int nd_store_scan_coarsely(nd_store *s, uint32_t vshard, uint64_t *cursor, uint64_t granularity, uint32_t rows_max,
+                           int64_t now_ms, nd_scan_fn fn, void *ctx)
+{
     nd_vs *v = nd_vshard_state(s, vshard);
     merge m;
     merged next;
@@ -152,9 +158,9 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
     if (rc < 0)
         return rc;
     while ((rc = merge_next(&m, &next)) == 1) {
-        if (rows >= rows_max && next.hash / CURSOR_STEP != step)
+        if (rows >= rows_max && (next.hash & -granularity) != step)
             break;
-        step = next.hash / CURSOR_STEP;
+        step = next.hash & -granularity;
         rows++;
         if (!is_expired_or_internal(&next.row, now_ms))
             fn(ctx, &next.key, &next.row);
@@ -163,7 +169,7 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
     nd_fetch_read_ended(s, &read, 0);
     if (rc < 0)
         return rc;
-    *cursor = rc == 0 ? 0 : (step + 1) * CURSOR_STEP;
+    *cursor = rc == 0 ? 0 : step + granularity;
     return (int)rows;
 }
 

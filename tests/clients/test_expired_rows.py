@@ -66,7 +66,7 @@ def scan(harness: Harness, *options: bytes) -> list[bytes]:
     for _ in range(10_000):
         lines = harness.run(b"nd.scan", cursor, *options, now_ms=AFTER).split(b"\r\n")
         cursor = lines[2]
-        assert int(cursor) < 1 << 53  # clients keep it as a double
+        assert len(cursor) <= 14  # Lua prints no more digits of a number
         found += lines[5::2]
         if cursor == b"0":
             return found
