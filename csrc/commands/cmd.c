@@ -206,6 +206,12 @@ void nd_cmdtab_set_keys_written(nd_cmdtab *t, uint16_t id, uint8_t first, uint8_
     row->key_written[1] = others;
 }
 
+void nd_cmdtab_set_traits(nd_cmdtab *t, uint16_t id, uint32_t traits)
+{
+    ND_ASSERT(id < IDS_MAX && t->by_id[id] != 0);
+    t->rows[t->by_id[id] - 1].traits = traits;
+}
+
 void nd_cmdtab_set_apply_level(nd_cmdtab *t, uint16_t id, uint8_t level)
 {
     ND_ASSERT(id < IDS_MAX && t->by_id[id] != 0 && level >= 1 && level <= ND_APPLY_LEVEL);

@@ -41,6 +41,32 @@
 #define ND_CMD_ADMIN 33554432       /* administrative: MONITOR does not show it */
 #define ND_CMD_RETURNS 67108864     /* its reply may contain stored data of any size */
 #define ND_CMD_LATEST 1073741824    /* with LATEST it also reads the source of its series: series/rules.h */
+
+/* Traits: what transactions and scripts must know of a command. workers/commands/row.py explains each. */
+#define ND_TRAIT_RANDOM 1
+#define ND_TRAIT_CURSOR 2
+#define ND_TRAIT_SERIES 4
+#define ND_TRAIT_DOCUMENT 8
+#define ND_TRAIT_RENAMES 16
+#define ND_TRAIT_DELETES 32
+#define ND_TRAIT_POPS_FIRST 64
+#define ND_TRAIT_POPS_MEMBERS 128
+#define ND_TRAIT_MOVES_ELEMENT 256
+#define ND_TRAIT_NAMES_ENDS 512
+#define ND_TRAIT_MOVES_MEMBER 1024
+#define ND_TRAIT_CREATES_RULE 2048
+#define ND_TRAIT_DELETES_RULE 4096
+#define ND_TRAIT_WRITES_RANGE 8192
+#define ND_TRAIT_PUBLISHES 16384
+#define ND_TRAIT_BEGINS_MULTI 32768
+#define ND_TRAIT_LISTS_KEYS 65536
+#define ND_TRAIT_SCANS_KEYS 131072
+#define ND_TRAIT_COUNTS_KEYS 262144
+#define ND_TRAIT_DRAWS_KEY 524288
+#define ND_TRAIT_TELLS_TIME 1048576
+#define ND_TRAIT_COUNTS_REPLICAS 2097152
+#define ND_TRAIT_SELECTS_DB 4194304
+
 #define ND_CMD_IDS_MAX 1024
 /* The highest apply level that this version knows. An entry's header has the highest level of its commands. The level
  * rises with each change that older versions would misread: see nodedb_node/membership/levels.py. */
@@ -69,6 +95,7 @@ void nd_cmdtab_set_numkeys_position(nd_cmdtab *t, uint16_t id, uint8_t at, uint8
 void nd_cmdtab_set_keys_after_streams(nd_cmdtab *t, uint16_t id);
 /* Declares that another key may follow the word STORE or STOREDIST, from argv[at] on. */
 void nd_cmdtab_set_store_keyword(nd_cmdtab *t, uint16_t id, uint8_t at);
+void nd_cmdtab_set_traits(nd_cmdtab *t, uint16_t id, uint32_t traits);
 /* Sets the lowest apply level at which all versions run the command with the same result. The default is 1. */
 void nd_cmdtab_set_apply_level(nd_cmdtab *t, uint16_t id, uint8_t level);
 
@@ -111,6 +138,7 @@ typedef struct nd_cmdrow {
     uint8_t key_each;  /* distance between the counted keys */
     uint8_t key_word;  /* first argument at which STORE key may occur; 0 = never */
     bool key_streams;  /* the keys follow STREAMS */
+    uint32_t traits;   /* ND_TRAIT_* */
 } nd_cmdrow;
 
 /* The keys and the time for which a command with the flag BLOCKS waits. */

@@ -135,7 +135,7 @@ void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
     /* Normally only keys whose row hash changed are reported. If no hash changed, the write touched only the separately
      * stored elements of a large collection (LMOVE from a long list to itself), so all its keys are reported.
      * The same goes for time series, whose new samples and rules need not add an element. */
-    const bool of_series = strncmp(inner->name, "ts.", 3) == 0;
+    const bool of_series = inner->traits & ND_TRAIT_SERIES;
     const bool tells_rows = before->n && !of_series && memcmp(rows, before->rows, before->n * sizeof *rows) != 0;
     for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, n)) != 0; n++) {
         const bool counts = inner->key_access[n > 0] != ND_ACL_READ && inner != e->empty_row;

@@ -25,7 +25,7 @@ static uint64_t parse_offset(const nd_arg *arg)
 /* Returns the highest byte offset at which the command may write into its first key's value. */
 static uint64_t highest_written_offset(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    if (strcmp(row->name, "setrange") == 0)
+    if (row->traits & ND_TRAIT_WRITES_RANGE)
         return parse_offset(&argv[2]) + argv[3].len;
     uint64_t bits = 0;
     for (uint32_t i = 2; i < argc; i++) {
@@ -65,7 +65,7 @@ uint64_t estimate_row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard
     argv += begin;
     argc -= begin;
     uint64_t most = 0;
-    if (strncmp(inner->name, "json.", 5) == 0) {
+    if (inner->traits & ND_TRAIT_DOCUMENT) {
         most = estimate_json_wildcard_growth(stored_length(e, vshard, &argv[1]), argv, argc);
         /* Next branch: a command that combines keys (BITOP) creates a value as long as the longest of theirs. */
     } else if (inner->key_first != inner->key_last) {

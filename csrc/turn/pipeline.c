@@ -134,7 +134,7 @@ static bool returns_data(const nd_engine *e, const command *cmd)
 static bool must_not_be_merged(const nd_engine *e, const nd_cmdrow *row)
 {
     const uint32_t reach_further = ND_CMD_INTERNAL | ND_CMD_PATTERNS | ND_CMD_TO_DB;
-    return (row->flags & reach_further) || strncmp(row->name, "ts.", 3) == 0 || row == e->vsim_row;
+    return (row->flags & reach_further) || (row->traits & ND_TRAIT_SERIES) || row == e->vsim_row;
 }
 
 static uint32_t command_traits(const nd_engine *e, const command *cmd)

@@ -26,6 +26,7 @@ static void add_commands(nd_cmdtab *t)
     for (uint16_t i = 0; i < sizeof rows / sizeof *rows; i++)
         ND_ASSERT(nd_cmdtab_add(t, rows[i].name, 800 + i, rows[i].arity, rows[i].flags, 1, 1, 1, rows[i].name) == 0);
     ND_ASSERT(nd_cmdtab_add(t, "lmove", 850, 5, ND_CMD_WRITE, 1, 2, 1, "lmove") == 0);
+    nd_cmdtab_set_traits(t, 850, ND_TRAIT_MOVES_ELEMENT | ND_TRAIT_NAMES_ENDS);
 }
 
 #define SEND(c, ...) (lines(c, __VA_ARGS__), send_all(ws, c))

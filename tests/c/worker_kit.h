@@ -67,11 +67,14 @@ static inline nd_cmdtab *new_table(void)
                             "nd_flush") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "mset", 5, -3, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 2, "mset") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "del", 6, -2, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 1, "delete") == 0);
+    nd_cmdtab_set_traits(t, 6, ND_TRAIT_DELETES);
     ND_ASSERT(nd_cmdtab_add(t, "incr", 17, 2, ND_CMD_WRITE, 1, 1, 1, "incr") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "append", 18, 3, ND_CMD_WRITE, 1, 1, 1, "append") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "setrange", 16, 4, ND_CMD_WRITE | ND_CMD_GROWS, 1, 1, 1, "setrange") == 0);
+    nd_cmdtab_set_traits(t, 16, ND_TRAIT_WRITES_RANGE);
     ND_ASSERT(nd_cmdtab_add(t, "sadd", 20, -3, ND_CMD_WRITE | ND_CMD_DENYOOM, 1, 1, 1, "sadd") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "smove", 21, 4, ND_CMD_WRITE, 1, 2, 1, "smove") == 0);
+    nd_cmdtab_set_traits(t, 21, ND_TRAIT_MOVES_MEMBER);
     ND_ASSERT(nd_cmdtab_add(t, "scard", 22, 2, ND_CMD_READ, 1, 1, 1, "scard") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "bitcount", 23, -2, ND_CMD_READ | ND_CMD_TIMED, 1, 1, 1, "bitcount") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "bitop", 24, -4, ND_CMD_WRITE | ND_CMD_TIMED, 2, -1, 1, "bitop") == 0);
@@ -83,6 +86,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "xadd", 27, -5, ND_CMD_WRITE, 1, 1, 1, "xadd") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xgroup", 28, -5, ND_CMD_WRITE, 2, 2, 1, "xgroup_create") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "multi", 8, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
+    nd_cmdtab_set_traits(t, 8, ND_TRAIT_BEGINS_MULTI);
     ND_ASSERT(nd_cmdtab_add(t, "exec", 9, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "discard", 10, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "watch", 11, -2, ND_CMD_SESSION | ND_CMD_SPLIT, 1, -1, 1, "") == 0);
@@ -90,6 +94,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "unsubscribe", 13, -1, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "psubscribe", 14, -2, ND_CMD_PUBSUB, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "publish", 15, 3, ND_CMD_PUBSUB | ND_CMD_CHANGES, 0, 0, 0, "") == 0);
+    nd_cmdtab_set_traits(t, 15, ND_TRAIT_PUBLISHES);
     ND_ASSERT(nd_cmdtab_add(t, "nd.read", 53, 4, ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.exec", 54, 4, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.watch", 55, -2, ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
@@ -97,6 +102,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "pexpiretime", 121, 2, ND_CMD_READ, 1, 1, 1, "pexpiretime") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "restore", 122, -4, ND_CMD_WRITE, 1, 1, 1, "restore") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "unlink", 123, -2, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 1, "delete") == 0);
+    nd_cmdtab_set_traits(t, 123, ND_TRAIT_DELETES);
     ND_ASSERT(nd_cmdtab_add(t, "eval", 60, -3, ND_CMD_SCRIPT, 0, 0, 0, "") == 0);
     nd_cmdtab_set_numkeys_position(t, 60, 2, 1);
     ND_ASSERT(nd_cmdtab_add(t, "nd.script", 61, -4, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import make_row
+from workers.commands.row import Trait, make_row
 
 row = partial(make_row, family="bf", level=10)
 READ, WRITE = "RO access", "RW update"
@@ -25,7 +25,8 @@ ROWS = (
         function="bf_card", keys="RO"),
     row("bf.info", 287, -2, "readonly fast", "1.0.0", "Describes a filter.", function="bf_info", keys="RO"),
     row("bf.debug", 288, 2, "readonly", "1.0.0", "Describes each sub-filter.", function="bf_debug", keys="RO"),
-    row("bf.scandump", 289, 3, "readonly", "1.0.0", "Returns a filter in chunks.", function="bf_scandump", keys=READ),
+    row("bf.scandump", 289, 3, "readonly", "1.0.0", "Returns a filter in chunks.", function="bf_scandump", keys=READ,
+        traits=Trait.CURSOR),
     row("bf.loadchunk", 290, 4, "write denyoom", "1.0.0", "Restores a chunk that BF.SCANDUMP returned.",
         function="bf_loadchunk", keys="RW update"),
 )

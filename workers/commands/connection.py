@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import make_row
+from workers.commands.row import Trait, make_row
 
 row = partial(make_row, family="connection")
 
@@ -16,7 +16,8 @@ ROWS = (
     row("reset", 259, 1, "noscript loading stale fast no_auth allow_busy", "6.2.0",
         "Resets the connection to its initial state."),
     row("quit", 260, -1, "noscript loading stale fast no_auth allow_busy", "1.0.0", "Closes the connection."),
-    row("select", 261, 2, "loading stale fast", "1.0.0", "Chooses one of the databases 0 to 15."),
+    row("select", 261, 2, "loading stale fast", "1.0.0", "Chooses one of the databases 0 to 15.",
+        traits=Trait.SELECTS_DB),
     row("auth", 262, -2, "noscript loading stale fast no_auth allow_busy", "1.0.0", "Authenticates the connection."),
     row("client", 263, -2, "", "2.4.0", "Manages client connections.", categories=("@slow",)),
     row("client|id", 264, 2, "noscript loading stale", "5.0.0", "Returns the connection's id."),

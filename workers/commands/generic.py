@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import Flag, KeySpec, make_row
+from workers.commands.row import Flag, KeySpec, Trait, make_row
 
 row = partial(make_row, family="generic")
 SORTED_WRITE = ("@write", "@set", "@sortedset", "@list", "@slow", "@dangerous")
@@ -11,11 +11,11 @@ SORTED_READ = ("@read", *SORTED_WRITE[1:])
 # fmt: off
 ROWS = (
     row("del", 80, -2, "write", "1.0.0", "Deletes keys.", function="delete", keys="RM delete", at=(1, -1, 1),
-        more_flags=Flag.SPLIT, tips=("request_policy:multi_shard", "response_policy:agg_sum")),
+        more_flags=Flag.SPLIT, tips=("request_policy:multi_shard", "response_policy:agg_sum"), traits=Trait.DELETES),
     row("unlink", 81, -2, "write fast", "4.0.0",
         "Deletes keys, like DEL.", function="delete",
         keys="RM delete", at=(1, -1, 1), more_flags=Flag.SPLIT,
-        tips=("request_policy:multi_shard", "response_policy:agg_sum")),
+        tips=("request_policy:multi_shard", "response_policy:agg_sum"), traits=Trait.DELETES),
     row("exists", 82, -2, "readonly fast", "1.0.0", "Counts how many of the keys exist.", function="exists",
         keys="RO", at=(1, -1, 1), more_flags=Flag.SPLIT,
         tips=("request_policy:multi_shard", "response_policy:agg_sum")),
@@ -39,9 +39,10 @@ ROWS = (
         function="pexpiretime", keys="RO access"),
     row("persist", 92, 2, "write fast", "2.2.0", "Removes a key's expiry.", function="persist", keys="RW update"),
     row("rename", 93, 3, "write", "1.0.0", "Renames a key, replacing the destination.",
-        function="rename", specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "OW update"))),
+        function="rename", specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "OW update")),
+        traits=Trait.RENAMES),
     row("renamenx", 94, 3, "write fast", "1.0.0", "Renames a key unless the destination exists.", function="renamenx",
-        specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "OW insert"))),
+        specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "OW insert")), traits=Trait.RENAMES),
     row("copy", 95, -3, "write denyoom", "6.2.0", "Copies a key's value and expiry to another key.", function="copy",
         specs=(KeySpec(1, 1, 1, "RO access"), KeySpec(2, 2, 1, "OW update")), more_flags=Flag.GROWS | Flag.TO_DB),
     row("move", 104, 3, "write fast", "1.0.0", "Moves a key to another database.", function="move",

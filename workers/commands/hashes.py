@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import make_row
+from workers.commands.row import Trait, make_row
 
 row = partial(make_row, family="hash", level=2)
 
@@ -36,9 +36,9 @@ ROWS = (
     row("hvals", 125, 2, "readonly", "2.0.0", "Returns all values.", function="hvals", keys="RO access",
         tips=("nondeterministic_output_order",)),
     row("hrandfield", 126, -2, "readonly", "6.2.0", "Returns random fields, optionally with their values.",
-        function="hrandfield", keys="RO access", tips=("nondeterministic_output",)),
+        function="hrandfield", keys="RO access", tips=("nondeterministic_output",), traits=Trait.RANDOM),
     row("hscan", 127, -3, "readonly", "2.8.0", "Iterates over fields with a cursor.",
-        function="hscan", keys="RO access", tips=("nondeterministic_output",)),
+        function="hscan", keys="RO access", tips=("nondeterministic_output",), traits=Trait.CURSOR),
     row("hexpire", 670, -6, "write fast", "7.4.0", "Sets the time to live of fields in seconds.", function="hexpire",
         keys="RW update", level=6),
     row("hpexpire", 671, -6, "write fast", "7.4.0", "Sets the time to live of fields in milliseconds.",

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import KeySpec, make_row
+from workers.commands.row import KeySpec, Trait, make_row
 
 row = partial(make_row, family="list", level=2)
 POP = "RW access delete"
@@ -38,22 +38,22 @@ ROWS = (
     row("rpop", 221, -2, "write fast", "1.0.0", "Removes the last elements and returns them.", function="rpop",
         keys="RW access delete"),
     row("lmove", 222, 5, "write denyoom", "6.2.0", "Moves the first or last element to an end of another list.",
-        function="lmove", specs=MOVE),
+        function="lmove", specs=MOVE, traits=Trait.MOVES_ELEMENT | Trait.NAMES_ENDS),
     row("rpoplpush", 223, 3, "write denyoom", "1.2.0", "Moves the last element to the head of another list.",
-        function="rpoplpush", specs=MOVE),
+        function="rpoplpush", specs=MOVE, traits=Trait.MOVES_ELEMENT),
     row("lmpop", 224, -4, "write movablekeys", "7.0.0", "Pops elements from the first non-empty list.",
-        function="lmpop", specs=(KeySpec(1, 1, 1, POP, counted=True),)),
+        function="lmpop", specs=(KeySpec(1, 1, 1, POP, counted=True),), traits=Trait.POPS_FIRST),
     row("blpop", 225, -3, "write noscript blocking", "2.0.0",
         "Pops the head of the first non-empty list, blocking if needed.",
-        function="blpop", keys=POP, at=(1, -2, 1)),
+        function="blpop", keys=POP, at=(1, -2, 1), traits=Trait.POPS_FIRST),
     row("brpop", 226, -3, "write noscript blocking", "2.0.0",
         "Pops the tail of the first non-empty list, blocking if needed.",
-        function="brpop", keys=POP, at=(1, -2, 1)),
+        function="brpop", keys=POP, at=(1, -2, 1), traits=Trait.POPS_FIRST),
     row("blmove", 227, 6, "write denyoom noscript blocking", "6.2.0", "Blocking form of LMOVE.",
-        function="blmove", specs=MOVE),
+        function="blmove", specs=MOVE, traits=Trait.MOVES_ELEMENT | Trait.NAMES_ENDS),
     row("brpoplpush", 228, 4, "write denyoom noscript blocking", "2.2.0", "Blocking form of RPOPLPUSH.",
-        function="brpoplpush", specs=MOVE),
+        function="brpoplpush", specs=MOVE, traits=Trait.MOVES_ELEMENT),
     row("blmpop", 229, -5, "write blocking movablekeys", "7.0.0", "Blocking form of LMPOP.", function="blmpop",
-        specs=(KeySpec(2, 2, 1, POP, counted=True),)),
+        specs=(KeySpec(2, 2, 1, POP, counted=True),), traits=Trait.POPS_FIRST),
 )
 # fmt: on

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import Flag, make_row
+from workers.commands.row import Flag, Trait, make_row
 
 row = partial(make_row, family="pubsub", more_flags=Flag.PUBSUB)
 MARKS = "pubsub noscript loading stale"
@@ -18,9 +18,9 @@ ROWS = (
     row("sunsubscribe", 469, -1, MARKS, "7.0.0", "Unsubscribes from the given shard channels, or from all.",
         keys="not_key", at=(1, -1, 1)),
     row("publish", 470, 3, "pubsub loading stale fast", "2.0.0",
-        "Publishes a message; returns the number of subscribers."),
+        "Publishes a message; returns the number of subscribers.", traits=Trait.PUBLISHES),
     row("spublish", 471, 3, "pubsub loading stale fast", "7.0.0",
-        "Publishes to a shard channel; returns the number of subscribers.", keys="not_key"),
+        "Publishes to a shard channel; returns the number of subscribers.", keys="not_key", traits=Trait.PUBLISHES),
     row("monitor", 744, 1, "admin noscript loading stale", "1.0.0",
         "Streams every command that the node's clients send.",
         family="server"),

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import Flag, KeySpec, make_row
+from workers.commands.row import Flag, KeySpec, Trait, make_row
 
 row = partial(make_row, family="timeseries", level=6)
 SEVERAL = (KeySpec(1, -1, 1, "RO access", counted=True),)
@@ -34,9 +34,9 @@ ROWS = (
         function="ts_info",
         keys=READ),
     row("ts.createrule", 651, -6, "write denyoom", "1.0.0", "Creates a compaction rule from one series to another.",
-        function="ts_createrule", keys=WRITE, at=(1, 2, 1)),
+        function="ts_createrule", keys=WRITE, at=(1, 2, 1), traits=Trait.CREATES_RULE),
     row("ts.deleterule", 652, 3, "write", "1.0.0", "Deletes a compaction rule.", function="ts_deleterule", keys=WRITE,
-        at=(1, 2, 1)),
+        at=(1, 2, 1), traits=Trait.DELETES_RULE),
     row("ts.queryindex", 653, -2, "readonly", "1.0.0", "Lists the series that match label filters."),
     row("ts.mget", 654, -3, "readonly", "1.0.0",
         "Returns the latest sample of each series that matches label filters."),

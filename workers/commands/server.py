@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import make_row
+from workers.commands.row import Trait, make_row
 
 row = partial(make_row, family="server")
 
@@ -93,20 +93,26 @@ ROWS = (
         "Sends all keys and functions as an RDB file, for redis-cli --rdb."),
     row("replconf", 901, -1, "admin noscript loading stale allow_busy", "3.0.0",
         "Accepts the options that a client sends before SYNC."),
-    row("time", 332, 1, "loading stale fast", "2.6.0", "Returns the server's time.", tips=("nondeterministic_output",)),
+    row("time", 332, 1, "loading stale fast", "2.6.0", "Returns the server's time.", tips=("nondeterministic_output",),
+        traits=Trait.TELLS_TIME),
     row("wait", 333, 3, "noscript", "3.0.0", "Reports at once how many replicas hold all writes.",
-        tips=("request_policy:all_shards", "response_policy:agg_min"), categories=("@slow", "@connection")),
+        tips=("request_policy:all_shards", "response_policy:agg_min"), categories=("@slow", "@connection"),
+        traits=Trait.COUNTS_REPLICAS),
     row("waitaof", 790, 4, "noscript", "7.2.0", "Reports how many disks hold the connection's writes.",
-        tips=("request_policy:all_shards", "response_policy:agg_min"), categories=("@slow", "@connection")),
+        tips=("request_policy:all_shards", "response_policy:agg_min"), categories=("@slow", "@connection"),
+        traits=Trait.COUNTS_REPLICAS),
     row("dbsize", 334, 1, "readonly fast", "1.0.0", "Returns the number of keys.",
-        tips=("request_policy:all_shards", "response_policy:agg_sum"), categories=("@keyspace", "@read", "@fast")),
+        tips=("request_policy:all_shards", "response_policy:agg_sum"), categories=("@keyspace", "@read", "@fast"),
+        traits=Trait.COUNTS_KEYS),
     row("keys", 335, 2, "readonly", "1.0.0", "Returns the keys that match a pattern.",
         tips=("request_policy:all_shards", "nondeterministic_output_order"),
-        categories=("@keyspace", "@read", "@slow", "@dangerous")),
+        categories=("@keyspace", "@read", "@slow", "@dangerous"), traits=Trait.LISTS_KEYS),
     row("scan", 336, -2, "readonly", "2.8.0", "Iterates over keys with a cursor.",
-        tips=("nondeterministic_output", "request_policy:special"), categories=("@keyspace", "@read", "@slow")),
+        tips=("nondeterministic_output", "request_policy:special"), categories=("@keyspace", "@read", "@slow"),
+        traits=Trait.SCANS_KEYS),
     row("randomkey", 337, 1, "readonly", "1.0.0", "Returns a random key.",
-        tips=("request_policy:all_shards", "nondeterministic_output"), categories=("@keyspace", "@read", "@slow")),
+        tips=("request_policy:all_shards", "nondeterministic_output"), categories=("@keyspace", "@read", "@slow"),
+        traits=Trait.DRAWS_KEY),
     row("flushall", 338, -1, "write", "1.0.0", "Deletes every key.",
         tips=("request_policy:all_shards", "response_policy:all_succeeded"),
         categories=("@keyspace", "@write", "@slow", "@dangerous")),

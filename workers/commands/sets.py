@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import KeySpec, make_row
+from workers.commands.row import KeySpec, Trait, make_row
 
 row = partial(make_row, family="set", level=2)
 STORE = (KeySpec(1, 1, 1, "OW update"), KeySpec(2, -1, 1, "RO access"))
@@ -15,7 +15,7 @@ ROWS = (
     row("srem", 129, -3, "write fast", "1.0.0", "Removes members; returns how many existed.", function="srem",
         keys="RW delete"),
     row("smove", 130, 4, "write fast", "1.0.0", "Moves a member to another set.", function="smove",
-        specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "RW insert"))),
+        specs=(KeySpec(1, 1, 1, "RW access delete"), KeySpec(2, 2, 1, "RW insert")), traits=Trait.MOVES_MEMBER),
     row("sismember", 131, 3, "readonly fast", "1.0.0", "Checks whether a set has a member.", function="sismember",
         keys="RO"),
     row("smismember", 132, -3, "readonly fast", "6.2.0", "Checks whether a set has each of the members.",
@@ -25,11 +25,11 @@ ROWS = (
     row("smembers", 134, 2, "readonly", "1.0.0", "Returns all members.", function="smembers", keys="RO access",
         tips=ANY_ORDER),
     row("spop", 135, -2, "write fast", "1.0.0", "Removes random members and returns them.", function="spop",
-        keys="RW access delete", tips=("nondeterministic_output",)),
+        keys="RW access delete", tips=("nondeterministic_output",), traits=Trait.RANDOM | Trait.POPS_MEMBERS),
     row("srandmember", 136, -2, "readonly", "1.0.0", "Returns random members.", function="srandmember",
-        keys="RO access", tips=("nondeterministic_output",)),
+        keys="RO access", tips=("nondeterministic_output",), traits=Trait.RANDOM),
     row("sscan", 137, -3, "readonly", "2.8.0", "Iterates over members with a cursor.",
-        function="sscan", keys="RO access", tips=("nondeterministic_output",)),
+        function="sscan", keys="RO access", tips=("nondeterministic_output",), traits=Trait.CURSOR),
     row("sinter", 138, -2, "readonly", "1.0.0", "Returns the intersection of sets.", function="sinter",
         keys="RO access", at=(1, -1, 1), tips=ANY_ORDER),
     row("sinterstore", 139, -3, "write denyoom", "1.0.0", "Stores the intersection of sets.",

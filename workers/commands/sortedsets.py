@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import KeySpec, make_row
+from workers.commands.row import KeySpec, Trait, make_row
 
 row = partial(make_row, family="sorted-set", level=2)
 COUNTED = (KeySpec(1, 1, 1, "RO access", counted=True),)
@@ -57,7 +57,7 @@ ROWS = (
     row("zpopmax", 181, -2, "write fast", "5.0.0", "Removes the members with the highest scores and returns them.",
         function="zpopmax", keys="RW access delete"),
     row("zmpop", 182, -4, "write movablekeys", "7.0.0", "Pops members from the first non-empty sorted set.",
-        function="zmpop", specs=(KeySpec(1, 1, 1, "RW access delete", counted=True),)),
+        function="zmpop", specs=(KeySpec(1, 1, 1, "RW access delete", counted=True),), traits=Trait.POPS_FIRST),
     row("zunion", 188, -3, "readonly movablekeys", "6.2.0", "Returns the union of sorted sets.",
         function="zunion", specs=COUNTED),
     row("zunionstore", 189, -4, "write denyoom movablekeys", "2.0.0",
@@ -74,15 +74,15 @@ ROWS = (
         function="zintercard", specs=COUNTED),
     row("bzpopmin", 185, -3, "write noscript blocking fast", "5.0.0",
         "Blocking form of ZPOPMIN, over several keys.", function="bzpopmin",
-        keys="RW access delete", at=(1, -2, 1)),
+        keys="RW access delete", at=(1, -2, 1), traits=Trait.POPS_FIRST),
     row("bzpopmax", 186, -3, "write noscript blocking fast", "5.0.0",
         "Blocking form of ZPOPMAX, over several keys.", function="bzpopmax",
-        keys="RW access delete", at=(1, -2, 1)),
+        keys="RW access delete", at=(1, -2, 1), traits=Trait.POPS_FIRST),
     row("bzmpop", 187, -5, "write blocking movablekeys", "7.0.0", "Blocking form of ZMPOP.", function="bzmpop",
-        specs=(KeySpec(2, 2, 1, "RW access delete", counted=True),)),
+        specs=(KeySpec(2, 2, 1, "RW access delete", counted=True),), traits=Trait.POPS_FIRST),
     row("zrandmember", 183, -2, "readonly", "6.2.0", "Returns random members, optionally with their scores.",
-        function="zrandmember", keys="RO access", tips=("nondeterministic_output",)),
+        function="zrandmember", keys="RO access", tips=("nondeterministic_output",), traits=Trait.RANDOM),
     row("zscan", 184, -3, "readonly", "2.8.0", "Iterates over members with a cursor.",
-        function="zscan", keys="RO access", tips=("nondeterministic_output",)),
+        function="zscan", keys="RO access", tips=("nondeterministic_output",), traits=Trait.CURSOR),
 )
 # fmt: on

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from workers.commands.row import Flag, KeySpec, make_row
+from workers.commands.row import Flag, KeySpec, Trait, make_row
 
 row = partial(make_row, family="string")
 
@@ -44,7 +44,7 @@ ROWS = (
         "Returns the bytes of a value between two positions (old name of GETRANGE).",
         function="getrange", keys="RO access"),
     row("setrange", 16, 4, "write denyoom", "2.2.0", "Overwrites part of a value, starting at an offset.",
-        function="setrange", keys="RW update", more_flags=Flag.GROWS),
+        function="setrange", keys="RW update", more_flags=Flag.GROWS, traits=Trait.WRITES_RANGE),
     row("incr", 17, 2, "write denyoom fast", "1.0.0", "Increments an integer by one.", function="incr",
         keys="RW access update"),
     row("decr", 18, 2, "write denyoom fast", "1.0.0", "Decrements an integer by one.", function="decr",

@@ -2,14 +2,15 @@
 
 from functools import partial
 
-from workers.commands.row import Flag, make_row
+from workers.commands.row import Flag, Trait, make_row
 
 row = partial(make_row, family="transactions", more_flags=Flag.SESSION)
 MARKS = "noscript loading stale fast allow_busy"
 
 # fmt: off
 ROWS = (
-    row("multi", 448, 1, MARKS, "1.2.0", "Begins a transaction: commands are queued until EXEC."),
+    row("multi", 448, 1, MARKS, "1.2.0", "Begins a transaction: commands are queued until EXEC.",
+        traits=Trait.BEGINS_MULTI),
     row("exec", 449, 1, "noscript loading stale skip_slowlog", "1.2.0",
         "Runs the queued commands atomically."),
     row("discard", 450, 1, MARKS, "2.0.0", "Discards the queued commands and unwatches all keys."),

@@ -3,7 +3,7 @@ only."""
 
 from functools import partial
 
-from workers.commands.row import make_row
+from workers.commands.row import Trait, make_row
 
 row = partial(make_row, family="vectorset", level=7)
 READ, WRITE = "RO access", "RW update"
@@ -29,7 +29,7 @@ ROWS = (
     row("vlinks", 849, -3, "readonly", "8.0.0", "Returns a member's nearest neighbours.", function="vlinks",
         keys=READ),
     row("vrandmember", 850, -2, "readonly", "8.0.0", "Returns random members.", function="vrandmember",
-        keys=READ, tips=("nondeterministic_output",)),
+        keys=READ, tips=("nondeterministic_output",), traits=Trait.RANDOM),
     row("vinfo", 851, 2, "readonly", "8.0.0", "Describes a vector set.", function="vinfo", keys="RO"),
     row("vrange", 852, -4, "readonly", "8.2.0", "Returns the members in a lexicographic range.", function="vrange",
         keys=READ),

@@ -50,7 +50,7 @@ void cold_fetch_enqueue(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
 static inline bool cold_fetch_may_be_needed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
 {
     nd_row found;
-    return e->colds->used && strncmp(row->name, "ts.", 3) == 0 &&
+    return e->colds->used && (row->traits & ND_TRAIT_SERIES) &&
            nd_store_get(e->store, vshard, &argv[1], (int64_t)(e->stamp >> 16), false, &found) == 1 &&
            found.type == ND_TYPE_COLD;
 }

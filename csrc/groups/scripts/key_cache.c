@@ -224,7 +224,7 @@ static void run_and_log_rewritten(nd_engine *e, key_cache *cs, const command *c,
 /* Whether replaying the command on the real keys could give a different result than it gave on the cached copies. */
 static bool is_unrepeatable(const nd_cmdrow *row)
 {
-    return (row->flags & ND_CMD_PATTERNS) || strcmp(row->name, "spop") == 0;
+    return (row->flags & ND_CMD_PATTERNS) || (row->traits & ND_TRAIT_RANDOM);
 }
 
 static void dispatch_keyed_command(nd_engine *e, key_cache *cs, const borrowed_keys *keys, const nd_cmdrow *row,

@@ -116,17 +116,17 @@ static const char *encode_list_request(speculation *t, const nd_cmdrow *row, con
     const nd_arg all = {(const uint8_t *)"*", 1};
     nd_arg pattern = argc > 1 ? argv[1] : all, type = {0};
     bytes_add(request, &t->db, 1);
-    if (row->name[0] == 'r') { /* RANDOMKEY: a serial number makes each request distinct */
+    if (row->traits & ND_TRAIT_DRAWS_KEY) { /* RANDOMKEY: a serial number makes each request distinct */
         t->randomkey_calls++;
         append_list_field(request, "randomkey", 9);
         append_list_field(request, &t->randomkey_calls, sizeof t->randomkey_calls);
         return NULL;
     }
-    if (row->name[0] == 'd') {
+    if (row->traits & ND_TRAIT_COUNTS_KEYS) {
         append_list_field(request, "dbsize", 6);
         return NULL;
     }
-    if (row->name[0] == 's') {
+    if (row->traits & ND_TRAIT_SCANS_KEYS) {
         if (!nd_parse_u64(argv[1].ptr, argv[1].len, &range->cursor))
             return "ERR invalid cursor";
         pattern = all;
@@ -307,7 +307,7 @@ nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const
     if (problem) {
         nd_reply_error(reply, problem);
     } else if (find_key_listing(&t->call->lists, &request, &list)) {
-        if (row->name[0] == 's' && list.ptr[0] != '-')
+        if ((row->traits & ND_TRAIT_SCANS_KEYS) && list.ptr[0] != '-')
             reply_to_scan(e, &list, &range, reply);
         else if (list.ptr[0] == '_' ||
                  (list.ptr[0] == '$' && list.ptr[1] == '-')) /* encode nil in the script's RESP version */
@@ -315,7 +315,7 @@ nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const
         else
             nd_reply_raw(reply, list.ptr, list.len);
         reply->refused = list.ptr[0] == '-'; /* encode_list_request has accepted the arguments */
-    } else if (row->name[0] == 's' && reply_with_scan_step(e, argv, argc, range.cursor, reply)) {
+    } else if ((row->traits & ND_TRAIT_SCANS_KEYS) && reply_with_scan_step(e, argv, argc, range.cursor, reply)) {
         done = ND_CALL_DONE;
     } else if ((t->call->flags & CALL_UNLISTED) && !t->wanted_list) {
         abort_for_key_listing(e, &request);

@@ -9,6 +9,7 @@
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/replay.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/element_move.h"
 #include "groups/txn/txn.h"
 #include "groups/txn/workspace.h"
 
@@ -94,23 +95,6 @@ static void move_member(nd_engine *e, const nd_arg *from, const nd_arg *to, cons
     nd_reply_int(reply, 1);
 }
 
-/* Parses a LEFT or RIGHT argument. Returns 1 for left, 0 for right, and -1 for anything else. */
-static int parse_list_side(const nd_arg *arg)
-{
-    if (arg->len == 4 && strncasecmp((const char *)arg->ptr, "left", 4) == 0)
-        return 1;
-    return arg->len == 5 && strncasecmp((const char *)arg->ptr, "right", 5) == 0 ? 0 : -1;
-}
-
-static bool is_pop(const nd_cmdrow *row)
-{
-    static const char *const names[] = {"lmpop", "zmpop", "blmpop", "bzmpop", "blpop", "brpop", "bzpopmin", "bzpopmax"};
-    for (uint32_t i = 0; i < sizeof names / sizeof *names; i++)
-        if (strcmp(row->name, names[i]) == 0)
-            return true;
-    return false;
-}
-
 /* Runs a multi-key pop, such as LMPOP, on the first of its keys that exists. That key replaces all other keys in the
  * arguments, so that the command stays within one vShard. */
 static void pop_from_first_existing(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
@@ -145,24 +129,19 @@ static bool has_valid_arguments(nd_engine *e, const nd_cmdrow *row, const nd_arg
 
 bool multikey_run_as_steps(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
-    const char *name = row->name;
+    element_move move;
     if ((row->flags & ND_CMD_BLOCKS) && !row->key_streams && !has_valid_arguments(e, row, argv, argc, reply))
         return true;
-    if (strcmp(name, "rpoplpush") == 0 || strcmp(name, "brpoplpush") == 0) {
-        move_element(e, &argv[1], &argv[2], false, true, reply);
-    } else if (strcmp(name, "lmove") == 0 || strcmp(name, "blmove") == 0) {
-        int from = parse_list_side(&argv[3]), to = parse_list_side(&argv[4]);
-        if (from < 0 || to < 0)
-            nd_reply_error(reply, "ERR syntax error");
-        else
-            move_element(e, &argv[1], &argv[2], from, to, reply);
-    } else if (strcmp(name, "smove") == 0) {
-        move_member(e, &argv[1], &argv[2], &argv[3], reply);
-    } else if (is_pop(row)) {
+    if (row->traits & ND_TRAIT_POPS_FIRST)
         pop_from_first_existing(e, row, argv, argc, reply);
-    } else {
+    else if (!(row->traits & (ND_TRAIT_MOVES_ELEMENT | ND_TRAIT_MOVES_MEMBER)))
         return false;
-    }
+    else if (!element_move_parse(&(command){.row = row, .argc = argc, .argv = argv}, &move))
+        nd_reply_error(reply, "ERR syntax error");
+    else if (move.of_list)
+        move_element(e, &move.from, &move.to, move.from_left, move.to_left, reply);
+    else
+        move_member(e, &move.from, &move.to, &move.member, reply);
     return true;
 }
 
@@ -268,8 +247,7 @@ void multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_ar
 
 bool multikey_is_keyspace_command(const nd_cmdrow *row)
 {
-    return strcmp(row->name, "keys") == 0 || strcmp(row->name, "scan") == 0 || strcmp(row->name, "dbsize") == 0 ||
-           strcmp(row->name, "randomkey") == 0;
+    return row->traits & (ND_TRAIT_LISTS_KEYS | ND_TRAIT_SCANS_KEYS | ND_TRAIT_COUNTS_KEYS | ND_TRAIT_DRAWS_KEY);
 }
 
 static void reply_key_count(nd_engine *e, nd_reply *reply)
@@ -419,11 +397,11 @@ nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, cons
     nd_called may = speculate_access_all_groups(e, error);
     if (may != ND_CALL_DONE)
         return may;
-    if (row->name[0] == 'd')
+    if (row->traits & ND_TRAIT_COUNTS_KEYS)
         reply_key_count(e, reply);
-    else if (row->name[0] == 'r')
+    else if (row->traits & ND_TRAIT_DRAWS_KEY)
         reply_visible_random_key(e, reply);
-    else if (row->name[0] == 'k')
+    else if (row->traits & ND_TRAIT_LISTS_KEYS)
         list_keys(e, 0, (const nd_arg[]){string_arg("match"), argv[1], string_arg("count"), string_arg(SCAN_STEP)}, 4,
                   UINT64_MAX, false, reply);
     else if (argc > ARGS_MAX)

@@ -221,7 +221,7 @@ static const script_read *find_or_add_read(optimistic_script *o, const command *
 {
     attempt *a = &o->a;
     script_read r = {
-        .draw = strstr(c->row->name, "rand") ? ++o->draws : 0, .vshard = (uint16_t)c->vshard, .resp = resp};
+        .draw = c->row->traits & ND_TRAIT_RANDOM ? ++o->draws : 0, .vshard = (uint16_t)c->vshard, .resp = resp};
     r.is_of_script = o->e->costs->in_script;
     r.split_argc = c->row->flags & ND_CMD_SPLIT ? c->argc : 0;
     log_encode(&r.command, c->row->id, r.vshard, c->argv, c->argc);
@@ -296,7 +296,7 @@ nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, con
         vshard = of_key;
     }
     /* The coordinator's copy of a collection has its own order, so a cursor must always meet the same of the two. */
-    if (!(row->flags & (ND_CMD_READ | ND_CMD_FAST)) || strstr(row->name, "scan") ||
+    if (!(row->flags & (ND_CMD_READ | ND_CMD_FAST)) || (row->traits & ND_TRAIT_CURSOR) ||
         (several && !speculate_splits_by_key(row, argc, true)) ||
         reads_unnamed_remote_keys(o->e, row, argv, argc, vshard)) {
         t->end = SPECULATE_CHANGES;

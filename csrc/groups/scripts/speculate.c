@@ -387,16 +387,11 @@ static nd_called publish_later(nd_engine *e, const nd_cmdrow *row, const nd_arg 
     return ND_CALL_DONE;
 }
 
-static bool is_publish(const nd_cmdrow *row)
-{
-    return strcmp(row->name, "publish") == 0 || strcmp(row->name, "spublish") == 0;
-}
-
 bool speculate_splits_by_key(const nd_cmdrow *row, uint32_t argc, bool several)
 {
     if (!(row->flags & ND_CMD_SPLIT) || !nd_cmdrow_args_divide_among_keys(row, argc))
         return false;
-    return several || (argc > 2 && (strcmp(row->name, "del") == 0 || strcmp(row->name, "unlink") == 0));
+    return several || (argc > 2 && (row->traits & ND_TRAIT_DELETES));
 }
 
 static bool is_reconnaissance(const speculation *t) { return t->key_cache && t->key_cache->reconnaissance; }
@@ -479,17 +474,17 @@ static nd_called dispatch_call(nd_engine *e, const nd_arg *argv, uint32_t argc, 
     nd_called done = ND_CALL_DONE;
     if (nd_cmdrow_has_keys(row) && !(row->flags & ND_CMD_PUBSUB) && is_allowed_in_scripts(row))
         return run_keyed_command(e, row, argv, argc, reply, error);
-    if (strcmp(row->name, "time") == 0)
+    if (row->traits & ND_TRAIT_TELLS_TIME)
         reply_time(e, reply);
-    else if (strcmp(row->name, "wait") == 0 || strcmp(row->name, "waitaof") == 0)
+    else if (row->traits & ND_TRAIT_COUNTS_REPLICAS)
         reply_to_wait_command_in_script(argv, argc, e->m->write_copies, reply);
-    else if (strcmp(row->name, "select") == 0)
+    else if (row->traits & ND_TRAIT_SELECTS_DB)
         done = select_database(t, &argv[1], reply);
     else if (multikey_is_keyspace_command(row))
         done = multikey_run_keyspace_command(e, row, argv, argc, reply, error);
     else if (!is_allowed_in_scripts(row))
         return refuse_call(error, "ERR This Redis command is not allowed from script");
-    else if (is_publish(row))
+    else if (row->traits & ND_TRAIT_PUBLISHES)
         done = publish_later(e, row, argv, argc, reply);
     else if (row->flags & ND_CMD_PUBSUB)
         pubsub_run_connectionless_command(e, row, argv, argc, reply);
@@ -797,7 +792,7 @@ static bool run_queued_command(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
         nd_reply_simple(&t->answer, "OK");
         return true;
     }
-    if (is_publish(row))
+    if (row->traits & ND_TRAIT_PUBLISHES)
         return publish_later(e, row, argv, argc, &t->answer) == ND_CALL_DONE;
     if (row->flags & ND_CMD_PUBSUB) {
         pubsub_run_connectionless_command(e, row, argv, argc, &t->answer);

@@ -174,7 +174,7 @@ static void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool 
 static bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked, const command *c)
 {
     return is_script(c) || reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
-           (!asked->single && strncmp(c->row->name, "ts.", 3) == 0 && key_cache_allows_unnamed_keys(e));
+           (!asked->single && (c->row->traits & ND_TRAIT_SERIES) && key_cache_allows_unnamed_keys(e));
 }
 
 bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask)

@@ -22,19 +22,15 @@ static bool parse_side(const nd_arg *word, bool *left)
 
 bool element_move_parse(const command *c, element_move *m)
 {
-    const char *name = c->row->name;
-    if (series_rule_parse(c, m))
-        return true;
-    if (c->argc < 3)
-        return false;
-    *m = (element_move){.from = c->argv[1], .to = c->argv[2], .of_list = true, .to_left = true};
-    if (strcmp(name, "rpoplpush") == 0 || strcmp(name, "brpoplpush") == 0)
-        return true;
-    if (strcmp(name, "lmove") == 0 || strcmp(name, "blmove") == 0)
-        return parse_side(&c->argv[3], &m->from_left) && parse_side(&c->argv[4], &m->to_left);
-    m->of_list = false;
-    m->member = c->argc == 4 ? c->argv[3] : m->from;
-    return strcmp(name, "smove") == 0;
+    const uint32_t traits = c->row->traits;
+    if (!(traits & (ND_TRAIT_MOVES_ELEMENT | ND_TRAIT_MOVES_MEMBER)))
+        return series_rule_parse(c, m);
+    *m = (element_move){
+        .from = c->argv[1], .to = c->argv[2], .of_list = traits & ND_TRAIT_MOVES_ELEMENT, .to_left = true};
+    if (!m->of_list)
+        m->member = c->argv[3];
+    return !(traits & ND_TRAIT_NAMES_ENDS) ||
+           (parse_side(&c->argv[3], &m->from_left) && parse_side(&c->argv[4], &m->to_left));
 }
 
 bool is_cross_vshard_list_or_set_move(const command *c)

@@ -80,10 +80,7 @@ txn_request txn_request_copy(const txn_request *ask, uint8_t *room)
 
 bool is_split_across_vshards(const command *c) { return c->vshard == ND_VSHARD_NONE && (c->row->flags & ND_CMD_SPLIT); }
 
-bool is_pipeline_separator(const command *c)
-{
-    return (c->row->flags & ND_CMD_SESSION) && strcmp(c->row->name, "multi") == 0;
-}
+bool is_pipeline_separator(const command *c) { return c->row->traits & ND_TRAIT_BEGINS_MULTI; }
 
 bool needs_workspace(const command *c)
 {

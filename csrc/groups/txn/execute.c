@@ -21,7 +21,7 @@ static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vs
     const bool all = (row->flags & ND_CMD_GROUP_ALL) != 0;
     /* A write that the coordinator already made in its key cache leaves that cache valid. Time series writes are the
      * exception, because compaction rules also write to other series. */
-    const bool copied = k->copied && strncmp(row->name, "ts.", 3) != 0;
+    const bool copied = k->copied && !(row->traits & ND_TRAIT_SERIES);
     const bool by_key = k->counting && touches_only_named_keys(row);
     for (uint32_t n = 0, i; by_key && (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
         ++*locks_key_change_counter(k, &argv[i]);

@@ -26,7 +26,7 @@ bool touches_only_named_keys(const nd_cmdrow *row)
     const uint32_t reach_further =
         ND_CMD_INTERNAL | ND_CMD_GROUP_ALL | ND_CMD_ONCE | ND_CMD_TO_DB | ND_CMD_PATTERNS | ND_CMD_SCRIPT;
     /* Compaction rules link time series, and renaming one updates its partners. */
-    const bool follows_rules = strncmp(row->name, "ts.", 3) == 0 || strncmp(row->name, "rename", 6) == 0;
+    const bool follows_rules = row->traits & (ND_TRAIT_SERIES | ND_TRAIT_RENAMES);
     return !(row->flags & reach_further) && nd_cmdrow_has_keys(row) && !follows_rules;
 }
 

@@ -13,8 +13,8 @@
 
 bool series_rule_parse(const command *c, element_move *m)
 {
-    const bool makes = strcmp(c->row->name, "ts.createrule") == 0;
-    if ((!makes && strcmp(c->row->name, "ts.deleterule") != 0) ||
+    const bool makes = c->row->traits & ND_TRAIT_CREATES_RULE;
+    if ((!makes && !(c->row->traits & ND_TRAIT_DELETES_RULE)) ||
         (makes && !series_rule_args_are_valid(c->argv, c->argc)))
         return false;
     *m = (element_move){.from = c->argv[1], .to = c->argv[2], .rule = c->row, .n_rest = c->argc - 3};
