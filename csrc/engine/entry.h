@@ -30,11 +30,10 @@ static inline uint64_t get64(const uint8_t *p)
     return v;
 }
 
+static inline nd_arg text_arg(const char *text) { return (nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)}; }
+
 /* Returns the command's name, as argv[0] of a command that the engine creates. */
-static inline nd_arg command_name_arg(const nd_cmdrow *row)
-{
-    return (nd_arg){(const uint8_t *)row->name, (uint32_t)strlen(row->name)};
-}
+static inline nd_arg command_name_arg(const nd_cmdrow *row) { return text_arg(row->name); }
 
 /* Returns the encoded size of the arguments: argc × {u32 length, bytes}. */
 size_t args_bytes(const nd_arg *argv, uint32_t argc);

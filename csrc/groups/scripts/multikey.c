@@ -20,8 +20,6 @@
 #define LOCAL_FACTOR 32 /* a command that copies so many times [clients] stage_bytes runs at the coordinator */
 #define SCAN_STEP "8192"
 
-static nd_arg string_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
-
 /* Runs one step of a multi-key command, overwriting `reply`. Returns false on an error reply or a store failure. */
 static bool run_command_step(nd_engine *e, uint32_t vshard, nd_reply *reply, const nd_arg *argv, uint32_t argc)
 {
@@ -34,7 +32,7 @@ static bool run_command_step(nd_engine *e, uint32_t vshard, nd_reply *reply, con
 
 static bool run_step_on_key(nd_engine *e, nd_reply *reply, const char *name, const nd_arg *key, const nd_arg *value)
 {
-    nd_arg argv[3] = {string_arg(name), *key};
+    nd_arg argv[3] = {text_arg(name), *key};
     if (value)
         argv[2] = *value;
     return run_command_step(e, nd_vshard_of_key(key), reply, argv, value ? 3 : 2);
@@ -57,7 +55,7 @@ static nd_arg bulk_contents(const nd_reply *r)
 static void move_element(nd_engine *e, const nd_arg *from, const nd_arg *to, bool from_left, bool to_left,
                          nd_reply *reply)
 {
-    const nd_arg place = string_arg(from_left ? "0" : "-1");
+    const nd_arg place = text_arg(from_left ? "0" : "-1");
     if (!run_step_on_key(e, reply, "lindex", from, &place))
         return;
     const nd_arg element = bulk_contents(reply);
@@ -269,8 +267,8 @@ static void reply_random_key(nd_engine *e, nd_reply *reply)
     snprintf(db, sizeof db, "%u", e->script->speculation.db);
     nd_reply_nil(reply);
     for (uint32_t i = 0; i < e->groups_n; i++) {
-        if (!run_command_step(e, e->groups[i].first, &drawn,
-                              (const nd_arg[]){string_arg("nd.randomkey"), string_arg(db)}, 2)) {
+        if (!run_command_step(e, e->groups[i].first, &drawn, (const nd_arg[]){text_arg("nd.randomkey"), text_arg(db)},
+                              2)) {
             reply->len = 0;
             if (drawn.len)
                 nd_reply_raw(reply, drawn.buf, drawn.len);
@@ -301,15 +299,15 @@ typedef struct listing { /* the keys found so far, encoded in RESP */
 static bool scan_one_step(nd_engine *e, listing *l, const nd_arg *options, uint32_t n, nd_reply *piece)
 {
     char db[8], from[24];
-    nd_arg argv[ARGS_MAX + 4] = {string_arg("nd.scan")};
+    nd_arg argv[ARGS_MAX + 4] = {text_arg("nd.scan")};
     uint32_t argc = 2;
     snprintf(from, sizeof from, "%llu", (unsigned long long)l->cursor);
     snprintf(db, sizeof db, "%u", e->script->speculation.db);
-    argv[1] = string_arg(from);
+    argv[1] = text_arg(from);
     for (uint32_t i = 0; i < n; i++)
         argv[argc++] = options[i];
-    argv[argc++] = string_arg("nd.db");
-    argv[argc++] = string_arg(db);
+    argv[argc++] = text_arg("nd.db");
+    argv[argc++] = text_arg(db);
     if (!run_command_step(e, (uint32_t)(l->cursor & (ND_VSHARDS - 1)), piece, argv, argc))
         return false;
     nd_arg next = bulk_contents(&(nd_reply){.buf = piece->buf + 4, .len = piece->len - 4});
@@ -402,7 +400,7 @@ nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, cons
     else if (row->traits & ND_TRAIT_DRAWS_KEY)
         reply_visible_random_key(e, reply);
     else if (row->traits & ND_TRAIT_LISTS_KEYS)
-        list_keys(e, 0, (const nd_arg[]){string_arg("match"), argv[1], string_arg("count"), string_arg(SCAN_STEP)}, 4,
+        list_keys(e, 0, (const nd_arg[]){text_arg("match"), argv[1], text_arg("count"), text_arg(SCAN_STEP)}, 4,
                   UINT64_MAX, false, reply);
     else if (argc > ARGS_MAX)
         nd_reply_error(reply, "ERR syntax error");

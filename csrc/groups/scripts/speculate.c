@@ -150,11 +150,9 @@ static void set_rollback_error(nd_engine *e, const nd_arg *error)
                  (const char *)error->ptr, notes[t->unit]);
 }
 
-static nd_arg string_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
-
 void speculate_abort_with_refusal(nd_engine *e, const char *error)
 {
-    const nd_arg text = string_arg(error);
+    const nd_arg text = text_arg(error);
     set_rollback_error(e, &text);
 }
 
@@ -175,7 +173,7 @@ static void abort_if_refused(nd_engine *e, nd_called done, const char *error, co
 {
     nd_arg text;
     if (done == ND_CALL_REFUSED)
-        text = string_arg(error);
+        text = text_arg(error);
     else if (done == ND_CALL_DONE && reply->len > begun + 3 && reply->buf[begun] == '-')
         text = (nd_arg){reply->buf + begun + 1, (uint32_t)(reply->len - begun - 3)};
     else

@@ -11,8 +11,6 @@
 
 #define WRONG_TYPE "WRONGTYPE Operation against a key holding the wrong kind of value"
 
-static nd_arg text_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
-
 /* Parses LEFT or RIGHT. Returns false for any other word. */
 static bool parse_side(const nd_arg *word, bool *left)
 {

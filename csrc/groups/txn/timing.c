@@ -8,8 +8,6 @@
 #include "engine/entry.h"
 #include "engine/group.h"
 
-static nd_arg text_arg(const char *text) { return (nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)}; }
-
 timing_start timing_begin(const nd_engine *e)
 {
     return (timing_start){nd_clock_ns(CLOCK_MONOTONIC), e->costs->charged_ns, e->clients->slow_total,

@@ -23,8 +23,6 @@ static const char TOO_LARGE[] = "ERR the values of these keys total more than 17
 static const char ONE_TOO_LARGE[] = "ERR a value is larger than 17 MiB, and the keys are in several vShards: " REMEDY;
 _Static_assert(sizeof ONE_TOO_LARGE <= WORKSPACE_ERROR_BYTES, "callers copy the error");
 
-static nd_arg string_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
-
 static void record_store_error(nd_engine *e, int rc)
 {
     if (rc < 0 && !e->fatal)
@@ -206,7 +204,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
                                           const nd_arg *version, bytes *reads)
 {
     const nd_arg argv[5] = {
-        command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}, string_arg("")};
+        command_name_arg(row), *key, *version, {(const uint8_t *)&e->coordinator->copy_bytes_max, 4}, text_arg("")};
     /* A command on several keys uses all of a string that it only reads. */
     const bool sparse = e->level >= ND_LEVEL_SPARSE_COPIES && version->len;
     log_encode(reads, row->id, (uint16_t)nd_vshard_of_key(key), argv, !workspace_copies_pages(e) ? 3 : sparse ? 5 : 4);
@@ -214,7 +212,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
 
 void workspace_request_value(const nd_engine *e, const borrowed_key *key, bytes *reads)
 {
-    const nd_arg purpose = string_arg(key->written ? "w" : "");
+    const nd_arg purpose = text_arg(key->written ? "w" : "");
     workspace_request_value_with_command(e, e->locks->copy_row, &key->name, &purpose, reads);
 }
 
@@ -240,7 +238,7 @@ static const char *parse_fetched_value(borrowed_key *key, const nd_arg *reply, c
     if (value[0] == '-')
         return extract_error(value, (size_t)(end - value), error);
     key->expire_ms = strtoll((const char *)reply->ptr + 1, NULL, 10);
-    key->value = string_arg("");
+    key->value = text_arg("");
     if (value[0] == '$' && value[1] != '-') {
         line = memchr(value, '\n', (size_t)(end - value));
         key->value = (nd_arg){line + 1, (uint32_t)strtoull((const char *)value + 1, NULL, 10)};
@@ -253,10 +251,10 @@ static void build_restore_args(const nd_engine *e, const borrowed_key *key, char
     snprintf(expires, 24, "%lld", (long long)(key->expire_ms > 0 ? key->expire_ms : 0));
     argv[0] = command_name_arg(e->coordinator->restore_row);
     argv[1] = key->name;
-    argv[2] = string_arg(expires);
+    argv[2] = text_arg(expires);
     argv[3] = key->value;
-    argv[4] = string_arg("ABSTTL");
-    argv[5] = string_arg("REPLACE");
+    argv[4] = text_arg("ABSTTL");
+    argv[5] = text_arg("REPLACE");
 }
 
 const char *workspace_load_fetched_value(nd_engine *e, workspace *w, borrowed_key *key, const nd_arg *reply,
@@ -328,7 +326,7 @@ const char *workspace_write_back(nd_engine *e, workspace *w, const borrowed_key 
     const nd_cmdrow *row = e->locks->copy_row;
     nd_reply_init(&found);
     found.resp = 2;
-    workspace_run(e, w, row, (nd_arg[]){command_name_arg(row), key->name, string_arg("w")}, 3, &found);
+    workspace_run(e, w, row, (nd_arg[]){command_name_arg(row), key->name, text_arg("w")}, 3, &found);
     const char *problem = e->fatal ? NULL : parse_fetched_value(&now, &(nd_arg){found.buf, (uint32_t)found.len}, error);
     const bool changed = !problem && !e->fatal && !is_unchanged(key, &now);
     if (changed)
