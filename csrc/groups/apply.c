@@ -260,16 +260,16 @@ static void prefetch_rows(nd_engine *e, const batch *b, uint32_t first, nd_place
 {
     const uint32_t n = b->n_ops - first < LOOK_AHEAD ? b->n_ops - first : LOOK_AHEAD;
     const op *o = &b->ops[first];
+    nd_prefetch_list rows;
+    rows.n = 0;
     near[0] = (nd_placed){0};
     for (uint32_t i = 0; i < n && n > 1; i++) {
         near[i] = (nd_placed){0};
         if (vshard_for_log_entry(o[i].row, o[i].vshard) != ND_VSHARD_NONE && !(o[i].row->flags & ND_CMD_TXN) &&
             first_key(o[i].read ? &b->reads : &b->entry, o[i].offset + 4, &near[i].key))
-            near[i].place = nd_store_prefetch(e->store, o[i].vshard, &near[i].key);
+            near[i].place = nd_store_list_for_prefetch(e->store, &rows, o[i].vshard, ND_TYPE_STRING, &near[i].key);
     }
-    for (uint32_t i = 0; i < n && n > 1; i++)
-        if (near[i].key.ptr)
-            nd_store_prefetch_row(e->store, o[i].vshard, near[i].place);
+    nd_store_prefetch_list(&rows);
 }
 
 static void finish_batch(nd_engine *e, batch *b)

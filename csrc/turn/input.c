@@ -147,23 +147,20 @@ static bool peek_key(uint8_t *p, size_t n, size_t *at, nd_arg *key)
  * assumes that the first argument is the key. Returns the number of commands seen. */
 static uint32_t prefetch_rows(nd_engine *e, uint8_t *p, size_t n)
 {
-    uint64_t place[LOOK_AHEAD];
-    uint32_t vshard[LOOK_AHEAD], seen = 0;
+    uint32_t seen = 0;
     nd_arg key[LOOK_AHEAD];
     for (size_t at = 0; seen < LOOK_AHEAD && peek_key(p, n, &at, &key[seen]);)
         seen++;
     if (seen < 2)
         return seen; /* a single command gains nothing from a prefetch */
+    nd_prefetch_list rows;
+    rows.n = 0;
     for (uint32_t i = 0; i < seen; i++) {
-        vshard[i] = nd_vshard_of_slot(nd_slot_of(key[i].ptr, key[i].len));
-        if (nd_routing_table_lookup(e->page, vshard[i]).here != e->cfg.self + 1)
-            vshard[i] = ND_VSHARD_NONE;
-        else
-            place[i] = nd_store_prefetch(e->store, vshard[i], &key[i]);
+        const uint32_t vshard = nd_vshard_of_slot(nd_slot_of(key[i].ptr, key[i].len));
+        if (nd_routing_table_lookup(e->page, vshard).here == e->cfg.self + 1)
+            nd_store_list_for_prefetch(e->store, &rows, vshard, ND_TYPE_STRING, &key[i]);
     }
-    for (uint32_t i = 0; i < seen; i++)
-        if (vshard[i] != ND_VSHARD_NONE)
-            nd_store_prefetch_row(e->store, vshard[i], place[i]);
+    nd_store_prefetch_list(&rows);
     return seen;
 }
 
