@@ -188,3 +188,15 @@ def test_filters_as_query_builders_write_them() -> None:
         "(" * 200 + "@n>2" + "".join(f" (-@n:[{n} {n}]))" for n in range(5, 205)),
     ):
         assert client.keys(query) == ["3", "4"]
+
+
+def test_the_filter_of_a_hybrid_search_may_be_counted(points: Client) -> None:
+    def found(words: str) -> list[str] | str:
+        reply = points.ask(*f"ft.hybrid SEARCH absent VSIM @a $q KNN 2 K 2 FILTER {words}".split(), *ZERO)
+        return reply.text if isinstance(reply, resp.Error) else [fields(row)["__key"] for row in reply[3]]
+
+    for words in ("@n<-2", "1 @n<-2", "3 @n<-2 POLICY ADHOC", "5 @n<-2 POLICY BATCHES BATCH_SIZE 50"):
+        assert found(words) == ["3", "4"]
+    assert found("2024") == found("1") == []  # queries for a number
+    for words in ("0 @n<-2", "2 @n<-2 POLICY", "3 @n<-2 POLICY SOON", "3 @n<-2 BATCH_SIZE 0", "3 @n<-2 K 2"):
+        assert isinstance(found(words), str)

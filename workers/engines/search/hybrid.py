@@ -28,6 +28,10 @@ VECTOR_SEARCH = {
     "KNN": ("K", "EF_RUNTIME", "SHARD_K_RATIO", "YIELD_SCORE_AS"),
     "RANGE": ("RADIUS", "EPSILON", "YIELD_SCORE_AS"),
 }
+AFTER_FILTER = {  # what may follow the FILTER of VSIM; "" is the end of the command
+    *("", "KNN", "RANGE", "FILTER", "YIELD_SCORE_AS", "COMBINE", "LOAD", "GROUPBY", "SORTBY", "APPLY", "LIMIT"),
+    *("PARAMS", "TIMEOUT", "DIALECT", "LANGUAGE", "VERBATIM", "ADDSCORES", "WITHCOUNT", "WITHOUTCOUNT"),
+}
 
 
 @dataclass
@@ -45,6 +49,7 @@ class HybridRequest:
     reach: int = 0  # EF_RUNTIME
     radius: float | None = None  # RANGE: all vectors within this distance, instead of a count
     only: str = "*"  # a query that filters the neighbours
+    exact: bool = False  # POLICY ADHOC: every vector that passes the filter is compared
     linear: tuple[float, float] | None = None  # the weights of the two scores; None = reciprocal rank fusion
     constant: float = 60  # the constant of reciprocal rank fusion
     window: int = 20  # results taken from each search
@@ -80,11 +85,29 @@ def parse_hybrid(argv: list[bytes]) -> HybridRequest:
 def _parse_vsim_options(words: ArgumentReader, found: HybridRequest) -> None:
     while option := words.accept_keyword("KNN", "RANGE", "FILTER", "YIELD_SCORE_AS"):
         if option == "FILTER":
-            found.only = words.take("the filter")
+            _parse_filter(words, found)
         elif option == "YIELD_SCORE_AS":
             found.vector_score = words.take("the name of the distance")
         else:
             _parse_vector_search(option, words.take_pairs(option, VECTOR_SEARCH[option]), found)
+
+
+def _parse_filter(words: ArgumentReader, found: HybridRequest) -> None:
+    """Parses `[count] query [POLICY ADHOC | BATCHES] [BATCH_SIZE n]`. A number that ends the clause is the query."""
+    found.only, options = words.take("the filter"), words
+    if found.only.isdecimal() and words.peek() not in AFTER_FILTER:
+        count = ArgumentReader([found.only]).take_integer("the number of arguments of FILTER", 1, 5)
+        options = ArgumentReader([words.take("an argument of FILTER") for _ in range(count)])
+        found.only = options.take("the filter")
+    while option := options.accept_keyword("POLICY", "BATCH_SIZE"):
+        if option == "BATCH_SIZE":  # it tunes another search strategy, and cannot change a result
+            options.take_integer(option, 1, 1 << 32)
+        elif policy := options.accept_keyword("ADHOC", "ADHOC_BF", "BATCHES"):
+            found.exact = policy != "BATCHES"
+        else:
+            raise SchemaError("ERR POLICY must be followed by ADHOC or BATCHES")
+    if options is not words and options:
+        raise SchemaError(f"ERR FILTER does not support {options.take('an option')[:64]}")
 
 
 def _parse_vector_search(kind: str, given: dict[str, str], found: HybridRequest) -> None:
@@ -210,7 +233,7 @@ async def _vector_similarities(others: QueryContext, schema: Schema, wanted: Hyb
     tree, inner = parse(wanted.only, parameters, schema.tokenizer_flags)
     if inner is not None:
         raise SchemaError("ERR the FILTER of VSIM must not contain KNN")
-    nearest = KnnClause(wanted.count, of.name, vector, "", wanted.reach)
+    nearest = KnnClause(wanted.count, of.name, vector, "", wanted.reach, exact=wanted.exact)
     if wanted.radius is not None:
         nearest = KnnClause(0, of.name, vector, "")
         within = Node("near", numbers=(wanted.radius,), vector=vector, fields=(of.name,))
