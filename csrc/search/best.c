@@ -186,6 +186,24 @@ static void choose_frequency_classes_to_keep(const nd_index *x, champions *c)
     rescan_postings(x, c, true);
 }
 
+/* ---- scores: an OR adds up its terms' scores, and a word its forms' frequencies ---- */
+
+static double term_share(const nd_query *q, const nd_node *n, double term_freq, uint32_t words)
+{
+    return q->nodes[0].op == ND_NODE_FORMS ? n->weight * term_freq : word_score(q, n, term_freq, words);
+}
+
+static double score_of_shares(const nd_query *q, double sum, uint32_t words)
+{
+    return q->nodes[0].op == ND_NODE_FORMS ? word_score(q, &q->nodes[0], sum, words) : sum;
+}
+
+/* Returns the score of a document that has no other term of the query. */
+static double score_of_term(const nd_query *q, const nd_node *n, double term_freq, uint32_t words)
+{
+    return score_of_shares(q, term_share(q, n, term_freq, words), words);
+}
+
 /* ---- rarer words beside a frequent one, as "bikes" is beside "bike" ---- */
 
 typedef struct rare_word_match { /* a document with one of the rarer words */
@@ -263,17 +281,17 @@ static void find_rare_word_matches(const nd_query *q, uint32_t frequent, rare_wo
     for (uint32_t from = 0, to; from < o->n; from = to) {
         const uint32_t document = o->of[from].document, words = q->x->words[document];
         const double term_freq = term_frequency(q, frequent, document, &place, &entry);
-        double score = 0;
+        double sum = 0;
         bool added = false;
         for (to = from; to < o->n && o->of[to].document == document; to++) {
             if (!added && o->of[to].node > frequent) {
-                score += word_score(q, &q->nodes[frequent], term_freq, words);
+                sum += term_share(q, &q->nodes[frequent], term_freq, words);
                 added = true;
             }
-            score += word_score(q, &q->nodes[o->of[to].node], o->of[to].term_freq, words);
+            sum += term_share(q, &q->nodes[o->of[to].node], o->of[to].term_freq, words);
         }
-        score += added ? 0 : word_score(q, &q->nodes[frequent], term_freq, words);
-        o->of[o->documents++] = (rare_word_match){.document = document, .score = score};
+        sum += added ? 0 : term_share(q, &q->nodes[frequent], term_freq, words);
+        o->of[o->documents++] = (rare_word_match){.document = document, .score = score_of_shares(q, sum, words)};
         o->alone += term_freq == 0;
     }
 }
@@ -297,7 +315,7 @@ static bool has_rare_word(const rare_word_matches *o, uint32_t document)
 
 static nd_hit make_hit(const nd_query *q, const nd_node *n, const class *of, uint32_t document)
 {
-    const double score = word_score(q, n, of->term_freq, q->x->words[document]);
+    const double score = score_of_term(q, n, of->term_freq, q->x->words[document]);
     return (nd_hit){.document = document, .score = score, .order = score};
 }
 
@@ -308,7 +326,7 @@ static bool may_have_dropped_better_hit(const nd_query *q, const nd_node *n, con
         return false;
     if (q->hits_n < q->wanted.hits_max)
         return true;
-    if (word_score(q, n, of->term_freq, of->shortest) < q->hits[0].score)
+    if (score_of_term(q, n, of->term_freq, of->shortest) < q->hits[0].score)
         return false;
     const nd_hit last = of->n ? make_hit(q, n, of, of->documents[of->n - 1]) : (nd_hit){0};
     return of->n == 0 || query_compare_hits(q, &q->hits[0], &last) > 0;
@@ -359,7 +377,8 @@ static uint32_t dominant_word(const nd_query *q)
 {
     uint32_t found = NONE;
     uint64_t most = 0, all = 0;
-    const bool several = q->nodes[0].op == ND_NODE_OR && q->nodes_n <= WORDS_MAX;
+    const bool has_forms = q->nodes[0].op == ND_NODE_FORMS && q->nodes[0].weight > 0;
+    const bool several = (has_forms || q->nodes[0].op == ND_NODE_OR) && q->nodes_n <= WORDS_MAX;
     for (uint32_t i = several; i < q->nodes_n; i++) {
         if (q->nodes[i].op != ND_NODE_TERM || (!several && i) || !(q->nodes[i].weight > 0))
             return NONE;

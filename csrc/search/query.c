@@ -119,11 +119,13 @@ static uint64_t *list_documents(const nd_index *x, const nd_node *n)
 
 static void eval_node(nd_query *q, uint32_t i, uint64_t *out, double *scores);
 
+static bool is_word(const nd_node *n) { return n->op == ND_NODE_TERM || n->op == ND_NODE_FORMS; }
+
 /* Evaluates a branch of an OR. Its words score only where the whole branch matches. */
 static void eval_branch(nd_query *q, uint32_t i, uint64_t *out, double *scores)
 {
     const bool best = q->wanted.scorer == ND_SCORER_DISMAX;
-    if (!scores || (q->nodes[i].op == ND_NODE_TERM && !best)) {
+    if (!scores || (is_word(&q->nodes[i]) && !best)) {
         eval_node(q, i, out, scores);
         return;
     }
@@ -166,6 +168,9 @@ static void eval_node(nd_query *q, uint32_t i, uint64_t *out, double *scores)
     switch (q->nodes[i].op) {
     case ND_NODE_TERM:
         eval_word(q, i, out, scores);
+        return;
+    case ND_NODE_FORMS:
+        eval_forms(q, i, out, scores);
         return;
     case ND_NODE_PHRASE:
         eval_phrase(q, i, out, scores);
@@ -299,7 +304,7 @@ static bool is_conjunction(const nd_node *nodes, uint32_t n)
 {
     bool found = nodes[0].op == ND_NODE_AND;
     for (uint32_t i = 1; i < n; i++)
-        found &= nodes[i].op == ND_NODE_TERM || nodes[i].op == ND_NODE_OR;
+        found &= is_word(&nodes[i]) || nodes[i].op == ND_NODE_OR;
     return found;
 }
 
@@ -348,6 +353,7 @@ void nd_query_free(nd_query *q)
     for (uint32_t i = 0; i < q->nodes_n; i++)
         free(q->cursors[i].listed), free(q->cursors[i].score_table);
     free(q->cursors);
+    free(q->frequencies);
     free(q->saved);
     free(q->hits);
     free(q->places);

@@ -30,12 +30,14 @@ struct nd_query {
     bool asked;           /* the graph has been searched */
     cursor *saved;        /* for a query that scores only its matches: the cursors at the start of the window */
     const uint64_t *only; /* while scoring: bitmap of the window's documents that need a score */
+    double *frequencies;  /* by document of the window: the sum over a word's forms; all 0 between two words */
 };
 
 static inline void set_bit(uint64_t *bits, uint32_t i) { bits[i / 64] |= 1ull << i % 64; }
 
 /* These set the bits of the window's documents with a word or phrase, and add to `scores` unless it is NULL. */
 void eval_word(nd_query *q, uint32_t i, uint64_t *out, double *scores);
+void eval_forms(nd_query *q, uint32_t i, uint64_t *out, double *scores);
 void eval_phrase(nd_query *q, uint32_t i, uint64_t *out, double *scores);
 /* Returns a word's score for this term frequency and document length. */
 double word_score(const nd_query *q, const nd_node *n, double term_freq, uint32_t words);
@@ -45,8 +47,8 @@ int compare_keys(const nd_index *x, uint32_t a, uint32_t b);
 int query_compare_hits(const nd_query *q, const nd_hit *a, const nd_hit *b);
 /* Adds a hit to the results if it is among the best so far. */
 void query_keep_if_top(nd_query *q, nd_hit hit);
-/* Answers a query for one word, or an OR of a frequent word and rarer ones, from champion lists. Returns false if a
- * full search is needed. */
+/* Answers a query for one term, or for a frequent term or any of some rarer ones, from champion lists. Returns false
+ * if a full search is needed. */
 bool search_champion_lists(nd_query *q);
 /* Sets the bits of the window's matching documents. */
 void query_match_document_window(nd_query *q, uint64_t *out);

@@ -51,10 +51,21 @@ double word_score(const nd_query *q, const nd_node *n, double term_freq, uint32_
     return n->weight * term_freq * (K1 + 1) / (term_freq + K1 * (1 - B) + K1 * B * q->per_average * words);
 }
 
+/* Returns those of 64 matches, from the window's document 64 * k on, that need a score. */
+static inline uint64_t matches_to_score(const nd_query *q, const uint64_t *matches, uint32_t k)
+{
+    return q->only ? matches[k] & q->only[k] : matches[k];
+}
+
+/* Adds a term's score to the document's, or only its frequency if `scores` is q->frequencies. */
 static inline void add_word_score(const nd_query *q, uint32_t i, uint32_t number, double term_freq, double *scores)
 {
     if (q->only && !has_bit(q->only, number - q->first))
         return;
+    if (scores == q->frequencies) {
+        scores[number - q->first] += q->nodes[i].weight * term_freq;
+        return;
+    }
     if (q->wanted.scorer) {
         scores[number - q->first] +=
             term_freq > 0 ? score_with_nondefault_scorer(q, &q->nodes[i], term_freq, number) : 0;
@@ -110,6 +121,14 @@ static void eval_frequent_term(nd_query *q, uint32_t i, uint64_t *out, double *s
         uint64_t eight;
         memcpy(&eight, there + 8 * k, 8);
         ((uint8_t *)out)[k] = (uint8_t)((eight * 0x0102040810204080u) >> 56);
+    }
+    if (scores && scores == q->frequencies) {
+        for (uint32_t k = 0; k < WORDS; k++)
+            for (uint64_t left = matches_to_score(q, out, k); left; left &= left - 1) {
+                const uint32_t d = k * 64 + (uint32_t)__builtin_ctzll(left);
+                scores[d] += n->weight * times[d];
+            }
+        return;
     }
     for (uint32_t d = 0; score_table && d < WINDOW && d < q->x->documents_n - q->first; d++) {
         const bool known = (times[d] < GAINS_TIMES) & (words[d] < GAINS_WORDS);
@@ -235,9 +254,35 @@ void eval_phrase(nd_query *q, uint32_t i, uint64_t *out, double *scores)
 
 void eval_word(nd_query *q, uint32_t i, uint64_t *out, double *scores) { eval_term(q, i, out, scores, NULL); }
 
+void eval_forms(nd_query *q, uint32_t i, uint64_t *out, double *scores)
+{
+    const nd_node *n = &q->nodes[i];
+    uint64_t more[WORDS];
+    memset(out, 0, WINDOW / 8);
+    for (uint32_t form = i + 1; form < i + n->size; form++) {
+        eval_term(q, form, more, scores ? q->frequencies : NULL, NULL);
+        for (uint32_t k = 0; k < WORDS; k++)
+            out[k] |= more[k];
+    }
+    for (uint32_t k = 0; scores && k < WORDS; k++)
+        for (uint64_t left = matches_to_score(q, out, k); left; left &= left - 1) {
+            const uint32_t d = k * 64 + (uint32_t)__builtin_ctzll(left);
+            const double term_freq = q->frequencies[d];
+            q->frequencies[d] = 0;
+            if (!q->wanted.scorer)
+                scores[d] += word_score(q, n, term_freq, q->x->words[q->first + d]);
+            else if (term_freq > 0)
+                scores[d] += score_with_nondefault_scorer(q, n, term_freq, q->first + d);
+        }
+}
+
 void prepare_word(nd_query *q, uint32_t i)
 {
     const nd_index *x = q->x;
+    if (q->nodes[i].op == ND_NODE_FORMS && !q->frequencies) {
+        q->frequencies = calloc(WINDOW, sizeof *q->frequencies);
+        ND_ASSERT(q->frequencies);
+    }
     if (q->cursors[i].term == NONE || x->terms[q->cursors[i].term].entries <= x->documents_n / FREQUENT + FREQUENT_MIN)
         return;
     if (q->nodes[i].weight != 0 && q->wanted.scorer)

@@ -201,7 +201,7 @@ def test_the_best_documents_of_a_word_are_known_through_all_changes() -> None:
             )
         if turn == 40:
             group.index.restrict_to_vshards(b"\xff" * 127 + b"\0")
-        for query in ("cat", "@title:cat", "owl", "cat|cow", "cow|cat|@body:emu"):
+        for query in ("cat", "@title:cat", "owl", "cat|cow", "cow|cat|@body:emu", "%%cat%%", "%%cow%%", "w'c*'"):
             plan = QueryPlan(SCHEMA, parse(query, {})[0], verbatim=True)
             known = merge_term_stats([group.known(plan.patterns)])
             conditions, now_ms, count = plan.conditions(known), rng.choice((1, 99)), rng.choice((0, 1, 10, 128))

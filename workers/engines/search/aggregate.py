@@ -228,7 +228,7 @@ class AggregateExecution:
         limits = ResultOptions(by, hits_max=ROWS_MAX, average=totals.average_length, now_ms=source.now_ms())
         how, fields = scorers.BY_WORDS.get(wanted.scorer, 0), [*layout.held.values()]
         keys, fingerprints = rechecks or bool(layout.keys), rechecks and self._others.supports_recheck
-        conditions = plan.conditions(totals)
+        conditions = plan.conditions(totals, source.level)
         return Aggregate(
             schema.number, conditions, limits, fields, how, keys, wanted.argv, pushed, layout.json_texts, fingerprints
         )

@@ -15,6 +15,7 @@ from functools import lru_cache
 
 from nodedb_node._native import lib
 from nodedb_node.errors import Kind
+from nodedb_node.membership import levels
 from nodedb_node.native.index import TAG_MARK, QueryCondition, normalize_term, normalize_vector, to_float32, tokenize
 from workers.engines.search.lexicon import Synonyms
 from workers.engines.search.query import Node, QueryError, check_pattern_length, unescape
@@ -25,6 +26,7 @@ from workers.engines.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Patter
 
 ALL_FIELDS = (1 << 64) - 1
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
+OTHER_FORM = 0.5  # what an occurrence of another form counts, beside 1 for the word as the query has it
 PLAIN_CHARS_MAX = 64  # ASCII words up to this length are simply lower-cased, under all text rules.
 LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
 HOW = {
@@ -34,6 +36,8 @@ HOW = {
     "pattern": lib.ND_EXPAND_PATTERN,
     "fuzzy": lib.ND_EXPAND_FUZZY,
 }
+
+Forms = dict[bytes, tuple[int, int]]  # the terms that stand for a word, each with its documents and its mask of fields
 
 
 def merge_term_stats(answers: Sequence[TermStats]) -> TermStats:
@@ -81,9 +85,11 @@ class QueryPlan:
         self._infields = tuple(infields)
         self.patterns: list[Pattern] = list(dict.fromkeys(self._term_patterns(tree)))
         self._known: Mapping[Pattern, dict[bytes, int]] = {}
-        self._documents, self._may_grow = 0, False
+        self._documents, self._may_grow, self._level = 0, False, levels.OWN
 
-    def conditions(self, known: TermStats) -> list[QueryCondition]:
+    def conditions(self, known: TermStats, level: int = levels.OWN) -> list[QueryCondition]:
+        """Builds the conditions. Those of a scored query depend on the cluster's apply level."""
+        self._level = level
         self._known = dict(zip(self.patterns, known.terms, strict=True))
         self._documents, self._may_grow = known.documents, known.may_grow and not self._schema.legacy
         return self._compile_node(self._tree, 1.0)
@@ -160,12 +166,42 @@ class QueryPlan:
             self._resolve_field(Node("empty", fields=(name,)), "TEXT", "TAG")
         return node.fields
 
-    def _word_condition(
-        self, node: Node, text: bytes, pattern: Pattern, weight: float, bits: int = ALL_FIELDS
-    ) -> QueryCondition:
-        count = self._known.get(pattern, {}).get(text, 0)
-        weight *= idf(self._scorer, self._documents, count) if self._scored else 0.0
-        return QueryCondition(lib.ND_NODE_TERM, text=text, fields=self._field_mask(node) & bits, weight=weight)
+    def _exact_form(self, node: Node, word: bytes) -> Forms:
+        return {word: (self._known.get(Pattern(AS_IT_IS, word), {}).get(word, 0), self._field_mask(node))}
+
+    def _forms(self, node: Node, word: bytes) -> Forms:
+        """A word matches in any of the node's fields, and its other forms only in fields with stemming."""
+        pattern = self._stem_pattern(node, word)
+        if pattern is None:
+            return self._exact_form(node, word)
+        fields, counts = self._field_mask(node), self._known.get(pattern, {})
+        forms = {text: (n, fields if text == word else fields & self._with_stems) for text, n in counts.items()}
+        return forms | self._exact_form(node, word) if self._stems_in_other_language(pattern) else forms
+
+    def _compile_word(self, word: bytes, forms: Forms, weight: float) -> list[QueryCondition]:
+        """Compiles a word that scores once, whichever of its forms a document has."""
+        if not forms:
+            return _match_nothing()
+        documents, _ = max(forms.values())
+        weight *= idf(self._scorer, self._documents, documents) if self._scored else 0.0
+        is_summed = len(forms) > 1 and weight != 0 and self._level >= levels.WORD_FORMS
+        own = 1.0 if is_summed else weight
+        other = own * OTHER_FORM if word in forms and forms[word][0] else own
+        terms = [
+            QueryCondition(lib.ND_NODE_TERM, text=text, fields=fields, weight=own if text == word else other)
+            for text, (_, fields) in forms.items()
+        ]
+        if is_summed:
+            return [QueryCondition(lib.ND_NODE_FORMS, 1 + len(terms), weight=weight), *terms]
+        return terms if len(terms) == 1 else [QueryCondition(lib.ND_NODE_OR, 1 + len(terms)), *terms]
+
+    def _compile_synonyms(self, nodes: Sequence[Node], weight: float) -> list[QueryCondition]:
+        """Compiles a word, which comes first, with its synonyms as further forms."""
+        words, forms = [self._fold_word_case(node.words[0]) for node in nodes], Forms()
+        for node, word in zip(nodes, words, strict=True):
+            for text, (documents, fields) in self._forms(node, word).items():
+                forms[text] = documents, fields | forms.get(text, (0, 0))[1]
+        return self._compile_word(words[0], forms, weight)
 
     def _compile_node(self, node: Node, weight: float) -> list[QueryCondition]:
         weight *= float(node.attributes.get("$weight", 1))
@@ -173,10 +209,11 @@ class QueryPlan:
             case "all":
                 return [QueryCondition(lib.ND_NODE_ALL)]
             case "term":
-                return self._compile_term(node, self._fold_word_case(node.words[0]), weight)
+                word = self._fold_word_case(node.words[0])
+                return self._compile_word(word, self._forms(node, word), weight)
             case "phrase":
                 texts = [text for text in map(self._fold_word_case, node.words) if text not in self._stopwords]
-                words = [[self._word_condition(node, text, Pattern(AS_IT_IS, text), weight)] for text in texts]
+                words = [self._compile_word(text, self._exact_form(node, text), weight) for text in texts]
                 if not words:
                     return _match_nothing()
                 anyhow = node.attributes.get("$inorder", "").lower() == "false"
@@ -205,16 +242,22 @@ class QueryPlan:
             case "and":
                 kept = [child for child in node.children if not self._is_stopword(child)] or node.children
                 return _combine_conditions(lib.ND_NODE_AND, [self._compile_node(child, weight) for child in kept])
+            case "or" if node.of_synonyms and all(child.op == "term" for child in node.children):
+                return self._compile_synonyms(node.children, weight)
             case "or":
                 return _combine_conditions(
                     lib.ND_NODE_OR, [self._compile_node(child, weight) for child in node.children]
                 )
-        pattern = self._expansion_pattern(node)
-        terms = self._known.get(pattern, {})
-        if len(terms) > self._expansions_max:
-            return [self._unexpanded_condition(pattern, self._field_mask(node), weight if self._scored else 0.0)]
-        newer = [[self._unexpanded_condition(pattern, self._field_mask(node), 0.0)]] if self._may_grow else []
-        return _match_any([[self._word_condition(node, text, pattern, weight)] for text in terms] + newer)
+        return self._compile_expansion(node, weight)
+
+    def _compile_expansion(self, node: Node, weight: float) -> list[QueryCondition]:
+        """Compiles a prefix, suffix, wildcard or fuzzy word."""
+        pattern, fields = self._expansion_pattern(node), self._field_mask(node)
+        counts = self._known.get(pattern, {})
+        if len(counts) > self._expansions_max:
+            return [self._unexpanded_condition(pattern, fields, weight if self._scored else 0.0)]
+        known = self._compile_word(pattern.text, {text: (n, fields) for text, n in counts.items()}, weight)
+        return _match_any([known, [self._unexpanded_condition(pattern, fields, 0.0)]]) if self._may_grow else known
 
     def _compile_tag(self, pattern: Pattern) -> list[QueryCondition]:
         """Returns the conditions whose union matches the tag or tag pattern."""
@@ -229,19 +272,6 @@ class QueryPlan:
             raise QueryError(Kind.NEWER.value)
         how, head = pattern.how, pattern.head
         return QueryCondition(lib.ND_NODE_PATTERN, text=pattern.text, fields=fields, weight=weight, low=how, high=head)
-
-    def _compile_term(self, node: Node, word: bytes, weight: float) -> list[QueryCondition]:
-        """Compiles a word. It matches in any of the node's fields, and its other forms only in fields with stemming."""
-        pattern = self._stem_pattern(node, word)
-        if pattern is None:
-            return [self._word_condition(node, word, Pattern(AS_IT_IS, word), weight)]
-        found = [
-            [self._word_condition(node, text, pattern, weight, ALL_FIELDS if text == word else self._with_stems)]
-            for text in self._known.get(pattern, {})
-        ]
-        if self._stems_in_other_language(pattern) and word not in self._known.get(pattern, {}):
-            found.append([self._word_condition(node, word, Pattern(AS_IT_IS, word), weight)])
-        return found[0] if len(found) == 1 else _match_any(found)
 
     def _is_stopword(self, node: Node) -> bool:
         return node.op == "term" and self._fold_word_case(node.words[0]) in self._stopwords
@@ -357,4 +387,4 @@ def _expand_synonyms(node: Node, same: Mapping[bytes, list[list[bytes]]], schema
     if not words:
         return node
     others = tuple(replace(node, words=(to_str(word),), attributes={}) for word in words)
-    return Node("or", children=(replace(node, attributes={}), *others), attributes=node.attributes)
+    return Node("or", children=(replace(node, attributes={}), *others), attributes=node.attributes, of_synonyms=True)

@@ -342,6 +342,7 @@ class DistributedQuery:
         """timeout_ms: the client's TIMEOUT, or 0 for the default."""
         self._process, self._index, self._asked = process, index, asked
         self.fingerprints = Fingerprints()
+        self.level = asked.level
         self.until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
 
     def now_ms(self) -> int:

@@ -80,6 +80,7 @@ class Node:
     children: tuple[Node, ...] = ()
     attributes: dict[str, str] = field(default_factory=dict)
     depth: int = field(default=0, compare=False, repr=False)  # the nesting depth of operators in this node
+    of_synonyms: bool = False  # an `or` of a word and its synonyms
 
 
 @dataclass(slots=True)
