@@ -666,6 +666,23 @@ def aggregate(base: Path, documents: int, workers: int, rounds: int) -> None:
 
 
 @main.command()
+@directory_option
+@click.option("--lists", type=Path, default="/var/lib/apt/lists", show_default=True, help="Where apt keeps its lists.")
+@click.option("--documents", default=15_000, show_default=True)
+@click.option("--titles", default=600, show_default=True, help="Titles in each half.")
+@click.option("--half", type=click.Choice(["tuning", "reported"]), default="reported", show_default=True)
+@click.option("--workers", default=2, show_default=True)
+@click.option("--other", type=Path, help="Another built checkout, whose ranking and latency are compared.")
+def ranking(base: Path, lists: Path, documents: int, titles: int, half: str, workers: int, other: Path | None) -> None:
+    """Compares how well FT.SEARCH and tantivy find the descriptions of Debian's packages by their titles."""
+    from tools.bench import ranking as ranking_run  # only this one needs tantivy
+
+    corpus = ranking_run.read_corpus(lists, documents, titles, half == "tuning")
+    for line in ranking_run.measure(base, corpus, workers, other):
+        console.print(line, highlight=False)
+
+
+@main.command()
 @click.option("--busy", default=64, show_default=True, help="Groups that all propose 1 KiB in every turn.")
 @click.option("--turns", default=500, show_default=True)
 @click.option("--idle", default=1000, show_default=True, help="Groups in which nothing happens.")
