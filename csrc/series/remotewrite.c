@@ -14,12 +14,7 @@
 #define SAMPLES_PER_ADD 1000 /* keeps a command far below the size limit */
 #define OUT_BYTES_MAX (8ull * ND_METRICS_BYTES_MAX)
 #define SAMPLE_BYTES 64 /* approximate size of a sample in a command, without its key */
-#define HASH_CHARS 16
 #define NUMBER_CHARS 32
-
-typedef struct label {
-    nd_arg name, value;
-} label;
 
 typedef struct point {
     int64_t ts;
@@ -36,7 +31,7 @@ typedef struct metrics { /* parser state */
     int64_t retention_ms;
     nd_arg *symbols; /* the symbol table of protocol version 2 */
     uint32_t n_symbols, symbols_cap;
-    label labels[LABELS_MAX];
+    series_label labels[LABELS_MAX];
     uint32_t n_labels;
     uint64_t labels_bytes; /* total size of the labels so far */
     point *points;
@@ -90,13 +85,17 @@ static void put_integer(text *t, int64_t v)
     put_arg(t, digits, (size_t)snprintf(digits, sizeof digits, "%lld", (long long)v));
 }
 
-/* Writes any NaN as plain NaN. Prometheus marks the end of a series with one. */
+/* Writes a stale mark as nan, which means no reading, and other values that are not finite as Prometheus spells them. */
 static void put_value(text *t, double v)
 {
     char digits[NUMBER_CHARS];
+    uint64_t bits;
+    memcpy(&bits, &v, sizeof bits);
     if (isnan(v))
-        put_word(t, "nan");
-    else if (v > -1e15 && v < 1e15 && v == (double)(int64_t)v)
+        put_word(t, bits == ND_METRICS_STALE ? "nan" : "NaN");
+    else if (isinf(v))
+        put_word(t, v > 0 ? "+Inf" : "-Inf");
+    else if (v > -1e15 && v < 1e15 && v == (double)(int64_t)v && (v != 0 || !signbit(v)))
         put_integer(t, (int64_t)v);
     else
         put_arg(t, digits, (size_t)snprintf(digits, sizeof digits, "%.17g", v));
@@ -106,7 +105,7 @@ static void put_value(text *t, double v)
 
 static int compare_label_names(const void *a, const void *b)
 {
-    const nd_arg *x = &((const label *)a)->name, *y = &((const label *)b)->name;
+    const nd_arg *x = &((const series_label *)a)->name, *y = &((const series_label *)b)->name;
     const int order = memcmp(x->ptr, y->ptr, x->len < y->len ? x->len : y->len);
     return order ? order : (x->len > y->len) - (x->len < y->len);
 }
@@ -129,26 +128,39 @@ static bool normalize_labels(metrics *m)
     return n > 0;
 }
 
-static void make_key(metrics *m)
+/* Writes the key of the series with these labels. `canonical` is scratch space. */
+static void make_key(text *key, text *canonical, const series_label *labels, uint32_t n)
 {
     static const char letters[] = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
     static const nd_sip first = {1, 2}, second = {3, 4};
-    char hash[HASH_CHARS + 1] = ":";
-    m->key.len = m->canonical.len = 0;
-    for (uint32_t i = 0; i < m->n_labels; i++) {
-        const label *l = &m->labels[i];
+    char hash[METRICS_HASH_CHARS + 1] = ":";
+    key->len = canonical->len = 0;
+    for (uint32_t i = 0; i < n; i++) {
+        const series_label *l = &labels[i];
         const uint32_t lengths[2] = {l->name.len, l->value.len};
-        append_bytes(&m->canonical, lengths, sizeof lengths);
-        append_bytes(&m->canonical, l->name.ptr, l->name.len);
-        append_bytes(&m->canonical, l->value.ptr, l->value.len);
+        append_bytes(canonical, lengths, sizeof lengths);
+        append_bytes(canonical, l->name.ptr, l->name.len);
+        append_bytes(canonical, l->value.ptr, l->value.len);
         if (l->name.len == 8 && memcmp(l->name.ptr, "__name__", 8) == 0)
-            append_bytes(&m->key, l->value.ptr, l->value.len);
+            append_bytes(key, l->value.ptr, l->value.len);
     }
-    const uint64_t a = nd_siphash(&first, m->canonical.p, m->canonical.len, 2, 4);
-    const uint64_t b = nd_siphash(&second, m->canonical.p, m->canonical.len, 2, 4);
-    for (uint32_t i = 0; i < HASH_CHARS; i++)
-        hash[i + 1] = letters[(i < HASH_CHARS / 2 ? a >> 6 * i : b >> 6 * (i - HASH_CHARS / 2)) & 63];
-    append_bytes(&m->key, hash, sizeof hash);
+    const uint64_t a = nd_siphash(&first, canonical->p, canonical->len, 2, 4);
+    const uint64_t b = nd_siphash(&second, canonical->p, canonical->len, 2, 4);
+    for (uint32_t i = 0; i < METRICS_HASH_CHARS; i++)
+        hash[i + 1] = letters[(i < METRICS_HASH_CHARS / 2 ? a >> 6 * i : b >> 6 * (i - METRICS_HASH_CHARS / 2)) & 63];
+    append_bytes(key, hash, sizeof hash);
+}
+
+bool metrics_is_key_of(const nd_arg *key, const series_label *labels, uint32_t n)
+{
+    text made = {0}, canonical = {0};
+    if (n == 0)
+        return false;
+    make_key(&made, &canonical, labels, n);
+    const bool same = made.len == key->len && memcmp(made.p, key->ptr, made.len) == 0;
+    free(made.p);
+    free(canonical.p);
+    return same;
 }
 
 static void emit_ts_create(metrics *m)
@@ -199,7 +211,7 @@ static int put_series(metrics *m)
     }
     if (!m->n_points)
         return 0;
-    make_key(m);
+    make_key(&m->key, &m->canonical, m->labels, m->n_labels);
     emit_ts_create(m);
     if (m->adds.len + m->creates.len + (uint64_t)m->n_points * (m->key.len + SAMPLE_BYTES) > OUT_BYTES_MAX)
         return -EFBIG;
@@ -263,7 +275,7 @@ static bool read_field(nd_arg *in, field *f)
 
 static bool read_label(metrics *m, nd_arg in)
 {
-    label l = {0};
+    series_label l = {0};
     field f;
     while (in.len) {
         if (!read_field(&in, &f))
@@ -287,7 +299,7 @@ static bool read_label_references(metrics *m, nd_arg in)
         if (!read_number(&in, &name) || !read_number(&in, &value) || name >= m->n_symbols || value >= m->n_symbols ||
             m->n_labels == LABELS_MAX)
             return false;
-        m->labels[m->n_labels++] = (label){m->symbols[name], m->symbols[value]};
+        m->labels[m->n_labels++] = (series_label){m->symbols[name], m->symbols[value]};
     }
     return true;
 }
@@ -303,10 +315,6 @@ static bool read_sample(metrics *m, nd_arg in)
             memcpy(&s.v, &f.value, sizeof s.v);
         else if (f.wire == 0 && f.number == 2)
             s.ts = (int64_t)f.value;
-    }
-    if (isinf(s.v)) {
-        m->out->infinite++;
-        return true;
     }
     m->points = grow_array(m->points, m->n_points, &m->points_cap, sizeof *m->points);
     m->points[m->n_points++] = s;

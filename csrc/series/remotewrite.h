@@ -11,6 +11,9 @@
 
 /* cffi:begin */
 #define ND_METRICS_BYTES_MAX 16777216 /* largest decompressed body */
+/* The bits of two NaNs of Prometheus: its mark for the end of a series, and the one that is a sample's value. */
+#define ND_METRICS_STALE 0x7FF0000000000002
+#define ND_METRICS_NAN 0x7FF8000000000001
 
 typedef struct nd_metrics_out {
     uint8_t *adds, *creates; /* concatenated commands */
@@ -18,7 +21,7 @@ typedef struct nd_metrics_out {
     uint32_t n;
     uint64_t samples; /* number of samples in the commands */
     /* Counts of the dropped data: */
-    uint64_t infinite, histograms, exemplars;
+    uint64_t histograms, exemplars;
     uint64_t mislabelled; /* samples of series without labels, with an unnamed label, or with one name twice */
 } nd_metrics_out;
 
@@ -27,4 +30,13 @@ typedef struct nd_metrics_out {
 int nd_metrics_read(const uint8_t *body, uint64_t n, bool second, int64_t retention_ms, nd_metrics_out *out);
 void nd_metrics_free(nd_metrics_out *out);
 /* cffi:end */
+
+#define METRICS_HASH_CHARS 16
+
+typedef struct series_label {
+    nd_arg name, value;
+} series_label;
+
+/* Whether remote write gives this key to the series with these labels, which must be sorted by name. */
+bool metrics_is_key_of(const nd_arg *key, const series_label *labels, uint32_t n);
 #endif

@@ -9,6 +9,8 @@ from typing import NamedTuple
 from nodedb_node._native import ffi, lib
 
 BYTES_MAX: int = lib.ND_METRICS_BYTES_MAX
+STALE_BITS: int = lib.ND_METRICS_STALE
+NAN_BITS: int = lib.ND_METRICS_NAN
 
 
 class TooLarge(ValueError):
@@ -37,6 +39,17 @@ class SampleCommands(NamedTuple):
         return self.creates[self.ends[2 * number - 1] if number else 0 : self.ends[2 * number + 1]]
 
 
+def decompress(block: bytes, bytes_max: int) -> bytes:
+    """Decompresses a Snappy block (csrc/series/snappy.h). Raises TooLarge, or ValueError if it is malformed."""
+    length = lib.snappy_length(block, len(block))
+    if length > bytes_max:
+        raise TooLarge
+    out = ffi.new("uint8_t[]", max(length, 0))
+    if length < 0 or not lib.snappy_unpack(block, len(block), out, length):
+        raise ValueError
+    return bytes(ffi.buffer(out))
+
+
 def decode_request_body(body: bytes, second: bool, retention_ms: int = 0) -> SampleCommands:
     """Decodes a body, of protocol version 2 if `second` is set. Raises ValueError if it is malformed."""
     out = ffi.new("nd_metrics_out *")
@@ -44,7 +57,7 @@ def decode_request_body(body: bytes, second: bool, retention_ms: int = 0) -> Sam
     try:
         if code < 0:
             raise TooLarge if code == -errno.EFBIG else ValueError
-        counts = {"infinite values": out.infinite, "native histograms": out.histograms, "exemplars": out.exemplars}
+        counts = {"native histograms": out.histograms, "exemplars": out.exemplars}
         counts["samples with missing or repeated labels"] = out.mislabelled
         left_out = {what: int(count) for what, count in counts.items() if count}
         if out.n == 0:

@@ -33,11 +33,10 @@ def test_the_order_of_labels_and_empty_ones_do_not_count() -> None:
     )
 
 
-def test_a_mark_for_the_end_stays_and_infinite_values_do_not() -> None:
-    found = decode_request_body(
-        made.request_v1((UP, [(1, made.STALE), (2, float("inf"))]), ({"a": "b"}, [(3, float("-inf"))])), False
-    )
-    assert words(found.adds)[2:] == ["1", "nan"] and (found.samples, found.left_out) == (1, {"infinite values": 2})
+def test_special_values_keep_their_identity() -> None:
+    values = [made.STALE, *map(float, ("nan", "inf", "-inf", "-0"))]
+    found = decode_request_body(made.request_v1((UP, enumerate(values))), False)
+    assert words(found.adds)[3::3] == ["nan", "NaN", "+Inf", "-Inf", "-0"] and not found.left_out
 
 
 def test_a_series_with_bad_labels_is_left_out_alone() -> None:

@@ -2,6 +2,7 @@
 #include "commands/series/cold.h"
 #include "commands/series/index.h"
 #include "commands/series/outbox.h"
+#include "commands/series/prometheus.h"
 
 #include <math.h>
 
@@ -158,8 +159,10 @@ static void cmd_ts_create(nd_cmd *c)
     if (!cmd_stopped(c) && cmd_lookup_no_touch(c, &c->argv[1], &row) == 1)
         cmd_error(c, "ERR TSDB: key already exists");
     series_open(c, 1, &s);
-    if (!cmd_stopped(c))
-        create_series(c, &s, &o);
+    if (cmd_stopped(c))
+        return;
+    create_series(c, &s, &o);
+    prometheus_renew_expiry(&s, 0);
     cmd_reply_ok(c);
 }
 
@@ -171,6 +174,7 @@ static void cmd_ts_alter(nd_cmd *c)
     if (cmd_stopped(c))
         return;
     series_extra x = series_load_extra(&s);
+    const bool expired_by_retention = prometheus_expires(&s);
     if (o.retention)
         s.meta.retention_ms = o.meta.retention_ms;
     if (o.chunk)
@@ -188,6 +192,10 @@ static void cmd_ts_alter(nd_cmd *c)
     if (!cmd_stopped(c) && series_save_meta(c, &s, &x) && o.labelled)
         series_index_add(c, &s.h.key);
     series_extra_free(&x);
+    const sample last = series_last_sample(&s);
+    if (expired_by_retention && !cmd_stopped(c) && cmd_set_expiry(c, &s.h.key, 0))
+        s.h.expire_ms = 0;
+    prometheus_renew_expiry(&s, last.ts);
     cmd_reply_ok(c);
 }
 
@@ -200,6 +208,7 @@ static void add_sample(nd_cmd *c, series *s, sample last, int64_t ts, double v, 
     const bool filters = s->meta.policy == SERIES_LAST && (policy == SERIES_LAST || series_uses_legacy_semantics(c));
     if (last.known && filters && !s->meta.derived && ts >= last.ts && ts - last.ts <= s->meta.ignore_ms &&
         fabs(v - last.v) <= s->meta.ignore_value) {
+        prometheus_renew_expiry(s, last.ts);
         cmd_reply_int(c, last.ts);
         return;
     }
@@ -215,6 +224,7 @@ static void add_sample(nd_cmd *c, series *s, sample last, int64_t ts, double v, 
         cmd_error(c, "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode");
     else
         series_rules_on_sample_added(c, s, last, ts, true);
+    prometheus_renew_expiry(s, last.known && last.ts > ts ? last.ts : ts);
     cmd_reply_int(c, ts);
 }
 
@@ -243,7 +253,9 @@ static void cmd_ts_madd(nd_cmd *c)
     for (uint32_t i = 1; i < c->argc && !c->fatal; i += 3) {
         series s;
         const int64_t ts = parse_timestamp(c, i + 1);
-        const double v = parse_sample_value(c, i + 2);
+        double v;
+        if (!prometheus_parse_value(c, i, i + 2, &v))
+            v = parse_sample_value(c, i + 2);
         series_open_existing(c, i, &s);
         if (!cmd_stopped(c))
             add_sample(c, &s, series_last_sample(&s), ts, v, -1);
@@ -264,7 +276,7 @@ static void incrby_command(nd_cmd *c, double sign)
     if (last.known && o.ts < last.ts)
         cmd_error(c, "ERR TSDB: timestamp must be equal to or higher than the maximum existing timestamp");
     if (!cmd_stopped(c))
-        add_sample(c, &s, last, o.ts, (last.known ? last.v : 0) + sign * by, SERIES_LAST);
+        add_sample(c, &s, last, o.ts, series_portable_value(c, (last.known ? last.v : 0) + sign * by), SERIES_LAST);
 }
 
 static void cmd_ts_incrby(nd_cmd *c) { incrby_command(c, 1); }

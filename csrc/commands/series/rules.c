@@ -52,6 +52,8 @@ void series_compute_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t 
     own.max_reply_size = SIZE_MAX;
     own.stopped = false;
     range_run_query(&own, s, &o, (sample){.known = false}, rows);
+    for (uint32_t i = 0; i < rows->n; i++)
+        rows->v[i] = series_portable_value(c, rows->v[i]);
 }
 
 static sample bucket_value(nd_cmd *c, series *s, const series_rule *r, int64_t begin)

@@ -209,13 +209,15 @@ static void append_sample(series *s, int64_t ts, double v)
     drop_expired_blocks(s, ts);
 }
 
-static double resolve_duplicate(double old, double v, series_policy policy)
+static double resolve_duplicate(const nd_cmd *c, double old, double v, series_policy policy)
 {
     if (policy == SERIES_FIRST)
         return old;
     if (policy == SERIES_LAST || old != old || v != v)
         return policy == SERIES_LAST || old != old ? v : old;
-    return policy == SERIES_SUM ? old + v : policy == SERIES_MIN ? (v < old ? v : old) : (v > old ? v : old);
+    if (policy == SERIES_SUM)
+        return series_portable_value(c, old + v);
+    return policy == SERIES_MIN ? (v < old ? v : old) : (v > old ? v : old);
 }
 
 /* Finds the block for an out-of-order sample. Returns false if there is none, or only references around its time. */
@@ -247,7 +249,7 @@ static bool insert_sample(series *s, int64_t ts, double v, series_policy policy)
     if (at < n && times[at] == ts) {
         if (policy <= SERIES_BLOCK)
             return false;
-        const double now = resolve_duplicate(values[at], v, policy);
+        const double now = resolve_duplicate(s->c, values[at], v, policy);
         if (memcmp(&now, &values[at], sizeof now) == 0)
             return true;
         values[at] = now;

@@ -8,6 +8,7 @@
 #define ND_COMMANDS_SERIES_SERIES_H
 #include "commands/typed.h"
 #include "series/coldpart.h"
+#include "series/remotewrite.h"
 #include "series/samples.h"
 
 #define ERR_NO_SERIES "ERR TSDB: the key does not exist"
@@ -51,10 +52,6 @@ void series_open_existing(nd_cmd *c, uint32_t i, series *s);
 
 #define SERIES_EXTRA_BYTES_MAX 65536
 
-typedef struct series_label {
-    nd_arg name, value;
-} series_label;
-
 typedef struct series_rule { /* buckets of this series become samples of another one */
     nd_arg to;               /* the target's key, with its database prefix */
     int64_t bucket_ms, align_ms;
@@ -96,6 +93,11 @@ int64_t series_retention_start(const series *s, sample last);
 static inline bool series_uses_legacy_semantics(const nd_cmd *c)
 {
     return c->level != 0 && c->level < ND_LEVEL_WHOLE_BUCKETS;
+}
+/* Returns a computed value as it is stored. The sign of a NaN such as inf - inf depends on the processor. */
+static inline double series_portable_value(const nd_cmd *c, double v)
+{
+    return v != v && c->level >= ND_LEVEL_PROMETHEUS ? __builtin_nan("") : v;
 }
 /* Adds a sample, resolving a duplicate by the policy. Returns false if that refuses it. `last` is series_last_sample(s). */
 bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy);
