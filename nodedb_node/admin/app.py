@@ -19,6 +19,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
+from nodedb_node.admin import remoteread
 from nodedb_node.admin.door import Connect
 from nodedb_node.admin.exposition import NodeCollector
 from nodedb_node.admin.facts import NodeFacts
@@ -45,6 +46,7 @@ INDEX = """nodedb-node
 /metrics  Prometheus metrics
 /status   the status document, JSON
 /api/v1/write  Prometheus remote write
+/api/v1/read   Prometheus remote read
 /arrays/NAME/KEY  a dataset as Zarr files
 /placement  where the groups are, their moves and the plan, JSON
 """
@@ -71,6 +73,7 @@ class HttpEndpoints:
         self._fetch = fetch
         self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)
+        self.remote_read = remoteread.RemoteRead(connect, only_tls)
         self.queries = QueryEndpoint(connect, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
@@ -176,6 +179,7 @@ def build_asgi_app(endpoints: HttpEndpoints) -> Starlette:
             Route("/placement", endpoints.get_placement),
             Route("/cluster", endpoints.post_cluster_request, methods=["POST"]),
             Route(PATH, endpoints.remote_write.write, methods=["POST"]),
+            Route(remoteread.PATH, endpoints.remote_read, methods=["POST"]),
             Route(ARRAYS_PREFIX + "{target:path}", endpoints.get_array_file),
         ]
     )

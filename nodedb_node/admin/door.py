@@ -15,6 +15,7 @@ from nodedb_node.acl.messages import HttpLoginRequest, encode
 
 READ_BYTES = 1 << 16
 TRANSIENT_PREFIX = b"TRYAGAIN "  # the prefix of a temporary error
+NO_SERIES = b"ERR TSDB: the key does not exist"  # temporary too, since the sender then creates the series
 
 Connect = Callable[[HttpLoginRequest], Awaitable[socket.socket]]  # the type of WorkerConnector.connect
 
@@ -45,7 +46,7 @@ class WorkerClient:
                 if within:
                     within -= 1
                     self.numbers += not error
-                    errors[-1] = error if error.startswith(TRANSIENT_PREFIX) else errors[-1] or error
+                    errors[-1] = error if error.startswith((TRANSIENT_PREFIX, NO_SERIES)) else errors[-1] or error
                 else:
                     within = int(line[1:]) if line.startswith(b"*") else 0
                     errors.append(error)

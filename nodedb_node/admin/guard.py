@@ -5,7 +5,7 @@ web page could point its own name at 127.0.0.1 and read responses through a loca
 clients need the token, except for the one-word liveness and readiness probes, because load balancers carry no secrets.
 
 A browser is prompted for the token, as the password of any user name, but only under one of this host's names, since a
-foreign page could steal it. Senders of samples and readers of arrays log in to the application as database users. A
+foreign page could steal it. Clients that exchange samples or arrays log in to the application as database users. A
 refused request never reaches the application. Only the peer's address counts, never a forwarding header.
 """
 
@@ -19,11 +19,11 @@ from collections.abc import Callable, Iterable
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nodedb_node.admin import remotewrite, users
+from nodedb_node.admin import remoteread, remotewrite, users
 
 OPEN_PATHS = frozenset({"/livez", "/readyz"})
 ASK_PASSWORD = 'Basic realm="nodedb-node: any name, the admin token as password", charset="UTF-8"'
-USERS_PATHS = frozenset({remotewrite.PATH})  # paths where the application authenticates database users
+USERS_PATHS = frozenset({remoteread.PATH, remotewrite.PATH})  # where the application authenticates database users
 TRUSTED = "nodedb.trusted"  # ASGI scope key: the client may see details
 HOST = re.compile(r"(?:\[(?P<v6>[^]]+)\]|(?P<name>[^:]*?)\.?)(?::\d*)?")
 

@@ -21,7 +21,7 @@ from starlette.responses import Response
 
 from nodedb_node.acl.messages import HttpLoginRequest
 from nodedb_node.admin.door import LoginRefused
-from nodedb_node.admin.users import LOCAL, NEEDS_TLS, HttpError
+from nodedb_node.admin.users import LOCAL, NEEDS_TLS, HttpError, read_body
 from nodedb_node.client import PATIENCE_S, Connection, ErrorReply, TooLong
 from nodedb_node.errors import UNREADABLE
 
@@ -120,11 +120,7 @@ async def _parse_query(request: Request) -> QueryRequest:
         raise HttpError(403, "queries from other web pages are refused")
     if request.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
         raise HttpError(415, "send application/json")
-    body = b""
-    async for part in request.stream():
-        body += part
-        if len(body) > REQUEST_BYTES_MAX:
-            raise HttpError(413, f"a request can have at most {REQUEST_BYTES_MAX >> 20} MiB")
+    body = await read_body(request, REQUEST_BYTES_MAX, f"a request can have at most {REQUEST_BYTES_MAX >> 20} MiB")
     try:
         return msgspec.json.decode(body, type=QueryRequest)
     except UNREADABLE as error:

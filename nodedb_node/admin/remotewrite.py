@@ -18,7 +18,7 @@ from starlette.responses import PlainTextResponse, Response
 
 from nodedb_node.acl.messages import HttpLoginRequest
 from nodedb_node.admin import users
-from nodedb_node.admin.door import LoginRefused, WorkerClient
+from nodedb_node.admin.door import NO_SERIES, LoginRefused, WorkerClient
 from nodedb_node.admin.users import HttpError
 from nodedb_node.native.remotewrite import BYTES_MAX, SampleCommands, TooLarge, decode_request_body
 
@@ -29,7 +29,6 @@ KIND = re.compile(r"application/x-protobuf(?:;\s*proto=(prometheus\.WriteRequest
 SPAN = re.compile(r"(\d{1,9})(ms|s|m|h|d|w|y)")
 SPANS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000, "y": 31_536_000_000}
 TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: send fewer samples per request"
-NO_SERIES = b"ERR TSDB: the key does not exist"
 GONE = b"TRYAGAIN the series has just been deleted"
 NEVER = ("ERR ", "WRONGTYPE ", "NOPERM ")  # permanent errors, which a retry would repeat
 
@@ -50,7 +49,7 @@ class RemoteWrite:
             second, retention_ms = _is_version_2(request), _retention_ms(request)
             visit = users.parse_credentials(request, self._only_tls)
             async with asyncio.timeout(SECONDS_MAX), self._enter(visit) as client, self._room:
-                metrics = _decode_body(await _read_body(request), second, retention_ms)
+                metrics = _decode_body(await users.read_body(request, BYTES_MAX, TOO_LARGE), second, retention_ms)
                 errors = await _write_samples(client, metrics)
                 return _build_response(errors, metrics, min(client.numbers, metrics.samples))
         except LoginRefused as error:
@@ -101,15 +100,6 @@ def _is_version_2(request: Request) -> bool:
     if kind is None or request.headers.get("content-encoding") != "snappy":
         raise HttpError(415, "the body must be application/x-protobuf, compressed with snappy")
     return (kind[1] or "").startswith("io.")
-
-
-async def _read_body(request: Request) -> bytes:
-    body = bytearray()
-    async for part in request.stream():
-        body += part
-        if len(body) > BYTES_MAX:
-            raise HttpError(413, TOO_LARGE)
-    return bytes(body)
 
 
 def _decode_body(body: bytes, second: bool, retention_ms: int) -> SampleCommands:

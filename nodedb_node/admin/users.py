@@ -45,6 +45,16 @@ def parse_credentials(request: Request, only_tls: bool) -> HttpLoginRequest:
     return HttpLoginRequest(user, password, address, request.scope.get(LOCAL, False))
 
 
+async def read_body(request: Request, bytes_max: int, too_large: str) -> bytes:
+    """Returns the request's body. Raises HttpError with the text `too_large` as soon as it exceeds the limit."""
+    body = bytearray()
+    async for part in request.stream():
+        body += part
+        if len(body) > bytes_max:
+            raise HttpError(413, too_large)
+    return bytes(body)
+
+
 def login_error_response(error: str) -> Response:
     """The response for a user whom a worker did not let in."""
     word, _, why = error.partition(" ")

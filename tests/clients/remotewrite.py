@@ -3,6 +3,8 @@
 import struct
 from collections.abc import Iterable, Mapping
 
+import httpx
+
 Series = tuple[Mapping[str, str], Iterable[tuple[int, float]]]
 STALE = struct.unpack("<d", struct.pack("<Q", 0x7FF0000000000002))[0]  # Prometheus' mark for the end of a series
 FIRST = {"content-type": "application/x-protobuf", "content-encoding": "snappy"}
@@ -56,3 +58,8 @@ def request_v2(*series: Series) -> bytes:
             5, encode_field(1, places) + b"".join(encode_field(2, encode_sample(*one)) for one in samples)
         )
     return snappy_literals(b"".join(encode_field(4, word.encode()) for word in symbols) + body)
+
+
+def post(port: int, body: bytes, retention: str) -> httpx.Response:
+    place = f"http://127.0.0.1:{port}/api/v1/write?retention={retention}"
+    return httpx.post(place, content=body, headers=FIRST, timeout=60, verify=False)

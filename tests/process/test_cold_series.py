@@ -14,6 +14,7 @@ import httpx
 import pytest
 import redis
 
+from tests.clients import remoteread
 from tests.process.node import Node, wait_for
 from tests.process.test_sql import sql
 from tests.seeds import chosen
@@ -78,6 +79,15 @@ def check_sql(node: Node, model: Model) -> None:
         [key.encode(), len(times), sum(times), sum(round(value * 100) for value in times.values())]
         for key, times in sorted(model.items())
     ]
+
+
+def check_remote_read(node: Node, model: Model) -> None:
+    """The workers are new here too."""
+    for worker in range(2):
+        os.kill(node.pids()[f"worker-{worker}"], signal.SIGKILL)
+    patient(node.client().dbsize)
+    found = remoteread.read(node.http_port, ("kind", "=", "test"))
+    assert sorted(samples for _, samples in found) == sorted(sorted(times.items()) for times in model.values())
 
 
 def memory(link: redis.Redis) -> int:
@@ -151,6 +161,7 @@ def test_samples_move_and_all_answers_stay_while_workers_die(node: Node) -> None
         check(link, model)
     wait_for(lambda: memory(link) < LEFT_BYTES, "most samples to leave", 120)
     check_sql(node, model)
+    check_remote_read(node, model)
     check(link, model)
     check_order(link, model)
     asked = ("TS.MRANGE", "-", "+", "AGGREGATION", "count", 10**12, "FILTER", "kind=test", "GROUPBY", "kind", "REDUCE")

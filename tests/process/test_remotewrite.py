@@ -1,9 +1,10 @@
-"""Prometheus' remote write to a running node of two workers: samples become series, also while workers die."""
+"""Prometheus' remote write and read on a running node of two workers: samples become series, also while workers die."""
 # Proves: M17
 
 import asyncio
 import os
 import signal
+import struct
 from collections.abc import Iterator
 
 import httpx
@@ -13,7 +14,9 @@ from starlette.applications import Starlette
 from starlette.routing import Route
 
 from nodedb_node.admin.door import LoginRefused
+from nodedb_node.admin.remoteread import PAGE_SAMPLES
 from nodedb_node.admin.remotewrite import RemoteWrite
+from tests.clients import remoteread
 from tests.clients import remotewrite as made
 from tests.process.node import Node, wait_for
 
@@ -63,8 +66,8 @@ def test_samples_behind_the_retention_are_refused_and_all_others_kept(node: Node
 def test_what_is_left_out_is_not_answered_with_success(node: Node) -> None:
     body = made.request_v2(({"__name__": "far"}, [(1, float("inf")), (2, 1)]), ({}, [(1, 1)]))
     answer = send(node, body, made.SECOND)
-    assert (answer.status_code, answer.headers["x-prometheus-remote-write-samples-written"]) == (400, "1")
-    assert "infinite values cannot be stored: 1" in answer.text and read(node, "__name__=far") == [[(2, "1.0")]]
+    assert (answer.status_code, answer.headers["x-prometheus-remote-write-samples-written"]) == (400, "2")
+    assert "labels cannot be stored: 1" in answer.text and read(node, "__name__=far") == [[(1, "inf"), (2, "1.0")]]
 
 
 @pytest.mark.parametrize(("scheme", "status"), [("http", 403), ("https", 401)])
@@ -90,6 +93,80 @@ def test_users_write_what_they_may(node: Node) -> None:
         assert refused.status_code == 400 and "NOPERM" in refused.text
     assert send(node, body, auth=("metrics", "wrong")).status_code == 401
     assert read(node, "__name__=mine") == [[(1, "1.0")]] and read(node, "__name__=other") == []
+
+
+def test_every_value_is_read_back_with_its_bits(node: Node) -> None:
+    values = [float("inf"), made.STALE, remoteread.NAN, float("-inf"), 0.1, -0.0, 5e-324, 1.7976931348623157e308, 0.0]
+    labels = {"__name__": "bits", "odd": "(a,\"b\" 'é')\n" * 20}
+    assert send(node, made.request_v1((labels, enumerate(values)))).status_code == 204
+    [(found, samples)] = remoteread.read(node.http_port, ("odd", "=", labels["odd"]), first=-5)
+    assert found == labels
+    assert [struct.pack("<qd", *one) for one in samples] == [struct.pack("<qd", *one) for one in enumerate(values)]
+
+
+@pytest.mark.parametrize(
+    ("matchers", "pods"),
+    [
+        ([("pod", "=~", "web-.*")], ["web-1", "web-é"]),
+        ([("pod", "=~", "web|(?i)WEB-\\pL")], ["web-é"]),
+        ([("__name__", "=~", "busy"), ("pod", "!~", "web-.")], ["", "old-web-3"]),
+        ([("__name__", "=", "busy"), ("pod", "!=", "web-1")], ["", "old-web-3", "web-é"]),
+        ([("pod", "=", ""), ("__name__", "=", "busy")], [""]),
+        ([("pod", "=", "web-1"), ("pod", "=", "old-web-3")], []),
+    ],
+)
+def test_matchers_select_as_in_prometheus(node: Node, matchers: list[remoteread.Matcher], pods: list[str]) -> None:
+    series = (({"__name__": "busy", "pod": pod}, [(1, 1)]) for pod in ("web-1", "web-é", "old-web-3", ""))
+    assert send(node, made.request_v1(*series)).status_code == 204
+    assert sorted(labels.get("pod", "") for labels, _ in remoteread.read(node.http_port, *matchers)) == pods
+
+
+def test_series_continue_over_pages(node: Node) -> None:
+    lengths = [PAGE_SAMPLES, 2 * PAGE_SAMPLES + 7, *range(1, 40)]
+    written = {str(length): [(at, at / 4) for at in range(length)] for length in lengths}
+    assert send(node, made.request_v1(*(({"long": name}, one) for name, one in written.items()))).status_code == 204
+    for first, last in ((0, remoteread.EVER), (20, 19 + PAGE_SAMPLES), (9, 8)):
+        found = remoteread.read(node.http_port, ("long", "!=", ""), first=first, last=last)
+        wanted = [(name, some) for name, one in written.items() if (some := one[first : last + 1])]
+        assert sorted((labels["long"], samples) for labels, samples in found) == sorted(wanted)
+
+
+def test_users_read_what_they_may(node: Node) -> None:
+    with redis.Redis(port=node.port) as link:
+        link.execute_command("ACL SETUSER panel on >secret %R~shown:* +ts.mrange")
+        link.execute_command("ACL SETUSER sender on >secret ~* +ts.madd +ts.create")
+        send(node, made.request_v1(*(({"__name__": name}, [(1, 1)]) for name in ("shown", "hidden"))))
+        (hidden,) = link.keys("hidden:*")
+
+    def status(name: str, *auth: str) -> int:
+        return remoteread.post(node.http_port, remoteread.request([("__name__", "=", name)]), auth).status_code
+
+    assert (status("shown", "panel", "secret"), status("hidden", "panel", "secret")) == (200, 403)
+    assert (status("shown", "sender", "secret"), status("shown", "panel", "wrong")) == (403, 401)
+    with node.client(username="panel", password="secret") as link, pytest.raises(redis.exceptions.NoPermissionError):
+        link.execute_command("TS.MRANGE nd.page 9 0 0 9", hidden)
+
+
+def test_reads_that_are_malformed_or_too_large_are_refused(node: Node) -> None:
+    wide = [({"__name__": "wide", "text": f"{n:60000}"}, [(1, 1)]) for n in range(12)]
+    assert send(node, made.request_v1(*wide)).status_code == 204
+    for body, status, why in (
+        (b"", 400, "damaged"),
+        (made.snappy_literals(b"\x0a\x7fcut off"), 400, "damaged"),
+        (made.snappy_literals(b"\x10\x01"), 400, "SAMPLES"),
+        (remoteread.request([("a", "=~", "(")]), 400, "regular expression"),
+        (remoteread.request([("a", "=", "b")] * 101), 400, "100 matchers"),
+        (made.encode_varint(1 << 30), 413, "1 MiB"),
+        (remoteread.request(*[[("__name__", "=", "wide")]] * 100), 413, "64 MiB"),
+    ):
+        answer = remoteread.post(node.http_port, body)
+        assert answer.status_code == status and why in answer.text
+
+
+def test_an_ended_series_goes_away(node: Node) -> None:
+    body = made.request_v1(({"__name__": "ended"}, [(1, 1)]))
+    wait_for(lambda: made.post(node.http_port, body, "1s").is_success, "the write")
+    wait_for(lambda: read(node, "__name__=ended") == [], "the expiry")
 
 
 def test_a_sender_that_tries_again_loses_nothing(node: Node) -> None:

@@ -6,17 +6,21 @@
 #include "commands/series/index.h"
 #include "commands/series/range.h"
 
-#define LISTED_MAX 1024    /* a listing starts no further vShard after this many series */
-#define ENTRIES_MAX 32768  /* a listing also stops after this many index entries, matching or not */
+#define LISTED_MAX 1024   /* a listing starts no further vShard after this many series */
+#define ENTRIES_MAX 32768 /* a listing also stops after this many index entries, matching or not */
+#define MATCH_ENTRIES 512 /* the same for MATCH, which opens the series of each entry */
+#define MATCH_BYTES (1u << 17)
 #define PAGE_MAX (1 << 20) /* most samples in a page */
 #define COLD_SHARE 8       /* a page begins no other series once it needs this fraction of the memory for old samples */
 
 enum { LIST_VSHARD = 4, LIST_PREFIX, LIST_LABELS }; /* argument indexes */
+enum { MATCH_VSHARD = 4, MATCH_FIRST, MATCH_LABELS };
 enum { PAGE_SAMPLES = 4, PAGE_RESUME, PAGE_FIRST, PAGE_LAST, PAGE_KEYS };
 
 typedef struct listing {
     nd_cmd *c;
     uint32_t listed;
+    int64_t first; /* MATCH leaves out the series that end before this time */
 } listing;
 
 static void list_series(void *ctx, series *s, const series_extra *x)
@@ -51,6 +55,43 @@ void series_table_list(nd_cmd *c)
     cmd_reply_int(c, vshard);
     if (cmd_reply_fits(c, at))
         cmd_insert_array_header(c, at, (uint64_t)l.listed * (1 + c->argc - LIST_LABELS) + 1);
+}
+
+static void list_with_all_labels(void *ctx, series *s, const series_extra *x)
+{
+    listing *l = ctx;
+    const sample last = series_last_sample(s);
+    if (!last.known || last.ts < l->first)
+        return;
+    l->listed++;
+    cmd_reply_bulk(l->c, &s->h.key);
+    cmd_reply_array(l->c, 2 * (uint64_t)x->n_labels);
+    for (uint32_t i = 0; i < x->n_labels; i++) {
+        cmd_reply_bulk(l->c, &x->labels[i].name);
+        cmd_reply_bulk(l->c, &x->labels[i].value);
+    }
+}
+
+void series_table_match(nd_cmd *c)
+{
+    const size_t at = c->reply->len;
+    if (c->argc < MATCH_LABELS || (c->argc - MATCH_LABELS) % 2) {
+        cmd_error(c, ERR_SYNTAX);
+        return;
+    }
+    uint32_t vshard = (uint32_t)cmd_arg_in_range(c, MATCH_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
+    listing l = {.c = c, .first = cmd_arg_in_range(c, MATCH_FIRST, 0, INT64_MAX, ERR_SYNTAX)};
+    series_filters filters = {.v = calloc(c->argc, sizeof *filters.v)};
+    ND_ASSERT(filters.v);
+    for (uint32_t i = MATCH_LABELS; i < c->argc; i += 2)
+        filters.v[filters.n++] = (series_filter){.label = c->argv[i], .values = (nd_arg *)&c->argv[i + 1], .n = 1};
+    uint64_t entries = 0;
+    while (vshard <= c->vshard_last && entries < MATCH_ENTRIES && c->reply->len - at < MATCH_BYTES && !cmd_stopped(c))
+        entries += series_find(c, vshard++, 0, &filters, list_with_all_labels, &l);
+    free(filters.v);
+    cmd_reply_int(c, vshard);
+    if (cmd_reply_fits(c, at))
+        cmd_insert_array_header(c, at, 2 * (uint64_t)l.listed + 1);
 }
 
 static bool exceeds_cold_cache_share(const nd_cmd *c)

@@ -34,7 +34,7 @@ ATTEMPTS = 5
 LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again"
 
 
-async def _call_leader(ctx: HandlerContext, vshard: int, argv: list[bytes], end: int = 0) -> bytes:
+async def call_leader(ctx: HandlerContext, vshard: int, argv: list[bytes], end: int = 0) -> bytes:
     """Runs a command on the leader of the vShard's group, and returns its raw reply. `end` is the vShard at which the
     caller expects the group to end, or 0 for no check."""
     worker = worker_of_vshard(vshard, ctx.groups, ctx.workers)
@@ -58,7 +58,7 @@ async def call_leaders(
 
     async def ask(group: range) -> list[tuple[range, bytes]]:
         try:
-            return [(group, await _call_leader(ctx, group.start, command(group.start), group.stop))]
+            return [(group, await call_leader(ctx, group.start, command(group.start), group.stop))]
         except resp.ReplyError as error:
             code, _, end = str(error).partition(" ")
             if code != "SPLIT":
@@ -181,14 +181,14 @@ async def flushdb(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 async def _drop_database(ctx: HandlerContext, vshard: int, database: bytes) -> None:
     """Deletes a database's keys from a vShard that holds others too. Only the leader searches for them, in steps."""
     if ctx.search.sidecar.cluster_apply_level < BY_NAME["nd.dropkeys"].level:
-        await _call_leader(ctx, vshard, [b"nd.dropdb", database])
+        await call_leader(ctx, vshard, [b"nd.dropdb", database])
         return
     cursor = b"0"
     while cursor:
-        found = await _call_leader(ctx, vshard, [b"nd.dbkeys", b"%d" % vshard, database, cursor])
+        found = await call_leader(ctx, vshard, [b"nd.dbkeys", b"%d" % vshard, database, cursor])
         cursor, *names = cast(list[bytes], resp.decode(found))
         if names:
-            await _call_leader(ctx, vshard, [b"nd.dropkeys", *names])
+            await call_leader(ctx, vshard, [b"nd.dropkeys", *names])
 
 
 def _parse_scan_count(argv: list[bytes]) -> int:
@@ -247,7 +247,7 @@ async def _scan_step(ctx: HandlerContext, start: int, options: list[bytes]) -> t
     """Scans one group from the cursor `start`, and returns the next cursor and the keys. After the group's last key,
     the cursor is the first vShard of the next group, or 0."""
     argv = [b"nd.scan", b"%d" % start, *options, b"nd.db", b"%d" % ctx.db]
-    reply = await _call_leader(ctx, start & CURSOR_VSHARD_MASK, argv)
+    reply = await call_leader(ctx, start & CURSOR_VSHARD_MASK, argv)
     _, _, cursor, count, encoded = reply.split(b"\r\n", 4)
     return int(cursor), _visible_keys(ctx, EncodedKeys(int(count[1:]), encoded))
 

@@ -15,13 +15,13 @@ from nodedb_node.membership import levels
 from nodedb_node.native.series import reduce_samples
 from workers import resp
 from workers.frontend.context import HandlerContext
-from workers.frontend.handlers import latest
+from workers.frontend.handlers import latest, series_pages
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import call_leaders
+from workers.frontend.handlers.series_pages import DENIED
 from workers.frontend.handlers.sort import stored_key_name
 
 TOO_LARGE = "ERR these samples exceed output_bytes_max: ask for fewer at a time"
-DENIED = "NOPERM current user doesn't have read permission to one or more keys that match the specified filter"
 COUNT_MAX = (1 << 64) - 1
 ASKED_FIRST = 4  # groups queried in the first round
 SMALL_BYTES = 4096  # replies up to this size are processed without yielding to the event loop
@@ -140,6 +140,8 @@ async def mget(ctx: HandlerContext, argv: list[bytes]) -> bytes:
 
 async def mrange(ctx: HandlerContext, argv: list[bytes]) -> bytes:
     """TS.MRANGE and TS.MREVRANGE: returns each series' labels, its aggregators (in RESP3) and its samples."""
+    if argv[1] in series_pages.FORMS:
+        return await series_pages.run(ctx, argv)
     found = await _find_series_with_latest(ctx, argv, 3)
     words = [word.lower() for word in argv]
     if b"groupby" in words[words.index(b"filter") :]:

@@ -1,0 +1,156 @@
+"""POST /api/v1/read: returns samples to Prometheus, which evaluates PromQL on them. Does I/O: it waits for workers and
+for its client.
+
+Invariant: a 200 has all matching samples, so the response is complete before it begins. The work is done in small
+steps, here and in the workers (workers/frontend/handlers/series_pages.py), between which other clients are served.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, closing, suppress
+from typing import Any
+
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import PlainTextResponse, Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
+
+from nodedb_node.admin import remoteread_wire as wire
+from nodedb_node.admin import users
+from nodedb_node.admin.door import Connect, LoginRefused
+from nodedb_node.admin.users import HttpError
+from nodedb_node.async_client import AsyncConnection
+from nodedb_node.client import ErrorReply
+from nodedb_node.errors import NOT_APPLIED
+from nodedb_node.native.remotewrite import TooLarge, decompress
+from nodedb_node.partition import VSHARDS
+
+PATH = "/api/v1/read"
+CONTENT_TYPE = "application/x-protobuf"
+AT_ONCE = 4  # requests whose responses are in memory; the others wait
+SECONDS_MAX = 55.0  # Prometheus times out after a minute
+STALLED_S = 10.0  # a client that takes nothing for so long loses its response
+RETRIES, RETRY_S = 50, 0.1
+TEMPORARY = (*NOT_APPLIED, "UNKNOWN", "SPLIT")
+REQUEST_BYTES_MAX = 1 << 20
+RESPONSE_BYTES_MAX = 64 << 20
+PAGE_SAMPLES, PAGE_KEYS = 8192, 128
+PIECE_BYTES = 1 << 18
+LONG_REQUEST = f"a request may hold {REQUEST_BYTES_MAX >> 20} MiB"
+LONG_RESPONSE = f"the response would exceed {RESPONSE_BYTES_MAX >> 20} MiB: ask for fewer series or a shorter time"
+
+Series = tuple[bytes, dict[bytes, bytes]]  # a key and its labels
+
+
+class RemoteRead:
+    """The remote-read endpoint, as an ASGI application. only_tls: passwords are accepted over HTTPS alone."""
+
+    def __init__(self, connect: Connect, only_tls: bool) -> None:
+        self._connect, self._only_tls = connect, only_tls
+        self._room = asyncio.Semaphore(AT_ONCE)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with AsyncExitStack() as until_sent:
+            with suppress(ClientDisconnect, TimeoutError):  # the client has gone or stalled
+                response = await self._response_or_error(Request(scope, receive), until_sent)
+                await response(scope, receive, lambda message: asyncio.wait_for(send(message), STALLED_S))
+
+    async def _response_or_error(self, request: Request, until_sent: AsyncExitStack) -> Response:
+        try:
+            async with asyncio.timeout(SECONDS_MAX):
+                return await self._read(request, until_sent)
+        except LoginRefused as error:
+            return users.login_error_response(str(error))
+        except HttpError as answer:
+            return answer.response()
+        except OSError as error:
+            return PlainTextResponse(f"the samples could not be read: {str(error) or 'it took too long'}\n", 503)
+
+    async def _read(self, request: Request, until_sent: AsyncExitStack) -> Response:
+        kind = request.headers.get("content-type", "").partition(";")[0]
+        if kind != CONTENT_TYPE or request.headers.get("content-encoding", "snappy") != "snappy":
+            raise HttpError(415, f"the body must be {CONTENT_TYPE}, compressed with snappy")
+        connected = await self._connect(users.parse_credentials(request, self._only_tls))
+        with closing(await AsyncConnection.from_socket(connected)) as worker:
+            body = await users.read_body(request, REQUEST_BYTES_MAX, LONG_REQUEST)
+            await until_sent.enter_async_context(self._room)
+            builder = ResponseBuilder(worker, request)
+            for query in await asyncio.to_thread(_decode_body, body):
+                await builder.add_result(query)
+        return StreamingResponse(builder.body(), headers={"content-encoding": "snappy"}, media_type=CONTENT_TYPE)
+
+
+def _decode_body(body: bytes) -> list[wire.Query]:
+    try:
+        return wire.decode_request(decompress(body, REQUEST_BYTES_MAX))
+    except TooLarge:
+        raise HttpError(413, LONG_REQUEST) from None
+    except wire.Unsupported as error:
+        raise HttpError(400, str(error)) from None
+    except ValueError:
+        raise HttpError(400, "the body is not a Prometheus read request, or is damaged") from None
+
+
+def _select_series(query: wire.Query, listed: list[Any]) -> list[Series]:
+    """Applies all matchers. It runs in a thread, since a regular expression may be slow."""
+    labels = (dict(zip(words[::2], words[1::2], strict=True)) for words in listed[1::2])
+    return [series for series in zip(listed[::2], labels, strict=True) if query.selects(series[1])]
+
+
+class ResponseBuilder:
+    """Collects the response to one request."""
+
+    def __init__(self, worker: AsyncConnection, request: Request) -> None:
+        self._worker, self._request = worker, request
+        self._results = list[bytearray]()  # an encoded QueryResult for each query
+
+    async def add_result(self, query: wire.Query) -> None:
+        self._results.append(bytearray())
+        vshard = 0
+        while vshard < VSHARDS and query.first <= query.last:
+            *listed, vshard = await self._ask("nd.match", vshard, query.first, "LABELS", *query.required_labels())
+            if listed:
+                await self._add_series(query, await asyncio.to_thread(_select_series, query, listed))
+
+    async def _add_series(self, query: wire.Query, series: list[Series]) -> None:
+        result, done, resume = self._results[-1], 0, query.first
+        begin = len(result)  # where the samples of the current series begin
+        while done < len(series):
+            keys = [key for key, _ in series[done : done + PAGE_KEYS]]
+            counts, times, values = await self._ask("nd.page", PAGE_SAMPLES, resume, query.first, query.last, *keys)
+            newest = int.from_bytes(times[-8:], "little")
+            continues = len(times) == 8 * PAGE_SAMPLES and newest < query.last  # the page's last series may have more
+            parts = [*wire.encode_samples(counts, times, values)]
+            unfinished = parts.pop() if continues else b""
+            for samples in parts:
+                result += samples
+                if len(result) > begin:
+                    labels = wire.encode_labels(series[done][1])
+                    result[begin:begin] = wire.element_head(len(labels) + len(result) - begin) + labels
+                done, begin = done + 1, len(result)
+            result += unfinished
+            resume = newest + 1 if continues else query.first
+            if sum(map(len, self._results)) > RESPONSE_BYTES_MAX:
+                raise HttpError(413, LONG_RESPONSE)
+
+    async def _ask(self, *words: str | bytes | int) -> Any:
+        """Runs a form of TS.MRANGE. It outlasts a change of leaders, because Prometheus does not repeat a read."""
+        for _ in range(RETRIES):
+            if await self._request.is_disconnected():
+                raise ClientDisconnect
+            (reply,) = await self._worker.run_pipeline([("TS.MRANGE", *words)])
+            if not isinstance(reply, ErrorReply):
+                return reply
+            if not str(reply).startswith(TEMPORARY):
+                break
+            await asyncio.sleep(RETRY_S)
+        raise HttpError(403 if str(reply).startswith("NOPERM") else 503, str(reply))
+
+    async def body(self) -> AsyncIterator[bytes]:
+        parts = [part for result in self._results for part in (bytearray(wire.element_head(len(result))), result)]
+        yield wire.varint(sum(map(len, parts)))
+        for part in parts:
+            for at in range(0, len(part), PIECE_BYTES):
+                yield wire.snappy_literal(part[at : at + PIECE_BYTES])
+                await asyncio.sleep(0)
