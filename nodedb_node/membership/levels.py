@@ -117,6 +117,8 @@ TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/txn/v
 WORD_FORMS = 13  # index processes that score all forms of a word as one: workers/engines/search/plan.py
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
 
+SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
+
 
 def format_nodes(numbers: Sequence[int]) -> str:
     """Formats node numbers for a message, as in "node 1 and node 3"."""

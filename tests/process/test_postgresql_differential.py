@@ -17,6 +17,7 @@ from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
 from tests.process.test_postgresql import again, connected
 from tests.sql import damaged_texts
+from tests.sql.random_ranges import range_scripts
 from tests.sql.random_tables import Script, Statement, numeric_script
 
 pytestmark = pytest.mark.process
@@ -441,6 +442,12 @@ def first_difference(servers: list[str], seed: int) -> str:
 def test_random_tables_behave_the_same(servers: list[str], seed: int) -> None:
     script = first_difference(servers, seed)
     assert not script, script
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "1"))))
+def test_random_ranges_of_ordered_indexes_have_the_same_rows(servers: list[str], seed: int) -> None:
+    for script in range_scripts(seed, 90):
+        assert differences(servers, script) == {}, [one for one in script if one.startswith("CREATE")]
 
 
 def test_binary_copy_has_the_same_bytes(servers: list[str]) -> None:

@@ -23,6 +23,7 @@ from workers.engines.sql.parse.owned_ddl import NamedObjectsStatement
 from workers.engines.sql.schema.table import Column, ForeignKey, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import MARK, ConnectionPool
+from workers.engines.sql.values.ordered_keys import OrderedIndex
 
 pytestmark = pytest.mark.process
 
@@ -216,9 +217,9 @@ def test_an_index_is_built_while_the_table_is_written(node, client, keys):
         finally:
             stop.set()
         writing.result()
-    assert len(keys.keys("sql:index:t:*")) == 1200 + len(done)
+    assert len(keys.keys("sql:index:t:1:*")) == 1200 + len(done)
     client.execute("DROP INDEX u")
-    assert keys.keys("sql:index:t:*") == []
+    assert keys.keys("sql:index:t:1:*") == keys.keys("sql:index:t:order:1:*") == []
 
 
 class Unguarded(AsyncConnection):
@@ -233,12 +234,15 @@ class Unguarded(AsyncConnection):
 
 def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys):
     """The node does not know the table, so the test can write its keys."""
-    index = Index("u", 1, ["n"], is_unique=True)
+    index = Index("u", 1, ["n"], is_unique=True, buckets=1)
     table = Table("x", 1, "hash", "sql:table:x:", [Column("n", "INTEGER", "n")], version=1, indexes=[index])
     for row, value in {"good": 1, "missing": 2, "twin": 1}.items():
         keys.hset(f"sql:table:x:{row}", "n", value)
     keys.sadd("sql:index:x:1:1", "sql:table:x:good", "sql:table:x:twin")
     keys.sadd("sql:index:x:1:3", "sql:table:x:gone")
+    for row in ("good", "twin", "missing"):
+        bucket, member = OrderedIndex(table, index).entry(f"sql:table:x:{row}", ["1"])
+        keys.zadd(bucket, {member: 0})
 
     async def compared(repairs):
         with closing(await Unguarded.from_socket(socket.create_connection(("127.0.0.1", node.port)))) as connection:
@@ -250,9 +254,10 @@ def test_differences_between_rows_and_entries_are_found_and_repaired(node, keys)
         found = asyncio.run(compared(repairs))
         return sorted(problem.partition(":")[0] for problem in found["problem"].to_pylist())
 
-    assert problems(False) == sorted([MISSING, STRAY, DUPLICATE])
+    assert problems(False) == sorted([MISSING, STRAY, STRAY, DUPLICATE])
     assert problems(True) == problems(False) == [DUPLICATE]
-    assert sorted(keys.keys("sql:index:x:*")) == ["sql:index:x:1:1", "sql:index:x:1:2"]
+    assert sorted(keys.keys("sql:index:x:*")) == ["sql:index:x:1:1", "sql:index:x:1:2", bucket.decode()]
+    assert keys.zcard(bucket) == 3
     keys.flushall()
 
 

@@ -19,6 +19,7 @@ from typing import Any
 import psycopg
 
 WALLETS, OPENING, NAMES = 8, 1000, 12
+WARDS, SHIFTS_MAX = 3, 2
 SHOWS, PRICES = 2, 20
 PAGES, PAGE_BYTES = 8_500, 2_000  # together more than one transaction of the node takes
 REWRITE_EVERY_S = 30.0
@@ -41,6 +42,7 @@ SETUP = (
     "CREATE TABLE IF NOT EXISTS prices (id int PRIMARY KEY, migration int)",
     f"INSERT INTO prices SELECT i, 0 FROM range({PRICES}) r(i) ON CONFLICT DO NOTHING",
     "CREATE TABLE IF NOT EXISTS postings (client int, amount int)",
+    "CREATE TABLE IF NOT EXISTS shifts (ward int, starts int, PRIMARY KEY (ward, starts))",
 )
 POSTING_CHANGES = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS postings_by_client ON postings (client)",
@@ -50,7 +52,7 @@ POSTING_CHANGES = (
     "ALTER TABLE postings DROP IF EXISTS currency",
 )
 OPEN_S = 0.3  # the longest pause inside a transaction, in which a change of its table may arrive
-TABLES = ("postings", "wallets", "members", "notes", "badges", "bookings", "prices")
+TABLES = ("postings", "wallets", "members", "notes", "badges", "bookings", "prices", "shifts")
 VIOLATIONS = {  # queries that must give no rows
     "a name is taken twice": "SELECT name FROM members GROUP BY name HAVING count(*) > 1",
     "a note has no member": "SELECT * FROM notes WHERE member NOT IN (SELECT id FROM members)",
@@ -85,6 +87,8 @@ class OwnedTableClient:
             self.book_seat,
             self.book_seat,
             self.post_amounts,
+            self.rank_wallets,
+            self.take_shift,
         ]
         self.steps += [self.change_index, self.change_postings] * (number == 0)
         self.steps += [self.migrate] * (number == 1)
@@ -134,6 +138,30 @@ class OwnedTableClient:
                 cursor.execute("UPDATE wallets SET balance = %s WHERE owner = %s", (rows[0][0] + change, owner))
         self._done["serializable transfers by a unique index"] += 1
         return []
+
+    def rank_wallets(self, cursor: Cursor) -> list[str]:
+        """Reads all wallets by an ordered index, in which transfers move them from bucket to bucket."""
+        joined = self._rng.choice(("wallets w", "wallets v JOIN wallets w ON w.owner = v.owner"))
+        text = f"SELECT w.balance FROM {joined} ORDER BY {joined.split()[1]}.balance DESC LIMIT {WALLETS}"
+        found = [balance for (balance,) in cursor.execute(text)]
+        self._done["reads by an ordered index"] += 1
+        is_right = (len(found), sum(found)) == (WALLETS, WALLETS * OPENING) and found == sorted(found, reverse=True)
+        return [] if is_right else [f"{text} gives {found}"]
+
+    def take_shift(self, cursor: Cursor) -> list[str]:
+        """Each shift is a new row, so only the range that the transaction has read prevents one too many."""
+        ward = self._rng.randrange(WARDS)
+        with cursor.connection.transaction():
+            cursor.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+            taken = cursor.execute("SELECT starts FROM shifts WHERE ward = %s ORDER BY starts", [ward]).fetchall()
+            if len(taken) < SHIFTS_MAX:
+                cursor.execute(
+                    "INSERT INTO shifts VALUES (%s, %s) ON CONFLICT DO NOTHING", [ward, self._rng.getrandbits(30)]
+                )
+            else:
+                cursor.execute("DELETE FROM shifts WHERE ward = %s AND starts <= %s", [ward, *taken[0]])
+        self._done["serializable ranges with a write"] += 1
+        return [f"ward {ward} has the shifts {taken}"] * (len(taken) > SHIFTS_MAX)
 
     def book_seat(self, cursor: Cursor) -> list[str]:
         """Takes or frees a show's only seat. The show's row does not change, so only its lock prevents overbooking."""

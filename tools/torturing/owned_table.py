@@ -56,6 +56,7 @@ class SqlTableChecker:
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_constants ON {NAME} (wait, tags)")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS only_recorded ON {NAME} (code) WHERE level = 0")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_level ON {NAME} (level)")
+            _rows(writer, f"CREATE INDEX IF NOT EXISTS by_both ON {NAME} (level DESC, code) WITH (buckets = 3)")
         self._compare_with_model(reader)
         for _ in range(CHANGES):
             self._rng.choice((self._insert, self._upsert, self._upsert, self._update, self._delete))(writer)
@@ -65,6 +66,11 @@ class SqlTableChecker:
         by_code = f"code IN {tuple(range(CODES))}"
         expected = {"true": [*rows], by_code: [*rows], f"level = {level}": [row for row in rows if row[2] == level]}
         expected[" AND ".join(f"{name} = {stored}" for name, _, _, stored in CONSTANTS)] = [*rows]
+        code, count = self._rng.randrange(CODES), self._rng.randint(1, 4)
+        expected[f"code >= {code} ORDER BY code LIMIT {count}"] = sorted(row for row in rows if row[0] >= code)[:count]
+        expected[f"id > 0 ORDER BY id DESC LIMIT {count}"] = sorted(rows, key=lambda row: -row[1])[:count]
+        by_both = sorted((row for row in rows if row[2] <= level), key=lambda row: (row[2], -row[0]))
+        expected[f"level <= {level} ORDER BY level, code DESC LIMIT {count}"] = by_both[:count]
         for condition, some in expected.items():
             statement = f"SELECT {COLUMNS} FROM {NAME} WHERE {condition}"
             _expect_rows(statement, _rows(client, statement), some)
@@ -116,4 +122,7 @@ class SqlTableChecker:
         """A condition on one of the three indexes, and the rows that meet it."""
         place, column = self._rng.choice([*enumerate(COLUMNS.split(", "))])
         value = self._rng.choice([0, *(row[place] for row in self._rows.values())])
+        if self._rng.random() < 0.3:
+            near = [row for row in self._rows.values() if value <= row[place] <= value + 1]
+            return f"{column} BETWEEN {value} AND {value + 1}", near
         return f"{column} = {value}", [row for row in self._rows.values() if row[place] == value]

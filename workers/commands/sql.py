@@ -13,5 +13,7 @@ ROWS = (
     own("nd.sql.sadd", 757, -3, "write", "1.0.0", "Internal: SADD that also works above maxmemory.", function="sadd"),
     own("nd.sql.restore", 758, -4, "write", "1.0.0", "Internal: RESTORE that also works above maxmemory.",
         function="restore"),
+    own("nd.sql.zadd", 759, -4, "write", "1.0.0", "Internal: ZADD that also works above maxmemory.", function="zadd",
+        level=13),
 )
 # fmt: on

@@ -15,11 +15,13 @@ from typing import TypeVar
 from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.read.owned_reads import CachingRowReader
+from workers.engines.sql.schema.owned_keys import buckets_prefix
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, TableRedefined
 from workers.engines.sql.txn.marks import UNKNOWN, ConnectionPool
 from workers.engines.sql.txn.transaction import TOO_LARGE, StatementStep, Transaction
 from workers.engines.sql.txn.undo_log import Aborted, UndoLog
+from workers.engines.sql.values.ordered_keys import OrderedIndex, row_key_of_member
 
 Work = Callable[[CachingRowReader, list[str]], Awaitable[None]]  # fills the reader's step; it must be safe to repeat
 T = TypeVar("T")
@@ -81,9 +83,41 @@ class BatchRunner:
             if cursor == b"0":
                 return
 
+    async def scan_members(self, bucket: bytes) -> AsyncIterator[list[bytes]]:
+        """Yields batches of the members in one bucket of an ordered index."""
+        keys, start = self.transaction.keys, b"-"
+        while True:
+            self._check_cancelled()
+            command = b"ZRANGEBYLEX", bucket, start, b"+", b"LIMIT", b"0", b"%d" % KEYS_MAX
+            (found,) = await retry_transient(partial(keys.call, [command]))
+            keys.release()
+            if found:
+                yield found
+            if len(found or ()) < KEYS_MAX:
+                return
+            start = b"(" + found[-1]
+
+    async def scan_rows(self, table: Table) -> AsyncIterator[list[bytes]]:
+        """Yields batches of the rows' keys. An ordered primary key that names the rows lists them without a walk over
+        other keys. In any other index, a row could move behind the scan."""
+        primary = next((one for one in table.indexes if one.is_ordered and not one.number), None)
+        if primary is None:
+            async for keys in self.scan_keys(table.prefix):
+                yield keys
+            return
+        for bucket in OrderedIndex(table, primary).buckets:
+            async for members in self.scan_members(bucket):
+                yield [row_key_of_member(table, member).encode() for member in members]
+
+    async def run_over_rows(self, table: Table, work: Work) -> None:
+        await self._run_over(table, self.scan_rows(table), work)
+
     async def run_over_prefix(self, table: Table, prefix: str, work: Work) -> None:
+        await self._run_over(table, self.scan_keys(prefix), work)
+
+    async def _run_over(self, table: Table, batches: AsyncIterator[list[bytes]], work: Work) -> None:
         waiting = list[str]()
-        async for found in self.scan_keys(prefix):
+        async for found in batches:
             waiting += [key.decode(errors="replace") for key in found]
             while len(waiting) >= KEYS_MAX:
                 await self.run(table, waiting[:KEYS_MAX], work)
@@ -117,9 +151,21 @@ class BatchRunner:
     async def delete_prefix(self, table: Table, prefix: str) -> None:
         await self.run_over_prefix(table, prefix, _delete_batch)
 
+    async def delete_index_entries(self, table: Table) -> None:
+        """An undo log cannot keep a whole bucket, so in a block the buckets first lose their members."""
+        if self.log.block:
+            for bucket in [key async for keys in self.scan_keys(buckets_prefix(table)) for key in keys]:
+                async for members in self.scan_members(bucket):
+                    await self.run(table, [bucket.decode()], partial(_remove_members, members))
+        await self.delete_prefix(table, table.index_entries_prefix)
+
     async def delete_keys(self, table: Table, keys: list[str]) -> None:
         await self.run(table, keys, _delete_batch)
 
 
 async def _delete_batch(reader: CachingRowReader, keys: list[str]) -> None:
     reader.step.commands += [(b"DEL", key.encode()) for key in keys]
+
+
+async def _remove_members(members: list[bytes], reader: CachingRowReader, buckets: list[str]) -> None:
+    reader.step.commands += [(b"ZREM", bucket.encode(), *members) for bucket in buckets]

@@ -7,6 +7,7 @@ was read until after its entry was. A row and its entries change together, so a 
 from __future__ import annotations
 
 from functools import partial
+from itertools import compress
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
 from workers.engines.sql.read.owned_reads import CachingRowReader, split_pipelines
 from workers.engines.sql.schema.owned_keys import index_prefix, key_builder
 from workers.engines.sql.schema.table import Command, Index, Table
+from workers.engines.sql.values.ordered_keys import Entry, OrderedIndex, entry_commands, row_key_of_member
 
 PROBLEMS_MAX = 1_000  # the most problems that are reported
 MISSING, STRAY, DUPLICATE = (
@@ -40,18 +42,26 @@ class IndexChecker:
 
     def __init__(self, batches: BatchRunner, table: Table, repairs: bool) -> None:
         self._batches, self._table, self._repairs = batches, table, repairs
-        self._indexes = [index for index in table.indexes if index.number and index.is_ready]
+        self._indexes = [index for index in table.indexes if index.has_value_sets and index.is_ready]
+        self._ordered = {index.name: OrderedIndex(table, index) for index in table.indexes if index.is_ordered}
         self._problems = set[Problem]()
 
     async def run(self) -> pa.Table:
         """The problems, without those that were repaired."""
         batches, table = self._batches, self._table
-        if self._indexes:
+        if self._indexes or self._ordered:
             await batches.run_over_prefix(table, table.prefix, self._find_missing_entries)
         for index in self._indexes:
             await batches.run_over_prefix(
                 table, index_prefix(table.name, index.number), partial(self._find_stray_entries, index)
             )
+        for name, ordered in self._ordered.items():
+            for bucket in ordered.buckets:
+                async for members in batches.scan_members(bucket):
+                    by_row = dict[str, list[Entry]]()
+                    for member in members:
+                        by_row.setdefault(row_key_of_member(table, member), []).append((bucket, member))
+                    await batches.run(table, [*by_row], partial(self._find_stray_members, name, by_row))
         return pa.Table.from_pylist([problem._asdict() for problem in sorted(self._problems)], RESULT)
 
     async def _run_commands(self, commands: list[Command]) -> list[int]:
@@ -83,6 +93,26 @@ class IndexChecker:
         replies = await self._run_commands([(b"SISMEMBER", *pair) for pair in wanted.values()])
         missing = [problem for problem, is_member in zip(wanted, replies, strict=True) if not is_member]
         await self._record_or_repair(reader, {problem: (b"SADD", *wanted[problem]) for problem in missing})
+        for name, ordered in self._ordered.items():
+            entries = {key: ordered.entry(key, row) for key in keys if (row := reader.row(key))}
+            scores = await self._run_commands([(b"ZSCORE", *entry) for entry in entries.values()])
+            absent = [key for key, score in zip(entries, scores, strict=True) if not score]
+            await self._record_or_repair(
+                reader, {Problem(name, key, MISSING): entry_commands([entries[key]])[0] for key in absent}
+            )
+
+    async def _find_stray_members(
+        self, name: str, by_row: dict[str, list[Entry]], reader: CachingRowReader, keys: list[str]
+    ) -> None:
+        """Checks recently read entries of an ordered index against their rows."""
+        right = {self._ordered[name].entry(key, row) for key, row in (await reader.existing_rows(keys)).items()}
+        stray = [(key, entry) for key in keys for entry in by_row[key] if entry not in right]
+        scores = await self._run_commands([(b"ZSCORE", *entry) for _, entry in stray])
+        found: dict[Problem, Command | None] = {
+            Problem(name, key, f"{STRAY}: {bucket.decode()} {member.hex()}"): (b"ZREM", bucket, member)
+            for key, (bucket, member) in compress(stray, scores)
+        }
+        await self._record_or_repair(reader, found)
 
     async def _find_stray_entries(self, index: Index, reader: CachingRowReader, entries: list[str]) -> None:
         """Finds index members without a matching row. Large entries are scanned in separate batches."""

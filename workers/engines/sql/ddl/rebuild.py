@@ -109,9 +109,12 @@ async def _load_rows(reader: CachingRowReader, keys: list[str]) -> dict[str, Tex
 
 async def _copy_rows(old_prefix: str, reader: CachingRowReader, keys: list[str]) -> None:
     table, step = table_being_written(reader), reader.step
-    projections = [key_builder(table, index) for index in table.indexes if index.number]
-    for old_key, row in (await _load_rows(reader, keys)).items():
-        key = table.prefix + old_key.removeprefix(old_prefix)
+    projections = [key_builder(table, index) for index in table.indexes if index.has_value_sets]
+    rows = {table.prefix + key.removeprefix(old_prefix): row for key, row in (await _load_rows(reader, keys)).items()}
+    step.commands += constraints.ordered_entry_commands(
+        table, [RowChange("", None, row) for row in rows.values()], [*rows]
+    )
+    for key, row in rows.items():
         step.commands += constraints.row_write_commands(table, key, None, row)
         for entry in filter(None, (one.key(row) for one in projections)):
             step.entries.setdefault(entry, {})[key] = True

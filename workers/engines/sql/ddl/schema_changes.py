@@ -19,7 +19,7 @@ from typing import Protocol
 from msgspec import structs
 
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
-from workers.engines.sql.ddl.definitions import SchemaDraft
+from workers.engines.sql.ddl.definitions import NOT_ORDERED, SchemaDraft
 from workers.engines.sql.ddl.leases import LeaseDrain
 from workers.engines.sql.ddl.rebuild import TableRebuilder
 from workers.engines.sql.errors import SqlError
@@ -36,11 +36,18 @@ from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.claims import only_adds
-from workers.engines.sql.schema.owned_keys import index_prefix, key_builder, sequence_keys, sequences_prefix
+from workers.engines.sql.schema.owned_keys import (
+    bucket_keys,
+    index_prefix,
+    key_builder,
+    sequence_keys,
+    sequences_prefix,
+)
 from workers.engines.sql.schema.sequences import find_sequence
-from workers.engines.sql.schema.table import ENUM, PRESENCE, Column, ForeignKey, Index, Table
+from workers.engines.sql.schema.table import BUCKETS, BUCKETS_MAX, ENUM, PRESENCE, Column, ForeignKey, Index, Table
 from workers.engines.sql.txn.fences import TableRedefined, bump_schema_fences
 from workers.engines.sql.values import assignment, storing
+from workers.engines.sql.values.ordered_keys import OrderedIndex, entry_commands
 from workers.engines.sql.wire import Changes, Dialect, Redefine
 from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange
@@ -75,7 +82,10 @@ class SchemaChanger:
         dialect: Dialect,
         settle: Settle,
         drain: LeaseDrain,
+        orders_indexes: bool,
     ) -> None:
+        """orders_indexes: all nodes maintain ordered entries."""
+        self._orders_indexes = orders_indexes
         self._catalog, self._user, self._batches = catalog, user, batches
         self._select, self._dialect, self._settle, self._drain = select, dialect, settle, drain
 
@@ -84,7 +94,7 @@ class SchemaChanger:
         return bool(self._batches.log.block)
 
     async def _load_draft(self) -> SchemaDraft:
-        return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)))
+        return SchemaDraft(await retry_transient(partial(self._catalog.latest_definitions, None)), self._orders_indexes)
 
     async def _publish_definitions(self, tables: Sequence[Table]) -> list[Table]:
         """Stores the next versions of these tables at a moment when no transaction writes them, and returns them."""
@@ -213,7 +223,7 @@ class SchemaChanger:
     async def _finish_drop(self, table: Table) -> None:
         with suppress(TableRedefined):  # another statement has published a newer version, and takes over
             await self._batches.delete_prefix(table, table.prefix)
-            await self._batches.delete_prefix(table, table.index_entries_prefix)
+            await self._batches.delete_index_entries(table)
             await retry_transient(partial(self._catalog.redefine, Redefine(self._user, [], [table])))
 
     # ---- changes ----
@@ -287,7 +297,7 @@ class SchemaChanger:
                 await self._validate_existing_rows(structs.replace(table, checks=[]), table)
         for key in keys:
             child = current.require_owned_table(key.child)
-            await self._batches.run_over_prefix(child, child.prefix, partial(_check_foreign_key, key))
+            await self._batches.run_over_rows(child, partial(_check_foreign_key, key))
 
     async def _apply_definition_changes(self, changes: list[tuple[Table, Table]]) -> None:
         if not changes:
@@ -303,7 +313,7 @@ class SchemaChanger:
             for (before, _), table in zip(changes, published, strict=True):
                 await self._validate_existing_rows(before, table)
                 for index in _new_indexes(before, table):
-                    await self._batches.run_over_prefix(table, table.prefix, partial(_build_index, index))
+                    await self._batches.run_over_rows(table, partial(_build_index, index))
         except SqlError:
             if not self._in_transaction_block:
                 with suppress(SqlError):
@@ -315,6 +325,28 @@ class SchemaChanger:
                 await self._store_definitions([structs.replace(table, indexes=indexes)], fences=False)
             else:
                 await self._delete_obsolete_keys(before, table)
+
+    async def order_indexes(self, name: str) -> str:
+        """Gives the indexes of earlier releases their ordered entries. They serve equality meanwhile, also after an
+        interruption. Returns a notice for the client, or nothing."""
+        if not self._orders_indexes:
+            return NOT_ORDERED
+        before = (await self._load_draft()).require_owned_table(name)
+        await self._catalog.redefine(Redefine(self._user, [before], is_trial=True))
+        await self._settle([before.name], False)
+        indexes = [
+            structs.replace(one, buckets=BUCKETS, is_upgrading=True) if one.is_ready and not one.buckets else one
+            for one in before.indexes
+        ]
+        (table,) = await self._publish_definitions([structs.replace(before, indexes=indexes)])
+        await self._batches.run_over_rows(
+            table, partial(_add_ordered_entries, [one for one in indexes if one.is_upgrading])
+        )
+        indexes = [structs.replace(one, is_upgrading=False) for one in indexes]
+        await self._delete_obsolete_keys(
+            before, *await self._publish_definitions([structs.replace(table, indexes=indexes)])
+        )
+        return ""
 
     async def _revert_definitions(self, tables: list[Table], failed: list[Table]) -> None:
         self._batches = self._batches.nested_runner(ignores_cancel=True)
@@ -336,12 +368,17 @@ class SchemaChanger:
         if self._in_transaction_block:
             return
         numbers = {*(index.number for index in before.indexes), *range(before.last_index + 1, table.last_index + 1)}
-        numbers -= {0, *(index.number for index in table.indexes)}
+        numbers -= {index.number for index in table.indexes}
+        without_sets = {index.number for index in before.indexes if not index.has_value_sets}
+        upgraded = {one.number for one in before.indexes} & {
+            one.number for one in table.indexes if not one.has_value_sets
+        }
+        buckets = [key for number in numbers for key in bucket_keys(table, number, BUCKETS_MAX)]
         sequences = sequence_keys(before) - sequence_keys(table)
         with suppress(TableRedefined):  # nothing reads what is left, and DROP TABLE deletes it
-            for number in numbers:
+            for number in (numbers | upgraded) - without_sets - {0}:
                 await self._batches.delete_prefix(table, index_prefix(table.name, number))
-            await self._batches.delete_keys(table, [*sequences])
+            await self._batches.delete_keys(table, [*sequences, *buckets])
 
     # ---- existing rows ----
 
@@ -402,7 +439,7 @@ class SchemaChanger:
         if filling:
             retired = [*before.retired, *filling.keys() - {PRESENCE}]
             (before,) = await self._publish_definitions([structs.replace(before, filling=filling, retired=retired)])
-            await self._batches.run_over_prefix(before, before.prefix, _backfill_rows)
+            await self._batches.run_over_rows(before, _backfill_rows)
             before = structs.replace(before, filling={})
         return before, structs.replace(after, version=before.version, filling={})
 
@@ -468,8 +505,20 @@ async def _check_foreign_key(key: ForeignKey, reader: CachingRowReader, keys: li
     )
 
 
+async def _add_ordered_entries(indexes: list[Index], reader: CachingRowReader, keys: list[str]) -> None:
+    rows = await reader.existing_rows(keys)
+    for key in rows:
+        reader.lock(key)
+    for index in (OrderedIndex(table_being_written(reader), one) for one in indexes):
+        reader.step.commands += entry_commands(index.entry(key, row) for key, row in rows.items())
+
+
 async def _build_index(index: Index, reader: CachingRowReader, keys: list[str]) -> None:
     """Gives rows their entries in a new index."""
+    if index.buckets:
+        await _add_ordered_entries([index], reader, keys)
+    if not index.has_value_sets:
+        return
     table, step = table_being_written(reader), reader.step
     entry_of = key_builder(table, index)
     rows = {key: row for key, row in (await reader.existing_rows(keys)).items() if entry_of.key(row)}

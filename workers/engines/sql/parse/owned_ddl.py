@@ -19,6 +19,8 @@ from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_vo
 from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB, owned_column_type
 from workers.engines.sql.schema.table import (
     ALWAYS,
+    BUCKETS,
+    BUCKETS_MAX,
     BY_DEFAULT,
     CASCADE,
     ENUM,
@@ -33,6 +35,7 @@ from workers.engines.sql.schema.table import (
     SET_NULL,
     UNIQUE,
     Column,
+    Direction,
     RecordedIndex,
     SequenceOptions,
 )
@@ -78,6 +81,8 @@ class Constraint:
     options: dict[str, Any] = field(default_factory=dict)  # fields of ForeignKey
     unless_there: bool = False
     recorded: RecordedIndex | None = None  # what to keep of a non-unique index that has no usable `columns`
+    directions: list[Direction] = field(default_factory=list)
+    buckets: int = BUCKETS
 
 
 @dataclass(frozen=True, slots=True)
@@ -520,9 +525,12 @@ def _parse_key_options(fields: Tree) -> dict[str, Any]:
 
 
 def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
-    """Parses CREATE INDEX. Sort orders make no difference here."""
     found = Constraint(INDEX, fields.get("idxname", ""), [], "unique" in fields, unless_there="if_not_exists" in fields)
-    _check_storage_options(fields)
+    parts = [one["IndexElem"] for one in fields["indexParams"]]
+    directions = [sort_direction(one["ordering"], one["nulls_ordering"]) for one in parts]
+    found = replace(
+        found, buckets=_parse_buckets(fields), directions=directions * any(one.clause for one in directions)
+    )
     if not found.is_unique:
         found = replace(found, recorded=_parse_recorded_index(source, fields))
     try:
@@ -531,6 +539,25 @@ def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
         if found.is_unique:
             raise
         return found
+
+
+def sort_direction(ordering: str, nulls: str, null_is_largest: bool = True) -> Direction:
+    descends = ordering == "SORTBY_DESC"
+    return Direction(descends, descends and null_is_largest if nulls.endswith("DEFAULT") else nulls.endswith("FIRST"))
+
+
+def _parse_buckets(fields: Tree) -> int:
+    """Reads the storage options of an index. `fillfactor` cannot change a result."""
+    count = str(BUCKETS)
+    for option in postgres.find_nodes(fields.get("options"), "DefElem"):
+        if option["defname"] == "buckets":
+            value = option.get("arg", {})
+            count = "".join(_name_parts(value)) or str(value.get("Integer", {}).get("ival"))
+        elif option["defname"] != "fillfactor":
+            raise SqlError("22023", f'unrecognized parameter "{option["defname"]}"')
+    if count not in map(str, range(1, BUCKETS_MAX + 1)):
+        raise SqlError("22023", f"buckets must be a number from 1 to {BUCKETS_MAX}")
+    return int(count)
 
 
 def _plain_index_columns(fields: Tree) -> list[str]:

@@ -31,6 +31,7 @@ from workers.engines.sql.schema.column_types import CHAR, INTERVAL, TIME_OF_DAY,
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences
 from workers.engines.sql.schema.table import (
     ALWAYS,
+    BUCKETS,
     BY_DEFAULT,
     CASCADE,
     ENUM,
@@ -250,13 +251,13 @@ class _Relation:
         yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS["btree"])
         row = self._pg_index_row(oid, places, len(places))
         row |= {"indisunique": index.is_unique, "indisprimary": index.purpose == PRIMARY, "indisvalid": index.is_ready}
-        yield "pg_index", row
+        yield "pg_index", row | {"indoption": [one.descends + 2 * one.nulls_first for one in index.column_directions]}
         create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quote_if_needed(index.name)}"
         create += f" ON public.{_quote_if_needed(self._name)}"
-        yield (
-            "definitions",
-            {"defined": oid, "texts": [f"{create} USING btree {_column_list(index.columns)}", *index.columns]},
-        )
+        parts = zip(index.columns, index.column_directions, strict=True)
+        create += f" USING btree ({', '.join(_quote_if_needed(name) + one.clause for name, one in parts)})"
+        create += f" WITH (buckets='{index.buckets}')" * (index.buckets not in (0, BUCKETS))
+        yield "definitions", {"defined": oid, "texts": [create, *index.columns]}
         if index.purpose in (PRIMARY, UNIQUE):
             text = f"{index.purpose.upper()} {_column_list(index.columns)}"
             yield from self._constraint_rows(index.name, index.purpose[0], index.columns, text, conindid=oid)

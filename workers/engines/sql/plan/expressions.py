@@ -23,6 +23,7 @@ from msgspec import structs
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED
 from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
+from workers.engines.sql.plan.like import LikePattern, parse_like_pattern
 from workers.engines.sql.rewrite import signatures
 from workers.engines.sql.rewrite.signatures import FAMILY_TYPES, resolve
 from workers.engines.sql.rewrite.sql_type import UNTYPED, SqlType
@@ -167,7 +168,7 @@ class Compiler:
         is_own = qualifiers in ([owner or self.alias], ["public", owner or self.alias])
         return self.places.get(name) if is_own or not (qualifiers or self._is_upsert) else None
 
-    def _stored_text(self, node: Tree) -> tuple[Column, Compute]:
+    def stored_text(self, node: Tree) -> tuple[Column, Compute]:
         if (place := self.column_position(node)) is not None:
             return self.column_at(place), lambda frame: frame.key if place == KEY_PLACE else frame.row[place]
         if self._is_upsert and (other := self.column_position(node, EXCLUDED)) is not None:
@@ -202,7 +203,7 @@ class Compiler:
             case {"ParamRef": {"number": number}}:
                 return TypedExpression(UNKNOWN, partial(_parameter_value, number))
             case {"ColumnRef": _}:
-                column, text = self._stored_text(node)
+                column, text = self.stored_text(node)
                 kind = f"enum {column.enum}" if column.labels else scalars.base_type_name(column)
                 return TypedExpression(kind, _null_propagating_unary(scalars.parser_for_column(column), text), column)
             case {"TypeCast": {"arg": inner, "typeName": name}}:
@@ -213,6 +214,10 @@ class Compiler:
                 return TypedExpression(BOOLEAN, _null_propagating_unary(operator.not_, self.compile_condition(inner)))
             case {"BoolExpr": {"boolop": sign, "args": terms}}:
                 return _compile_and_or(sign == "OR_EXPR", [*map(self.compile_condition, terms)])
+            case {"NullTest": {"arg": {"ColumnRef": _} as inner, "nulltesttype": test}} if self.table.is_owned:
+                return _compile_is_test(test, self.stored_text(inner)[1])
+            case {"A_Expr": {"lexpr": {"RowExpr": _}}}:
+                return self._compile_row_comparison(*row_comparison(node))
             case {"NullTest": {"arg": inner, "nulltesttype": test}}:
                 return _compile_is_test(test, self.compile(inner).compute)
             case {"BooleanTest": {"arg": inner, "booltesttype": test}}:
@@ -323,6 +328,24 @@ class Compiler:
             raise UnsupportedByPlan
         return _null_propagating_binary(COMPARISONS[sign], first, second)
 
+    def _compile_row_comparison(self, sign: str, pairs: list[tuple[Tree, Tree]]) -> TypedExpression:
+        """The first pair that is unequal or has a NULL decides."""
+        if not self.dialect.postgres:
+            raise UnsupportedByPlan
+        tests = [
+            [self._compile_comparison(one, self.compile(left), right) for one in ("=", sign)] for left, right in pairs
+        ]
+
+        def compute(frame: EvaluationInputs) -> Any:
+            found = [(equals(frame), holds(frame)) for equals, holds in tests]
+            return next((holds for equals, holds in found if not equals), found[-1][1])
+
+        return TypedExpression(BOOLEAN, compute)
+
+    def compile_pattern(self, node: Tree) -> Compute:
+        """The right side of LIKE, as a LikePattern."""
+        return _null_propagating_unary(partial(parse_like_pattern, self.dialect.postgres), self.compile_as(node, TEXT))
+
     def _compile_operator(self, form: str, sign: str, left: TypedExpression, right: Tree) -> TypedExpression:
         match form, right:
             case "AEXPR_IN", {"List": {"items": items}}:
@@ -330,6 +353,10 @@ class Compiler:
             case "AEXPR_BETWEEN", {"List": {"items": [low, high]}}:
                 return _compile_and_or(
                     False, [self._compile_comparison(">=", left, low), self._compile_comparison("<=", left, high)]
+                )
+            case "AEXPR_LIKE", _ if sign == "~~" and left.kind == TEXT:
+                return TypedExpression(
+                    BOOLEAN, _null_propagating_binary(LikePattern.matches, self.compile_pattern(right), left.compute)
                 )
             case "AEXPR_OP", _ if sign in COMPARISONS:
                 return TypedExpression(BOOLEAN, self._compile_comparison(sign, left, right))
@@ -369,7 +396,7 @@ class Compiler:
                 if self._resolve_type(name) == wanted and (text := self.compile(inner)).kind == UNKNOWN:
                     return text.compute
             case {"ColumnRef": _}:
-                column, stored = self._stored_text(node)
+                column, stored = self.stored_text(node)
                 is_checked = self.table.is_owned or self.column_position(node) is None
                 if is_checked and (column.type, column.unit) == (target.type, target.unit):
                     return stored
@@ -381,6 +408,20 @@ class Compiler:
         if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
             return _null_propagating_unary(scalars.format_value, compute)
         raise UnsupportedByPlan
+
+
+def row_comparison(node: Tree) -> tuple[str, list[tuple[Tree, Tree]]]:
+    """The sign and the pairs of `(a, b) < (x, y)` and its kin. Raises UnsupportedByPlan."""
+    match node["A_Expr"]:
+        case {
+            "kind": "AEXPR_OP",
+            "name": name,
+            "lexpr": {"RowExpr": {"args": left}},
+            "rexpr": {"RowExpr": {"args": right}},
+        }:
+            if (sign := ".".join(name_parts(name))) in ("<", "<=", ">", ">=") and len(left) == len(right):
+                return sign, [*zip(left, right, strict=True)]
+    raise UnsupportedByPlan
 
 
 def _fit_to_sizes(value: str | Decimal, sizes: list[int]) -> str | Decimal:

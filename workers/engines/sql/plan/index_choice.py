@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import walk_nodes
 from workers.engines.sql.parse.scanner import cached_by_text
 from workers.engines.sql.parse.syntax_tree import (
@@ -27,6 +28,7 @@ from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE
 from workers.engines.sql.schema.column_types import CHAR, INET
 from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.table import INTEGERS, Column, Table
+from workers.engines.sql.values.ordered_keys import KeyRange, OrderedIndex, value_encoder
 from workers.engines.sql.values.scalars import UnsupportedByPlan, base_type_name, format_value, parser_for_column
 from workers.engines.sql.values.types import type_named
 
@@ -57,6 +59,20 @@ class IndexChoice:
         if self.entry_of is None:
             return [*dict.fromkeys(filter(self.table.may_contain_key, texts[0]))]
         return [*dict.fromkeys(filter(None, map(self.entry_of.key_of_values, itertools.product(*texts))))]
+
+    def entries(self, values: Sequence[Sequence[Any]], most: int) -> Sequence[str | KeyRange]:
+        """As `keys`, but an index that has only ordered entries gives ranges."""
+        keys = self.keys(values, most)
+        if self.index is None or self.names_rows or self.index.has_value_sets:
+            return keys
+        encoders = (value_encoder(self.table.columns[place]) for place in self.places)
+        try:
+            encoded = [
+                [encode(format_value(one)) for one in some] for encode, some in zip(encoders, values, strict=True)
+            ]
+        except SqlError:
+            raise UnsupportedByPlan from None
+        return [*map(OrderedIndex(self.table, self.index).range_of, itertools.product(*encoded))]
 
 
 class TableUse(NamedTuple):
@@ -97,16 +113,18 @@ def tables_allowing_pushdown(source: Node) -> Iterator[Node]:
         yield from tables_allowing_pushdown(source["right"])
 
 
-def keys_for_query(table: Table, uses: list[TableUse]) -> list[str] | None:
-    """The keys of entries and of rows for a query that duckdb runs; None if the table must be scanned."""
-    found = set[str]()
+def keys_for_query(table: Table, uses: list[TableUse]) -> tuple[list[str] | None, list[KeyRange]]:
+    """The keys of entries and of rows for a query on a snapshot, and ranges; None if the table must be scanned."""
+    found = set[str | KeyRange]()
     try:
         for use in uses:
             choice = IndexChoice(table, fixed := _fixed_values(table, use))
-            found.update(choice.keys([fixed[place] for place in choice.places], KEYS_MAX))
+            found.update(choice.entries([fixed[place] for place in choice.places], KEYS_MAX))
     except UnsupportedByPlan:
-        return None
-    return sorted(found) if uses and len(found) <= KEYS_MAX else None
+        return None, []
+    if not uses or len(found) > KEYS_MAX:
+        return None, []
+    return sorted(one for one in found if isinstance(one, str)), [one for one in found if isinstance(one, KeyRange)]
 
 
 def _fixed_values(table: Table, use: TableUse) -> dict[int, list[Any]]:

@@ -7,7 +7,7 @@ with the definition of the table that it was compiled for.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property, reduce
@@ -91,6 +91,11 @@ class BoundPlan:
     @cached_property
     def _slot_by_constant(self) -> dict[int, int]:
         return {id(leaf["A_Const"]): slot for slot, leaf in enumerate(self._leaves) if "A_Const" in leaf}
+
+    def compiled_query(self, tables: Collection[Table], name: Hashable, build: Callable[[Compiler], T]) -> T:
+        """Like `compiled_clause`, for a part that depends on several tables."""
+        versions = [(one.number, one.version) for one in tables]
+        return self.compiled_clause(min(tables, key=lambda one: one.number), (name, *versions), build)
 
     def compiled_clause(
         self, table: Table, name: Hashable, build: Callable[[Compiler], T], alias: str = "", is_upsert: bool = False

@@ -7,6 +7,8 @@ and leaves out those that no longer meet its conditions.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
 
 import pyarrow as pa
 
@@ -26,14 +28,20 @@ from workers.engines.sql.locks.session_locks import SessionLocks, Wanted, key_lo
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import locking_clauses
+from workers.engines.sql.plan.by_index import Row
+from workers.engines.sql.read.selections import mark_unchanged_rows
 from workers.engines.sql.run.execute import LockedView
+from workers.engines.sql.schema.table import Table
 from workers.engines.sql.txn.marks import Marks
-from workers.engines.sql.txn.transaction import READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
+from workers.engines.sql.txn.transaction import NEVER_HOLDS, READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
+from workers.engines.sql.values.storing import Texts
 
 Views = dict[str, LockedView]
 Keys = tuple[str | None, ...]  # the keys of one result row, for each source
 
 SPARE_ROWS = 64  # extra rows that SKIP LOCKED reads beyond its LIMIT at first
+PLANNED_SPARE_ROWS = 4  # the same in a plan, which reads again at little cost
+T = TypeVar("T")
 
 
 class RowLocker:
@@ -99,6 +107,32 @@ class RowLocker:
         self._transaction.add_step(StatementStep(taken=own, locked=own, maybe_unchanged={*keys}))
         return True
 
+    async def claim_rows(
+        self, table: Table, strength: Strength, wanted: int, first_rows: Callable[[int], Awaitable[list[Row]]]
+    ) -> dict[str, Texts]:
+        """SKIP LOCKED for a plan. A row that changed before it was locked counts only if it is found again."""
+
+        async def lock(rows: list[Row]) -> bool:
+            return await self._locks.acquire({key_lock_name(key): strength for key, _ in rows}, self._number, False)
+
+        await self._permitted(table.name.lower(), ["UPDATE"])
+        await self._locks.acquire({table_lock_name(table.name): Strength.SHARE}, self._number)
+        claimed, held, spare = dict[str, Texts](), Marks(), PLANNED_SPARE_ROWS
+        pending = self._transaction.uncommitted_rows(table)
+        while missing := wanted - len(claimed):
+            rows = await first_rows(wanted + spare)
+            taken = dict(await _lock_free_rows(lock, [row for row in rows if row[0] not in claimed], missing))
+            stored = {key: row for key, row in taken.items() if key not in pending}
+            marks = await mark_unchanged_rows(self._transaction.keys, table, stored, {})
+            held |= {name: mark for name, mark in marks.items() if mark != NEVER_HOLDS}
+            claimed |= {key: row for key, row in taken.items() if key in pending or key.encode() in held}
+            if len(taken) < missing and NEVER_HOLDS not in marks.values():
+                if len(rows) < wanted + spare:
+                    break
+                spare *= 4
+        self._transaction.add_step(StatementStep(taken=held, locked=held, maybe_unchanged={*claimed}))
+        return claimed
+
     async def _lock_tables(self, text: str, tables: frozenset[str]) -> None:
         """Locks whole tables. The statement keeps its locking clauses, so the commit checks all its reads."""
         policies = {clause["waitPolicy"] for clause, _ in locking_clauses(postgres.parse(text))}
@@ -120,7 +154,8 @@ class RowLocker:
             rows = await self._select_keys(selection, {}, wanted + spare)
             if min(len(rows), wanted) > ROWS_MAX:
                 raise SqlError(*READS_TOO_MUCH)
-            taken = await (self._lock_free_rows(selection, rows, wanted) if spare else self._lock_rows(selection, rows))
+            lock = partial(self._lock_rows, selection)
+            taken = await (_lock_free_rows(lock, rows, wanted) if spare else lock(rows))
             is_new = not locked.issuperset(taken)
             locked.update(taken)
             keys = {key for row in taken for key in row if key is not None}
@@ -177,16 +212,25 @@ class RowLocker:
                 return []
         return rows
 
-    async def _lock_free_rows(self, selection: LockingSelect, rows: list[Keys], wanted: int) -> list[Keys]:
-        """Locks and returns the first free rows. The batches grow while they succeed."""
-        taken, at, size = list[Keys](), 0, wanted
-        while some := rows[at : at + min(size, wanted - len(taken))]:
-            if await self._lock_rows(selection, some):
-                taken += some
-                at, size = at + len(some), 2 * len(some)
-            else:
-                at, size = at + (len(some) == 1), 1
-        return taken
+
+async def _lock_free_rows(lock: Callable[[list[T]], Awaitable[object]], rows: list[T], wanted: int) -> list[T]:
+    """Locks and returns the first free rows. The batches grow while they succeed."""
+    taken, at, size = list[T](), 0, wanted
+    while some := rows[at : at + min(size, wanted - len(taken))]:
+        if await lock(some):
+            taken += some
+            at, size = at + len(some), 2 * len(some)
+        else:
+            at, size = at + (len(some) == 1), 1
+    return taken
+
+
+def skipping_strength(statement: postgres.Statement) -> Strength | None:
+    """The strength of a query's only locking clause, if that has SKIP LOCKED."""
+    match statement.fields.get("lockingClause"):
+        case [{"LockingClause": {"strength": strength, **others}}] if others == {"waitPolicy": SKIP}:
+            return STRENGTHS[strength]
+    return None
 
 
 def _row_busy_error(table: str) -> SqlError:

@@ -6,18 +6,29 @@ Invariant: every key is marked before it is read, and appears as the transaction
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import starmap
 from typing import Any
 
-from workers.engines.sql.plan.by_index import IndexSearch
+from workers.engines.sql.plan.searches import IndexSearch, RangeSearch
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
 from workers.engines.sql.txn.marks import KeyClient
-from workers.engines.sql.txn.transaction import FRAME_BYTES, ROWS_MAX, ForeignKeyChange, StatementStep, Transaction
+from workers.engines.sql.txn.ranges import SeenRange, read_command
+from workers.engines.sql.txn.transaction import (
+    FRAME_BYTES,
+    ROWS_MAX,
+    ForeignKeyChange,
+    StaleRead,
+    StatementStep,
+    Transaction,
+)
+from workers.engines.sql.values.ordered_keys import KeyRange, row_key_of_member
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 
 NOTHING = StatementStep()
 PLANNED_ROWS_MAX = 200  # the most rows that an index names for a plan, besides two for each value
+RANGE_ROWS_MAX = 2_000  # the most rows that a statement reads from ranges of one index
 PIPELINE_BYTES = 1 << 16  # the size of commands: they must fit into the socket, or large replies block them
 
 
@@ -108,6 +119,36 @@ class CachingRowReader:
             if len(rows) < len(keys):
                 await self.check_stale_reads()
         return rows
+
+    async def rows_in_ranges(self, search: RangeSearch, ranges: list[KeyRange]) -> dict[str, Texts]:
+        """The rows that were in the ranges at one instant, and still are. Raises UnsupportedByPlan if they are many."""
+        transaction, table, spans = self._transaction, search.table, [one.of_members for one in ranges]
+        if not ranges:
+            return {}
+        (pages,) = await transaction.keys.call([read_command(table, spans, RANGE_ROWS_MAX, with_rows=False)])
+        if pages is None:
+            raise UnsupportedByPlan
+        stored = [(span, members) for span, (members, _) in zip(spans, pages, strict=True)]
+        listed = [
+            (one, row_key_of_member(table, member))
+            for one, (span, members) in zip(ranges, stored, strict=True)
+            for member in (*members, *transaction.members.within(span))
+        ]
+        rows = await self.existing_rows([key for _, key in listed])
+        await self.watch_table_definition(ranges[0].buckets[0].decode())
+        found = {
+            key: rows[key]
+            for one, key in listed
+            if key in rows and one.low <= b"".join(search.layout.parts(rows[key])) < one.high
+        }
+        seen, pending = [*starmap(SeenRange.of, stored)], transaction.uncommitted_rows(table)
+        if transaction.is_isolated:
+            await transaction.add_reads({}, seen)
+        elif any(
+            key not in found and key not in pending for _, key in listed
+        ) and await transaction.keys.changed_ranges(seen):
+            raise StaleRead(table, [*found])  # a row may have got another key, or moved to another of the ranges
+        return found
 
     async def _all_index_members(self, entries: list[str]) -> list[str]:
         for some in split_pipelines(

@@ -1,28 +1,55 @@
-"""Answers queries by index or by `key` from the store, without duckdb or a snapshot. Does I/O: it reads keys.
+"""Finds the rows of a query by indexes or by `key` in the store, without a snapshot. Does I/O: it reads keys.
 
-Invariant: the rows are those of one instant. One key is read atomically, and several between two equal marks.
+Invariant: the rows are those of one instant. One key, or the ranges of one index, are read atomically. Otherwise all
+rows are read between two equal marks, between which all ranges are also found unchanged.
 """
 
 from __future__ import annotations
 
+from collections import ChainMap, Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
-from workers.engines.sql.plan.by_index import FEW_ROWS, IndexSearch, PlannedSelect, evaluate_rows, join_rows
+from workers.engines.sql.plan.by_index import FEW_ROWS, evaluate_rows
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, EvaluationInputs
+from workers.engines.sql.plan.finders import Lookup, RowFinder
+from workers.engines.sql.plan.searches import IndexSearch, RangeSearch, Search
 from workers.engines.sql.read import prefix_rows
-from workers.engines.sql.read.owned_reads import CachingRowReader, is_row_key
+from workers.engines.sql.read.owned_reads import (
+    RANGE_ROWS_MAX,
+    CachingRowReader,
+    decode_row_reply,
+    is_row_key,
+    split_pipelines,
+)
+from workers.engines.sql.read.pages import Page, build_page, covered_span
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
-from workers.engines.sql.txn.marks import KeyClient, Marks
-from workers.engines.sql.txn.transaction import StatementStep, Transaction
+from workers.engines.sql.txn.marks import KeyClient, Marks, watch_names_for_prefix
+from workers.engines.sql.txn.ranges import SeenRange, read_command
+from workers.engines.sql.txn.transaction import NEVER_HOLDS, StaleRead, StatementStep, Transaction
+from workers.engines.sql.values.ordered_keys import KeyRange, row_key_of_member
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 
+Rows = dict[str, Texts]
+
+ATTEMPTS = 3
+SPARE_ROWS = 8  # are read beyond LIMIT at first, if some rows may not count
+
+
+class RowsChanged(Exception):
+    """A write came between two reads of the query."""
+
+
+class NeedsSnapshot(UnsupportedByPlan):
+    """The indexes name too many rows, or those keep changing."""
+
 
 class CommittedReader(CachingRowReader):
-    """Reads rows for one query at READ COMMITTED. It sees the transaction's writes, and adds nothing to the commit's
-    checks."""
+    """Reads rows for one query. It sees the transaction's writes, and adds nothing to the commit's checks."""
 
     def __init__(
         self, transaction: Transaction, fences: SchemaFenceCache, table: Table, keys: KeyClient, marks: Marks
@@ -34,13 +61,13 @@ class CommittedReader(CachingRowReader):
         self._is_checked = False  # the last read has also checked all marks
 
     async def _read(self, keys: list[str], commands: list[Command], near: str = "") -> list[Any]:
-        reads_entries = self._table.is_owned and not is_row_key(keys[0])
+        reads_entries = self._table.is_owned and (self._transaction.is_isolated or not is_row_key(keys[0]))
         fences = [fence_key_in_same_vshard(self._table, keys[0]).encode()] if reads_entries else []
         names = [*fences, *map(str.encode, keys)] if self._needs_marks else fences
         self._is_checked = 0 < len(names) <= FEW_ROWS and not fences
         if self._is_checked:
             if (found := await self._keys.read_if_unchanged(self._marks, names, commands)) is None:
-                raise UnsupportedByPlan
+                raise RowsChanged
             self._marks |= found[0]
             return found[1]
         marks, replies = await self._keys.watch_keys_and_read(names, commands)
@@ -49,9 +76,9 @@ class CommittedReader(CachingRowReader):
             await self._fences.verify_definition_current(self._table, fence, marks[fence])
         return replies
 
-    async def verify_unchanged(self) -> None:
+    async def check_stale_reads(self) -> None:
         if not self._needs_marks or await self._keys.changed_keys(self._marks):
-            raise UnsupportedByPlan
+            raise RowsChanged
 
     async def rows(self, search: IndexSearch, entries: list[str], is_only_read: bool) -> dict[str, Texts]:
         """Reads the rows of index entries at one instant. A row that still has the unique value by which it was found
@@ -65,43 +92,180 @@ class CommittedReader(CachingRowReader):
             self._needs_marks = not is_only_read or len(commands) > 1
             stored = prefix_rows.rows_from_replies(self._table, entries, await self._read(entries, commands))
             found = {key: row for key in entries if (row := pending.get(key, stored[key]))}
-        if self._needs_marks and not self._is_checked:
-            await self.verify_unchanged()
+        if self._needs_marks and not self._is_checked and not self._transaction.is_isolated:
+            await self.check_stale_reads()
         return found
 
 
 class PlannedQueryRunner:
-    """Runs one planned query. Methods raise UnsupportedByPlan or SqlError, after which duckdb can still run it."""
+    """Reads the rows of one query. Methods raise UnsupportedByPlan or SqlError, after which it can use a snapshot."""
 
-    def __init__(self, transaction: Transaction, fences: SchemaFenceCache, keys: KeyClient) -> None:
-        self._transaction, self._fences, self._keys, self.marks = transaction, fences, keys, Marks()
+    def __init__(
+        self, transaction: Transaction, fences: SchemaFenceCache, keys: KeyClient, frame: EvaluationInputs
+    ) -> None:
+        self._transaction, self._fences, self._keys, self._frame = transaction, fences, keys, frame
+        self.marks, self._ranges = Marks(), list[SeenRange]()
+        self.reads = list[tuple[Table, Search | None, Rows]]()
 
     async def read(
-        self, selection: PlannedSelect, frame: EvaluationInputs, entries: list[str], locks: bool
-    ) -> dict[str, Texts]:
-        """The joined rows. With `locks`, all that it reads gets a mark."""
-        is_only_read = not (locks or selection.joins)
-        rows = await self._read_rows(selection.first_table, selection.search, entries, is_only_read)
-        for search, is_outer in selection.joins:
-            lists = evaluate_rows(search.index_entry_keys, frame, [*rows.items()], len(selection.search.table.columns))
-            if len(entries := [*dict.fromkeys(chain(*lists))]) > PLANNED_KEYS_MAX:
-                raise UnsupportedByPlan
-            found = search.filter_rows(frame, await self._read_rows(search.table, search, entries, False))
-            rows = join_rows(search, is_outer, zip(rows.items(), lists, strict=True), found)
-        return rows
-
-    async def _read_rows(
-        self, table: Table, search: IndexSearch, entries: list[str], is_only: bool
-    ) -> dict[str, Texts]:
-        transaction, fences = self._transaction, self._fences
-        if transaction.is_isolated:
-            if search.index is None or search.index.number:
-                # Only a snapshot can take back the read of an entry whose rows change meanwhile.
-                raise UnsupportedByPlan
-            return await CachingRowReader(transaction, fences, StatementStep(table)).rows_by_index(search, entries)
+        self, lookups: Sequence[Lookup], locks: bool = False, listed: Sequence[tuple[Table, list[str]]] = ()
+    ) -> list[Rows]:
+        """The joined rows of each lookup. It also reads the listed keys. With `locks`, all rows get marks."""
         try:
-            return await CommittedReader(transaction, fences, table, self._keys, self.marks).rows(
-                search, entries, is_only
-            )
+            for attempt in range(1, ATTEMPTS + 1):
+                self.marks, self._ranges, self.reads = {}, [], []
+                with suppress(RowsChanged, StaleRead):
+                    return await self._attempt(lookups, locks, listed, attempt == ATTEMPTS)
         finally:
             self._keys.release()
+        raise NeedsSnapshot
+
+    async def _attempt(
+        self, lookups: Sequence[Lookup], locks: bool, listed: Sequence[tuple[Table, list[str]]], is_last: bool
+    ) -> list[Rows]:
+        transaction, is_single = self._transaction, len(lookups) == 1 and not listed
+        joined = {search.table.prefix for one in lookups for search in one.later_searches}
+        marks_first = locks or transaction.is_isolated or not is_single or (bool(joined) and not is_last)
+        if joined and not marks_first:  # the first table may change freely if the others do not change at all
+            if not isinstance(lookups[0].searches[0], RangeSearch):
+                raise NeedsSnapshot
+            self.marks = await self._keys.watch_key_versions(chain(*map(watch_names_for_prefix, joined)))
+        found = [await self._find(one, marks_first) for one in lookups]
+        for lookup, rows in zip(lookups, found, strict=True):
+            for search in lookup.subqueries:
+                await self._read_partners(search, rows, len(lookup.finder.compiler.table.columns))
+        for table, keys in listed:
+            self.reads.append((table, None, await self._reader(table).existing_rows(keys)))
+        is_atomic = is_single and not joined and isinstance(self.reads[0][1], RangeSearch)
+        if transaction.is_isolated:
+            verifies = transaction.has_read or not (is_atomic and is_last)
+            await transaction.add_reads(self.marks, self._ranges, verifies)
+            transaction.fenced.update(table.name for table, _, _ in self.reads)
+            return found
+        is_verified = is_atomic or not (listed or any(isinstance(search, RangeSearch) for _, search, _ in self.reads))
+        if not is_verified and (
+            await self._keys.changed_ranges(self._ranges) or await self._keys.changed_keys(self.marks)
+        ):
+            raise RowsChanged
+        return found
+
+    def _reader(self, table: Table) -> CommittedReader:
+        if self._transaction.is_isolated and not table.is_owned:
+            raise UnsupportedByPlan
+        return CommittedReader(self._transaction, self._fences, table, self._keys, self.marks)
+
+    async def _find(self, lookup: Lookup, marks_first: bool) -> Rows:
+        """Tries each search. One that follows the query's order reads more and more rows, until enough match."""
+        finder, wanted, failure = lookup.finder, lookup.wanted or 0, UnsupportedByPlan()
+        marks, ranges, reads = self.marks, self._ranges, self.reads
+        for search in lookup.searches:
+            try:
+                for limit in _page_sizes(search, wanted):
+                    self.marks, self._ranges, self.reads = {**marks}, [*ranges], [*reads]
+                    pages = await self._read_first_table(finder.first_table, search, limit, marks_first)
+                    rows = search.filter_rows(self._frame, await self._join_all(finder, self.reads[-1][2]))
+                    counts = Counter(key.partition("\0")[0] for key in rows) if limit else Counter()
+                    if all(one.is_complete or sum(map(counts.__getitem__, one.rows)) >= wanted for one in pages):
+                        return rows
+                raise NeedsSnapshot
+            except UnsupportedByPlan as error:
+                failure = error
+        raise failure
+
+    async def _read_first_table(self, table: Table, search: Search, limit: int, marks: bool) -> list[Page]:
+        if isinstance(search, RangeSearch):
+            return await self._read_ranges(table, search, search.ranges(self._frame), limit, marks)
+        rows = await self._reader(table).rows(search, search.index_entry_keys(self._frame), not marks)
+        self.reads.append((table, search, rows))
+        return []
+
+    async def _join_all(self, finder: RowFinder, rows: Rows) -> Rows:
+        for search, is_outer in finder.joins:
+            partners = await self._read_partners(search, rows, len(finder.compiler.table.columns))
+            missing: Rows = {"": [None] * len(search.table.columns)} if is_outer else {}
+            before, rows = rows, {}
+            for (key, row), own in zip(before.items(), partners, strict=True):
+                rows |= {f"{key}\0{other}": row + values for other, values in (own or missing).items()}
+                if len(rows) > PLANNED_KEYS_MAX:
+                    raise UnsupportedByPlan
+        return rows
+
+    async def _read_partners(self, search: Search, rows: Rows, width: int) -> Iterator[Rows]:
+        """For each row, the rows of the search's table that match it."""
+        frame, table, by_target = self._frame, search.table, dict[Any, Rows]()
+        compute = search.ranges if isinstance(search, RangeSearch) else search.index_entry_keys
+        lists = evaluate_rows(compute, frame, [*rows.items()], width)
+        if len(targets := [*dict.fromkeys(chain(*lists))]) > PLANNED_KEYS_MAX:
+            raise NeedsSnapshot
+        if isinstance(search, RangeSearch):
+            pages = await self._read_ranges(table, search, targets, 0, marks=True)
+            by_target = {one: page.rows for one, page in zip(targets, pages, strict=True)}
+        else:
+            assert search.entry_of is not None
+            self.reads.append((table, search, await self._reader(table).rows(search, targets, False)))
+            for key, row in self.reads[-1][2].items():
+                by_target.setdefault(search.entry_of.key(row), {})[key] = row
+        matching = search.filter_rows(frame, self.reads[-1][2])
+        return (
+            {key: matching[key] for one in own for key in by_target.get(one, ()) if key in matching} for own in lists
+        )
+
+    async def _read_ranges(
+        self, table: Table, search: RangeSearch, ranges: list[KeyRange], limit: int, marks: bool
+    ) -> list[Page]:
+        """Reads the first `limit` entries of each range, or all for 0."""
+        spans, pages, stored = [one.of_members for one in ranges], list[Page](), dict[str, Texts | None]()
+        pending = self._transaction.uncommitted_rows(table)
+        replies = await self._run_script(table, search, spans, limit) if ranges else []
+        for asked, span, (members, rows) in zip(ranges, spans, replies, strict=True):
+            stored.update(
+                zip([row_key_of_member(table, one) for one in members], map(decode_row_reply, rows), strict=True)
+            )
+            span = covered_span(span, members, limit, search.backwards)
+            if marks:
+                self._ranges.append(SeenRange.of(span, members))
+            if pending:
+                members = sorted({*members, *self._transaction.members.within(span)}, reverse=search.backwards)
+                if len(members := members[: limit or None]) > RANGE_ROWS_MAX:
+                    raise NeedsSnapshot
+            visible = ChainMap(pending, stored) if pending else stored
+            pages.append(build_page(search, asked, members, visible, not 0 < limit <= len(members)))
+        if marks:
+            self.marks = await mark_unchanged_rows(self._keys, table, stored, self.marks)
+        self.reads.append((table, search, {key: row for page in pages for key, row in page.rows.items()}))
+        return pages
+
+    async def _run_script(self, table: Table, search: RangeSearch, spans: list[KeyRange], limit: int) -> list[Any]:
+        """The definition is confirmed after the read, since another node may have dropped the index."""
+        fence = fence_key_in_same_vshard(table, search.layout.buckets[0].decode()).encode()
+        command = read_command(table, spans, RANGE_ROWS_MAX, limit, search.backwards)
+        replies, mark = await self._keys.read_and_watch(command, fence)
+        if replies is None:
+            raise NeedsSnapshot
+        await self._fences.verify_definition_current(table, fence, mark)
+        self.marks.setdefault(fence, mark)
+        return list(replies)
+
+
+def _page_sizes(search: Search, wanted: int) -> Iterator[int]:
+    """0 stands for all rows."""
+    if not (isinstance(search, RangeSearch) and search.is_sorted) or wanted >= RANGE_ROWS_MAX:
+        yield 0
+        return
+    size = max(wanted, 1) + SPARE_ROWS * bool(search.filter or search.has_ties)
+    while size < RANGE_ROWS_MAX:
+        yield size
+        size *= 4
+    yield RANGE_ROWS_MAX
+
+
+async def mark_unchanged_rows(keys: KeyClient, table: Table, rows: Mapping[str, Texts | None], earlier: Marks) -> Marks:
+    """Adds marks for rows that were read without them. A row that has other values by now gets one that never holds."""
+    found = {**earlier}
+    for some in split_pipelines([(b"HMGET", key.encode(), *table.encoded_paths) for key in rows]):
+        marks, replies = await keys.watch_keys_and_read(names := [command[1] for command in some], some)
+        for name, reply in zip(names, replies, strict=True):
+            found[name] = (
+                earlier.get(name, marks[name]) if decode_row_reply(reply) == rows[name.decode()] else NEVER_HOLDS
+            )
+    return found

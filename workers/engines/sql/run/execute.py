@@ -43,7 +43,9 @@ from workers.engines.sql.run.peers import LocalProcess, QueryParticipants, Snaps
 from workers.engines.sql.run.sequence_functions import register_sequence_functions
 from workers.engines.sql.schema.table import Table, enum_labels_by_name
 from workers.engines.sql.values.conversion import arrow_schema_for_table
+from workers.engines.sql.values.ordered_keys import KeyRange
 from workers.engines.sql.values.result_types import empty_table, extension_types, with_declared_types
+from workers.engines.sql.values.storing import Texts, to_arrow
 from workers.engines.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 from workers.sidecar.link import Refused
 
@@ -91,6 +93,7 @@ class TableRead(NamedTuple):
     table: Table
     keys: list[str] | None  # None: all
     entries: Sequence[str] = ()  # the index entries that list the rows
+    ranges: Sequence[KeyRange] = ()  # further entries, in ordered indexes
 
 
 class IndexLookups(Protocol):
@@ -130,6 +133,7 @@ class Query:
         self.is_strict = False  # not for defaults and checks, which may have been stored under laxer rules
         self.reads_store = False  # the rows that an index names come from the store, and not from memory
         self._stored = dict[int, pa.Table]()  # rows read from the store, by table number
+        self.found: Mapping[int, dict[str, Texts]] | None = None  # all rows that it needs, in place of a snapshot
         self.now: datetime | None = None  # when its transaction began
         self._peers = QueryParticipants(home)
         self._exchange = RowExchange(self._peers, 0)
@@ -155,6 +159,10 @@ class Query:
             prepared = self._prepare_query(tables)
             if not tables:
                 return prepared.with_client_column_names(self._run_unsplit(prepared.text, []))
+            if self.found is not None:
+                self._stored = {one.number: to_arrow(one, self.found.get(one.number, {})) for one in tables}
+                held = SnapshotSizes({number: rows.num_rows for number, rows in self._stored.items()}, 0, False)
+                return prepared.with_client_column_names(self._execute_query(prepared, tables, held))
             reads = self._plan_reads(prepared.query, tables)
             try:
                 held = exchange.wait_for_result(exchange.schedule_coroutine(self._take_snapshots(reads)))
@@ -208,10 +216,11 @@ class Query:
         for table in tables:
             own = uses.get(fold_case(table.name), []) + uses.get(TARGET, []) * (table == self.target)
             own += [use for name, _, one in self._views_with_tables() if one == table for use in uses.get(name, [])]
+            keys, ranges = keys_for_query(table, own)
             if table.is_owned:
-                reads.append(TableRead(table, None, keys_for_query(table, own) or ()))
+                reads.append(TableRead(table, None, keys or (), ranges))
             else:
-                reads.append(TableRead(table, self.keys.get(table.number, keys_for_query(table, own))))
+                reads.append(TableRead(table, self.keys.get(table.number, keys)))
         return reads
 
     def _to_client_error(self, error: Exception) -> SqlError:

@@ -2,6 +2,7 @@
 
     sql:table:<table>:<primary key>             a row, as a hash; without such a key the name ends in random digits
     sql:index:<table>:<index number>:<values>   an entry: the set of the keys of the rows that have these values
+    sql:index:<table>:order:<number>:<bucket>   a sorted set of an ordered index (values/ordered_keys.py)
     sql:index:<table>:next:<origin>:<field>     the counter of a sequence (sequences.py)
     sql:index:<table>:staged:<primary key>      a row while a column is converted (rebuild.py)
     sql:index:<table>:fence:{<hash tag>}        a fence (fences.py), which is never stored
@@ -71,6 +72,15 @@ class IndexKeyBuilder:
 
 def key_builder(table: Table, index: Index) -> IndexKeyBuilder:
     return IndexKeyBuilder(table, index.columns, index_prefix(table.name, index.number))
+
+
+def buckets_prefix(table: Table) -> str:
+    return f"{table.index_entries_prefix}order:"
+
+
+def bucket_keys(table: Table, index: int, count: int) -> list[str]:
+    prefix = buckets_prefix(table)
+    return [f"{prefix}{index}:{bucket}" for bucket in range(count)]
 
 
 def staging_prefix(table: Table) -> str:

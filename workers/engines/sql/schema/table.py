@@ -28,6 +28,7 @@ UNDO_LOGS = "{undo}"  # stands for a table's name in the keys of txn/undo_log.py
 PRESENCE = "(row)"  # the field that keeps a row of an owned table in existence while all its values are NULL
 ALWAYS, BY_DEFAULT, SERIAL = "always", "by default", "serial"  # the kinds of generated columns
 PRIMARY, UNIQUE, INDEX, REFERENCE = "primary key", "unique", "index", "foreign key"  # what an index was made for
+BUCKETS, BUCKETS_MAX = 4, 16  # the sorted sets of an ordered index
 NAME_BYTES_MAX = 63  # as in PostgreSQL
 FIELDS_MAX = 255  # the most fields that the feed can follow for one table
 OWN_KEYS = "\0once\0"  # the prefix of internal keys (csrc/base/database.h)
@@ -88,6 +89,18 @@ class Column(Struct, frozen=True, array_like=True):
         return bool(self.generated) or self.sequence is not None
 
 
+class Direction(Struct, frozen=True, array_like=True):
+    """How an index or a query sorts one column."""
+
+    descends: bool = False
+    nulls_first: bool = False
+
+    @property
+    def clause(self) -> str:
+        nulls = " NULLS FIRST" if self.nulls_first else " NULLS LAST"
+        return " DESC" * self.descends + nulls * (self.nulls_first != self.descends)
+
+
 class Index(Struct, frozen=True, omit_defaults=True):
     """An index of an owned table. Each PRIMARY KEY, UNIQUE and FOREIGN KEY constraint has one of the same name."""
 
@@ -97,6 +110,24 @@ class Index(Struct, frozen=True, omit_defaults=True):
     purpose: str = INDEX
     is_unique: bool = False
     is_ready: bool = True  # false while older rows are still being indexed
+    buckets: int = 0  # the sorted sets of its ordered entries; 0 for an index of an earlier release
+    directions: list[Direction] = []  # empty: all columns ascend
+    is_upgrading: bool = False  # REINDEX is giving the older rows their ordered entries
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether queries may read its ordered entries."""
+        return self.is_ready and self.buckets > 0 and not self.is_upgrading
+
+    @property
+    def has_value_sets(self) -> bool:
+        """Whether it has a set of rows for each value. Constraints mark and lock those."""
+        is_constraint = self.is_unique or self.purpose != INDEX
+        return self.number > 0 and (is_constraint or not self.buckets or self.is_upgrading)
+
+    @property
+    def column_directions(self) -> list[Direction]:
+        return self.directions or [Direction()] * len(self.columns)
 
 
 class RecordedIndex(Struct, frozen=True, omit_defaults=True):

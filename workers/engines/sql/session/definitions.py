@@ -55,7 +55,12 @@ class Definitions:
             return await self._truncate(statement, batches)
         if isinstance(statement, owned_ddl.NamedObjectsStatement) and word in ("CHECK", "REINDEX"):
             problems = await table_statements.check_or_reindex(self, batches, statement)
-            return StatementResult(statement.tag if problems is None else f"SELECT {problems.num_rows}", problems)
+            if problems is not None:
+                return StatementResult(f"SELECT {problems.num_rows}", problems)
+            table = await self.require_table_access(statement.names[0].lower(), ["UPDATE"])
+            if all(one.is_ordered for one in table.indexes if one.is_ready):
+                return StatementResult(statement.tag, None)
+            return await self.change_definitions(statement.tag, lambda changer: changer.order_indexes(table.name))
         if (
             isinstance(statement, owned_ddl.Alter)
             and (await self._state.visible_tables(frozenset([statement.table.lower()]))).hidden
@@ -103,13 +108,15 @@ class Definitions:
     ) -> str:
         async def attempt() -> str:
             await self._state.block.restart_statement()
-            return await change(self._schema_changer(self._state.block, self._state.check_cancelled, is_concurrent))
+            return await change(
+                await self._schema_changer(self._state.block, self._state.check_cancelled, is_concurrent)
+            )
 
         while True:
             with suppress(RestartStatement):
                 return await self.retry_after_concurrent_ddl(attempt)
 
-    def _schema_changer(
+    async def _schema_changer(
         self, block: DdlTransactionBlock, check_cancelled: Callable[[], None], is_concurrent: bool = False
     ) -> SchemaChanger:
         batches = BatchRunner(self._state.node.connections, self._state.node.fences, check_cancelled, block.log)
@@ -121,14 +128,14 @@ class Definitions:
             self._state.dialect,
             self.prepare_for_ddl,
             LeaseDrain(self._state.locks, check_cancelled, is_concurrent),
+            (await self._state.visible_tables(frozenset())).level >= levels.SQL_ORDERED_INDEXES,
         )
 
     async def _delete_obsolete_keys(self, changes: Changes | None) -> None:
         """Deletes obsolete keys. After a failure they stay unread, until the table's name is dropped or reused."""
         with suppress(SqlError):
-            await self._schema_changer(
-                DdlTransactionBlock(self._state.node, self._state.transaction, self._state.locks), lambda: None
-            ).clean_up(changes or {})
+            block = DdlTransactionBlock(self._state.node, self._state.transaction, self._state.locks)
+            await (await self._schema_changer(block, lambda: None)).clean_up(changes or {})
 
     async def _declare_table(self, text: str, changer: SchemaChanger) -> str:
         if self._state.block.transaction_id and isinstance(wanted := ddl.parse(text), ddl.Create):

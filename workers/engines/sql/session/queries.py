@@ -7,8 +7,9 @@ the query began. Otherwise SqlError is raised.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -21,25 +22,31 @@ from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.scanner import identifiers_in_text
-from workers.engines.sql.plan.by_index import PlannedSelect, Source, plan_select, queried_tables
+from workers.engines.sql.plan.by_index import Row
+from workers.engines.sql.plan.expressions import EvaluationInputs
+from workers.engines.sql.plan.finders import Source
 from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.searches import IndexSearch
+from workers.engines.sql.plan.selects import PlannedSelect, plan_select, queried_tables
 from workers.engines.sql.read.index_reads import EntriesChanged, IndexReader
-from workers.engines.sql.read.locking_reads import RowLocker, Views
-from workers.engines.sql.read.selections import PlannedQueryRunner
+from workers.engines.sql.read.locking_reads import RowLocker, Views, skipping_strength
+from workers.engines.sql.read.selections import NeedsSnapshot
 from workers.engines.sql.run.execute import QUERIES_MAX, Query, TableRead
 from workers.engines.sql.run.peers import SnapshotSizes
 from workers.engines.sql.run.sequence_functions import SequenceCallBridge
+from workers.engines.sql.session.narrowed import find_rows, with_index_scans
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.session.time_limit import TimeLimit
 from workers.engines.sql.txn.fences import TableRedefined
 from workers.engines.sql.txn.marks import KeyClient
-from workers.engines.sql.txn.transaction import ReadsInvalidated, StatementStep
+from workers.engines.sql.txn.transaction import ROWS_MAX, ReadsInvalidated, StatementStep
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.wire import Dialect, Visible
 from workers.engines.sql.write.writes import QueryScope, Select
 from workers.sidecar.manager import MOVED_S
 
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+AFTER_FROM = ("WHERE", "ORDER", "LIMIT", "OFFSET", "FETCH", "FOR")
 THREADS = ThreadPoolExecutor(QUERIES_MAX, "sql")
 T = TypeVar("T")
 
@@ -51,6 +58,7 @@ class Queries:
         self._state = state
         self.views = Views()  # the views of the running statement's locking clauses
         self._query: Query | None = None
+        self._unindexed = ""  # the running statement, if its plan has found that it needs a snapshot
         self._selection_limit: asyncio.Timeout | None = None
 
     def stop(self) -> None:
@@ -78,32 +86,54 @@ class Queries:
         self, statement: postgres.Statement, parameters: Sequence[str | None], locker: RowLocker | None = None
     ) -> pa.Table | None:
         """The rows of a query by index. None for other statements, and after errors, which `query_rows` handles."""
-        state, node = self._state, self._state.node
+        state, self._unindexed = self._state, ""
         if not (sources := queried_tables(statement, bool(locker))):
             return None
         bound = state.bind_plan(statement, parameters)
         name, names = sources[0].name, frozenset(one.name for one in sources)
-        runner = PlannedQueryRunner(state.transaction, node.fences, KeyClient(node.connections))
-        late = TIMED_OUT  # the error if the time runs out
+        runner, frame = state.query_runner(bound.frame), bound.frame
         try:
-            async with asyncio.timeout(state.timeout_s) as self._selection_limit:
+            async with self._limit_selection():
                 selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
-                entries = selection.search.index_entry_keys(frame := bound.frame)
-                if locker and selection.search.names_rows:
-                    late = TIMED_OUT if state.timeout_ms else UNREACHABLE
-                    locker = None if await locker.can_read_unlocked(statement, name, entries) else locker
-                    late = TIMED_OUT
-                found, rows = selection.result(frame, await runner.read(selection, frame, entries, bool(locker)))
-        except TimeoutError:
-            raise SqlError(*CANCELLED if state.cancelled else late) from None
-        except (UnsupportedByPlan, SqlError):
+            lookup = selection.lookup(frame)
+            if locker and (strength := skipping_strength(statement)) and selection.tables[0].is_owned:
+                wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
+                first_rows = partial(self._first_rows, selection, frame)
+                matching, locker = await locker.claim_rows(selection.tables[0], strength, wanted, first_rows), None
+            else:
+                if locker and isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
+                    async with self._limit_selection(TIMED_OUT if state.timeout_ms else UNREACHABLE):
+                        if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
+                            locker = None
+                async with self._limit_selection():
+                    (matching,) = await runner.read([lookup], bool(locker))
+            found, rows = selection.result(frame, matching)
+        except UnsupportedByPlan as why:
+            self._unindexed = statement.text if isinstance(why, NeedsSnapshot) else ""
             return None
-        finally:
-            self._selection_limit = None
         if locker and not await locker.lock_read_rows(statement, name, [key for key, _ in rows], runner.marks):
             return None
         # A block may have claimed a table, and stored uncommitted rows.
         return found if await state.visible_tables(names) == visible else None
+
+    @asynccontextmanager
+    async def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> AsyncIterator[None]:
+        """Lets a part of a plan time out or be cancelled. Its other errors become UnsupportedByPlan."""
+        self._state.check_cancelled()
+        try:
+            async with asyncio.timeout(self._state.timeout_s) as self._selection_limit:
+                yield
+        except TimeoutError:
+            raise SqlError(*CANCELLED if self._state.cancelled else late) from None
+        except SqlError:
+            raise UnsupportedByPlan from None
+        finally:
+            self._selection_limit = None
+
+    async def _first_rows(self, selection: PlannedSelect, frame: EvaluationInputs, count: int) -> list[Row]:
+        async with self._limit_selection():
+            (rows,) = await self._state.query_runner(frame).read([selection.lookup(frame)._replace(wanted=count)])
+        return selection.sorted_rows(frame, rows)[:count]
 
     async def _plan(
         self, statement: postgres.Statement, sources: list[Source], bound: BoundPlan, visible: Visible
@@ -111,13 +141,17 @@ class Queries:
         known = {one.name.lower(): one for one in visible.tables if one.is_kept_in_memory}
         if len(tables := [known[one.name] for one in sources if one.name in known]) < len(sources):
             raise UnsupportedByPlan
-        build = partial(plan_select, statement.fields, sources, tables)
-        versions = [(one.number, one.version) for one in tables]
-        selection = bound.compiled_clause(tables[0], ("SELECT", *versions, *visible.adding), build, sources[0].alias)
-        if selection.tables != tables:
+        build = partial(plan_select, statement.fields, sources, tables, bound.frame)
+        selection = bound.compiled_query(tables, ("SELECT", *visible.adding), build)
+        if selection.tables != tables or not selection.lookup(bound.frame).searches:
             raise UnsupportedByPlan
         if selection.schema is None:  # it does not depend on WHERE, which may have thousands of values
-            end = next(at for at, one in enumerate(statement.tokens) if statement.keyword_at(at) == "WHERE")
+            ends = (
+                at
+                for at, one in enumerate(statement.tokens)
+                if not one.depth and statement.keyword_at(at) in AFTER_FROM
+            )
+            end = next(ends, len(statement.tokens))
             selection.schema = await self.describe_query(
                 visible, statement.text_between_tokens(0, end), bound.frame.parameters
             )
@@ -164,6 +198,15 @@ class Queries:
                     visible = await self._state.visible_tables(names)
                     query = Query(self._state.node.home, visible, text, int(limit.left_s * 1000), parameters, dialect)
                     query.take, query.now, query.views = self._state.take, self._state.now, views
+                    query.target, query.is_strict, query.local = scope.target, not scope.is_definition, scope.local
+                    if scope.target is not None and scope.target not in query.tables():
+                        raise TableRedefined(scope.target)
+                    with suppress(UnsupportedByPlan):
+                        if reads_store or (uses_indexes and text != self._unindexed):
+                            scans = await find_rows(self._state, query, text, parameters, scope)
+                            if await self._state.visible_tables(names) != visible:
+                                continue  # a block may have claimed a table, and stored uncommitted rows
+                            return with_index_scans(await self._run_query(query, query.run), scans)
                     if uses_indexes or reads_store:
                         query.reads_store = reads_store
                         query.indexes = IndexReader(KeyClient(self._state.node.connections), self._state.node.fences)
@@ -191,11 +234,8 @@ class Queries:
                 await asyncio.sleep(MOVED_S)
 
     async def _run_in_scope(self, scope: QueryScope, query: Query, level: int, limit: TimeLimit) -> pa.Table:
-        query.target, query.is_strict = scope.target, not scope.is_definition
         transaction, tables = self._state.transaction, query.tables()
-        if scope.target is not None and scope.target not in tables:
-            raise TableRedefined(scope.target)
-        query.overlays, query.local, query.keys = transaction.uncommitted_overlays(tables), scope.local, scope.keys
+        query.overlays, query.keys = transaction.uncommitted_overlays(tables), scope.keys
 
         async def take_query_snapshot(
             reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]

@@ -21,6 +21,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
+from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
 from workers.engines.sql.session.definitions import Definitions
@@ -32,6 +33,7 @@ from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
 from workers.engines.sql.values.result_types import DEFINITION
+from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Denied
 from workers.engines.sql.write.constraints import validate_set_constraints
@@ -218,6 +220,13 @@ class Session(SessionState):
             locker.commits_at_once = at_once
             if not self.transaction.is_isolated and (found := await plan(locker)) is not None:
                 return StatementResult(f"SELECT {found.num_rows}", found)
+            if not self.transaction.is_isolated and (inner := locking_subquery(text)):
+                locker.commits_at_once = False
+                with suppress(UnsupportedByPlan):
+                    if (found := await self._queries.select_by_plan(inner.query, parameters, locker)) is not None:
+                        return await self._dispatch_statement(
+                            postgres.parse(inner.with_result(found)), parameters, True
+                        )
             names = identifiers_in_text(text)
             tables = frozenset(
                 one.name.lower() for one in (await self.visible_tables(names)).tables if one.is_kept_in_memory

@@ -19,13 +19,16 @@ from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
 from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.plan.expressions import EvaluationInputs
 from workers.engines.sql.plan.plans import BoundPlan, PlanCache
 from workers.engines.sql.read.owned_reads import CachingRowReader
+from workers.engines.sql.read.selections import PlannedQueryRunner
 from workers.engines.sql.run.exchange import Take
 from workers.engines.sql.run.peers import LocalProcess
 from workers.engines.sql.schema.claims import TableClaimedError
 from workers.engines.sql.schema.table import SERIES, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.marks import KeyClient
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep, Transaction
 from workers.engines.sql.wire import DUCKDB, Denied, MayWrite, Visible
 from workers.engines.sql.write.constraints import check_foreign_keys
@@ -114,6 +117,9 @@ class SessionState:
 
     def batch_runner(self) -> BatchRunner:
         return BatchRunner(self.node.connections, self.node.fences, self.check_cancelled)
+
+    def query_runner(self, frame: EvaluationInputs) -> PlannedQueryRunner:
+        return PlannedQueryRunner(self.transaction, self.node.fences, KeyClient(self.node.connections), frame)
 
     def bind_plan(self, statement: Statement, parameters: Sequence[str | None]) -> BoundPlan:
         return self.node.plans.bind(statement, parameters, self.dialect, self.now)

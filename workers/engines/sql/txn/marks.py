@@ -20,6 +20,7 @@ from nodedb_node.routing.table import vshard_of_slot
 from workers.engines.sql.database import to_sql_error
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.table import Command
+from workers.engines.sql.txn.ranges import GUARD_REFUSAL, SeenRange, compare_command
 from workers.sidecar.link import Refused
 
 Marks = dict[bytes, bytes]  # WATCH versions, by key or by the name of a prefix in one vShard
@@ -130,6 +131,13 @@ class KeyClient:
         self._watched = dict(found)
         return found, replies[len(watches) :]
 
+    async def read_and_watch(self, read: Command, name: bytes) -> tuple[Any, bytes]:
+        """Runs a read, and then watches a key. Returns the reply and the key's version."""
+        self._watched = {}
+        _, reply, version = await self.call([(b"UNWATCH",), read, (b"WATCH", name)])
+        self._watched = _parse_key_versions([version])
+        return reply, self._watched[name]
+
     async def read_if_unchanged(
         self, earlier: Marks, names: Sequence[bytes], reads: Sequence[Command]
     ) -> tuple[Marks, list[Any]] | None:
@@ -146,6 +154,12 @@ class KeyClient:
         """Returns the keys that have changed since these versions were read."""
         current = await self.watch_key_versions(marks)
         return {name for name, mark in marks.items() if current[name] != mark}
+
+    async def changed_ranges(self, ranges: Iterable[SeenRange]) -> set[SeenRange]:
+        """Returns the ranges that have other members now, all at one instant."""
+        if not (listed := [*ranges]):
+            return set()
+        return {listed[at] for at in (await self.call([compare_command(listed)]))[0]}
 
     async def commit(self, marks: Marks, commands: Sequence[Command]) -> None:
         """Runs the commands as one transaction if the marks hold. After 40001 nothing was written."""
@@ -167,7 +181,8 @@ class KeyClient:
             *queued, replies = await self._send([(b"MULTI",), *commands, (b"EXEC",)])
         except OSError:
             raise SqlError(*UNKNOWN) from None
-        if replies is None:
+        is_guarded = bool(commands) and commands[0][0] == b"EVAL_RO"
+        if replies is None or (is_guarded and isinstance(replies, ErrorReply) and GUARD_REFUSAL in replies.line):
             raise SqlError(*CONFLICT)
         if isinstance(replies, ErrorReply) and replies.line.startswith((b"-UNKNOWN", b"-DEADLINE")):
             raise SqlError(*UNKNOWN)

@@ -6,6 +6,7 @@ marks, so only Redis commands, new definitions and lost locks make a commit fail
 
 Above READ COMMITTED, each snapshot is taken between two equal marks of all that the transaction has read, so its
 statements see one state. A SERIALIZABLE commit also checks these marks, so that state still holds when it writes.
+The ranges that it has read of ordered indexes (ranges.py) are compared in the same places, while the marks hold.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from workers.engines.sql.schema.owned_keys import index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
 from workers.engines.sql.txn.marks import CONFLICT, ConnectionPool, KeyClient, Marks, watch_names_for_prefix
+from workers.engines.sql.txn.ranges import PendingMembers, SeenRange, compare_command
 from workers.engines.sql.txn.undo_log import UndoLog
 from workers.engines.sql.values.storing import Texts, to_arrow
 
@@ -142,6 +144,7 @@ class Transaction:
 
     def _forget_reads(self) -> None:
         self._read: Marks = {}
+        self._ranges: set[SeenRange] = set()
         self._read_unmarked = False  # a table was scanned beside older nodes
         self._row_counts: dict[int, int] = {}  # the sizes of scanned tables, by their numbers
         self.fenced: set[str] = set()  # the names of the owned tables on whose definitions it depends
@@ -158,6 +161,7 @@ class Transaction:
         self._timing: dict[str, bool] = {}  # whether SET CONSTRAINTS has deferred a constraint; "" stands for all
         self._restarts: dict[str, StatementStep] = {}  # by the key of a sequence: the last step that restarts it
         self.entries: Entries = {}
+        self.members = PendingMembers()
         self.inserted: set[str] = set()  # the keys of new rows
         self.columns: set[tuple[int, int]] = set()  # assigned columns, as table number and column position
 
@@ -171,7 +175,11 @@ class Transaction:
 
     @property
     def has_watched_keys(self) -> bool:
-        return bool(self._checked or self._read)
+        return bool(self._checked or self.has_read)
+
+    @property
+    def has_read(self) -> bool:
+        return bool(self._read or self._ranges or self._read_unmarked)
 
     @property
     def steps(self) -> Sequence[StatementStep]:
@@ -192,15 +200,22 @@ class Transaction:
         """Watches keys and runs reads. An isolated transaction also verifies all its reads so far."""
         replies = await self.watch_and_read(step, keys, reads)
         if self.is_isolated:
-            marks = {name: step.taken[name] for name in map(str.encode, keys)}
-            if self._read_unmarked:
-                raise SqlError(*OLDER_NODES)
-            if len(marks.keys() | self._read.keys()) > ROWS_MAX:
-                raise SqlError(*READS_TOO_MUCH)
+            await self.add_reads({name: step.taken[name] for name in map(str.encode, keys)})
+        return replies
+
+    async def add_reads(self, marks: Marks, ranges: Collection[SeenRange] = (), verifies: bool = True) -> None:
+        """Adds to the reads of an isolated transaction, if there is an instant at which they all hold."""
+        if self._read_unmarked:
+            raise SqlError(*OLDER_NODES)
+        if len(marks.keys() | self._read.keys()) + len(self._ranges) + len(ranges) > ROWS_MAX:
+            raise SqlError(*READS_TOO_MUCH)
+        if verifies:
+            if moved := await self.keys.changed_ranges(self._ranges.union(ranges)):
+                raise StaleRead if moved.isdisjoint(self._ranges) else ReadsInvalidated
             if changed := await self.keys.changed_keys(marks | self._read):
                 raise StaleRead if changed.isdisjoint(self._read) else ReadsInvalidated
-            self._read = marks | self._read
-        return replies
+        self._read = marks | self._read
+        self._ranges.update(ranges)
 
     async def check_stale_reads(self, step: StatementStep) -> None:
         """Raises StaleRead if a key that the step has read has changed."""
@@ -211,7 +226,7 @@ class Transaction:
         self, step: StatementStep, level: int, reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
     ) -> SnapshotSizes:
         """Takes the snapshot of a query by `hold`, after the marks that the step needs. level: the apply level."""
-        is_first = not (self._read or self._read_unmarked or step.taken)
+        is_first = not (self.has_read or step.taken)
         verifies = self.is_isolated and not (is_first and self.isolation is Isolation.REPEATABLE_READ)
         if not (self.is_isolated or step.locks):  # the rows of an owned table are marked when they are read again
             reads = [
@@ -240,6 +255,8 @@ class Transaction:
         return held
 
     async def _verify_key_versions(self, marks: Marks, earlier: Marks) -> None:
+        if await self.keys.changed_ranges(self._ranges):
+            raise ReadsInvalidated
         if changed := await self.keys.changed_keys(self._read | marks):
             raise SqlError(*CONFLICT) if changed.isdisjoint(earlier) else ReadsInvalidated()
 
@@ -312,6 +329,7 @@ class Transaction:
         self._size += size
         self._timing = self._timing if step.timing is None else step.timing
         self._restarts |= dict.fromkeys(step.sequences, step)
+        self.members.note(step.commands)
         for entry, members in step.entries.items():
             self.entries.setdefault(entry, {}).update(members)
         if step.table is not None and step.rows:
@@ -420,6 +438,11 @@ class Transaction:
             filter_key_versions(self._checked), filter_key_versions(self._parent_row_versions(self._steps))
         )
         await self._recheck_parent_rows(filter_key_versions(self._read), ())
+        if await self.keys.changed_ranges(
+            locked := {one for one in self._ranges if one.span.buckets[0].startswith(starts)}
+        ):
+            raise StaleRead
+        self._ranges -= locked
         for marks in (self._read, *(one for step in self._steps for one in (step.taken, step.locked, step.parents))):
             for name in filter_key_versions(marks):
                 del marks[name]
@@ -509,6 +532,8 @@ class Transaction:
                 if any(marks.get(name, mark) != mark for name, mark in self._read.items()):
                     raise SqlError(*CONFLICT)
                 marks = marks | self._read
+                if self._ranges:
+                    commands.insert(0, compare_command([*self._ranges], is_guard=True))
             await self._commit(marks | await self._watch_for_lock_loss() if commands else marks, commands)
         finally:
             self.roll_back()
@@ -534,6 +559,8 @@ class Transaction:
                 return await self.keys.commit(parents | marks, commands)
             except SqlError as error:
                 if not parents or error.message != CONFLICT[1]:
+                    raise
+                if self.isolation is Isolation.SERIALIZABLE and await self.keys.changed_ranges(self._ranges):
                     raise
             parents = await self._recheck_parent_rows(marks, parents)
         raise SqlError(*CONFLICT)

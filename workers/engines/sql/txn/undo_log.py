@@ -18,7 +18,8 @@ from workers.engines.sql.schema.table import ENTRIES_PREFIX, UNDO_LOGS, Command
 from workers.engines.sql.txn.marks import KeyClient, Marks
 
 OPEN, COMMITTED = b"open", b"committed"
-SET, SADD, RESTORE = b"nd.sql.set", b"nd.sql.sadd", b"nd.sql.restore"  # these variants also work when the node is full
+# These variants also work when the node is full.
+SET, SADD, ZADD, RESTORE = b"nd.sql.set", b"nd.sql.sadd", b"nd.sql.zadd", b"nd.sql.restore"
 RECORD_BYTES = 1 << 18  # the size of an undo record, unless one command is larger
 COMMAND_BYTES_MAX = 15 << 20
 READS_MAX = 256  # reads in one pipeline
@@ -98,13 +99,18 @@ class UndoLog:
 async def _build_undo_commands(keys: KeyClient, commands: Sequence[Command]) -> list[Command]:
     """Returns the commands that undo these. An index entry can be large, so only its changed members are restored.
     Other keys are restored whole."""
-    whole = {key for name, key, *_ in commands if name not in (b"SADD", b"SREM")}
+    whole = {key for name, key, *_ in commands if name not in (b"SADD", b"SREM", b"ZADD", b"ZREM")}
     reads: list[Command] = [(b"DUMP", key) for key in whole]
-    reads += [(b"SMISMEMBER", *command[1:]) for command in commands if command[1] not in whole]
+    for name, key, *words in (command for command in commands if command[1] not in whole):
+        members = words[1::2] if name == b"ZADD" else words
+        reads.append((b"ZMSCORE" if name.startswith(b"Z") else b"SMISMEMBER", key, *members))
     found = list[Command]()
     for some in (reads[at : at + READS_MAX] for at in range(0, len(reads), READS_MAX)):
-        for (_, key, *members), reply in zip(some, await keys.call(some), strict=True):
-            if members:
+        for (name, key, *members), reply in zip(some, await keys.call(some), strict=True):
+            if name == b"ZMSCORE":
+                scores = zip(members, reply, strict=True)
+                found += [(ZADD, key, score, one) if score else (b"ZREM", key, one) for one, score in scores]
+            elif members:
                 found += [(SADD if was else b"SREM", key, one) for one, was in zip(members, reply, strict=True)]
             else:
                 found.append((b"DEL", key) if reply is None else (RESTORE, key, b"0", reply, b"REPLACE"))

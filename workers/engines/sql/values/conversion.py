@@ -147,20 +147,20 @@ def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any]
     if pa.types.is_integer(wanted):
         return r"-?\d{1,19}", cast, partial(_parse_integer, wanted.bit_width)
     if pa.types.is_floating(wanted):
-        return r"-?\d{1,30}(\.\d{1,30})?", cast, partial(_parse_float, wanted.bit_width)
+        return r"-?\d{1,30}(\.\d{1,30})?", cast, partial(parse_float, wanted.bit_width)
     if pa.types.is_decimal(wanted):
         whole = wanted.precision - wanted.scale
         pattern = (rf"-?\d{{1,{whole}}}" if whole else "0") + (rf"(\.\d{{1,{wanted.scale}}})?" if wanted.scale else "")
         return pattern, cast, partial(_parse_decimal, wanted.precision, wanted.scale)
     if pa.types.is_date(wanted):
-        return ISO_DATE, cast, _parse_date_as_days
+        return ISO_DATE, cast, parse_date_as_days
     if unit:
         digits = 11 + 6 - UNITS[unit]  # keeps the year below 9999
         source = pa.timestamp(unit, wanted.tz)
         return (
             rf"\d{{1,{digits}}}",
             lambda texts: cast(texts.cast(pa.int64()).cast(source)),
-            partial(_parse_timestamp_as_micros, unit),
+            partial(parse_timestamp_as_micros, unit),
         )
 
     def in_utc(texts: pa.Array) -> pa.Array:
@@ -169,7 +169,7 @@ def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any]
     return (
         ISO_DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?(Z|\+00|\+00:00)?",
         in_utc,
-        partial(_parse_timestamp_as_micros, ""),
+        partial(parse_timestamp_as_micros, ""),
     )
 
 
@@ -196,7 +196,7 @@ def _parse_decimal(digits: int, scale: int, text: str) -> Decimal | None:
     return EXACT.scaleb(Decimal(value), -scale) if abs(value) < 10**digits else None
 
 
-def _parse_float(bits: int, text: str) -> float | None:
+def parse_float(bits: int, text: str) -> float | None:
     if not NUMBER.fullmatch(text):
         return float(text) if text.lower() in INFINITIES or text.lower() == "nan" else None
     value: float = float(text) if bits == 64 else struct.unpack("<f", struct.pack("<f", float(text)))[0]
@@ -225,14 +225,14 @@ def _since_epoch(time: datetime) -> int:
     return (time - EPOCH) // timedelta(microseconds=1)
 
 
-def _parse_date_as_days(text: str) -> int | None:
+def parse_date_as_days(text: str) -> int | None:
     if text.lower() in INFINITIES:
         return INFINITIES[text.lower()] * INFINITE_DAYS
     days, time_of_day = divmod(_since_epoch(_parse_time(text).replace(tzinfo=UTC)), DAY_MICROS)
     return None if time_of_day else days
 
 
-def _parse_timestamp_as_micros(unit: str, text: str) -> int | None:
+def parse_timestamp_as_micros(unit: str, text: str) -> int | None:
     if text.lower() in INFINITIES:
         return INFINITIES[text.lower()] * INFINITE_MICROS
     micros = (

@@ -16,6 +16,7 @@ from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_w
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix, key_builder
 from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
+from workers.engines.sql.values.ordered_keys import Entry, OrderedIndex, entry_commands
 from workers.engines.sql.values.storing import Texts
 
 
@@ -66,7 +67,10 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
     moved = [(key, one.new) for key, one in zip(keys, changes, strict=True) if one.new is not None and key != one.key]
     gone = [one.key for key, one in zip(keys, changes, strict=True) if one.key and key != one.key]
     claimed = [
-        one for index in table.indexes if index.number for one in _update_index_entries(step, index, changes, keys)
+        one
+        for index in table.indexes
+        if index.has_value_sets
+        for one in _update_index_entries(step, index, changes, keys)
     ]
     references = [*_changed_references(table, changes)]
     parents = [one.parent_entry for one in references if one.is_new and not reader.is_check_deferred(one)]
@@ -93,8 +97,22 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
             if (key, new) == (old_key, old):
                 step.maybe_unchanged.add(key)
             step.commands += row_write_commands(table, key, old if key == old_key else None, new)
-    step.commands += index_entry_commands(step)
+    step.commands += index_entry_commands(step) + ordered_entry_commands(table, changes, keys)
     return references
+
+
+def ordered_entry_commands(table: Table, changes: Sequence[RowChange], keys: list[str]) -> list[Command]:
+    """`keys` has the rows' keys after the changes."""
+    before, after = set[Entry](), set[Entry]()
+    for index in (OrderedIndex(table, one) for one in table.indexes if one.buckets):
+        for key, (old_key, old, new) in zip(keys, changes, strict=True):
+            if old and new and key == old_key and all(old[place] == new[place] for place in index.places):
+                continue
+            if old is not None:
+                before.add(index.entry(old_key, old))
+            if new is not None:
+                after.add(index.entry(key, new))
+    return entry_commands(after, before - after)
 
 
 def _update_index_entries(

@@ -24,7 +24,6 @@ from workers.engines.sql.parse.postgres import Tree, find_nodes, parse
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.plan.by_index import (
     CompiledSetClause,
-    IndexSearch,
     OutputList,
     evaluate_rows,
     inserted_values,
@@ -32,6 +31,7 @@ from workers.engines.sql.plan.by_index import (
 )
 from workers.engines.sql.plan.expressions import Compiler, Compute
 from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.searches import Clause, RangeSearch, plan_searches
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
 from workers.engines.sql.schema.owned_keys import key_builder
@@ -390,10 +390,20 @@ class OwnedTableWriter:
         """The matching rows, and their assigned values by column. Raises UnsupportedByPlan."""
         if update.sources or reader.step.locks:
             raise UnsupportedByPlan
-        search = self._bound.compiled_clause(self.table, "WHERE", partial(IndexSearch, update.where.node), update.alias)
+        searches = self._bound.compiled_clause(
+            self.table, "WHERE", lambda compiler: plan_searches(Clause.of(update.where.node, compiler)), update.alias
+        )
         assignments, frame = self._compile_set_clause(update, False), self._bound.frame
-        rows = await reader.rows_by_index(search, search.index_entry_keys(frame))
-        return assignments.apply(frame, search.filter_rows(frame, rows), {})
+        for search in searches:
+            try:
+                if isinstance(search, RangeSearch):
+                    rows = await reader.rows_in_ranges(search, search.ranges(frame))
+                else:
+                    rows = await reader.rows_by_index(search, search.index_entry_keys(frame))
+            except UnsupportedByPlan:
+                continue
+            return assignments.apply(frame, search.filter_rows(frame, rows), {})
+        raise UnsupportedByPlan
 
     async def _stored_row_batches(self) -> AsyncIterator[dict[str, Texts]]:
         """All rows as the transaction sees them, from the store."""

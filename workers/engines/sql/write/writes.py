@@ -20,9 +20,10 @@ from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED, Expression, Insert, Update
 from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier, quote_literal, strip_quotes, tokens
-from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, inserted_values
+from workers.engines.sql.plan.by_index import CompiledSetClause, inserted_values
 from workers.engines.sql.plan.expressions import KEY_COLUMN
 from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.searches import Clause, IndexSearch
 from workers.engines.sql.read import prefix_rows
 from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Command, Table
 from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
@@ -225,7 +226,11 @@ class PrefixTableWriter:
             return None
         with suppress(UnsupportedByPlan):
             part, frame, is_upsert = self._bound.compiled_clause, self._bound.frame, bool(excluded)
-            search = None if is_upsert else part(table, "WHERE", partial(IndexSearch, update.where.node), update.alias)
+            search = (
+                None
+                if is_upsert
+                else part(table, "WHERE", lambda one: IndexSearch(Clause.of(update.where.node, one)), update.alias)
+            )
             assignments = part(table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert)
             keys = search.index_entry_keys(frame) if search else [*excluded]
             pending = transaction.uncommitted_rows(table)

@@ -1,0 +1,124 @@
+"""Finds the conditions of a WHERE or ON that an index could serve. Pure.
+
+Invariant: every row that meets the whole clause meets each of them. Whatever is not recognised restricts nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from workers.engines.sql.parse.postgres import Tree, name_parts
+from workers.engines.sql.plan.bounds import compile_bound, compile_bounds
+from workers.engines.sql.plan.expressions import Compiler, Compute, EvaluationInputs, row_comparison
+from workers.engines.sql.values.ordered_keys import ENCODERS, encode_text, has_encoded_order
+from workers.engines.sql.values.scalars import BOOLEAN, TEXT, UnsupportedByPlan, format_value
+
+MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
+BEGINS_WITH, NOT_NULL = "begins with", "not null"
+
+
+def conjuncts(condition: Tree | None) -> list[Tree]:
+    if condition is None:
+        return []
+    if condition.get("BoolExpr", {}).get("boolop") == "AND_EXPR":
+        return [term for inner in condition["BoolExpr"]["args"] for term in conjuncts(inner)]
+    return [condition]
+
+
+def equality_conditions(condition: Tree | None) -> Iterator[tuple[Tree, Tree, Tree]]:
+    """Yields each conjunct with =, IN or = ANY, its tested expression, and the list or array of its values."""
+    for term in conjuncts(condition):
+        match term.get("A_Expr"):
+            case {"kind": kind, "name": [{"String": {"sval": "="}}], "lexpr": left, "rexpr": right}:
+                if kind in ("AEXPR_IN", "AEXPR_OP_ANY"):
+                    yield term, left, right
+                elif kind == "AEXPR_OP":
+                    yield from ((term, left, {"List": {"items": [right]}}), (term, right, {"List": {"items": [left]}}))
+
+
+class Equality(NamedTuple):
+    """A condition that lists a column's values."""
+
+    values: Compute  # gives encoded values, among which None stands for IS NULL
+    term: Tree
+
+
+class Bound(NamedTuple):
+    """A condition that limits a column, or a row of columns. It is never true if the first is NULL."""
+
+    sign: str
+    places: list[int]
+    values: list[Compute]
+    term: Tree | None = None  # the conjunct, unless it must still be tested
+
+
+class IndexConditions:
+    """The conditions on the compiler's table whose values `outer` can compute."""
+
+    def __init__(self, where: Tree | None, compiler: Compiler, outer: Compiler) -> None:
+        self._compiler, self._outer = compiler, outer
+        self.equalities, self.bounds = dict[int, Equality](), list[Bound]()
+        for term, node, others in equality_conditions(where):
+            with suppress(UnsupportedByPlan):
+                place = self._place(node)
+                self.equalities[place] = Equality(compile_bounds(others, compiler.column_at(place), outer), term)
+        for term in conjuncts(where):
+            with suppress(UnsupportedByPlan):
+                self._add_condition(term)
+
+    def _place(self, node: Tree, kind: str = "") -> int:
+        """The position of a column, which must have the type if one is given. Django casts text to text."""
+        match node:
+            case {"TypeCast": {"arg": inner, "typeName": name}} if name_parts(name["names"]) == ["text"]:
+                if self._compiler.compile(node).kind == TEXT:
+                    node, kind = inner, kind or TEXT
+        if (place := self._compiler.column_position(node)) is None:
+            raise UnsupportedByPlan
+        column = self._compiler.column_at(place)
+        if column.is_array or (kind and (column.type != kind or column.labels)):
+            raise UnsupportedByPlan
+        return place
+
+    def _add_condition(self, term: Tree) -> None:
+        match term:
+            case {"NullTest": {"arg": node, "nulltesttype": "IS_NULL"}}:
+                self.equalities[self._place(node)] = Equality(lambda _: [None], term)
+            case {"NullTest": {"arg": node}}:
+                self.bounds.append(Bound(NOT_NULL, [self._place(node)], [], term))
+            case ({"ColumnRef": _} as node) | {"BoolExpr": {"boolop": "NOT_EXPR", "args": [node]}}:
+                truth = ENCODERS[BOOLEAN](format_value(node is term))
+                self.equalities[self._place(node, BOOLEAN)] = Equality(lambda _: [truth], term)
+            case {"A_Expr": {"lexpr": {"RowExpr": _}}} if self._compiler.dialect.postgres:
+                sign, pairs = row_comparison(term)
+                self.bounds.append(self._compile_bound(sign[0] + "=", pairs, None))
+            case {"A_Expr": {"kind": form, "name": [{"String": {"sval": sign}}], "lexpr": left, "rexpr": right}}:
+                self.bounds += self._operator_bounds(form, sign, left, right, term)
+
+    def _operator_bounds(self, form: str, sign: str, left: Tree, right: Tree, term: Tree) -> list[Bound]:
+        if form == "AEXPR_BETWEEN":
+            low, high = right["List"]["items"]
+            return [self._compile_bound(">=", [(left, low)], term), self._compile_bound("<=", [(left, high)], term)]
+        if (form, sign) == ("AEXPR_LIKE", "~~"):
+            prefix = partial(_encoded_prefix, self._outer.compile_pattern(right))
+            return [Bound(BEGINS_WITH, [self._place(left, TEXT)], [prefix])]
+        if form != "AEXPR_OP" or sign not in MIRRORED:
+            return []
+        with suppress(UnsupportedByPlan):
+            return [self._compile_bound(sign, [(left, right)], term)]
+        return [self._compile_bound(MIRRORED[sign], [(right, left)], term)]
+
+    def _compile_bound(self, sign: str, pairs: list[tuple[Tree, Tree]], term: Tree | None) -> Bound:
+        found = Bound(sign, [], [], term)
+        for node, value in pairs:
+            found.places.append(place := self._place(node))
+            if not has_encoded_order(column := self._compiler.column_at(place), self._compiler.dialect.postgres):
+                raise UnsupportedByPlan
+            found.values.append(compile_bound(value, column, self._outer))
+        return found
+
+
+def _encoded_prefix(pattern: Compute, frame: EvaluationInputs) -> bytes | None:
+    return None if (found := pattern(frame)) is None else encode_text(found.prefix)[:-2]

@@ -1,0 +1,117 @@
+"""Queries that find their rows by indexes or by `key`, and run without duckdb. Pure.
+
+Constructors and methods raise UnsupportedByPlan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import pyarrow as pa
+
+from workers.engines.sql.parse.dml import PLAIN_QUERY
+from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
+from workers.engines.sql.plan.by_index import OutputList, Row
+from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, EvaluationInputs
+from workers.engines.sql.plan.finders import (
+    Lookup,
+    RowFinder,
+    Source,
+    Window,
+    extreme_as_query,
+    join_orders,
+    promise,
+    sources_of,
+)
+from workers.engines.sql.schema.table import Direction, Table
+from workers.engines.sql.values.ordered_keys import has_encoded_order, value_encoder
+from workers.engines.sql.values.scalars import UnsupportedByPlan, parser_for_column
+from workers.engines.sql.values.storing import Texts
+
+UNSORTED_CLAUSES = PLAIN_QUERY | {"targetList", "fromClause", "whereClause"}
+QUERY_CLAUSES = UNSORTED_CLAUSES | {"sortClause", "limitCount", "limitOffset"}
+
+
+def queried_tables(statement: Statement, locks: bool) -> list[Source]:
+    """The tables of a query that may be a PlannedSelect. With `locks`, it must have only one."""
+    match statement.tree:
+        case {"SelectStmt": {"fromClause": [item], "targetList": _} as query}:
+            clauses = QUERY_CLAUSES ^ {"lockingClause", "limitOffset"} if locks else QUERY_CLAUSES
+            if query.keys() <= clauses and not (locks and "JoinExpr" in item):
+                return sources_of(item)
+    return []
+
+
+def plan_select(
+    query: Tree, sources: list[Source], tables: list[Table], frame: EvaluationInputs, compiler: Compiler
+) -> PlannedSelect:
+    """Plans a query in the order of its tables that has the best indexes."""
+    by_alias = {source.alias: table for source, table in zip(sources, tables, strict=True)}
+    plans = dict[PlannedSelect, tuple[int, ...]]()
+    for order in join_orders(sources) if len(by_alias) == len(sources) else ():
+        with suppress(UnsupportedByPlan):
+            plan = PlannedSelect(query, order, by_alias, compiler)
+            plans[plan] = promise(plan.lookup(frame)) if sources[1:] else ()
+    if not plans:
+        raise UnsupportedByPlan
+    return max(plans, key=plans.__getitem__)
+
+
+class PlannedSelect:
+    """A query of expressions, count(*), or one min or max, with any of ORDER BY, LIMIT and OFFSET."""
+
+    def __init__(self, query: Tree, order: list[Source], tables: dict[str, Table], compiler: Compiler) -> None:
+        self.tables, self._is_extreme = [*tables.values()], False
+        counts = _is_count_star(query["targetList"])
+        if counts and query.keys() & {"sortClause", "lockingClause"}:
+            raise UnsupportedByPlan
+        match query["targetList"]:
+            case [{"ResTarget": {"val": {"FuncCall": call}}}] if (
+                query.keys() <= UNSORTED_CLAUSES and self.tables[0].is_owned
+            ):
+                with suppress(UnsupportedByPlan):
+                    query, self._is_extreme = extreme_as_query(query, call), True
+        self.finder = RowFinder(query.get("whereClause"), order, tables, compiler)
+        self._output = None if counts else OutputList(query["targetList"], self.finder.compiler)
+        self._window = Window(query, self.finder.compiler)
+        self.schema: pa.Schema | None = None  # the result columns that duckdb describes
+
+    def lookup(self, frame: EvaluationInputs) -> Lookup:
+        return Lookup(self.finder, self._window.order(frame), self._window.rows(frame).stop if self._output else None)
+
+    def _sort(self, rows: list[Row], place: int, direction: Direction) -> None:
+        compiler = self.finder.compiler
+        if not has_encoded_order(column := compiler.column_at(place), compiler.dialect.postgres):
+            raise UnsupportedByPlan
+        read = value_encoder(column) if compiler.table.is_owned else parser_for_column(column)
+        null_is_largest = direction.nulls_first == direction.descends
+
+        def row_sort_key(row: Row) -> tuple[bool, Any]:
+            text = row[0] if place == KEY_PLACE else row[1][place]
+            return (null_is_largest, 0) if text is None else (not null_is_largest, read(text))
+
+        rows.sort(key=row_sort_key, reverse=direction.descends)
+
+    def sorted_rows(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> list[Row]:
+        rows = [*found.items()]
+        for place, direction in reversed(self._window.order(frame)):
+            self._sort(rows, place, direction)
+        return rows
+
+    def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> tuple[pa.Table, list[Row]]:
+        """Sorts, limits and projects the matching rows. Also returns those that it shows."""
+        if self._output is None:
+            return pa.table([[len(found)][self._window.rows(frame)]], schema=self.schema), []
+        shown, self._output.schema = self.sorted_rows(frame, found)[self._window.rows(frame)], self.schema
+        if self._is_extreme and not shown:
+            shown = [("", [None] * len(self.finder.compiler.table.columns))]
+        return self._output.result(frame, shown), shown
+
+
+def _is_count_star(targets: list[Tree]) -> bool:
+    match targets:
+        case [{"ResTarget": {"val": {"FuncCall": {"funcname": name, "agg_star": True, **others}}}}]:
+            return name_parts(name) == ["count"] and others.keys() == {"funcformat", "location"}
+    return False

@@ -1,0 +1,180 @@
+"""The entries of ordered indexes, which are members of sorted sets (docs/internals/formats/sql-indexes.md). Pure.
+
+A row's *sort key* is the concatenation of its encoded columns. Invariant: sort keys compare as their rows do in the
+index, equal values have equal bytes, and no encoded value is the beginning of another.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+import zlib
+from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import NamedTuple
+
+from workers.engines.sql.schema.addresses import parse_address
+from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL, TIME_OF_DAY, UUID, bytea_value
+from workers.engines.sql.schema.owned_keys import Values, bucket_keys
+from workers.engines.sql.schema.table import INTEGERS, Column, Command, Direction, Index, Table
+from workers.engines.sql.schema.times import parse_interval, parse_time
+from workers.engines.sql.values.conversion import EPOCH, parse_date_as_days, parse_float, parse_timestamp_as_micros
+from workers.engines.sql.values.scalars import BOOLEAN, DECIMAL, DOUBLE, TEXT, ZONED, base_type_name
+
+Encode = Callable[[str], bytes]
+Entry = tuple[bytes, bytes]  # the key of a bucket, and a member
+
+SORT_KEY_BYTES = 512  # a member has at most so much of its sort key
+NULL_FIRST, VALUE, NULL_LAST, END = b"\0", b"\1", b"\2", b"\xff"
+INVERTED = bytes(range(255, -1, -1))
+MEMBERS_MAX = 1_000  # in one command
+
+
+def _encode_integer(value: int | None, size: int = 8) -> bytes:
+    if value is None:
+        raise ValueError("the value is out of range")
+    return (value + (1 << 8 * size - 1)).to_bytes(size)
+
+
+def _encode_bytes(data: bytes) -> bytes:
+    return data.replace(b"\0", b"\0\xff") + b"\0\0"
+
+
+def encode_text(text: str) -> bytes:
+    return _encode_bytes(text.encode())
+
+
+def _encode_decimal(text: str) -> bytes:
+    """It does not depend on the column's scale, so a bound may have more digits."""
+    if not (value := Decimal(text)):
+        return b"\1"
+    digits = bytes(0x30 + digit for digit in value.as_tuple().digits).rstrip(b"0")
+    magnitude = _encode_integer(value.adjusted(), 1) + digits + b"\0"
+    return b"\2" + magnitude if value > 0 else b"\0" + magnitude.translate(INVERTED)
+
+
+def _encode_float(bits: int, text: str) -> bytes:
+    if (value := parse_float(bits, text)) is None:
+        raise ValueError(text)
+    if math.isnan(value):
+        return END * 8
+    data = struct.pack(">d", -abs(value))
+    return data.translate(INVERTED) if value < 0 else data
+
+
+def _encode_timestamp(text: str) -> bytes:
+    if not text[0].isdecimal():
+        return _encode_integer(parse_timestamp_as_micros("", text))
+    time = datetime.fromisoformat(text)
+    return _encode_integer((time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta.resolution)
+
+
+ENCODERS: dict[str, Encode] = {
+    **dict.fromkeys(INTEGERS, lambda text: _encode_integer(int(text))),
+    **dict.fromkeys((TEXT, CHAR), encode_text),
+    **dict.fromkeys(("TIMESTAMP", ZONED), _encode_timestamp),
+    BOOLEAN: lambda text: bytes([text[0] == "t"]),
+    DECIMAL: _encode_decimal,
+    "FLOAT": partial(_encode_float, 32),
+    DOUBLE: partial(_encode_float, 64),
+    "DATE": lambda text: _encode_integer(parse_date_as_days(text)),
+    TIME_OF_DAY: lambda text: _encode_integer(parse_time(text)),
+    INTERVAL: lambda text: _encode_integer(parse_interval(text).span, 16),
+    UUID: lambda text: bytes.fromhex(text.replace("-", "")),
+    BYTEA: lambda text: _encode_bytes(bytea_value(text)),
+    INET: lambda text: encode_text(parse_address(text).sort_key),
+}
+
+
+def value_encoder(column: Column) -> Encode:
+    """Encodes the column's stored texts in ascending order."""
+    return ENCODERS.get(base_type_name(column), encode_text)
+
+
+def has_encoded_order(column: Column, is_postgres: bool) -> bool:
+    """Whether encoded values sort as the dialect sorts them. The order of an enum changes with its labels."""
+    return base_type_name(column) in ENCODERS and not column.labels and (is_postgres or column.type != INET)
+
+
+def directed(value: bytes | None, direction: Direction) -> bytes:
+    """The part of a sort key for an encoded value, or for NULL."""
+    if value is None:
+        return NULL_FIRST if direction.nulls_first else NULL_LAST
+    return VALUE + (value.translate(INVERTED) if direction.descends else value)
+
+
+def successor(prefix: bytes) -> bytes:
+    """The first string after all sort keys that begin with the prefix."""
+    kept = prefix.rstrip(END)
+    return kept[:-1] + bytes([kept[-1] + 1]) if kept else END
+
+
+class KeyRange(NamedTuple):
+    """The sort keys or members of some buckets from `low` up to, but without, `high`."""
+
+    buckets: tuple[bytes, ...]
+    low: bytes
+    high: bytes
+
+    @property
+    def of_members(self) -> KeyRange:
+        """The members that may have these sort keys."""
+        high = self.high if len(self.high) <= SORT_KEY_BYTES else successor(self.high[:SORT_KEY_BYTES])
+        return KeyRange(self.buckets, self.low[:SORT_KEY_BYTES], high)
+
+
+def sort_key_of_member(member: bytes) -> bytes:
+    return member[: -3 - int.from_bytes(member[-2:])]
+
+
+def row_key_of_member(table: Table, member: bytes) -> str:
+    return table.prefix + member[-2 - int.from_bytes(member[-2:]) : -2].decode(errors="replace")
+
+
+class OrderedIndex:
+    """Computes the entries of one index."""
+
+    def __init__(self, table: Table, index: Index) -> None:
+        self.places, self.directions = table.column_positions(index.columns), index.column_directions
+        self.buckets = tuple(map(str.encode, bucket_keys(table, index.number, index.buckets)))
+        encoders = [value_encoder(table.columns[place]) for place in self.places]
+        self._columns, self._prefix = [*zip(self.places, encoders, self.directions, strict=True)], table.prefix
+
+    def parts(self, row: Values) -> list[bytes]:
+        """The row's sort key, by column."""
+        return [
+            directed(None if (text := row[place]) is None else encode(text), direction)
+            for place, encode, direction in self._columns
+        ]
+
+    def _bucket(self, first: bytes) -> bytes:
+        return self.buckets[zlib.crc32(first) % len(self.buckets)]
+
+    def member(self, key: str, sort_key: bytes) -> bytes:
+        """Among equal values shorter keys come first, so serial numbers are in their order."""
+        end = key[len(self._prefix) :].encode()
+        return b"%b%c%b%b" % (sort_key[:SORT_KEY_BYTES], min(len(end), 255), end, len(end).to_bytes(2))
+
+    def entry(self, key: str, row: Values) -> Entry:
+        parts = self.parts(row)
+        return self._bucket(parts[0]), self.member(key, b"".join(parts))
+
+    def range_of(self, values: Sequence[bytes | None]) -> KeyRange:
+        """The rows whose first columns have these encoded values."""
+        parts = [*map(directed, values, self.directions)]
+        prefix = b"".join(parts)
+        return KeyRange((self._bucket(parts[0]),) if parts else self.buckets, prefix, successor(prefix))
+
+
+def entry_commands(added: Iterable[Entry], removed: Iterable[Entry] = ()) -> list[Command]:
+    """The commands that change these entries. Each new member follows its score, 0."""
+    found = list[Command]()
+    for name, entries, score in ((b"ZADD", added, (b"0",)), (b"ZREM", removed, ())):
+        for bucket, own in groupby(sorted(entries), itemgetter(0)):
+            while words := [word for _, member in islice(own, MEMBERS_MAX) for word in (*score, member)]:
+                found.append((name, bucket, *words))
+    return found
