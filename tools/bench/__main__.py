@@ -623,7 +623,10 @@ def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | No
     help="The directory with initdb and postgres. For neighbours it must have pgvector.",
 )
 @click.option(
-    "--only", multiple=True, type=click.Choice(["words", "neighbours", "rows", "django"]), help="Default: all."
+    "--only",
+    multiple=True,
+    type=click.Choice(["words", "neighbours", "rows", "django", "ordered"]),
+    help="Default: all.",
 )
 @click.option("--scale", default=1.0, show_default=True, help="Of 200,000 documents, 40,000 vectors and 500,000 rows.")
 @click.option("--rounds", default=5, show_default=True, help="Each sends 200 queries to each server.")

@@ -1,7 +1,8 @@
 """Small queries beside PostgreSQL: two words, ten neighbours, one row by its key, a scan, and Django's statements.
 Does I/O: processes and sockets.
 
-One worker and one client, which sends the same queries to both servers in alternating rounds, and only the scan twice.
+One client sends the same queries to both servers in alternating rounds, and only the scan twice. The node has one
+worker, or two for the ordered indexes (ordered.py).
 The clients are that of the tests and psycopg, which prepares a statement that it repeats.
 """
 
@@ -23,6 +24,7 @@ import numpy as np
 import psycopg
 
 from tests.process.postgresql import postgresql
+from tools.bench.ordered import compare_cpu
 from tools.support.cluster import HOST, SQL_PORT_OFFSET, SQL_PORTS, LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply
@@ -74,7 +76,10 @@ Ask = Callable[[Any], Any]
 class ComparedServers:
     """The clients of both servers."""
 
-    def __init__(self, keys: Connection, tables: psycopg.Connection[Any], peer: psycopg.Connection[Any]) -> None:
+    def __init__(
+        self, keys: Connection, tables: psycopg.Connection[Any], peer: psycopg.Connection[Any], node_pid: int
+    ) -> None:
+        self.node_pid = node_pid
         self._keys, self.tables, self.peer = keys, tables.cursor(), peer.cursor()
 
     def call(self, *words: Any) -> Any:
@@ -217,7 +222,7 @@ def compare_table_queries(servers: ComparedServers, scale: float, count: int) ->
     )
     assert [reply[1][0].decode() for reply in ours] == keys, "the node returns other rows"
     yield line
-    servers.peer.execute("CREATE INDEX ON users (score, key)")  # The node has no ordered index, so it scans.
+    servers.peer.execute("CREATE INDEX ON users (score, key)")  # A table over a prefix has none, so the node scans.
     on_both = (partial(fetch_rows, server) for server in (servers.tables, servers.peer))
     line, (ours, theirs) = compare_query_times("SQL, the latest 20", next(on_both), next(on_both), [LATEST] * count)
     assert ours == theirs, "the servers return different rows"
@@ -256,18 +261,34 @@ def compare_django_queries(servers: ComparedServers, scale: float, count: int) -
         yield line
 
 
+def compare_ordered_indexes(servers: ComparedServers, scale: float, count: int) -> Iterator[str]:
+    roots = servers.node_pid, servers.peer.connection.info.backend_pid
+    return compare_cpu([*zip((servers.tables, servers.peer), roots, strict=True)], scale, count)
+
+
 KINDS = {
     "words": compare_text_search,
     "neighbours": compare_vector_search,
     "rows": compare_table_queries,
     "django": compare_django_queries,
+    "ordered": compare_ordered_indexes,
 }
 
 
 def measure(directory: Path, programs: Path, kinds: Sequence[str], scale: float, rounds: int) -> Iterator[str]:
     """Yields the lines of the table."""
+    yield HEAD
+    for workers in (1, 2):
+        if own := [kind for kind in kinds if (kind == "ordered") == (workers == 2)]:
+            yield from _measure_node(directory / f"workers-{workers}", workers, programs, own, scale, rounds)
+
+
+def _measure_node(
+    directory: Path, workers: int, programs: Path, kinds: Sequence[str], scale: float, rounds: int
+) -> Iterator[str]:
+    directory.mkdir(parents=True)
     settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_CPU_PIN": "auto"} | SQL_PORTS
-    cluster = LocalCluster(str(directory), 1, 1, free_ports(200) - 100, "mtls", settings)
+    cluster = LocalCluster(str(directory), 1, workers, free_ports(200) - 100, "mtls", settings)
 
     def connect() -> psycopg.Connection[Any] | None:
         try:
@@ -285,8 +306,9 @@ def measure(directory: Path, programs: Path, kinds: Sequence[str], scale: float,
         ):
             tables = connect()
             assert tables is not None
-            yield HEAD
             for kind in kinds:
-                yield from KINDS[kind](ComparedServers(keys, tables, peer), scale, (rounds + 1) * QUERIES)
+                yield from KINDS[kind](
+                    ComparedServers(keys, tables, peer, cluster.pid(1)), scale, (rounds + 1) * QUERIES
+                )
     finally:
         down(cluster)
