@@ -454,6 +454,13 @@ class SqlSection(Struct, frozen=True):
     connections_max: Annotated[
         int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on PostgreSQL connections.")
     ] = 100
+    unload_after_s: Annotated[
+        int,
+        Meta(ge=0, le=31_536_000),
+        describe_setting(
+            "s", "A large owned table leaves memory after this time without a scan, on any port. 0: never."
+        ),
+    ] = 600
 
 
 class GraphSection(Struct, frozen=True):

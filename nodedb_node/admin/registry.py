@@ -609,7 +609,7 @@ INDEX_METRICS = (
     _index("ready", "ready", "1", "1 while the index serves queries; 0 while it is building, full or down."),
 )
 TABLE_METRICS = (
-    _table("rows", "held", "rows", "Rows in the SQL table, including replicas."),
+    _table("rows", "held", "rows", "Rows of the SQL table that are in memory, including replicas."),
     _table("refused", "refused", "values", "Values that are NULL because they do not fit their column's type."),
     _table("bytes", "bytes", "bytes", "Memory of the SQL table."),
     _table("scanned_ratio", "scanned_percent", "1", "Fraction of the rows scanned to build the table.", 0.01),

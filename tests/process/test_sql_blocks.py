@@ -236,6 +236,7 @@ def contents(session):
 
 def stored(keys):
     readers = {"hash": keys.hgetall, "set": keys.smembers, "string": keys.get}
+    readers["zset"] = lambda key: keys.execute_command("ZRANGE", key, 0, -1, NEVER_DECODE=True)
     return {key: readers[keys.type(key)](key) for key in keys.scan_iter(count=10_000)}
 
 

@@ -190,3 +190,19 @@ def test_a_rollback_of_definitions_restores_the_entries(node, client):
     assert column(client, "SELECT id FROM v ORDER BY a LIMIT 1") == [19]
     client.execute("ALTER TABLE v DROP CONSTRAINT u_pkey, DROP a")
     assert entries() == {}
+
+
+def test_a_large_table_leaves_memory_until_it_is_scanned(tmp_path):
+    with Node(tmp_path, {"sql.unload_after_s": 1, "clients.deadline_ms": 60_000}, workers=1) as node:
+        node.settings["sql.port"] = node.port + 9
+        with connected(node.start()) as client:
+            again(lambda: client.execute("SELECT 1 FROM range(1)"))
+            for name, count in (("small", 7), ("large", 100)):
+                client.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, body text)")
+                client.execute(f"INSERT INTO {name} SELECT i, repeat('x', 100000) FROM range({count}) r(i)")
+            for count in (99, 98):
+                assert column(client, "SELECT count(*) FROM large") == [count + 1]
+                wait_for(lambda: node.metric("table_rows") == 7, "only the large table to leave memory")
+                client.execute("DELETE FROM large WHERE id >= %s", [count])
+                assert column(client, "SELECT max(id) FROM large") == [count - 1]
+            assert column(client, "SELECT count(*) FROM large") == [98]

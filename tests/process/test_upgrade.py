@@ -1,8 +1,9 @@
 """A cluster is upgraded node by node: what is new waits until all have it and operators say so; then none goes back."""
 
 # Proves: M41
-
 import shutil
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from nodedb_node.membership import levels
 from nodedb_node.storage.journal import SESSION_FILE
 from tests.process.cluster import Mixed
 from tests.process.node import BUSY_MACHINE, wait_for
+from tools.drilling.queries import send_with_retries
 from tools.support.cluster import ROOT, Failed, down, run_verb
 from tools.support.ports import free_ports
 
@@ -89,6 +91,32 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
             lambda: "too old for this cluster" in cluster.log_of(4), "a node of the older version to be refused", 20
         )
     finally:
+        down(cluster)
+
+
+def test_older_sql_indexes_get_their_order_beside_a_writer(tmp_path: Path) -> None:
+    before = str(levels.SQL_ORDERED_INDEXES - 1)
+    old = version(tmp_path / "old", "nodedb_node/membership/levels.py", "lib.ND_APPLY_LEVEL", before)
+    cluster = Mixed(str(tmp_path), 1, 1, free_ports(200) - 100, "mtls", dict(BUSY_MACHINE), programs={1: old})
+    keys, top = redis.Redis(port=cluster.port(1)), "SELECT id FROM t ORDER BY n LIMIT 1"
+    sql = partial(keys.execute_command, "SQL")
+    try:
+        cluster.up()
+        send_with_retries(cluster.port(1), [("SQL", "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY, n int)")])
+        assert b"no order" in sql("CREATE INDEX by_n ON t (n DESC)")
+        sql("INSERT INTO t SELECT i, -i FROM range(1500) r(i)")
+        cluster.restart(1, ROOT)
+        send_with_retries(cluster.port(1), [("SQL", top)])
+        assert not keys.keys("sql:index:t:order:*")
+        with ThreadPoolExecutor() as pool:
+            ordering, moved = pool.submit(sql, "REINDEX TABLE t"), 0
+            while not ordering.done() and (moved := moved + 1) < 1499:
+                assert sql(f"UPDATE t SET n = id WHERE n = {-moved}") == 1
+        ordering.result()
+        assert sql(top)[1:] == [[1499]] and sql(f"EXPLAIN {top}")[-1] == [b"index", b"Index Scan using by_n on t"]
+        assert sql("CHECK TABLE t")[1:] == [] and len(keys.keys("sql:index:t:*")) == 8
+    finally:
+        keys.close()
         down(cluster)
 
 

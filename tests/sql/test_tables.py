@@ -15,6 +15,7 @@ from tests.sql.shards import LOOP, Shards, emptied, record
 from workers import resp
 from workers.engines.sql import reply
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.idle_tables import LARGE_BYTES, IdleTables
 from workers.engines.sql.memory import columns
 from workers.engines.sql.run import cancellation
 from workers.engines.sql.run.execute import open_database
@@ -223,3 +224,13 @@ def test_a_nested_date_that_python_cannot_hold_is_a_clear_error(value):
         reply.encode_result(StatementResult("", table), 2, 1 << 20)
     with pytest.raises(SqlError, match="years 1 to 9999"):
         list(data_row_messages(table, [False]))
+
+
+def test_only_a_scan_completes_the_load_of_a_large_table():
+    idle = IdleTables(600)
+    idle.keep_only([1], 0)
+    assert idle.should_unload(1, LARGE_BYTES, True, 1) and not idle.should_unload(1, LARGE_BYTES - 1, True, 1)
+    with idle.scanning([1], 2):
+        assert not idle.should_unload(1, LARGE_BYTES, False, 999)
+    assert not idle.should_unload(1, LARGE_BYTES, True, 999)
+    assert [idle.should_unload(1, LARGE_BYTES, False, now_s) for now_s in (601, 603)] == [False, True]

@@ -115,6 +115,7 @@ class Sidecar(Generic[D]):
         self._open = opened
         self._places: dict[int, int] = {}  # declaration number → its place (slot) in the feed
         self._declared: dict[int, D] = {}  # the indexes or tables, by number
+        self.suspended = set[int]()  # the declarations whose rows are not sent until `rescan`
         self._acceptor: Acceptor | None = None
         self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
         self._link: Link | None = None
@@ -209,7 +210,7 @@ class Sidecar(Generic[D]):
 
     def vshards_left_to_scan(self, number: int) -> int:
         """VShards still to be scanned for one declaration."""
-        return self._feed.left(self.feed_slot(number))
+        return 0 if number in self.suspended else self._feed.left(self.feed_slot(number))
 
     # ---- declarations ----
 
@@ -217,6 +218,7 @@ class Sidecar(Generic[D]):
         """Sets the indexes or tables that the sidecar maintains."""
         self._declared = {one.number: one for one in declared}
         self._rebuilding &= bool(self._declared)
+        self.suspended &= self._declared.keys()
         for number in [number for number in self._places if number not in self._declared]:
             self._feed.open(self._places.pop(number), b"")
         free = iter(sorted({*range(PLACES)} - {*self._places.values()}))
@@ -249,9 +251,15 @@ class Sidecar(Generic[D]):
         self._host.sidecar_health.report(self._program.name, why := load_failure_message(self._program.name, error))
         return why
 
+    def suspend(self, number: int) -> None:
+        """Stops sending the rows of one declaration. No request about it may be made before `rescan`."""
+        self._feed.open(self.feed_slot(number), b"")
+        self.suspended.add(number)
+
     def rescan(self, number: int) -> None:
         """Sends all rows of one declaration again. Requests about it wait for that."""
         self._feed.open(self.feed_slot(number), self._declared[number].feed())
+        self.suspended.discard(number)
         self.send_changes()
 
     def _send_declarations(self) -> None:
@@ -322,6 +330,7 @@ class Sidecar(Generic[D]):
         """Forgets the link, and resets the feed for the next process."""
         self._link, self._watchdog, self._opened = None, None, False
         self._up.clear()
+        self.suspended.clear()
         for number, place in self._places.items():
             self._feed.open(place, self._declared[number].feed())
 

@@ -57,6 +57,7 @@ from workers.engines.sql.wire import (
     Reload,
     RunCommand,
     ToSql,
+    Unload,
     Visible,
 )
 from workers.sidecar import client
@@ -116,6 +117,8 @@ class Process:
                 return self.shelf.table_statistics(table, is_filled)
             case Reload(table):
                 return self.shelf.reload(table)
+            case Unload(table):
+                return self.shelf.unload(table)
             case PeerRequest(raw, vshards):
                 return fragments.handle_peer_request(self.home, raw, vshards)
 

@@ -22,6 +22,7 @@ from nodedb_node.partition import VSHARDS, worker_of_vshard
 from workers.acl.user import READ, WRITE, User
 from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.idle_tables import IdleTables
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.rights_cache import ChangeCounter
@@ -62,6 +63,7 @@ from workers.engines.sql.wire import (
     Series,
     TableStats,
     ToWorker,
+    Unload,
     Visible,
 )
 from workers.resp import ReplyError
@@ -116,6 +118,7 @@ class SqlService:
         self.pause = SharedPause(self._change_counter.fd)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # the tables whose rows the process holds
+        self._idle = IdleTables(host.boot.config.sql.unload_after_s)
         self._poller = MetricsPoller(self.sidecar.spawn, self._metric_rows, publish_table_metrics)
         self.sequencer: Sequencer
         self._pause_length = PauseLength()
@@ -145,6 +148,7 @@ class SqlService:
         owned = [table.name for table in (*catalog.tables, *committed) if table and table.is_owned]
         self._host.engine.protect_tables(owned + [UNDO_LOGS] * bool(owned or catalog.claims))
         self._tables = [table for table in catalog.tables if table.is_kept_in_memory]
+        self._idle.keep_only([table.number for table in self._tables], self._host.loop.time())
         self.sidecar.set_declarations(self._tables)
         if len(self._tables) < len(catalog.tables):  # queries on series need a process on every worker
             self.sidecar.spawn(self.sidecar.ensure_started())
@@ -230,7 +234,10 @@ class SqlService:
                 return await self.sidecar.require_link().call(request.wanted, int)
             return 0
         vshards = request.share.vshards
-        link = await self._flush_changes(request.tables, vshards) if request.tables else self.sidecar.require_link()
+        for number in self.sidecar.suspended.intersection(request.tables):
+            self.sidecar.rescan(number)
+        with self._idle.scanning(request.tables, self._host.loop.time()):
+            link = await self._flush_changes(request.tables, vshards) if request.tables else self.sidecar.require_link()
         asked = PeerRequest(request.question, vshards)
         return msgspec.Raw(bytes(await link.call(asked, msgspec.Raw, is_repeatable=has_other_copies(self._host.boot))))
 
@@ -268,6 +275,13 @@ class SqlService:
         if found.wants_reload and table in self._tables:  # no query can run between the reload and the rescan
             self.sidecar.spawn(self.sidecar.require_link().call(Reload(table.number), None))
             self.sidecar.rescan(table.number)
+        elif (
+            table in self._tables
+            and any(index.is_ordered for index in table.indexes)
+            and self._idle.should_unload(table.number, found.bytes, left > 0, self._host.loop.time())
+        ):
+            self.sidecar.spawn(self.sidecar.require_link().call(Unload(table.number), None))
+            self.sidecar.suspend(table.number)
         state = index_state(found.full, left)
         return IndexRow(table.name, state, found.rows, found.refused, found.bytes, left, parts)
 

@@ -61,6 +61,12 @@ class Reload(Struct, frozen=True, tag="reload"):
     table: int
 
 
+class Unload(Struct, frozen=True, tag="unload"):
+    """Forget a table's rows. The worker sends them again before the next scan. Reply: null."""
+
+    table: int
+
+
 class TableStats(Struct, frozen=True, array_like=True):
     """A table's statistics in one process. `refused` counts invalid values, and `full` says that it was evicted."""
 
@@ -81,7 +87,7 @@ class Disconnect(Struct, frozen=True, tag="disconnect"):
     only_unfinished: bool = False  # only those with unread rows of a cursor, or uncommitted writes
 
 
-ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Disconnect
+ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Unload | Disconnect
 
 # ---- from the SQL process ----
 

@@ -70,15 +70,17 @@ class BatchRunner:
             self._connections, self.fences, (lambda: None) if ignores_cancel else self._check_cancelled, self.log
         )
 
-    async def scan_keys(self, prefix: str) -> AsyncIterator[list[bytes]]:
-        """Yields batches of the keys under a prefix."""
-        keys, cursor, pattern = self.transaction.keys, b"0", GLOB_SIGNS.sub(r"\\\g<0>", prefix).encode() + b"*"
+    async def scan_keys(self, *prefixes: str) -> AsyncIterator[list[bytes]]:
+        """Yields batches of the keys under prefixes of equal length, in one walk over all keys."""
+        signs = (GLOB_SIGNS.sub(r"\\\g<0>", own[0]) if len({*own}) == 1 else "?" for own in zip(*prefixes, strict=True))
+        keys, cursor, pattern = self.transaction.keys, b"0", "".join(signs).encode() + b"*"
+        starts = tuple(map(str.encode, prefixes))
         while True:
             self._check_cancelled()
             command = b"SCAN", cursor, b"MATCH", pattern, b"COUNT", SCAN_KEYS
             ((cursor, found),) = await retry_transient(partial(keys.call, [command]))
             keys.release()
-            if found:
+            if found := [key for key in found if key.startswith(starts)]:
                 yield found
             if cursor == b"0":
                 return

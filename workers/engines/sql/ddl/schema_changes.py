@@ -173,14 +173,14 @@ class SchemaChanger:
     async def _check_prefix_unused(self, table: Table) -> None:
         """Refuses a new table if keys with its prefixes exist. Leftover sequence counters are harmless."""
         harmless = sequences_prefix(table).encode()
-        for prefix in (table.prefix, table.index_entries_prefix):
-            async for keys in self._batches.scan_keys(prefix):
-                if (key := next((key for key in keys if not key.startswith(harmless)), None)) is None:
-                    continue
-                if (await self._load_draft()).find_definition(table.name) is None:
-                    message = f'the key "{key[:128].decode(errors="replace")}" is where the table would keep its own'
-                    raise SqlError("42710", message, f"delete the keys {prefix}*, or choose another name")
-                return
+        async for keys in self._batches.scan_keys(table.prefix, table.index_entries_prefix):
+            if (key := next((key for key in keys if not key.startswith(harmless)), None)) is None:
+                continue
+            if (await self._load_draft()).find_definition(table.name) is None:
+                name = key[:128].decode(errors="replace")
+                hint = f"delete the keys {name[: len(table.prefix)]}*, or choose another name"
+                raise SqlError("42710", f'the key "{name}" is where the table would keep its own', hint)
+            return
 
     async def drop(self, wanted: NamedObjectsStatement) -> list[str]:
         """Returns the names that are not those of owned tables."""

@@ -166,6 +166,12 @@ class TableCache:
             holding = (held for held in self._held.values() if held.columns.bytes)
             max(holding, key=lambda held: (held.is_reloading, held.columns.bytes)).evict(self._now_ms())
 
+    def unload(self, table: int) -> None:
+        """Frees the rows of a table that the worker has stopped sending. Raises Refused."""
+        held = self._find_table(table)
+        held.columns = ColumnStore(held.columns.schema)
+        self._limit(self._used_bytes())
+
     def reload(self, table: int) -> None:
         """Prepares for the worker to resend all rows of a table. No query arrives meanwhile. Raises Refused."""
         held = self._find_table(table)

@@ -169,7 +169,8 @@ def plan_searches(clause: Clause, order: Order | None = None) -> list[Search]:
         for index in indexes:
             with suppress(UnsupportedByPlan):
                 ranges.append(RangeSearch(clause, index, conditions, order))
-    found += sorted(ranges, key=lambda one: one.rank, reverse=True)
+    ranges.sort(key=lambda one: one.rank, reverse=True)
+    found += ranges
     if not found:
         raise UnsupportedByPlan
     return found[:SEARCHES_MAX]

@@ -33,17 +33,15 @@ def build_page(
     """`members` are in the order of the search. One whose row has other values now counts for nothing."""
     layout, found = search.layout, dict[str, Texts]()
     last = b"" if is_complete else sort_key_of_member(members[-1])
+    may_tie = bool(last) and (search.has_ties or len(last) == SORT_KEY_BYTES)
     for member in members:
         if (row := rows[key := row_key_of_member(search.table, member)]) is None:
             continue
         sort_key = b"".join(parts := layout.parts(row))
-        sorted_part = b"".join(parts[: search.sorted_columns])
-        if (
-            (search.has_ties or len(sorted_part) > SORT_KEY_BYTES)
-            and last
-            and last.startswith(sorted_part[:SORT_KEY_BYTES])
-        ):
-            continue  # a row that was not read may come before it
+        if may_tie:
+            part = b"".join(parts[: search.sorted_columns])
+            if (search.has_ties or len(part) > SORT_KEY_BYTES) and last.startswith(part[:SORT_KEY_BYTES]):
+                continue  # a row that was not read may come before it
         if asked.low <= sort_key < asked.high and layout.member(key, sort_key) == member:
             found[key] = row
     return Page(found, is_complete)

@@ -164,8 +164,7 @@ class PlannedQueryRunner:
                     self.marks, self._ranges, self.reads = {**marks}, [*ranges], [*reads]
                     pages = await self._read_first_table(finder.first_table, search, limit, marks_first)
                     rows = search.filter_rows(self._frame, await self._join_all(finder, self.reads[-1][2]))
-                    counts = Counter(key.partition("\0")[0] for key in rows) if limit else Counter()
-                    if all(one.is_complete or sum(map(counts.__getitem__, one.rows)) >= wanted for one in pages):
+                    if _are_enough(pages, rows, wanted):
                         return rows
                 raise NeedsSnapshot
             except UnsupportedByPlan as error:
@@ -245,6 +244,14 @@ class PlannedQueryRunner:
         await self._fences.verify_definition_current(table, fence, mark)
         self.marks.setdefault(fence, mark)
         return list(replies)
+
+
+def _are_enough(pages: list[Page], matching: Rows, wanted: int) -> bool:
+    """Whether each range has given all its rows, or `wanted` matching ones. A joined key begins with the first key."""
+    if len(pages) < 2:
+        return not pages or pages[0].is_complete or len(matching) >= wanted
+    counts = Counter(key.partition("\0")[0] for key in matching)
+    return all(one.is_complete or sum(counts[key] for key in one.rows) >= wanted for one in pages)
 
 
 def _page_sizes(search: Search, wanted: int) -> Iterator[int]:

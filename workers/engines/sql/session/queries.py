@@ -58,6 +58,7 @@ class Queries:
         self._state = state
         self.views = Views()  # the views of the running statement's locking clauses
         self._query: Query | None = None
+        self._loading_s = 0.0  # how long its queries have waited for tables to be loaded
         self._unindexed = ""  # the running statement, if its plan has found that it needs a snapshot
         self._selection_limit: asyncio.Timeout | None = None
 
@@ -95,13 +96,15 @@ class Queries:
         try:
             async with self._limit_selection():
                 selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
-            lookup = selection.lookup(frame)
+                lookup = selection.lookup(frame)
+                if not locker:
+                    (matching,) = await runner.read([lookup])
             if locker and (strength := skipping_strength(statement)) and selection.tables[0].is_owned:
                 wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
                 first_rows = partial(self._first_rows, selection, frame)
                 matching, locker = await locker.claim_rows(selection.tables[0], strength, wanted, first_rows), None
-            else:
-                if locker and isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
+            elif locker:
+                if isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
                     async with self._limit_selection(TIMED_OUT if state.timeout_ms else UNREACHABLE):
                         if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
                             locker = None
@@ -143,9 +146,10 @@ class Queries:
             raise UnsupportedByPlan
         build = partial(plan_select, statement.fields, sources, tables, bound.frame)
         selection = bound.compiled_query(tables, ("SELECT", *visible.adding), build)
-        if selection.tables != tables or not selection.lookup(bound.frame).searches:
+        if selection.tables != tables:
             raise UnsupportedByPlan
-        if selection.schema is None:  # it does not depend on WHERE, which may have thousands of values
+        if selection.schema is None and selection.lookup(bound.frame).searches:
+            # It does not depend on WHERE, which may have thousands of values.
             ends = (
                 at
                 for at, one in enumerate(statement.tokens)
@@ -168,13 +172,16 @@ class Queries:
         return found
 
     def select_with_timeout(self, parameters: Sequence[str | None]) -> Select:
-        until = asyncio.get_running_loop().time() + self._state.timeout_s
+        def working_time() -> float:
+            return asyncio.get_running_loop().time() - self._loading_s
+
+        until = working_time() + self._state.timeout_s
 
         async def select(text: str, scope: QueryScope) -> pa.Table:
             nonlocal until
             if scope.is_batch and not self._state.timeout_ms:
-                until = asyncio.get_running_loop().time() + self._state.timeout_s
-            if asyncio.get_running_loop().time() > until:
+                until = working_time() + self._state.timeout_s
+            if working_time() > until:
                 raise SqlError(*TIMED_OUT)
             return await self.query_rows(text, () if scope.is_definition else parameters, scope)
 
@@ -219,6 +226,8 @@ class Queries:
                 if isinstance(error, NotInMemory) and not reads_store:
                     reads_store = True
                     continue
+                if isinstance(error, NotInMemory) and any(one.is_owned for one in visible.tables):
+                    self._loading_s += limit.note_progress(error.message)  # it counts the vShards that are left
                 if error.code == "42P01" and await self._state.has_new_table(names, visible):
                     continue
                 if (

@@ -19,6 +19,7 @@ class TimeLimit:
         self._seconds, self._allowance_s = seconds, 0 if counts_waits else seconds
         self._now = asyncio.get_running_loop().time
         self._timeout: asyncio.Timeout | None = None
+        self._progress = set[str]()
 
     @property
     def left_s(self) -> float:
@@ -26,6 +27,14 @@ class TimeLimit:
 
     def has_used(self, share: float) -> bool:
         return self._now() > self.begun_s + self._seconds * share
+
+    def note_progress(self, state: str) -> float:
+        """Restarts the node's deadline if what the query waits for is in a new state. Returns the time gained."""
+        if state in self._progress or not self._allowance_s:
+            return 0.0
+        self._progress.add(state)
+        before_s, self.begun_s = self.begun_s, self._now()
+        return self.begun_s - before_s
 
     @asynccontextmanager
     async def enforce(self) -> AsyncIterator[None]:

@@ -26,17 +26,24 @@ local at = 0
 local function take() at = at + 1 return ARGV[at] end
 local function take_list() local list = {} for i = 1, tonumber(take()) do list[i] = take() end return list end
 local function take_range() return {buckets = take_list(), low = '[' .. take(), high = '(' .. take()} end
-local function descending(a, b) return a > b end
 local function members_of(range, limit, backwards)
-  local all = {}
-  for _, bucket in ipairs(range.buckets) do
-    local some = backwards and redis.call('ZREVRANGEBYLEX', bucket, range.high, range.low, 'LIMIT', 0, limit)
+  local lists, places, merged = {}, {}, {}
+  for i, bucket in ipairs(range.buckets) do
+    lists[i] = backwards and redis.call('ZREVRANGEBYLEX', bucket, range.high, range.low, 'LIMIT', 0, limit)
       or redis.call('ZRANGEBYLEX', bucket, range.low, range.high, 'LIMIT', 0, limit)
-    for _, member in ipairs(some) do all[#all + 1] = member end
+    places[i] = 1
   end
-  if #range.buckets > 1 then table.sort(all, backwards and descending or nil) end
-  for i = #all, limit + 1, -1 do all[i] = nil end
-  return all
+  if #lists == 1 then return lists[1] end
+  for count = 1, limit do
+    local first, owner
+    for i = 1, #lists do
+      local member = lists[i][places[i]]
+      if member and (not first or (member > first) == backwards) then first, owner = member, i end
+    end
+    if not first then break end
+    merged[count], places[owner] = first, places[owner] + 1
+  end
+  return merged
 end
 """
 _READ = b"""
@@ -62,7 +69,7 @@ for _, page in ipairs(pages) do
   for i, member in ipairs(page[1]) do
     local length = member:byte(-2) * 256 + member:byte(-1)
     local row = redis.call('HMGET', prefix .. member:sub(-2 - length, -3), unpack(fields))
-    for _, value in ipairs(row) do bytes_left = bytes_left - (value and #value or 0) end
+    for j = 1, #row do bytes_left = bytes_left - #(row[j] or '') end
     if bytes_left < 0 then return false end
     page[2][i] = row
   end

@@ -10,7 +10,7 @@ import math
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import groupby, islice
@@ -31,6 +31,7 @@ Entry = tuple[bytes, bytes]  # the key of a bucket, and a member
 SORT_KEY_BYTES = 512  # a member has at most so much of its sort key
 NULL_FIRST, VALUE, NULL_LAST, END = b"\0", b"\1", b"\2", b"\xff"
 INVERTED = bytes(range(255, -1, -1))
+LOCAL_EPOCH = EPOCH.replace(tzinfo=None)
 MEMBERS_MAX = 1_000  # in one command
 
 
@@ -70,7 +71,7 @@ def _encode_timestamp(text: str) -> bytes:
     if not text[0].isdecimal():
         return _encode_integer(parse_timestamp_as_micros("", text))
     time = datetime.fromisoformat(text)
-    return _encode_integer((time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta.resolution)
+    return _encode_integer((time - (EPOCH if time.tzinfo else LOCAL_EPOCH)) // timedelta.resolution)
 
 
 ENCODERS: dict[str, Encode] = {
