@@ -31,7 +31,7 @@ from workers.frontend.handlers import (
 )
 
 REPO = Path(__file__).resolve().parents[2]
-RELEASED_LEVEL, RELEASED_C_COMMANDS = 11, 331  # of the latest release
+RELEASED_LEVEL, RELEASED_C_COMMANDS = 12, 333  # of the latest release
 
 
 def test_ids_and_levels_are_never_changed_or_used_again() -> None:

@@ -5,19 +5,25 @@ kill -9, so that rows are in the store and in the log.
 """
 
 import shutil
+import struct
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import redis
 
+from nodedb_node.native.store import supports_large_pages
+from tests.clients import remotewrite
 from tests.old_data import unpack
 from tests.process.node import PATIENT, Node
 from tests.process.test_postgresql import connected, rows
+from tests.process.test_remotewrite import MINUTE, read, send
 from tools.support import trial
 from tools.support.cluster import run_verb
 
 pytestmark = pytest.mark.process
+
+YEAR_2100_MS = 4_102_444_800_000
 
 
 @pytest.mark.parametrize("workers", [2, 1])
@@ -188,7 +194,42 @@ def test_data_of_version_0_7_opens_whole_and_goes_on(tmp_path: Path, source: str
         assert run("SQL", "SELECT tags[2] FROM visits WHERE stay > interval '1 hour'")[1:] == [["b"]]
 
 
-@pytest.mark.parametrize("version", ["0.6", "0.7"])
+@pytest.mark.skipif(not supports_large_pages(), reason="its stores have pages of 32 KiB")
+@pytest.mark.parametrize("source", ["directory", "backup"])
+def test_data_of_version_0_8_opens_whole_and_goes_on(tmp_path: Path, source: str) -> None:
+    """Apply level 12. Half of the orders, documents and samples are in the store, and half in the log."""
+    unpack("data-v9", tmp_path)
+    with Node(tmp_path, PATIENT, workers=2) as node:
+        if source == "backup":
+            shutil.rmtree(node.data_dir)
+            node.verb("restore", tmp_path / "backup")
+        client = node.start().client(decode_responses=True, protocol=2)
+        run = client.execute_command
+        trial.read_with_every_engine(SimpleNamespace(port=node.port, ask=run))
+        assert client.mget(f"account:{n}" for n in range(20)) == [str(n) for n in range(20)]
+        assert client.zscore("near", "Bruges") == 38.46882682767009
+
+        assert run("SQL", "INSERT INTO orders (code, customer, total) VALUES ('new', 3, 1) RETURNING id")[1][0] > 40
+        assert run("SQL", "SELECT code FROM orders WHERE customer = 3 ORDER BY total")[1:] == [
+            [code] for code in ("new", "c3", "c13", "c23", "c33")
+        ]
+        assert run("SQL", "SELECT count(*) FROM orders WHERE placed >= '2026-02-01'")[1:] == [[9]]
+        with pytest.raises(redis.ResponseError, match="violates"):
+            run("SQL", "UPDATE orders SET code = 'c1' WHERE code = 'c30'")
+
+        assert run("FT.SEARCH", "docs", "running @kind:{k1} @size:[10 29]", "LIMIT", 0, 0) == [10]
+        nearest = "*=>[KNN 1 @place $p]", "PARAMS", 2, "p", struct.pack("<2f", 25, 1), "NOCONTENT", "DIALECT", 2
+        assert run("FT.SEARCH", "docs", *nearest) == [1, "doc:25"]
+
+        sample = {"__name__": "load", "host": "a"}, [(YEAR_2100_MS + 70 * MINUTE, 70)]
+        assert send(node, remotewrite.request_v1(sample)).status_code == 204
+        assert read(node, "__name__=load") == [
+            [(YEAR_2100_MS + n * MINUTE, f"{n}.0") for n in minutes] for minutes in ([*range(10, 40), 70], range(40))
+        ]
+        assert read(node, "__name__=ended") == [[(n * MINUTE, f"{n}.0") for n in range(1, 41)]]
+
+
+@pytest.mark.parametrize("version", ["0.6", "0.7", "0.8"])
 def test_stored_defaults_and_checks_give_what_they_gave(tmp_path: Path, version: str) -> None:
     """tests/sql/stored_expressions.py made the tables."""
     unpack(f"expressions-{version}", tmp_path)

@@ -120,7 +120,6 @@ def recording(ports):
 def competing(ports, groups):
     """Transactions and scripts compete for a few vShards while the block runs, and must be strictly serializable."""
     clients = Transfers(ports, groups, len(ports), run_seed(), hot=True)
-    clients.shares = clients.shares._replace(renewals=0)  # the release gives each vShard its own time
     clients.start()
     try:
         yield
@@ -135,6 +134,7 @@ def test_a_cluster_is_upgraded_under_load(release, tmp_path):
     declared = (release / "nodedb_node/config.py").read_text()  # it refuses settings that are newer
     settings = {name: value for name, value in BUSY_MACHINE.items() if name.split("_", 2)[2].lower() in declared}
     settings["NODEDB_STORE_DIRTY_BYTES_MAX"] = "256KiB"
+    settings["NODEDB_STORE_PAGE_BYTES"] = "4KiB"
     cluster = Mixed(str(tmp_path), 3, 2, free_ports(400) - 100, "mtls", settings, str(release), programs)
     ports, first = [cluster.port(node) for node in cluster.numbers], ("--data-dir", str(cluster.data_dir(1)))
     try:
