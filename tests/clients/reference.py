@@ -19,9 +19,11 @@ from tools.support.ports import free_ports
 
 VERSION = "7.0.15"
 NEWER = "8.8"  # any patch release
+VALKEY = "9.1"  # a target of exports
 START_S = 30.0
 PROGRAMS = ("redis-server", "redis-check-rdb", "redis-check-aof")  # one binary: argv[0] says what it does
 NEWER_PROGRAM = Path(__file__).resolve().parents[2] / "build/redis8/bin/redis-server"
+VALKEY_PROGRAM = NEWER_PROGRAM.parents[2] / "valkey9/bin/valkey-server"
 
 
 class MissingWitness(unittest.SkipTest):
@@ -33,6 +35,8 @@ def program(version: str = VERSION) -> str:
     """The path of the server of that version."""
     if version == NEWER:
         names, remedy = (os.environ.get("NODEDB_TEST_REDIS8") or str(NEWER_PROGRAM),), "set NODEDB_TEST_REDIS8"
+    elif version == VALKEY:
+        names, remedy = (str(VALKEY_PROGRAM), "valkey-server"), "put its valkey-server on the PATH"
     else:
         names, remedy = PROGRAMS, "put its redis-server on the PATH"
     found = {path: _version_of(path) for path in filter(None, map(shutil.which, names))}
