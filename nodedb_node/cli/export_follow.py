@@ -1,7 +1,7 @@
 """nodedb-node export --follow URL: copies a node to Redis, and each changed key again until SIGINT. Does I/O: signals,
 the clock and the terminal.
 
-Invariant: it succeeds only if it has read every key from both servers after SIGINT, and found them equal.
+Invariant: it succeeds only after a comparison of all keys that found them equal, and during which neither side changed.
 """
 
 from __future__ import annotations
@@ -9,9 +9,7 @@ from __future__ import annotations
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import chain, groupby, islice
+from collections.abc import Callable
 
 import click
 
@@ -22,39 +20,25 @@ from nodedb_node.client import Connection, Refused
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.follow.changes import ChangedKeys
 from nodedb_node.follow.copying import KeyCopier
-from nodedb_node.follow.server import Server
+from nodedb_node.follow.redis_target import ChangeCounters, TargetRedis
 from nodedb_node.follow.source import RedisLogin
 from nodedb_node.follow.target import TargetNode
+from nodedb_node.follow.watch import Batches, Key, NodeWatch, in_batches
 
-BATCH_KEYS = 1000
 PAUSE_S = 0.1
-NOTICE_S = 0.5  # the time allowed for the notice of a write on another node
 BEHIND_S = 10.0
 LARGE_PAUSES = 10  # a large collection is copied again after so many times the duration of its copy
 COMPARISONS_MAX = 20
+DISTURBED_MAX = 3  # comparisons during which Redis changes; a save looks like a change
 AGAIN = "run it again with --discard"
 
-Key = tuple[int, bytes]  # a database and a name
-Batches = Iterable[tuple[int, list[bytes]]]
 
-
-def _connect_to_redis(login: RedisLogin) -> Connection:
+def _connect_to_redis(login: RedisLogin) -> TargetRedis:
     try:
-        connection = Connection.to(login.host, login.port)
-        if login.user or login.password:
-            connection.call(b"AUTH", (login.user or "default").encode(), login.password.encode())
-        connection.call(b"PING")
+        return TargetRedis(login)
     except (OSError, Refused) as error:
         line = f"no connection to the Redis on {login.host}:{login.port}: {error}"
         raise StartError(ExitCode.UNAVAILABLE, replace_control_characters(line)) from error
-    return connection
-
-
-def _in_batches(keys: Iterable[Key]) -> Iterator[tuple[int, list[bytes]]]:
-    for db, run in groupby(sorted(keys), lambda key: key[0]):
-        names = (name for _, name in run)
-        while batch := [*islice(names, BATCH_KEYS)]:
-            yield db, batch
 
 
 class RedisExporter:
@@ -62,11 +46,12 @@ class RedisExporter:
 
     def __init__(self, login: RedisLogin, to_node: Callable[[], Connection]) -> None:
         self._to_node = to_node
-        self._node, self._redis = TargetNode(to_node, ""), Server(partial(_connect_to_redis, login), "Redis")
+        self._node, self._redis = TargetNode(to_node, ""), _connect_to_redis(login)
         self._copier = KeyCopier(self._node, self._redis)
         self._stopping = False
         self._reported = set[str]()  # the reasons for which keys could not be copied
         self._resting_until_s = dict[bytes, float]()  # for large collections
+        self._postponed = set[bytes]()  # those of them that have changed since their copy
 
     def run(self, discard: bool) -> None:
         """Follows the node until SIGINT, and compares. Raises StartError unless both are equal then."""
@@ -76,10 +61,12 @@ class RedisExporter:
         try:
             if obstacle := self._find_obstacle(discard):
                 raise StartError(ExitCode.DATA, obstacle)
+            self._warn_of_limits()
             changes = ChangedKeys(self._to_node)
             advice = f"Redis is incomplete: {AGAIN}"
             if discard:
                 self._redis.run_idempotent([[b"FLUSHALL", b"ASYNC"]])
+            self._counters = self._redis.change_counters()
             print_message(f"copied {self._copy(self._copier.all_keys())} keys")
             signal.signal(signal.SIGINT, self._on_sigint)
             self._follow_until_interrupted(changes)
@@ -101,11 +88,29 @@ class RedisExporter:
         major = int(theirs.get("redis_version", "0").partition(".")[0])
         if theirs.get("cluster_enabled") == "1" or theirs.get("role") != "master" or major < 7:
             return "the target must be a master of Redis 7.0 or newer, and no cluster"
+        if not (self._redis.allows(b"DUMP", b"") and self._redis.allows(b"RESTORE")):
+            return "Redis must allow RESTORE for the copy, and DUMP for the comparison"
+        if not self._redis.has_functions and self._node.libraries():
+            return "the node has functions, so Redis must allow FUNCTION"
         if sources := self._node.unfinished_sources():
             return replace_control_characters(f"the node still follows {sources[0]}: finish that import first")
         if not discard and (self._redis.used_databases() or self._redis.libraries()):
             return "Redis already has keys or functions: --discard deletes them all first"
         return ""
+
+    def _warn_of_limits(self) -> None:
+        memory = self._redis.info(b"memory")
+        if memory.get("maxmemory") != "0" and (policy := memory.get("maxmemory_policy", "noeviction")) != "noeviction":
+            print_message(f"warning: Redis has maxmemory-policy {policy}, and the export fails if it evicts a key")
+        if not self._redis.has_functions:
+            print_message("Redis does not allow FUNCTION, so only keys are copied and compared")
+
+    def _read_counters(self) -> ChangeCounters:
+        """Raises StartError if Redis has evicted keys since the last call."""
+        before, self._counters = self._counters, self._redis.change_counters()
+        if (count := self._counters.evicted_keys - before.evicted_keys) > 0:
+            raise StartError(ExitCode.DATA, f"Redis has evicted {count} keys: raise its maxmemory, and {AGAIN}")
+        return self._counters
 
     def _keys_named(self, names: set[bytes]) -> set[Key]:
         databases = self._node.used_databases() | self._redis.used_databases() if names else ()
@@ -120,6 +125,7 @@ class RedisExporter:
                 if failed.why not in self._reported:
                     self._reported.add(failed.why)
                     print_message(f"left out {failed}")
+            self._read_counters()
             count += len(names)
             show_progress(f"{count} keys copied")
         self._copier.copy_functions()
@@ -129,18 +135,19 @@ class RedisExporter:
         return count
 
     def _follow_until_interrupted(self, changes: ChangedKeys) -> None:
-        in_sync, postponed = False, set[bytes]()
+        in_sync, run_id = False, self._counters.run_id
         while not self._stopping:
             began_s, names = time.monotonic(), changes.take()
-            if names is None:
+            if self._read_counters().run_id != run_id or names is None:
+                run_id = self._counters.run_id
                 if in_sync:
-                    print_message("changes were missed, as after a failover or a flush; copying all keys again")
+                    print_message("changes were missed, as after a restart, failover or flush; copying all keys again")
                 self._copy(self._copier.all_keys())
                 in_sync = False
             else:
-                names |= postponed
-                postponed = {name for name in names if self._resting_until_s.get(name, 0) > began_s}
-                self._copy(_in_batches(self._keys_named(names - postponed)))
+                names |= self._postponed
+                self._postponed = {name for name in names if self._resting_until_s.get(name, 0) > began_s}
+                self._copy(in_batches(self._keys_named(names - self._postponed)))
                 took_s = time.monotonic() - began_s
                 if took_s > BEHIND_S:
                     in_sync = False
@@ -161,26 +168,40 @@ class RedisExporter:
         return count, differing
 
     def _finish(self, changes: ChangedKeys) -> None:
-        """Copies the last changes, and then whatever the comparison still finds different."""
+        """Copies the last changes, and compares. If that finds more to copy, it compares all keys again."""
+        reasons, disturbed = dict[Key, str](), 0  # why keys still differ after another copy
         for _ in range(COMPARISONS_MAX):
-            time.sleep(NOTICE_S)
-            self._copy(_in_batches(self._keys_named(changes.take() or set())))
+            watch = NodeWatch(self._node, changes)
+            names, self._postponed = self._postponed | (watch.earlier_names or set()), set()
+            self._copy(in_batches(self._keys_named(names) | self._compare(in_batches(watch.consumed_streams))[1]))
             print_message("comparing Redis with the node")
+            before = self._read_counters()
             count, differing = self._compare(self._copier.all_keys())
-            failed = chain.from_iterable(self._copier.copy(*batch) for batch in _in_batches(differing))
-            reasons = {(one.db, one.key): one.why for one in failed}
-            _, differing = self._compare(_in_batches(differing))
-            time.sleep(NOTICE_S)
-            if (names := changes.take()) is not None:
-                break
-        else:
-            raise Refused("the node keeps losing track of changes, so the comparison proves nothing")
-        for key in self._compare(_in_batches(self._keys_named(names)))[1]:  # an expired key is gone from both
-            raise Refused(f"the node is still being written ({UnsupportedKey(*key, 'it changed')}): stop the writers")
-        if self._node.libraries() != self._redis.libraries():
-            raise Refused("the functions changed during the comparison")
-        _raise_if_different([UnsupportedKey(*key, reasons.get(key, "its value differs")) for key in sorted(differing)])
-        print_message(f"compared {count} keys: Redis equals the node")
+            if (changed := watch.changed_names()) is None:
+                print_message("the node has lost track of its changes, as after a failover")
+                continue
+            _, written = self._compare(in_batches(self._keys_named(changed)))  # an expired key is gone from both
+            has_same_functions = self._node.libraries() == self._redis.libraries()
+            if self._read_counters() != before:
+                if (disturbed := disturbed + 1) == DISTURBED_MAX:
+                    raise Refused("Redis is being written by another client: stop it")
+                print_message("Redis was written, saved or restarted during the comparison")
+            elif written:
+                key = UnsupportedKey(*min(written), "it changed")
+                raise Refused(f"the node is still being written ({key}): stop the writers")
+            elif not has_same_functions:
+                raise Refused("the functions changed during the comparison")
+            elif differing <= reasons.keys():
+                _raise_if_different([UnsupportedKey(*key, reasons[key]) for key in sorted(differing)])
+                print_message(f"compared {count} keys: Redis equals the node")
+                return
+            reasons = self._copy_again(differing | written)
+        raise Refused(f"the node or Redis changed during each of {COMPARISONS_MAX} comparisons")
+
+    def _copy_again(self, keys: set[Key]) -> dict[Key, str]:
+        """Returns the keys that still differ, each with the reason."""
+        failed = {(one.db, one.key): one.why for batch in in_batches(keys) for one in self._copier.copy(*batch)}
+        return {key: failed.get(key, "its value differs") for key in self._compare(in_batches(keys))[1]}
 
 
 def _raise_if_different(keys: list[UnsupportedKey]) -> None:

@@ -10,31 +10,35 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from itertools import groupby
 from typing import NamedTuple
-from urllib.parse import unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 import click
 
-from nodedb_node.backup.dumpfile import DumpError, RdbKey, iter_dump_entries, validate_dump
+from nodedb_node.backup.dumpfile import DumpError, DumpSummary, RdbKey, iter_dump_entries, validate_dump
 from nodedb_node.backup.importing import DumpImporter, ImportProgress
 from nodedb_node.cli.connect import warn_unless_standalone
 from nodedb_node.cli.format import format_bytes, replace_control_characters
-from nodedb_node.client import Connection, Refused
+from nodedb_node.client import Connection, Refused, tls_context
 from nodedb_node.errors import ExitCode, StartError
-from nodedb_node.follow.differences import find_differences
+from nodedb_node.follow.changes import ChangedKeys
+from nodedb_node.follow.differences import ABSOLUTE_TIMES_SINCE, find_differences
+from nodedb_node.follow.late_writes import find_write
 from nodedb_node.follow.source import NEW_HISTORY, RedisConnection, RedisLogin, StreamSpool, fetch_redis_info
 from nodedb_node.follow.stream import (
     KEYS,
-    REMOVALS,
+    POSTPONED_BEFORE_MS,
     CannotFollow,
+    Command,
     ReplicationStreamParser,
     expiring_hash_commands,
     initial_database_number,
 )
 from nodedb_node.follow.target import ReplicationPosition, TargetNode, describe_command
+from nodedb_node.follow.watch import NodeWatch
 from nodedb_node.native.rdb import TIMED_HASHES, RdbReader
 
 BATCH_BYTES = 128 << 10  # the bytes of the stream that one transaction applies
@@ -44,6 +48,7 @@ NEW_COPY = "run it again with --discard, which empties the node and copies every
 GIVE_UP = "if Redis is gone for good, --finish restores the expiry times, which are still postponed"
 DIFFERENCES_SHOWN = 100
 FIELD_TIMES_SINCE = 12  # the version of Redis 7.4's dumps
+TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")  # as redis-py names them in a URL
 NEEDS_PSYNC = (
     "following needs PSYNC, REPLCONF and INFO: allow them for a user in redis://USER:PASSWORD@HOST:PORT, or, if the "
     "service forbids them, stop the writers and import a dump"
@@ -53,12 +58,21 @@ NEEDS_PSYNC = (
 def parse_redis_url(url: str) -> RedisLogin:
     try:
         parts = urlsplit(url)
-        if parts.scheme == "redis" and parts.hostname and parts.path in ("", "/") and not parts.query:
+        files, is_tls = dict(parse_qsl(parts.query, keep_blank_values=True)), parts.scheme == "rediss"
+        is_known = files.keys() <= {*TLS_FILES} if is_tls else parts.scheme == "redis" and not files
+        if is_known and parts.hostname and parts.path in ("", "/"):
+            if files.get("ssl_keyfile") and not files.get("ssl_certfile"):
+                raise ValueError("ssl_keyfile needs ssl_certfile")
             password = unquote(parts.password or "") or os.environ.get("REDISCLI_AUTH", "")
-            return RedisLogin(parts.hostname, parts.port or 6379, unquote(parts.username or ""), password)
+            tls = tls_context(*(files.get(name, "") for name in TLS_FILES)) if is_tls else None
+            return RedisLogin(parts.hostname, parts.port or 6379, unquote(parts.username or ""), password, tls)
+    except OSError as error:
+        line = f"{', '.join(files.values())}: cannot be used for TLS: {error.strerror or error}"
+        raise StartError(ExitCode.NO_INPUT, line) from error
     except ValueError as error:
         raise click.UsageError(f"--follow: {error}") from None
-    raise click.UsageError("--follow takes redis://[USER:PASSWORD@]HOST[:PORT], without TLS; it copies all databases")
+    with_tls = f"rediss://... with the optional parameters {', '.join(TLS_FILES)}"
+    raise click.UsageError(f"--follow takes redis://[USER:PASSWORD@]HOST[:PORT] or {with_tls}; it copies all databases")
 
 
 def print_message(text: str) -> None:
@@ -83,15 +97,9 @@ def _receive_dump(link: RedisConnection) -> RdbReader:
         raise Refused(f"the dump could not be received into {tempfile.gettempdir()}: {error}") from error
 
 
-def _refuse_later_writes(spool: StreamSpool, stream: ReplicationStreamParser) -> None:
-    """Raises Refused if Redis has sent writes that the node lacks. They are not applied."""
-    end = spool.received
-    while stream.received_offset < end:
-        for unit in stream.feed(spool.read_spooled(BATCH_BYTES), 0):
-            for db, command in unit.commands:
-                if command[0] not in REMOVALS:
-                    line = f"Redis is still being written ({describe_command(command)} in database {db})"
-                    raise Refused(f"{line}, so the node lacks its latest writes: stop the writers")
+def _not_compared(error: Exception) -> StartError:
+    line = f"the node could not be compared with Redis: {error}"
+    return StartError(ExitCode.UNAVAILABLE, replace_control_characters(line))
 
 
 class FollowOptions(NamedTuple):
@@ -313,28 +321,58 @@ class RedisFollower:
         return dump
 
     def _compare_with_redis(self, spool: StreamSpool, stream: ReplicationStreamParser) -> StartError | None:
-        assert self._position is not None
         try:
             dump = self._fetch_comparison_dump(spool, stream)
             contents = validate_dump(dump)
         except (OSError, Refused, DumpError) as error:
-            return StartError(
-                ExitCode.UNAVAILABLE,
-                f"the node could not be compared with Redis: {replace_control_characters(str(error))}",
-            )
+            return _not_compared(error)
+        watch = None
+        with suppress(OSError, Refused):  # the user may lack the right to subscribe
+            watch = NodeWatch(self._target, ChangedKeys(self._to_node))
+        count = self._print_differences(dump, contents, None)
+        if not count:  # whatever may have changed on the node meanwhile is compared again
+            count = self._print_differences(dump, contents, watch.changed_names() if watch else None)
+        if count:
+            return StartError(ExitCode.DATA, f"the node differs from Redis in {count} keys or libraries; {NEW_COPY}")
+        try:
+            self._refuse_later_writes(spool, stream, contents.version)
+        except OSError as error:
+            return _not_compared(error)
+        print_message(f"compared {contents.keys} keys: the node equals Redis")
+        return None
+
+    def _print_differences(self, dump: RdbReader, contents: DumpSummary, only: set[bytes] | None) -> int:
+        """Compares the keys with these names, or all, and returns the number of differences."""
+        assert self._position is not None
 
         def show_key_count(keys: int) -> None:
             show_progress(f"{keys} of {contents.keys} keys compared")
 
         count, shared = 0, self._target.has_other_data(self._position)
-        for count, line in enumerate(find_differences(dump, contents.version, self._target, shared, show_key_count), 1):
+        lines = find_differences(dump, contents.version, self._target, shared, show_key_count, only)
+        for count, line in enumerate(lines, 1):
             if count <= DIFFERENCES_SHOWN:
                 print_message(line)
-        if count:
-            return StartError(ExitCode.DATA, f"the node differs from Redis in {count} keys or libraries; {NEW_COPY}")
-        _refuse_later_writes(spool, stream)
-        print_message(f"compared {contents.keys} keys: the node equals Redis")
-        return None
+        return count
+
+    def _refuse_later_writes(self, spool: StreamSpool, stream: ReplicationStreamParser, version: int) -> None:
+        """Raises Refused if Redis has had writes since the dump, which are not applied, and OSError if it is gone."""
+        info = fetch_redis_info(self._login)
+        if info["master_replid"] != spool.history:
+            raise ConnectionResetError("Redis has restarted or failed over")
+
+        def later_commands() -> Iterator[tuple[int, Command]]:
+            while (missing := int(info["master_repl_offset"]) - stream.received_offset) > 0:
+                if not (data := spool.read_spooled(min(BATCH_BYTES, missing))) and spool.trouble:
+                    fetch_redis_info(self._login)  # raises if Redis is gone
+                yield from (command for unit in stream.feed(data, 0) for command in unit.commands)
+
+        now_ms = int(info.get("server_time_usec", time.time_ns() // 1000)) // 1000
+        if version < ABSOLUTE_TIMES_SINCE:  # the node's times are inexact, so any of them may have passed
+            now_ms = POSTPONED_BEFORE_MS
+        if write := find_write(self._target, later_commands(), now_ms):
+            line = f"Redis is still being written ({describe_command(write[1])} in database {write[0]})"
+            raise Refused(f"{line}, so the node lacks its latest writes: stop the writers")
 
     def _restore_expiries(self) -> None:
         assert self._position is not None

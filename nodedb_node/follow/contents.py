@@ -56,11 +56,12 @@ def dumps_equal(ours: bytes, theirs: bytes, now_ms: int) -> bool:
     try:
         if kind == KIND_STRING:
             return string_values_equal(RdbReader(theirs).read_string(1)[0], RdbReader(ours).read_string(1)[0])
-        return digests(_commands(ours), now_ms) == digests(_commands(theirs), now_ms)
+        return digests(dump_commands(ours), now_ms) == digests(dump_commands(theirs), now_ms)
     except (Malformed, ValueError):
         return False
 
 
-def _commands(dump: bytes) -> Iterator[Command]:
+def dump_commands(dump: bytes, key: bytes = b"key") -> Iterator[Command]:
+    """The commands that build a collection, from a reply to DUMP."""
     end = len(dump) - FOOTER_BYTES
-    return split_resp_commands(RdbReader(dump).collection_to_commands(dump[0], 1, end, b"key", PIECE_BYTES)[1])
+    return split_resp_commands(RdbReader(dump).collection_to_commands(dump[0], 1, end, key, PIECE_BYTES)[1])

@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from nodedb_node.backup.dumpfile import DATABASES, UnsupportedKey
 from nodedb_node.client import ErrorReply
-from nodedb_node.follow.contents import digests, dumps_equal
+from nodedb_node.follow.contents import digests, dump_commands, dumps_equal
 from nodedb_node.follow.pieces import CannotCopy, PieceReader
+from nodedb_node.follow.redis_target import TargetRedis
 from nodedb_node.follow.server import Server
 from nodedb_node.follow.stream import Command, batch_commands
+from nodedb_node.native.rdb import TIMED_HASHES
 
 BATCH_BYTES = 4 << 20
 ABSENT, NEVER = -2, -1  # replies to PEXPIRETIME
@@ -39,6 +42,15 @@ class Value(NamedTuple):
         return isinstance(self.dump, ErrorReply) and self.dump.line.startswith(TOO_LARGE)
 
     @property
+    def has_expiring_fields(self) -> bool:
+        return isinstance(self.dump, bytes) and self.dump[0] in TIMED_HASHES
+
+    def is_gone_by(self, time_ms: int) -> bool:
+        if self.expire_ms != NEVER and self.expire_ms < time_ms:
+            return True
+        return self.has_expiring_fields and not digests(dump_commands(self.dump), time_ms)
+
+    @property
     def obstacle(self) -> str:
         """Why the key cannot be copied, or ""."""
         if self.kind in OWN_TYPES:
@@ -57,7 +69,7 @@ def _read_values(server: Server, db: int, kinds: dict[bytes, bytes]) -> list[Val
 class KeyCopier:
     """Makes keys of Redis equal to the node's."""
 
-    def __init__(self, node: Server, redis: Server) -> None:
+    def __init__(self, node: Server, redis: TargetRedis) -> None:
         self._node, self._redis = node, redis
         self.large_copy_s = dict[bytes, float]()  # by name: how long the latest copy in pieces took
 
@@ -89,11 +101,22 @@ class KeyCopier:
     def copy(self, db: int, keys: Sequence[bytes]) -> Iterator[UnsupportedKey]:
         """Copies or deletes the keys, and yields those that cannot be copied."""
         for values in self._read_node(db, keys):
-            for value, reply in zip(values, self._redis.try_idempotent([*map(_write, values)], db), strict=True):
-                if isinstance(reply, ErrorReply):
-                    yield UnsupportedKey(db, value.key, f"Redis cannot load this {value.kind.decode()} ({reply})")
+            writes = [self._writes(value) for value in values]
+            replies = iter(self._redis.try_idempotent([*chain.from_iterable(writes)], db))
+            for value, own in zip(values, writes, strict=True):
+                if errors := [reply for reply in islice(replies, len(own)) if isinstance(reply, ErrorReply)]:
+                    yield UnsupportedKey(db, value.key, f"Redis cannot load this {value.kind.decode()} ({errors[0]})")
                 elif why := value.obstacle or (value.is_large and self._copy_in_pieces(db, value)):
                     yield UnsupportedKey(db, value.key, why)
+
+    def _writes(self, value: Value) -> list[Command]:
+        key, expire_ms = value.key, b"%d" % max(value.expire_ms, 0)
+        if not isinstance(value.dump, bytes):
+            return [[b"UNLINK", key]]
+        if value.has_expiring_fields and self._redis.needs_hsetex:
+            expiry = [] if value.expire_ms == NEVER else [[b"PEXPIREAT", key, expire_ms]]
+            return [[b"UNLINK", key], *dump_commands(value.dump, key), *expiry]
+        return [[b"RESTORE", key, expire_ms, value.dump, b"REPLACE", b"ABSTTL"]]
 
     def _copy_in_pieces(self, db: int, value: Value) -> str:
         """Returns why it failed, or "". A piece that a retry adds twice is found by the comparison."""
@@ -135,15 +158,9 @@ class KeyCopier:
             return False
 
 
-def _write(value: Value) -> Command:
-    if isinstance(value.dump, bytes):
-        return [b"RESTORE", value.key, b"%d" % max(value.expire_ms, 0), value.dump, b"REPLACE", b"ABSTTL"]
-    return [b"UNLINK", value.key]
-
-
 def _equal(ours: Value, theirs: Value, soon_ms: int) -> bool:
     if ours.obstacle or theirs.obstacle:
         return False
     if ours.dump is None or theirs.dump is None:
-        return all(one.expire_ms != NEVER and one.expire_ms < soon_ms for one in (ours, theirs))
+        return ours.is_gone_by(soon_ms) and theirs.is_gone_by(soon_ms)
     return ours.expire_ms == theirs.expire_ms and dumps_equal(ours.dump, theirs.dump, soon_ms)

@@ -17,22 +17,28 @@ ABSOLUTE_TIMES_SINCE = 10  # the version of Redis 7's dumps
 
 
 def find_differences(
-    dump: RdbReader, version: int, target: TargetNode, shared: bool, tell: Callable[[int], None]
+    dump: RdbReader,
+    version: int,
+    target: TargetNode,
+    shared: bool,
+    tell: Callable[[int], None],
+    only: set[bytes] | None = None,
 ) -> Iterator[str]:
     """Yields a line for each key or function library that differs. With `shared`, the node may have more keys than
-    Redis. `tell` is called with the number of keys compared so far."""
+    Redis. `tell` is called with the number of keys compared so far. With `only`, keys of other names count as equal."""
     present, compared = [0] * DATABASES, 0
-    for entry in iter_dump_entries(dump):
-        if isinstance(entry, RdbKey):
-            break
-        if isinstance(entry, bytes) and entry not in target.libraries():
-            name = entry.partition(b"\n")[0][:80].decode(errors="backslashreplace")
-            yield f"function library '{name}': the node lacks it, or has other code"
+
+    def needs_check(entry: RdbKey | UnsupportedKey) -> bool:
+        if only is None or entry.key in only:
+            return True
+        present[entry.db] += 1
+        return False
+
     for db, keys in groupby(
         (one for one in iter_dump_entries(dump) if isinstance(one, RdbKey | UnsupportedKey)), lambda one: one.db
     ):
-        failed = None
-        for entry, check, reply in _run_key_checks_on_node(dump, version, target, db, keys):
+        failed, chosen = None, filter(needs_check, keys)
+        for entry, check, reply in _run_key_checks_on_node(dump, version, target, db, chosen):
             if check is None:
                 yield str(entry)
                 continue
@@ -46,6 +52,16 @@ def find_differences(
     for db in range(0 if shared else DATABASES):
         if target.count_keys(db) != present[db]:
             yield from _find_extra_keys(dump, target, db)
+    yield from _find_differing_libraries(dump, target)
+
+
+def _find_differing_libraries(dump: RdbReader, target: TargetNode) -> Iterator[str]:
+    for entry in iter_dump_entries(dump):
+        if isinstance(entry, RdbKey):
+            break
+        if isinstance(entry, bytes) and entry not in target.libraries():
+            name = entry.partition(b"\n")[0][:80].decode(errors="backslashreplace")
+            yield f"function library '{name}': the node lacks it, or has other code"
 
 
 def _run_key_checks_on_node(

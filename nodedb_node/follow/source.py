@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 import tempfile
 import threading
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import IO, NamedTuple
 
 from nodedb_node.client import Refused, command
@@ -32,6 +33,7 @@ class RedisLogin(NamedTuple):
     port: int
     user: str
     password: str
+    tls: ssl.SSLContext | None = None
 
 
 class RedisConnection:
@@ -39,6 +41,8 @@ class RedisConnection:
 
     def __init__(self, login: RedisLogin) -> None:
         self.socket = socket.create_connection((login.host, login.port), timeout=CONNECT_S)
+        if login.tls:
+            self.socket = login.tls.wrap_socket(self.socket, server_hostname=login.host)
         self.socket.settimeout(SILENT_S)
         self._pending = b""
         if login.user or login.password:
@@ -81,6 +85,8 @@ class RedisConnection:
         """Requests the stream after `offset`. Returns the replication id, and the start offset if a full resync
         follows."""
         self.call("REPLCONF", "capa", "eof", "capa", "psync2")
+        with suppress(Refused):  # only Valkey knows this, and otherwise cannot send hashes with field expiry
+            self.call("REPLCONF", "version", "9.0.0")
         match self.call("PSYNC", history, offset + 1 if history != "?" else -1).split():
             case ["FULLRESYNC", new, start]:
                 return new, int(start)

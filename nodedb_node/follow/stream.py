@@ -18,7 +18,6 @@ Command = list[bytes]
 POSTPONED_BEFORE_MS = 1 << 42  # the year 2109; later expiry times need no postponing
 PIECE_BYTES = 1 << 19
 NO_DATA = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"PFCOUNT"})
-REMOVALS = frozenset({b"DEL", b"UNLINK", b"HDEL"})  # Redis sends these by itself when something expires
 SCRIPTS = frozenset({b"EVAL", b"EVALSHA", b"FCALL"})
 # For each expiry option: its unit in milliseconds, and whether the time is relative.
 OPTIONS = {b"PXAT": (1, False), b"EXAT": (1000, False), b"PX": (1, True), b"EX": (1000, True)}
