@@ -16,7 +16,8 @@ from nodedb_node.rpc.hello import CloseReason, Refusal
 
 LANES_MAX = 65_536  # the most lanes whose starts are remembered
 CONFIRM_US = 5_000_000  # a connection that survives this long has a live peer: keep-alives detect a dead one in 2 s
-AT_ONCE_US = 4_000_000  # a peer greets only while it has no session, so two dials at once end within two greetings
+GREETING_US = 2_000_000  # the time limit for both greetings, from the end of the TLS handshake
+AT_ONCE_US = 2 * GREETING_US  # a peer greets only while it has no session, so two dials at once end within this time
 
 
 class PeerProcessKey(Struct, frozen=True):

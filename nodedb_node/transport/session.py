@@ -10,9 +10,8 @@ from enum import Enum, auto
 
 from nodedb_node.ids import NodeId
 from nodedb_node.rpc.frame import GREETING_LIMITS, FrameReader, Kind
-from nodedb_node.transport.registry import PeerProcessKey
+from nodedb_node.transport.registry import GREETING_US, PeerProcessKey
 
-GREETING_US = 2_000_000  # the time limit for both greetings, from the end of the TLS handshake
 DRAIN_US = 5_000_000  # the time limit for the pending requests of a draining session
 
 

@@ -19,8 +19,8 @@ from nodedb_node.transport.interface import Answer, PeerDown, PeerUp, TransportH
 from nodedb_node.transport.lane import FlushSchedule, PeerProcess, PeerProcessTable, TransportStats
 from nodedb_node.transport.links import ConnectionSet
 from nodedb_node.transport.queues import PendingCall, PendingCalls, QueuedFrame
-from nodedb_node.transport.registry import ConnectionRegistry, PeerProcessKey
-from nodedb_node.transport.session import DRAIN_US, GREETING_US, Session, SessionEvent, SessionState
+from nodedb_node.transport.registry import GREETING_US, ConnectionRegistry, PeerProcessKey
+from nodedb_node.transport.session import DRAIN_US, Session, SessionEvent, SessionState
 from nodedb_node.transport.writer import FrameWriter
 
 GREETINGS_MAX = 64  # connections that are not sessions yet
