@@ -637,6 +637,12 @@ int nd_quic_conn_stats_get(nd_quic *q, uint32_t conn, nd_quic_conn_stats *out)
     if (!c)
         return -ENOTCONN;
     conn_info_get(c->quic, &info);
-    *out = (nd_quic_conn_stats){info.smoothed_rtt, info.cwnd, info.bytes_in_flight, c->datagram, c->remote};
+    const uint64_t now = clock_ns();
+    uint64_t moved = now;
+    for (int i = 0; i < ND_QUIC_STREAMS; i++)
+        if (c->out[i].sent != c->out[i].acked && c->out[i].moved < moved)
+            moved = c->out[i].moved;
+    *out =
+        (nd_quic_conn_stats){info.smoothed_rtt, info.cwnd, info.bytes_in_flight, now - moved, c->datagram, c->remote};
     return 0;
 }

@@ -33,6 +33,7 @@ typedef struct nd_quic_stats {
 
 typedef struct nd_quic_conn_stats {
     uint64_t rtt_ns, window, in_flight;
+    uint64_t stalled_ns;     /* the longest wait of a stream for an acknowledgement */
     uint32_t datagram_bytes; /* the datagram size currently in use */
     nd_udp_addr remote;
 } nd_quic_conn_stats;

@@ -9,6 +9,8 @@
 
 #define LENGTH_BYTES 2
 
+static const uint8_t PROBE[1200];
+
 int nd_tunnel_attach(nd_udp *u, nd_tunnel *t, int fd, int epoll)
 {
     socklen_t size = sizeof t->peer.raw;
@@ -105,6 +107,21 @@ void nd_tunnel_confirm_udp(nd_tunnel *t)
     flush_output(t);
 }
 
+void nd_tunnel_probe_udp(nd_udp *u, const nd_tunnel *t)
+{
+    (void)nd_udp_send(u, &t->peer, PROBE, sizeof PROBE, sizeof PROBE);
+}
+
+static bool is_probe(const uint8_t *data, uint32_t len) { return len == sizeof PROBE && memcmp(data, PROBE, len) == 0; }
+
+bool nd_tunnel_on_udp(nd_tunnel *t, const uint8_t *data, uint32_t len)
+{
+    const bool probe = is_probe(data, len);
+    t->peer_sends_probes |= probe;
+    t->hears_udp |= probe || !t->peer_sends_probes;
+    return probe;
+}
+
 uint32_t nd_tunnel_receive(nd_tunnel *t, nd_udp_datagram *out, uint32_t room, uint32_t sender)
 {
     uint32_t count = 0, at = 0;
@@ -120,8 +137,12 @@ uint32_t nd_tunnel_receive(nd_tunnel *t, nd_udp_datagram *out, uint32_t room, ui
         if (t->in_len - at - LENGTH_BYTES < len)
             break;
         t->peer_hears_udp |= len == 0;
-        if (len && count < room)
+        if (is_probe(t->in + at + LENGTH_BYTES, len)) {
+            t->hears_udp &= t->peer_sends_probes; /* what came before the first probe may have been small */
+            t->peer_sends_probes = true;
+        } else if (len && count < room) {
             out[count++] = (nd_udp_datagram){t->in + at + LENGTH_BYTES, len, sender};
+        }
         at += LENGTH_BYTES + len;
     }
     t->in_delivered = at;

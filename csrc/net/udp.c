@@ -193,13 +193,14 @@ static int receive_batch(nd_udp *u, uint8_t *buffer)
 nd_tunnel **nd_udp_tunnels(nd_udp *u) { return &u->tunnels; }
 
 /* Notes the peers whose UDP has arrived, and adds the tunnels' datagrams behind theirs. Returns the new count. */
-static uint32_t receive_from_tunnels(nd_udp *u, nd_udp_datagram *out, uint32_t count, nd_udp_addr *from,
+static uint32_t receive_from_tunnels(nd_udp *u, nd_udp_datagram *out, uint32_t received, nd_udp_addr *from,
                                      uint32_t senders)
 {
-    for (uint32_t i = 0; i < senders; i++) {
-        nd_tunnel *t = nd_tunnel_find(u->tunnels, &from[i]);
-        if (t)
-            t->hears_udp = true;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < received; i++) {
+        nd_tunnel *t = nd_tunnel_find(u->tunnels, &from[out[i].sender]);
+        if (!t || !nd_tunnel_on_udp(t, out[i].data, out[i].len))
+            out[count++] = out[i];
     }
     for (nd_tunnel *t = u->tunnels; t && senders < ND_UDP_RECV_MAX; t = t->next) {
         from[senders] = t->peer;

@@ -401,7 +401,8 @@ def _describe_store_damage(now: NodeFacts) -> str:
 
 def _tcp_warnings(now: NodeFacts) -> Iterator[str]:
     if count := sum(board.tcp_lanes for _, board in now.lanes):
-        yield f"UDP is blocked, so TCP carries {count} of this node's lanes: open the peers' ports for UDP"
+        advice = "open the peers' ports for UDP, with an MTU of 1,280 or more"
+        yield f"UDP is blocked, so TCP carries {count} of this node's lanes: {advice}"
 
 
 def _sidecar_warnings(now: NodeFacts) -> list[str]:

@@ -129,6 +129,9 @@ class UdpSocket:
     def detach_tunnel(self, tunnel: Any) -> None:
         lib.nd_tunnel_detach(self._handle, tunnel)
 
+    def probe_udp(self, tunnel: Any) -> None:
+        lib.nd_tunnel_probe_udp(self._handle, tunnel)
+
     def confirm_udp(self, tunnel: Any) -> None:
         lib.nd_tunnel_confirm_udp(tunnel)
 

@@ -57,6 +57,7 @@ class NetworkPath(Struct, frozen=True):
     address: tuple[str, int]
     datagram_bytes: int  # the largest datagram size in use
     rtt_s: float  # the smoothed round-trip time; 0 = not measured
+    stalled_s: float = 0.0  # the longest time for which a stream has had data in flight, and none of it acknowledged
 
 
 class QuicBackend(Protocol):

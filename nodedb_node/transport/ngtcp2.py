@@ -124,7 +124,7 @@ class NativeQuic:
         out = ffi.new("nd_quic_conn_stats *")
         if lib.nd_quic_conn_stats_get(self._handle, conn, out) != 0:
             return NetworkPath(("", 0), 0, 0.0)
-        return NetworkPath(decode_host_and_port(out.remote), out.datagram_bytes, out.rtt_ns / 1e9)
+        return NetworkPath(decode_host_and_port(out.remote), out.datagram_bytes, out.rtt_ns / 1e9, out.stalled_ns / 1e9)
 
     def stats(self) -> CarrierStats:
         out = ffi.new("nd_quic_stats *")

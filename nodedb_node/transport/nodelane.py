@@ -244,6 +244,8 @@ class ProcessTransport:
         if self._windows is not None:
             self._windows.tick()
         self._accept_tunnels(endpoint)
+        if endpoint.tunnels is not None:
+            endpoint.tunnels.dial_stalled_peers()
         transfers, tcp_lanes = self.transfers(), len(endpoint.tunnels.in_use) if endpoint.tunnels else 0
         if self._stale or (transfers, tcp_lanes) != (self._transfers, self._tcp_lanes):
             self._stale, self._transfers, self._tcp_lanes = False, transfers, tcp_lanes

@@ -74,6 +74,7 @@ class LaneConnection(QuicConnection):
         super().__init__(configuration=configuration, original_destination_connection_id=original_destination)
         self._reset_token = reset_token
         self._demand = demand
+        self._waiting_since_s: dict[tuple[int, int], float] = {}  # by stream and first unacknowledged offset
         self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", 0)
         self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", STREAMS)
         if not self._is_client:
@@ -111,6 +112,13 @@ class LaneConnection(QuicConnection):
     def backlog(self, kind: Kind) -> int:
         stream = self._streams.get(self.stream_id_for_traffic_class(kind))
         return 0 if stream is None else len(stream.sender._buffer)
+
+    def stalled_s(self) -> float:
+        """The longest wait of a stream for an acknowledgement, from the first call that saw it."""
+        now_s, senders = time.monotonic(), ((number, one.sender) for number, one in self._streams.items())
+        waits = [(number, one._buffer_start) for number, one in senders if one.highest_offset > one._buffer_start]
+        self._waiting_since_s = {wait: self._waiting_since_s.get(wait, now_s) for wait in waits}
+        return now_s - min(self._waiting_since_s.values(), default=now_s)
 
     def rtt_s(self) -> float:
         return self._loss._rtt_smoothed if self._loss._rtt_initialized else 0.0
@@ -272,7 +280,7 @@ class PyQuic:
         found = self._conns.get(conn)
         if found is None:
             return NetworkPath(("", 0), 0, 0.0)
-        return NetworkPath(found.addr, SMALLEST_MAX_DATAGRAM_SIZE, found.quic.rtt_s())
+        return NetworkPath(found.addr, SMALLEST_MAX_DATAGRAM_SIZE, found.quic.rtt_s(), found.quic.stalled_s())
 
     def stats(self) -> CarrierStats:
         self._stats.handshaking = sum(not (conn.dialled or conn.done) for conn in self._conns.values())

@@ -155,7 +155,7 @@ class Endpoint:
     # ---- the owner's side ----
 
     def enable_tcp_fallback(self) -> None:
-        self.tunnels = Tunnels(self._loop, self.udp, lambda: {path.address for path in self.paths()})
+        self.tunnels = Tunnels(self._loop, self.udp, self.paths)
 
     def listen(self, prefix: bytes, on_datagram: Callable[[bytes, Address], None]) -> None:
         """Shares the socket with another protocol, which gets all datagrams with this prefix, unauthenticated."""
@@ -316,7 +316,7 @@ class Endpoint:
                 for datagram, source in self.udp.take_diverted_datagrams():
                     self._on_datagram(datagram, Address(*source))
                     if self.tunnels is not None:
-                        self.tunnels.on_heard(source)
+                        self.tunnels.on_heard(source, is_handshake=False)
             if now >= self._timers_due:
                 self._run_timers(now)
             if hub.dirty:
@@ -378,7 +378,7 @@ class Endpoint:
         if known is None and not inbound:
             return
         if self.tunnels is not None:
-            self.tunnels.on_heard(self.carrier.path(conn).address)
+            self.tunnels.on_heard(self.carrier.path(conn).address, is_handshake=True)
         expected = None if known is None else known.expected
         found = self._verify_chain(chain, expected)
         if isinstance(found, Refusal):

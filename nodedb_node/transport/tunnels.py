@@ -1,7 +1,8 @@
 """Falls back to TCP for peers that do not answer over UDP (csrc/net/tunnel.h). Does I/O: sockets and timers.
 
 A tunnel connects the TCP ports with the numbers of the two UDP ports, so a peer has one address on both, and a pair has
-one tunnel whichever side dials. Datagrams still go by UDP too, which shows at once when that works again.
+one tunnel whichever side dials. Datagrams still go by UDP too. Small ones may pass where QUIC's do not, so only a
+handshake answers a dial, a stalled session gets a tunnel too, and probes of full size show when UDP works again.
 
 Invariant: a tunnel only carries datagrams, so QUIC and the failure detector authenticate its peer as on UDP. Tunnels
 that neither of them uses are bounded in number and time.
@@ -16,10 +17,12 @@ from typing import Any
 
 from nodedb_node import log
 from nodedb_node.native.udp import Address, UdpSocket
+from nodedb_node.transport.carrier import NetworkPath
 from nodedb_node.transport.peer_port import MAGIC, RESET_ON_CLOSE
 
 TICK_S = 0.5
 SILENCE_S = 2.0  # a peer that leaves UDP unanswered for this long is dialled by TCP
+STALL_S, STALL_ROUND_TRIPS = 1.0, 8  # so is one that leaves data unacknowledged for the sum of these
 CONNECT_S = 3.0
 WANTED_S = 300.0  # longer than the failure detector takes to probe every node of a large cluster
 UNUSED_S, UNUSED_MAX = 10.0, 64
@@ -34,6 +37,7 @@ class Contact:
     sent_s: float
     heard_s: float = NEVER
     silent_since_s: float | None = None
+    awaits_handshake: bool = False
 
 
 @dataclass
@@ -48,11 +52,11 @@ class Tunnel:
 
 class Tunnels:
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, udp: UdpSocket, sessions: Callable[[], Collection[Address]]
+        self, loop: asyncio.AbstractEventLoop, udp: UdpSocket, paths: Callable[[], Collection[NetworkPath]]
     ) -> None:
-        """sessions: returns the addresses of the authenticated connections."""
+        """paths: returns the paths of the authenticated connections."""
         self.in_use: frozenset[Address] = frozenset()  # the sessions that depend on a tunnel
-        self._loop, self._udp, self._sessions = loop, udp, sessions
+        self._loop, self._udp, self._paths = loop, udp, paths
         self._contacts: dict[Address, Contact] = {}
         self._tunnels: dict[Address, Tunnel] = {}
         self._dials: dict[Address, asyncio.Task[None]] = {}
@@ -63,13 +67,22 @@ class Tunnels:
         now_s = self._loop.time()
         contact = self._contacts.setdefault(address, Contact(now_s))
         contact.sent_s = now_s
+        contact.awaits_handshake |= is_dial
         if contact.silent_since_s is None and (is_dial or now_s - contact.heard_s > TICK_S):
             contact.silent_since_s = now_s
             self._schedule_tick()
 
-    def on_heard(self, address: Address) -> None:
+    def on_heard(self, address: Address, is_handshake: bool) -> None:
         if contact := self._contacts.get(address):
-            contact.heard_s, contact.silent_since_s = self._loop.time(), None
+            contact.heard_s = self._loop.time()
+            if is_handshake or not contact.awaits_handshake:
+                contact.silent_since_s, contact.awaits_handshake = None, False
+
+    def dial_stalled_peers(self) -> None:
+        """Opens tunnels for the sessions whose data does not arrive. The owner calls it periodically."""
+        for path in self._paths():
+            if path.stalled_s > STALL_S + STALL_ROUND_TRIPS * path.rtt_s:
+                self._start_dial(path.address)
 
     def accept(self, connection: socket.socket) -> None:
         """Takes over a connection whose unread bytes begin with MAGIC."""
@@ -96,11 +109,17 @@ class Tunnels:
         self._maintain_tunnels(now_s)
         for address, contact in self._contacts.items():
             if contact.silent_since_s is not None and now_s - contact.silent_since_s >= SILENCE_S:
-                contact.silent_since_s = None
-                if address not in self._tunnels and address not in self._dials:
-                    self._dials[address] = self._loop.create_task(self._dial(address))
+                contact.silent_since_s, contact.awaits_handshake = None, False
+                self._start_dial(address)
         if self._tunnels or any(one.silent_since_s is not None for one in self._contacts.values()):
             self._schedule_tick()
+
+    def _start_dial(self, address: Address) -> None:
+        if address not in self._tunnels and address not in self._dials:
+            self._dials[address] = self._loop.create_task(self._dial(address))
+
+    def _sessions(self) -> set[Address]:
+        return {path.address for path in self._paths()}
 
     def _unused(self, sessions: Collection[Address]) -> list[Address]:
         return [address for address in self._tunnels if address not in sessions and address not in self._contacts]
@@ -112,10 +131,14 @@ class Tunnels:
             tunnel.used_s = tunnel.used_s if address in unused else now_s
             if self._udp_works(tunnel, now_s) or tunnel.native.broken or now_s - tunnel.used_s > UNUSED_S:
                 self._close(address)
+            else:
+                self._udp.probe_udp(tunnel.native)
         lasting = frozenset(address for address, one in self._tunnels.items() if now_s - one.opened_s > SILENCE_S)
         before, self.in_use = self.in_use, lasting.intersection(sessions)
         if self.in_use and not before:
-            log.warning("UDP is blocked, and lanes use TCP", peer="{}:{}".format(*min(self.in_use)))
+            log.warning(
+                "UDP is blocked or its MTU is too small, and lanes use TCP", peer="{}:{}".format(*min(self.in_use))
+            )
         elif before and not self.in_use:
             log.info("no lane uses TCP any more")
 
@@ -161,6 +184,7 @@ class Tunnels:
             self._close(address)
         now_s = self._loop.time()
         self._tunnels[address] = Tunnel(socket.socket(fileno=connection.detach()), native, now_s, now_s)
+        self._udp.probe_udp(native)
         self._schedule_tick()
 
     def _close(self, address: Address) -> None:

@@ -22,6 +22,7 @@ from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
+from tools.support.wire import Connection
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -168,7 +169,8 @@ def test_a_cluster_forms_and_heals_without_udp_and_returns_to_it(tmp_path, own_n
     run("iptables", "-A", *rule)
     try:
         found.up()
-        assert found.node(2).client().mset({f"key:{n}": "x" * 50_000 for n in range(20)})
+        with Connection(found.port(2), WAIT_S) as client:  # unlike redis-py, it repeats nothing
+            assert client.call("MSET", *(word for n in range(20) for word in (f"key:{n}", "x" * 50_000))) == b"OK"
         found.wipe(3)
         found.spawn(3)
         wait_for(lambda: "replica caught up" in found.log_of(3) and not found.missing(), "the refill", WAIT_S)

@@ -1,5 +1,7 @@
 """Lanes over TCP. A filter on the UDP sockets stands for the firewall, so these tests need no root."""
 
+# Proves: N29
+
 import ctypes
 import random
 import select
@@ -11,6 +13,7 @@ import pytest
 
 from nodedb_node.native.udp import UdpSocket, bind_socket
 from nodedb_node.transport import peer_port, tunnels
+from tests.conformance.transport import is_connected, received_bodies, send
 from tests.seeds import run_seed
 from tests.transport.kit import CARRIERS, NODES, QuicPlayer, QuicStage
 from tools.support.ports import free_ports
@@ -18,10 +21,12 @@ from tools.support.ports import free_ports
 SO_ATTACH_FILTER = 26
 
 
-def set_udp(player, passes):
-    program = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0xFFFFFFFF * passes))  # returns a constant
+def set_udp(player, passes, bytes_max=65_535):
+    """The filter loads the length, jumps if that is too large, and accepts or drops."""
+    steps = [(0x80, 0, 0, 0), (0x25, 1, 0, bytes_max), (6, 0, 0, 0xFFFFFFFF * passes), (6, 0, 0, 0)]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     player.endpoint.udp._socket.setsockopt(
-        socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(program))
+        socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program))
     )
 
 
@@ -60,6 +65,35 @@ def test_a_lane_uses_tcp_until_udp_works_both_ways(stage):
     assert one.tunnels._tunnels
     set_udp(two, True)
     stage.run(lambda: not one.tunnels._tunnels and not two.tunnels._tunnels and one.endpoint.connections())
+
+
+@pytest.mark.parametrize("sender", [0, 1])
+def test_a_session_uses_tcp_while_only_small_datagrams_pass(stage, monkeypatch, sender):
+    monkeypatch.setattr(tunnels, "STALL_S", 0.1)
+    players = [stage.start(node) for node in NODES[:2]]
+    one, two = players[sender], players[1 - sender]
+    for player, peer in ((one, two), (two, one)):
+        set_udp(player, True)
+        player.transport.add_peer(peer.node_id, 0, peer.address)
+    stage.run(lambda: is_connected(one, two.node_id) and not one.tunnels._tunnels)
+    set_udp(two, True, 1180)
+
+    def has_delivered_by_tcp():
+        send(one, two.node_id, bytes(2000))
+        one.tunnels.dial_stalled_peers()
+        return received_bodies(two) and one.tunnels.in_use and two.tunnels.in_use
+
+    stage.run(has_delivered_by_tcp)
+    set_udp(two, True)
+    stage.run(lambda: not one.tunnels._tunnels and not two.tunnels._tunnels)
+
+
+def test_small_datagrams_do_not_answer_a_dial(stage):
+    one, two = stage.start(NODES[0]), stage.start(NODES[1])
+    set_udp(one, True, 1180)
+    one.endpoint.listen(b"\0swim", lambda *_: None)
+    one.transport.add_peer(two.node_id, 0, two.address)
+    stage.run(lambda: two.endpoint.udp.send(one.endpoint.udp.address, b"\0swim!", 6) or one.tunnels.in_use)
 
 
 def test_a_tunnel_admits_nobody_whom_the_lanes_refuse(stage):
