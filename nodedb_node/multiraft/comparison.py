@@ -16,7 +16,7 @@ class ReplicaHashes(Struct, frozen=True, array_like=True):
     replica: int
     vshards: int  # how many the hashes cover, from the group's first one on
     by_index: dict[int, int]
-    installed_at: int = 0  # the index of its last snapshot since its start
+    installed_at: int = 0  # the index of its last snapshot, until all voters have agreed with it
 
 
 class Outcome(Enum):
@@ -47,6 +47,13 @@ def judge(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int
         if len(set(hashes.values())) > 1:
             disputed = disputed or index
     return Verdict(Outcome.DISPUTED, disputed) if disputed else Verdict(Outcome.UNKNOWN)
+
+
+def all_agree(own: int, reports: Mapping[int, ReplicaHashes], voters: Collection[int]) -> bool:
+    """Whether every voter has had the hash of the member `own` at one index."""
+    mine = reports[own]
+    alike = {member: one.by_index for member, one in reports.items() if one.vshards == mine.vshards}
+    return any(all(alike.get(voter, {}).get(at) == value for voter in voters) for at, value in mine.by_index.items())
 
 
 class Difference(NamedTuple):

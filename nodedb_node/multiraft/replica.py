@@ -99,7 +99,6 @@ class Replica:
     since_us: Micros = 0  # when it entered that state
     tombstone_turn: int = 0  # the log write that has its tombstone
     has_job: bool = False  # the executor is deleting its rows
-    installed_at: LogIndex = 0  # the index of the last snapshot that this process has installed
     whole_at: LogIndex = 0  # its last log index when it left quarantine
 
     def allows(self, event: Event) -> bool:

@@ -68,6 +68,7 @@ class Replicas:
         self._damaged_peers: dict[NodeNumber, dict[GroupId, int]] = {}  # by lane: the ids of its damaged replicas
         self.marked: Callable[[], Iterable[GroupId]] = tuple  # returns the groups with damaged vShards in the store
         self.on_damage: Callable[[], None] = lambda: None  # a replica here or elsewhere must be replaced
+        self.on_install: Callable[[GroupId, LogIndex], None] = lambda group, index: None  # before any rows change
         self.discarded = 0
         self.wants_checkpoint = False
         parts.multi.transfers.on_install_ended = self._on_install_ended
@@ -253,13 +254,13 @@ class Replicas:
                 continue
             if isinstance(job, InstallReceivedSnapshot):
                 self.handle(GroupId(job.manifest.group), Event.BEGIN_INSTALL)
+                self.on_install(GroupId(job.manifest.group), job.manifest.index)
             self._log.executor.enqueue([job])
 
     def _on_install_ended(self, group: GroupId, installed: Position | None) -> None:
         """A failed install may have replaced some vShards, so the engine is told of that too."""
         assert self._machine is not None
         self.handle(group, Event.END_INSTALL)
-        self._all[group].installed_at = self._machine.reach(group) if installed is None else installed[0]
         if self._multi.peek(group).halted:
             return  # its log does not follow, and no checkpoint may be ahead of the log
         if installed is None and self._machine.stopped_at(group):

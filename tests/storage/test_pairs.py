@@ -1,5 +1,7 @@
 """No pair of an interruption and a later operation loses a write or makes replicas differ: see pairs/."""
 
+# Proves: R34
+
 import subprocess
 import sys
 

@@ -1,5 +1,7 @@
 """A replica's states on the real log, engine and store: differences, damage, and the end of its life."""
 
+# Proves: R32, R33
+
 import shutil
 import struct
 from contextlib import closing
@@ -190,7 +192,31 @@ def test_a_copy_that_is_made_during_a_dispute_does_not_decide_it(three):
     three.start(3)
     three.until(lambda: three[3].store.hash(0) == three[1].store.hash(0), "the copy")
     let_pass(three)
-    assert [(three[n].state, three[n].metrics.replicas_differing) for n in (1, 2)] == [(State.LIVE, 1)] * 2
+    for restarted in ((), (3,), (1, 2)):
+        restart(three, *restarted)
+        assert [(three[n].state, three[n].metrics.replicas_differing) for n in (1, 2)] == [(State.LIVE, 1)] * 2
+
+
+def restart(shards, *numbers):
+    for number in numbers:
+        shards[number].comparison._records._writer.shutdown()
+        shards.crash(number)
+        shards.start(number)
+    let_pass(shards, 200)
+
+
+def test_a_dispute_outlasts_a_restart_until_a_majority_decides_it(three):
+    three.crash(3)
+    three[2].corrupt()
+    let_pass(three)
+    three.crash(2)
+    restart(three, 1)
+    assert three[1].metrics.replicas_differing == 1
+    three.start(3)
+    three.until(lambda: not three[1].metrics.replicas_differing, "an agreement")
+    three.crash(3)
+    restart(three, 1)
+    assert not three[1].metrics.replicas_differing and not [*three[1].directory.glob("comparisons/*")]
 
 
 def test_a_replica_stays_diverged_through_a_split_and_a_restart(three):

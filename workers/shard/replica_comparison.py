@@ -16,13 +16,14 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.membership.cluster import node_of
-from nodedb_node.multiraft.comparison import Difference, Outcome, ReplicaHashes, judge, judge_again
+from nodedb_node.multiraft.comparison import Difference, Outcome, ReplicaHashes, all_agree, judge, judge_again
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.replica import REPORTS_HASH, Event, State
 from nodedb_node.multiraft.snapshot.work import SaveReplicaRows
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import Store
+from workers.shard.replica_records import ReplicaRecord, ReplicaRecords
 
 DIRECTORY = "differing"
 COMPARE_US = 3_000_000
@@ -39,7 +40,8 @@ class ReplicaComparison:
         self._vshards = SplitEngine(engine.handle).stored_vshards
         self._directory, self._metrics = Path(data_dir, DIRECTORY), metrics
         self._peers: dict[NodeNumber, Report] = {}  # by lane
-        self._differences: dict[GroupId, Difference] = {}
+        self._records = ReplicaRecords(data_dir)
+        self._replicas.on_install = self._on_install
         self._outvoted: set[GroupId] = set()
         self._compare_us = self._save_us = 0
         self._is_saving = False
@@ -59,7 +61,6 @@ class ReplicaComparison:
         self._compare_us = now_us + COMPARE_US
         groups = filter(self._log.has_member_replica, self._replicas.in_states(*REPORTS_HASH))
         self.report = {group: self._own_hashes(group) for group in groups}
-        self._differences = {group: one for group, one in self._differences.items() if group in self.report}
         for group in self.report:
             self._compare(group)
         self._sync_marks()
@@ -70,10 +71,18 @@ class ReplicaComparison:
             if all(path == self._path(group) for path, name in saved.items() if name == f"group-{group}"):
                 self._save_rows(group, now_us)
         healed = [group for group in self._log.groups if f"group-{group}" in saved.values()] if saved else []
-        self._metrics.replicas_differing = len({*diverged, *self._differences, *healed})
+        starting = self._replicas.in_states(State.EMPTY, State.INCOMPLETE)
+        disputed = [group for group in (*self.report, *starting) if self._record(group).difference]
+        self._metrics.replicas_differing = len({*diverged, *disputed, *healed})
+
+    def _record(self, group: GroupId) -> ReplicaRecord:
+        return self._records.get(group, self._log.raft(group).replica)
+
+    def _on_install(self, group: GroupId, index: int) -> None:
+        self._records.put(group, ReplicaRecord(self._log.raft(group).replica, index))
 
     def _own_hashes(self, group: GroupId) -> ReplicaHashes:
-        replica, installed_at = self._log.raft(group).replica, self._replicas[group].installed_at
+        replica, installed_at = self._log.raft(group).replica, self._record(group).installed_at
         return ReplicaHashes(replica, len(self._vshards(group)), self._engine.state_hashes(group), installed_at)
 
     def _compare(self, group: GroupId) -> None:
@@ -85,17 +94,22 @@ class ReplicaComparison:
             if group in report and report[group].replica == ids.get(node_of(lane))
         }
         voters = {node_of(member.node) for member in (*configuration.voters, *configuration.outgoing)}
-        own, known = node_of(raft.node), self._differences.get(group)
+        own, known = node_of(raft.node), self._record(group).difference
         reports[own] = self.report[group]
         outcome, index = judge_again(own, reports, voters, known) if known else judge(own, reports, voters)
+        difference = known if len(ids) > 1 else None  # after `recover`, nobody is left to differ from
         if outcome is Outcome.AGREES:
-            self._differences.pop(group, None)
+            difference = None
             if self._replicas.state(group) is State.DIVERGED:
                 with suppress(OSError):
                     self._mark(group).unlink()
                 self._replicas.handle(group, Event.AGREE)
         elif outcome is not Outcome.UNKNOWN and not known:
-            self._differences[group] = Difference(index, {node: one.installed_at for node, one in reports.items()})
+            difference = Difference(index, {node: one.installed_at for node, one in reports.items()})
+        installed_at = reports[own].installed_at
+        if installed_at and all_agree(own, reports, voters):
+            installed_at = 0
+        self._records.put(group, ReplicaRecord(raft.replica, installed_at, difference))
         if outcome is Outcome.OUTVOTED and group not in self._outvoted:
             log.error("replicas differ, and this one is outvoted and stops serving", group=group, index=index)
             self._outvoted.add(group)
