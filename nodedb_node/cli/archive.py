@@ -70,7 +70,7 @@ def open_archive(url: str) -> Iterator[ArchiveStorage]:
 @command.command("start", short_help="Start archiving the cluster.")
 @click.argument("url")
 @click.option("--keep", metavar="TIME", help="How far back a restore can reach (default: unchanged, at first 7d).")
-@click.option("--discard", is_flag=True, help="Delete the moments at URL that are older than --keep.")
+@click.option("--discard", is_flag=True, help="Give up the moments that are older than --keep, or have vanished.")
 @click.option("--force", is_flag=True, help="Accept a store that ignores conditional writes.")
 @with_node_options
 def start_archiving(url: str, keep: str | None, discard: bool, force: bool, **where: str | None) -> int:
@@ -87,7 +87,7 @@ def start_archiving(url: str, keep: str | None, discard: bool, force: bool, **wh
     asked.send_request(orders.StartArchive(url.rstrip("/"), keep_s, discard, force), orders.SuccessReply)
     found = asked.send_request(orders.GetMirroringStatus(), MirroringStatus).archive
     try:
-        while not found.until_ms >= found.from_ms > 0:
+        while found.state == "failing" or not found.until_ms >= found.from_ms > 0:
             good_s = time.monotonic() if found.state in ("copying", "following") else good_s
             if time.monotonic() > good_s + FAILING_S:
                 line = f"the archive is {found.state}: {replace_control_characters(found.problem)}"

@@ -7,7 +7,7 @@ from moto.server import ThreadedMotoServer
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror.archive import layout
 from nodedb_node.mirror.archive.layout import ArchiveDamaged, BaseBackupManifest, HistoryHead
-from nodedb_node.mirror.archive.shelf import ArchiveStorage, ObjectExists
+from nodedb_node.mirror.archive.shelf import ArchiveStorage, ClaimedStorage, ObjectExists
 
 
 @pytest.fixture(params=["folder", pytest.param("bucket", marks=pytest.mark.slow)])
@@ -48,3 +48,18 @@ def test_an_object_in_another_place_or_of_a_newer_format_is_refused():
         layout.decode("other", data, int)
     with pytest.raises(Refused, match="newer"):
         layout.decode("one", data.replace(b"NDARCH01", b"NDARCH02"), int)
+
+
+@pytest.mark.parametrize("leaves_mount_point", [False, True])
+def test_nothing_is_written_where_a_share_has_vanished(tmp_path, leaves_mount_point):
+    folder = tmp_path / "the archive"
+    ArchiveStorage(folder.as_uri(), create=True).write(layout.OWNER, 1)
+    shelf = ClaimedStorage(folder.as_uri())
+    shelf.write("log/1", 1)
+    folder.rename(tmp_path / "share")
+    if leaves_mount_point:
+        folder.mkdir()
+    for use in (lambda: shelf.write("log/2", 2), lambda: shelf.read("log/1", int), lambda: ClaimedStorage(shelf.url)):
+        with pytest.raises(Refused, match="has vanished"):
+            use()
+    assert folder.exists() == leaves_mount_point and not [*folder.glob("*")]

@@ -174,13 +174,13 @@ def await_archived(node):
     wait_for(lambda: (found := archive_status(node)).until_ms > began and found.from_ms, "the archive to catch up", 90)
 
 
-def test_an_emptied_archive_is_reported_and_begins_again_and_a_failing_one_is_not_stopped(tmp_path):
+def test_a_lost_range_is_reported_and_begins_again_and_a_failing_one_is_not_stopped(tmp_path):
     folder = tmp_path / "archive"
     with Node(tmp_path) as node:
         client, here, url = node.start().client(), ("--data-dir", node.data_dir), f"file://{folder}"
         verb("archive", "start", url, "--keep", "30d", *here)
         client.set("kept", 1)
-        folder.rename(tmp_path / "gone")
+        next(folder.glob("*-*")).rename(tmp_path / "gone")
         wait_for(lambda: "is missing" in archive_status(node).damage, "the node to notice", 90)
         await_archived(node)
         request = urllib.request.Request(f"http://127.0.0.1:{node.http_port}/metrics")
@@ -203,19 +203,23 @@ def mirror_process(node):
     return pid
 
 
-def test_an_archive_that_vanishes_during_a_write_begins_again(tmp_path):
-    folder = tmp_path / "archive"
+def test_an_archive_whose_share_has_vanished_is_not_created_again(tmp_path):
+    folder, share = tmp_path / "archive", tmp_path / "share"
     with Node(tmp_path) as node:
-        verb("archive", "start", f"file://{folder}", "--data-dir", node.start().data_dir)
+        start = "archive", "start", f"file://{folder}", "--data-dir", node.start().data_dir
+        verb(*start)
+        from_ms = archive_status(node).from_ms
+        folder.rename(share)
+        wait_for(lambda: "has vanished" in archive_status(node).problem, "the node to notice", 90)
+        assert "--discard" in verb(*start, fails=True) and not (folder / "owner").exists()
+        shutil.rmtree(folder, ignore_errors=True)  # a write may have been under way
+        share.rename(folder)
         await_archived(node)
-        os.kill(mirror_process(node), signal.SIGSTOP)
-        folder.rename(tmp_path / "gone")
-        folder.touch()  # so that the next write fails
-        os.kill(mirror_process(node), signal.SIGCONT)
-        wait_for(lambda: archive_status(node).state == "failing", "the write to fail", 90)
-        folder.unlink()
-        wait_for(lambda: "is missing" in archive_status(node).damage, "the node to notice", 90)
-        await_archived(node)
+        assert (archive_status(node).from_ms, archive_status(node).damage) == (from_ms, "")
+        folder.rename(share)
+        wait_for(lambda: archive_status(node).state == "failing", "the node to notice", 90)
+        verb(*start, "--discard")
+        assert archive_status(node).from_ms > from_ms
 
 
 def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_expire(tmp_path):

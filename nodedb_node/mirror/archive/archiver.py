@@ -28,7 +28,7 @@ from nodedb_node.mirror.archive.layout import (
     LogObject,
     NewestHistoryPointer,
 )
-from nodedb_node.mirror.archive.shelf import ArchiveHistory, ArchiveStorage
+from nodedb_node.mirror.archive.shelf import ArchiveHistory, ClaimedStorage
 from nodedb_node.mirror.peers import LocalClusterClient
 from nodedb_node.mirror.stream.merge import LogMerger, MergeBookmark, has_reached_indexes
 from nodedb_node.mirror.stream.receiver import LogGap, LogsDiverged, ReplicationStream
@@ -55,11 +55,10 @@ class _PendingBaseBackup(NamedTuple):
 class Archiver:
     """Writes the archive until it is cancelled or raises Refused. The next Archiver resumes from the stored objects."""
 
-    def __init__(self, source: LogServer, archive: ArchiveSettings, previous: Archiver | None) -> None:
-        """previous: the one that has just failed on this node. Its status is shown until this one has its own."""
+    def __init__(self, source: LogServer, archive: ArchiveSettings, before: ArchiveStatus) -> None:
+        """before: the status of the previous Archiver, shown until this one has its own."""
         self._source, self._node, self._archive = source, source.node, archive
-        self._before = previous.status() if previous else ArchiveStatus()
-        self._has_seen_storage: bool = previous is not None and previous._has_seen_storage
+        self._before = before
         self._history = ArchiveHistory(archive.history, [], HistoryHead(-1, 0), [])
         self._stream: ReplicationStream | None = None
         self._copying: MergeBookmark | None = None
@@ -88,9 +87,7 @@ class Archiver:
         self._before = replace(self._before, problem=why)
 
     async def run(self) -> None:
-        # A directory that this node has never seen may be a share that it lacks. One that has vanished is damage.
-        self._shelf = await asyncio.to_thread(ArchiveStorage, self._archive.url, create=self._has_seen_storage)
-        self._has_seen_storage = True
+        self._shelf = await asyncio.to_thread(ClaimedStorage, self._archive.url)
         resumes = self._archive.of_history == self._node.history
         while True:
             try:

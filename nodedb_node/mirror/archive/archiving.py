@@ -63,7 +63,7 @@ class ArchiveManager:
         if archive is not None and may_begin and (self._task is None or self._task.done()) and find_spec("obstore"):
             from nodedb_node.mirror.archive.archiver import Archiver
 
-            self._writer = Archiver(self._source, archive, self._writer)
+            self._writer = Archiver(self._source, archive, self._writer.status() if self._writer else ArchiveStatus())
             self._task, self._settings = asyncio.create_task(self._run_writer(self._writer)), settings
 
     async def _run_writer(self, writer: Archiver) -> None:
@@ -103,9 +103,9 @@ class ArchiveManager:
         await self._node.update_state(decide)
 
     def _claim_storage(self, order: orders.StartArchive, running: ArchiveSettings | None) -> None:
-        from nodedb_node.mirror.archive.shelf import ArchiveStorage
+        from nodedb_node.mirror.archive.shelf import ArchiveStorage, ClaimedStorage
 
-        shelf = ArchiveStorage(order.url, create=True)
+        shelf = ClaimedStorage(order.url) if running and not order.discard else ArchiveStorage(order.url, create=True)
         found = shelf.find(layout.OWNER, layout.ArchiveOwner)
         if found is not None and found.folders[-1] != self._node.owner:
             raise Refused(f"{order.url} holds the archive of another cluster: choose an empty folder")

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
+from urllib.parse import unquote, urlsplit
 
 import obstore
 from obstore import exceptions
@@ -180,3 +181,26 @@ class ArchiveStorage:
         if lost and not any(one.bases or one.damage for name, one in found.items() if name >= lost.name):
             found[lost.name] = lost
         return [found[name] for name in sorted(found)]
+
+
+class ClaimedStorage(ArchiveStorage):
+    """The storage of a running archive. It refuses a directory without the owner object: that may be what an unmounted
+    share has left, where a write would create the archive again on the local disk."""
+
+    def __init__(self, url: str) -> None:
+        self._owner = Path(unquote(urlsplit(url).path), layout.OWNER) if url.startswith("file:") else None
+        super().__init__(url, create=False)
+
+    @contextmanager
+    def _translate_storage_errors(self) -> Iterator[None]:
+        with super()._translate_storage_errors():
+            self._require_owner()
+            try:
+                yield
+            finally:
+                self._require_owner()  # if it has vanished meanwhile, the result is about another disk
+
+    def _require_owner(self) -> None:
+        if self._owner and not self._owner.exists():
+            advice = "mount it on every node, or begin again with nodedb-node archive start URL --discard"
+            raise Refused(f"the archive at {self.url} has vanished: {advice}")
