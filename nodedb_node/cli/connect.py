@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from nodedb_node.cli.http import parse_address
+from nodedb_node.cli.http import ANY_ADDRESS, parse_address
 from nodedb_node.cli.load import load_config
 from nodedb_node.client import Connection, Refused, tls_context
 from nodedb_node.errors import ExitCode, StartError
@@ -31,6 +31,7 @@ class LoginOptions:
 
     address: str | None
     config_file: str | None
+    data_dir: str | None
     user: str
     password_file: str | None
     tls: bool
@@ -45,6 +46,7 @@ def with_login_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
     options = [
         click.option(option, "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured)."),
         click.option("--config", "config_file", metavar="FILE", help=CONFIG_HELP),
+        click.option("--data-dir", metavar="DIR", help="The data directory of a running node, instead of its address."),
         click.option("--user", default="default", show_default=True, help=user_help),
         click.option("--password-file", metavar="FILE", help="File whose first line is that user's password."),
         click.option("--tls", is_flag=True, help="Connect to the node with TLS; --ca and --cert imply it."),
@@ -59,6 +61,8 @@ def with_login_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
             login = LoginOptions(*(given.pop(field.name) for field in fields(LoginOptions)))
             if login.cert_key and not login.cert:
                 raise click.UsageError("--cert-key needs --cert")
+            if login.address and login.data_dir:
+                raise click.UsageError(f"{option} and --data-dir both name the node: give one of the two")
             return verb(to_node=lambda: connect(login, option), **given)
 
         decorated: Verb = with_node
@@ -70,14 +74,17 @@ def with_login_options(option: str, user_help: str) -> Callable[[Verb], Verb]:
 
 
 def connect(login: LoginOptions, option: str) -> Connection:
-    """Connects and logs in to the node. Without an address, the port and protocol come from the configuration."""
+    """Connects and logs in to the node. What the options leave open comes from the configuration."""
     clients = load_config(login.config_file, {}).clients
     tls, own_cert = bool(login.tls or login.ca or login.cert), ""
     if login.address:
         host, port = parse_address(login.address, option)
     else:
         tls = tls or clients.tls == "only"
-        host, port = clients.bind or "127.0.0.1", clients.tls_port if tls and clients.tls == "both" else clients.port
+        host, port = clients.bind or "127.0.0.1", clients.port
+        if login.data_dir:
+            host, port = _address_of_running_node(login, option)
+        port = clients.tls_port if tls and clients.tls == "both" else port
         own_cert = clients.tls_cert
     context = _tls_context(login, own_cert) if tls else None
     password = _read_password(login.password_file) if login.password_file else None
@@ -91,6 +98,17 @@ def connect(login: LoginOptions, option: str) -> Connection:
             connection.close()
         line = _explain_connect_error(error, f"{host}:{port}", option, tls, connection is not None)
         raise StartError(ExitCode.UNAVAILABLE, line) from error
+
+
+def _address_of_running_node(login: LoginOptions, option: str) -> tuple[str, int]:
+    from nodedb_node.cli.ask import AdminClient
+
+    try:
+        status = AdminClient(login.config_file, login.data_dir).fetch_status()
+    except StartError as error:  # its advice is about options that these subcommands lack
+        line = f"{str(error).partition('; ')[0]}; name the node with {option} HOST:PORT"
+        raise StartError(ExitCode.UNAVAILABLE, line) from error
+    return ANY_ADDRESS.get(status.clients_host, status.clients_host), status.clients_port
 
 
 def warn_unless_standalone(connection: Connection) -> None:

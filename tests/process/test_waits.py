@@ -244,7 +244,7 @@ def test_top_and_the_list_of_vshards_name_the_culprit(node, ask, watcher):
     vshard = str(ask("CLUSTER", "KEYSLOT", MARKUP) // 16)
     listing = "vshard", "list", "--top", "1", "--data-dir", str(node.data_dir)
     with repeating(node, "EVAL", WORK, 1, MARKUP):
-        text = run_verb("top", "--node", f"127.0.0.1:{node.port}")
+        text = run_verb("top", "--data-dir", str(node.data_dir))
         report = json.loads(watcher("LATENCY", "TOP", 200))
         wait_for(lambda: run_verb(*listing).splitlines()[1].split()[0] == vshard, "the script's vShard", 60)
     assert "\nEVAL " in text and "name=culprit" in text and MARKUP.replace("\x1b", "?") in text
