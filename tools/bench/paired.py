@@ -43,7 +43,8 @@ def run_turn(clients: RunningClients, pids: Sequence[int]) -> Turn:
     time.sleep(RESUMING_S)
     cpu_s, before, began_s = sum(map(proc.process_cpu_seconds, pids)), clients.completed(), time.monotonic()
     time.sleep(TURN_S)
-    operations, elapsed_s = max(1, clients.completed() - before), time.monotonic() - began_s
+    wait_for(lambda: clients.completed() > before, "an operation", FIRST_OPERATION_S)  # a stall lengthens the turn
+    operations, elapsed_s = clients.completed() - before, time.monotonic() - began_s
     cpu_s = sum(map(proc.process_cpu_seconds, pids)) - cpu_s
     os.killpg(clients.process_group, signal.SIGSTOP)
     return Turn(operations / elapsed_s, 1e6 * cpu_s / operations)

@@ -53,15 +53,21 @@ class Work:
     warm_up_s: float = 0  # before the peak is measured
     needs: tuple[str, ...] = ("disk-bytes", "disk-requests", "link", "cpu")
     has_engine: bool = False  # a sidecar does much of the work
+    has_coordinator: bool = False  # its operations are distributed transactions
 
 
 WORKS = {
     "small": Work(lambda name, _: [("SET", f"small:{name}", SMALL)], 256, 4000),
     "large": Work(lambda name, _: [("SET", f"large:{name}", LARGE)], 1, 3000),
     "multi": Work(
-        lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)], 32, connections=16
+        lambda name, _: [("MULTI",), ("SET", f"a:{name}", SMALL), ("INCR", f"b:{name}"), ("EXEC",)],
+        32,
+        connections=16,
+        has_coordinator=True,
     ),
-    "scripts": Work(lambda name, n: [("EVAL", SCRIPT, 2, f"job:{name}", f"wait:{n % 4}", SMALL)], 32),
+    "scripts": Work(
+        lambda name, n: [("EVAL", SCRIPT, 2, f"job:{name}", f"wait:{n % 4}", SMALL)], 32, has_coordinator=True
+    ),
     "pops": Work(lambda _, n: [("RPUSH", QUEUES[n % len(QUEUES)], SMALL)], 64, consumer=("BLPOP", *QUEUES, 0)),
     "publishing": Work(
         lambda *_: [("PUBLISH", "news", SMALL)], 128, consumer=("SUBSCRIBE", "news"), needs=("link", "cpu")

@@ -18,8 +18,8 @@ is set, it also fails if:
 
 - throughput falls below 0.8 of the peak;
 - a light client's p99 exceeds 0.5 s;
-- the nodes name a bottleneck when idle, or do not name the scarce resource under overload. A node may name its
-  replicas instead if one of them names the resource: scripts, for example, all wait for the coordinator's node.
+- the nodes name a bottleneck when idle, or do not name the scarce resource under overload. Transactions all wait
+  for the coordinator's node, so if that one names the CPU, the others may name their replicas.
 
 A small machine may lack the CPU time to exhaust even 4 MB/s, 100 requests a second or 10 Mbit/s. The drill then slows
 the resource further, and the bound on the p99 grows by the same factor.
@@ -203,9 +203,9 @@ def share_core(cells: Sequence[Cell], peak: Outcome) -> tuple[Outcome, Outcome]:
     return at_peak, loaded
 
 
-def count_right_diagnoses(names: Sequence[str], expected: set[str]) -> int:
-    """Takes one run's names. A node that waits for its replicas is right if one of those names the resource."""
-    if not expected.isdisjoint(names):
+def count_right_diagnoses(names: Sequence[str], expected: set[str], has_coordinator: bool) -> int:
+    """Takes one run's names. `replicas` is also right while the coordinator's node lacks CPU time, and says so."""
+    if has_coordinator and "cpu" in expected and "cpu" in names:
         expected = expected | {"replicas"}
     return sum(name in expected for name in names)
 
@@ -231,7 +231,7 @@ def run_cell(cell: Cell, unlimited_rate: float, options: argparse.Namespace) -> 
     used, expected = mean(one.used for one in loaded), BOTTLENECKS[resource]
     if resource == "cpu" and WORKS[work].has_engine:  # the engine's process is what lacks CPU time
         expected = expected | {"engine"}
-    right = sum(count_right_diagnoses(one.names, expected) for one in loaded)
+    right = sum(count_right_diagnoses(one.names, expected, WORKS[work].has_coordinator) for one in loaded)
     p99_s_max = P99_S_MAX * max(1, LIMITS_MIN[resource] / cell.limit)
     timings = {
         f"throughput is below {THROUGHPUT_MIN} of the peak": rate < THROUGHPUT_MIN * peak,
