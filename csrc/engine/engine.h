@@ -222,6 +222,9 @@ struct nd_engine {
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
     const nd_cmdrow *mirror_row, *fence_row, *vsim_row, *scan_row;
     const nd_cmdrow *lock_row, *slice_row, *place_row, *state_row, *delete_row;
+    const nd_cmdrow *read_row, *exec_row, *watch_row, *call_row; /* these carry a transaction, WATCH or script */
+    const nd_cmdrow *optimistic_read_row, *worker_read_row, *copy_row, *borrow_row;
+    const nd_cmdrow *outcome_row, *pages_row, *export_row, *stage_row;
     bool in_record; /* a mirrored record is running, which may pass the write fence (groups/mirror.h) */
     bytes splits;   /* applied splits (nd_split, groups/split.h) that Python has not collected yet */
     struct access_state *access;

@@ -125,7 +125,7 @@ static bool forward_script(nd_engine *e, conn *c, const script_call *call, uint3
         return true;
     }
     uint32_t argc = call_encode(e, call, head, &argv);
-    if (!front_forward(e, c, e->script->call_row, route.here - 1u, vshard, argv, argc))
+    if (!front_forward(e, c, e->call_row, route.here - 1u, vshard, argv, argc))
         return false;
     c->solo = c->solo ? c->solo : SOLO_RUNS;
     return true;
@@ -134,7 +134,7 @@ static bool forward_script(nd_engine *e, conn *c, const script_call *call, uint3
 /* Queues the script at this worker. Returns false under backpressure. */
 static bool submit_local_script(nd_engine *e, conn *c, const script_call *call, bool alone)
 {
-    bool log_is_full = write_must_wait(e, e->script->call_row);
+    bool log_is_full = write_must_wait(e, e->call_row);
     if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     dest to = front_reply_destination(e, c);
@@ -168,7 +168,7 @@ static bool is_distributed(const nd_engine *e, const conn *c, const script_call 
 
 static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
 {
-    if (write_must_wait(e, e->script->call_row) && (e->waits.backlog.late || c->scan.want > 0))
+    if (write_must_wait(e, e->call_row) && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     const dest to = front_reply_destination(e, c);
     conn_reserve_reply_slot(e, c, true, 0);

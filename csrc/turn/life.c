@@ -228,16 +228,16 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->scan_row = find_command_by_name(tab, "nd.scan");
     e->lock_row = find_command_by_name(tab, "nd.claim");
     e->slice_row = find_command_by_name(tab, "nd.slice");
-    e->locks->optimistic_read_row = find_command_by_name(tab, "nd.glance");
-    e->locks->worker_read_row = find_command_by_name(tab, "nd.readkeys");
+    e->optimistic_read_row = find_command_by_name(tab, "nd.glance");
+    e->worker_read_row = find_command_by_name(tab, "nd.readkeys");
     e->place_row = find_command_by_name(tab, "nd.place");
-    e->locks->copy_row = find_command_by_name(tab, "nd.copy");
-    e->coordinator->export_row = find_command_by_name(tab, "nd.export");
-    e->coordinator->stage_row = find_command_by_name(tab, "nd.stage");
+    e->copy_row = find_command_by_name(tab, "nd.copy");
+    e->export_row = find_command_by_name(tab, "nd.export");
+    e->stage_row = find_command_by_name(tab, "nd.stage");
     e->coordinator->install_row = find_command_by_name(tab, "nd.install");
-    e->locks->borrow_row = find_command_by_name(tab, "nd.borrow");
+    e->borrow_row = find_command_by_name(tab, "nd.borrow");
     e->coordinator->restore_row = find_command_by_name(tab, "restore");
-    e->coordinator->pages_row = find_command_by_name(tab, "nd.pages");
+    e->pages_row = find_command_by_name(tab, "nd.pages");
     e->coordinator->popped_row = find_command_by_name(tab, "nd.popped");
     e->coordinator->silent_restore_row = find_command_by_name(tab, "nd.restore");
     e->coordinator->silent_delete_row = find_command_by_name(tab, "nd.unlink");
@@ -245,13 +245,13 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->delete_row = find_command_by_name(tab, "unlink");
     e->follower_reads->row = find_command_by_name(tab, "nd.closed");
     e->state_row = find_command_by_name(tab, "nd.state.set");
-    e->coordinator->outcome_row = find_command_by_name(tab, "nd.fate");
+    e->outcome_row = find_command_by_name(tab, "nd.fate");
     e->coordinator->commit_row = find_command_by_name(tab, "nd.order");
     e->coordinator->settled_row = find_command_by_name(tab, "nd.settled");
     e->coordinator->epoch_row = find_command_by_name(tab, "nd.epoch");
-    e->txns->read_row = find_command_by_name(tab, "nd.read");
-    e->txns->exec_row = find_command_by_name(tab, "nd.exec");
-    e->txns->watch_row = find_command_by_name(tab, "nd.watch");
+    e->read_row = find_command_by_name(tab, "nd.read");
+    e->exec_row = find_command_by_name(tab, "nd.exec");
+    e->watch_row = find_command_by_name(tab, "nd.watch");
     e->blocking->last_id_row = find_command_by_name(tab, "nd.lastid");
     e->blocking->claim_row = find_command_by_name(tab, "xclaim");
 }
@@ -299,7 +299,7 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     cold_fetch_init(e);
     txn_init(e);
     script_init(e);
-    e->script->call_row = find_command_by_name(tab, "nd.script");
+    e->call_row = find_command_by_name(tab, "nd.script");
     e->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     if (e->epoll_fd < 0) {
         rc = -errno;

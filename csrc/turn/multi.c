@@ -201,7 +201,7 @@ static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request
         c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
         return true;
     }
-    bool log_is_full = writes && write_must_wait(e, e->txns->exec_row);
+    bool log_is_full = writes && write_must_wait(e, e->exec_row);
     if (log_is_full && (e->waits.backlog.late || c->scan.want > 0))
         return front_wait_for_log_space(e, c);
     dest to = front_reply_destination(e, c);
@@ -238,7 +238,7 @@ static bool still_permitted(nd_engine *e, conn *c)
         const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(all->p + at));
         at += 4;
         uint32_t argc = decode_args(e, all->p, all->len, &at);
-        if (row == e->script->call_row) { /* a script carries the rules from when it was queued */
+        if (row == e->call_row) { /* a script carries the rules from when it was queued */
             if (e->argv[2].len == c->user->form.len &&
                 memcmp(e->argv[2].ptr, c->user->form.ptr, c->user->form.len) == 0)
                 continue;
@@ -279,7 +279,7 @@ static void track_reads(nd_engine *e, conn *c)
     const txn_request queued = {.commands = bytes_view(&c->multi->commands)};
     command one;
     for (size_t at = 0; next_command(e, &queued, &at, &one);)
-        if (one.row == e->script->call_row)
+        if (one.row == e->call_row)
             tracking_record_txn_script(e, c, one.argv + CALL_FIXED, get32(one.argv[1].ptr));
         else
             tracking_record_txn_command(e, c, one.row, one.argv, one.argc);
@@ -387,10 +387,10 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
         if (needs_locks)
             coordinator_run_watch_command(e, argv + 1, argc - 1, &to);
         else
-            txn_handle_request(e, e->txns->watch_row, argv, argc, &to);
+            txn_handle_request(e, e->watch_row, argv, argc, &to);
         return true;
     }
-    if (!front_forward(e, c, e->txns->watch_row, where.worker, where.vshard, argv, argc))
+    if (!front_forward(e, c, e->watch_row, where.worker, where.vshard, argv, argc))
         return false;
     c->solo = SOLO_WATCHES;
     return true;
@@ -477,7 +477,7 @@ static bool queue_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     c->multi->changes |= eval_may_write(&call);
     argc = call_encode(e, &call, head, &argv);
     c->multi->scripts = true;
-    append_encoded_command(e, c, e->script->call_row, where.vshard, argv, argc);
+    append_encoded_command(e, c, e->call_row, where.vshard, argv, argc);
     keyspace_free(c);
     return true;
 }

@@ -234,7 +234,7 @@ bool pipeline_add_script(nd_engine *e, conn *c, const script_call *call, uint32_
 {
     uint8_t head[CALL_HEAD_BYTES];
     script_call first = *call;
-    command cmd = {.row = e->script->call_row, .vshard = vshard};
+    command cmd = {.row = e->call_row, .vshard = vshard};
     if (call->lists.len)
         return false;
     first.flags |= CALL_FIRST | CALL_EXCLUSIVE; /* the script will be the first by the time that it starts */

@@ -17,7 +17,7 @@ static bool encode_command(nd_engine *e, char *words, bytes *commands)
                                   .flags = strstr(words, "queued") ? 0 : CALL_EXCLUSIVE};
         uint8_t head[CALL_HEAD_BYTES];
         argc = call_encode(e, &call, head, &encoded);
-        log_encode(commands, e->script->call_row->id, ND_VSHARD_NONE, encoded, argc);
+        log_encode(commands, e->call_row->id, ND_VSHARD_NONE, encoded, argc);
         return true;
     }
     for (const char *word; (word = strsep(&words, " "));)

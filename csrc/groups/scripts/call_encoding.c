@@ -58,7 +58,7 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
     head[5] = call->flags | (call->lists.len ? CALL_LISTS : 0);
     put16(head + 6, 0);
     put32(head + 8, 0);
-    s->argv[0] = command_name_arg(s->call_row);
+    s->argv[0] = command_name_arg(e->call_row);
     s->argv[1] = (nd_arg){head, CALL_HEAD_BYTES};
     s->argv[2] = call->user ? call->user->form : (nd_arg){(const uint8_t *)"", 0};
     s->argv[3] = call->script ? call->script->text : (nd_arg){(const uint8_t *)"", 0};

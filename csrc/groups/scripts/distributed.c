@@ -492,8 +492,8 @@ static void request_pages(nd_engine *e, dist_txn *s, partial *copy)
     bytes buffer = {0};
     partial_build_page_request(&e->coordinator->key_cache.workspace.partials, copy, head, &buffer, argv);
     copy->request_ms = dist_txn_now(e);
-    participants_send_request(e, s, ASK_PAGES, participant_index_table(e, s)[copy->vshard] - 1u,
-                              e->coordinator->pages_row, copy->vshard, argv, PAGES_ARGS);
+    participants_send_request(e, s, ASK_PAGES, participant_index_table(e, s)[copy->vshard] - 1u, e->pages_row,
+                              copy->vshard, argv, PAGES_ARGS);
     free(buffer.p);
 }
 

@@ -84,10 +84,7 @@ bool key_cache_is_large(const key_cache *cs)
 
 /* ---- beginning and ending a run of scripts ---- */
 
-bool key_cache_allows_unnamed_keys(const nd_engine *e)
-{
-    return e->locks->borrow_row && e->locks->borrow_row->level <= e->level;
-}
+bool key_cache_allows_unnamed_keys(const nd_engine *e) { return e->borrow_row && e->borrow_row->level <= e->level; }
 
 static void on_key_accessed(void *cs, const nd_arg *name) { key_cache_require_key(cs, name); }
 
@@ -276,7 +273,7 @@ nd_called key_cache_run_redis_call(nd_engine *e, key_cache *cs, const nd_cmdrow 
 
 void key_cache_encode_fetch(const nd_engine *e, const key_copy *c, bytes *reads)
 {
-    const nd_cmdrow *row = key_cache_allows_unnamed_keys(e) ? e->locks->borrow_row : e->locks->copy_row;
+    const nd_cmdrow *row = key_cache_allows_unnamed_keys(e) ? e->borrow_row : e->copy_row;
     const nd_arg version = {(const uint8_t *)&c->version, 8};
     workspace_request_value_with_command(e, row, &c->name, &version, reads);
 }

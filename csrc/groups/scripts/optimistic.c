@@ -132,7 +132,7 @@ static void send_read(optimistic_script *o, uint32_t i)
 {
     nd_engine *e = o->e;
     script_read *r = &o->a.reads[i];
-    const nd_cmdrow *row = e->locks->optimistic_read_row;
+    const nd_cmdrow *row = e->optimistic_read_row;
     const uint32_t number = (2u * o->s->tries + o->a.validating) * READS_MAX + i;
     const dest to = {.conn = CONN_CALL | o->s->id,
                      .gen = e->life,

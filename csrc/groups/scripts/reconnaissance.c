@@ -132,7 +132,7 @@ nd_called reconnaissance_run_call(reconnaissance *r, const nd_cmdrow *row, const
 static void request_value(reconnaissance *r, const key_copy *c, bool whole, const dest *to)
 {
     nd_engine *e = r->e;
-    const nd_cmdrow *row = e->locks->optimistic_read_row, *borrow = e->locks->borrow_row;
+    const nd_cmdrow *row = e->optimistic_read_row, *borrow = e->borrow_row;
     const uint8_t how[HOW_UNTIMED_BYTES] = {HOW_PASSES_LOCKS};
     bytes reads = {0};
     distributed_encode_time(e, r->s->scripts, c->vshard, &reads);
@@ -151,7 +151,7 @@ static void request_pages(reconnaissance *r, partial *copy, const dest *to)
     nd_arg argv[PAGES_ARGS];
     bytes buffer = {0};
     partial_build_page_request(&r->cache.workspace.partials, copy, head, &buffer, argv);
-    participants_send_with_reply_dest(r->e, r->e->coordinator->pages_row, copy->vshard, argv, PAGES_ARGS, to);
+    participants_send_with_reply_dest(r->e, r->e->pages_row, copy->vshard, argv, PAGES_ARGS, to);
     free(buffer.p);
 }
 
@@ -236,7 +236,7 @@ reconnaissance *reconnaissance_new(nd_engine *e, dist_txn *s)
     r->s = s;
     r->job = s->batch->first;
     r->script = (script_state){.vm = nd_vm_new(e->script->cpu_ms),
-                               .call_row = e->script->call_row,
+
                                .keep_alive = request_keep_alive,
                                .keep_alive_ctx = r};
     nd_reply_init(&r->script.speculation.answer);
@@ -291,7 +291,7 @@ static void copy_job(reconnaissance *r)
         uint8_t head[CALL_HEAD_BYTES];
         const nd_arg *argv;
         const uint32_t argc = call_encode(r->e, job->call, head, &argv);
-        log_encode(&r->commands, r->script.call_row->id, ND_VSHARD_NONE, argv, argc);
+        log_encode(&r->commands, r->e->call_row->id, ND_VSHARD_NONE, argv, argc);
     } else {
         bytes_add(&r->commands, job->ask.commands.ptr, job->ask.commands.len);
     }

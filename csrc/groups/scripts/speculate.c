@@ -784,7 +784,7 @@ static bool run_queued_command(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
     char error[ND_CALL_ERROR_BYTES];
     uint32_t at, place;
     bool several = false;
-    if (row == e->script->call_row)
+    if (row == e->call_row)
         return run_queued_script(e, argv, argc);
     if (!row->fn && !(row->flags & ND_CMD_PUBSUB)) { /* UNWATCH, which has nothing left to do inside EXEC */
         nd_reply_simple(&t->answer, "OK");

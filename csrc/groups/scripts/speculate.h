@@ -137,10 +137,9 @@ typedef struct script_state { /* a worker's Lua interpreter and script state */
     uint32_t cpu_ms;
     void (*keep_alive)(void *ctx); /* called regularly during a long script or command */
     void *keep_alive_ctx;
-    uint64_t busy_turn_us;     /* e->now_us of the latest turn that reported long work (base/long_work.h) */
-    uint64_t catch_up_us;      /* after a very long turn, no client times out before this time */
-    uint64_t keep_alive_us;    /* when keep_alive is due, if that turn is still running */
-    const nd_cmdrow *call_row; /* nd.script, the internal command that carries a script call */
+    uint64_t busy_turn_us;  /* e->now_us of the latest turn that reported long work (base/long_work.h) */
+    uint64_t catch_up_us;   /* after a very long turn, no client times out before this time */
+    uint64_t keep_alive_us; /* when keep_alive is due, if that turn is still running */
     speculation speculation;
     nd_arg *argv; /* reusable argument array for encoding a script call (call_encode) */
     uint32_t argv_cap;

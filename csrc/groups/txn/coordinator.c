@@ -59,7 +59,7 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
 
 void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to)
 {
-    const nd_cmdrow *row = e->txns->watch_row;
+    const nd_cmdrow *row = e->watch_row;
     dist_txn *s = dist_txn_begin(e, &(txn_request){0}, false, to);
     uint16_t *places = participant_index_table(e, s);
     for (uint32_t i = 0; i < n; i++) {
@@ -290,7 +290,7 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
         put16(head + 6, 1);
         all[argc++] = *found;
     }
-    log_encode(&command, e->script->call_row->id, ND_VSHARD_NONE, all, argc);
+    log_encode(&command, e->call_row->id, ND_VSHARD_NONE, all, argc);
     coordinator_submit(e, &(txn_request){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
     free(command.p);
     free(all);
@@ -299,13 +299,13 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
 void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_arg *found, const dest *to)
 {
-    if (row == e->txns->exec_row || row == e->txns->read_row) {
+    if (row == e->exec_row || row == e->read_row) {
         const txn_request asked = txn_decode_request(argv, argc);
         coordinator_submit(e, &asked, true, to);
         return;
     }
     script_call call;
-    const char *error = row == e->script->call_row ? call_decode(e, argv, argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
+    const char *error = row == e->call_row ? call_decode(e, argv, argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
     if (error) {
         deliver_error(e, to, error);
         return;
@@ -744,9 +744,8 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
 
 bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
 {
-    const locks *k = e->locks;
-    return row == e->lock_row || row == e->slice_row || row == k->optimistic_read_row || row == e->spread_row ||
-           row == e->coordinator->outcome_row || row == e->coordinator->pages_row;
+    return row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || row == e->spread_row ||
+           row == e->outcome_row || row == e->pages_row;
 }
 
 /* Handles a participant's query about a lock that was never released. If the transaction is still under way, it will
@@ -776,11 +775,11 @@ bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
             deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
         else
             submit_write(e, row, vshard, argv, argc, to, NULL);
-    } else if (row == all->outcome_row) {
+    } else if (row == e->outcome_row) {
         /* Always reply, because the participant waits for a reply before it asks another leader. */
         txn_progress_answer_query(e, &argv[1], to);
         handle_outcome_query(e, argv);
-    } else if (row == all->pages_row) {
+    } else if (row == e->pages_row) {
         lending_serve_request(e, vshard, argv, to);
     } else if (row == e->spread_row) {
         const txn_request asked = txn_decode_request(argv, argc);

@@ -115,14 +115,14 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
     uint16_t
         place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
-    const nd_cmdrow *outcome_row, *commit_row, *settled_row, *epoch_row;
+    const nd_cmdrow *commit_row, *settled_row, *epoch_row;
     const nd_cmdrow *restore_row; /* the RESTORE command, which writes back keys changed in the scratch store */
-    const nd_cmdrow *pages_row, *popped_row, *silent_restore_row, *silent_delete_row;
+    const nd_cmdrow *popped_row, *silent_restore_row, *silent_delete_row;
     uint32_t copy_bytes_max;
     struct transfer *transfers; /* oldest first (transfer.h) */
     uint32_t last_transfer;     /* the newest id */
     uint32_t stage_bytes;       /* larger results are staged (scripts/large_results.h) */
-    const nd_cmdrow *export_row, *stage_row, *install_row;
+    const nd_cmdrow *install_row;
 } coordinator;
 
 void coordinator_init(nd_engine *e);

@@ -16,7 +16,7 @@
 const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
                                     uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
 {
-    const nd_cmdrow *row = writes ? e->txns->exec_row : e->txns->read_row;
+    const nd_cmdrow *row = writes ? e->exec_row : e->read_row;
     put32(head, ask->n);
     head[4] = ask->single;
     argv[0] = command_name_arg(row);
@@ -134,7 +134,7 @@ static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint3
         uint32_t vshard = get16(commands->ptr + at + 2);
         at += 4;
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
-        const bool script = row && row == e->script->call_row;
+        const bool script = row && row == e->call_row;
         const bool own = row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && !(row->flags & ND_CMD_SIDECAR) &&
                          row != e->empty_row && row != e->place_row && !is_mirror_command(e, row);
         if (!argc || !row || !nd_cmdrow_arity_fits(row, argc) || (script ? !call_is_well_formed(e->argv, argc) : own))
@@ -164,20 +164,19 @@ bool watches_are_well_formed(const nd_arg *watches)
 
 bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    const locks *k = e->locks;
-    if (row == e->lock_row || row == e->slice_row || row == k->optimistic_read_row)
+    if (row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row)
         return locks_are_well_formed(e, row, vshard, argv, argc);
-    if (row == e->coordinator->pages_row)
+    if (row == e->pages_row)
         return lending_is_well_formed(e, argv, argc);
     if (row == e->follower_reads->row)
         return argc == 1;
-    if (row == e->coordinator->outcome_row)
+    if (row == e->outcome_row)
         return argc == 3 && argv[1].len == ND_TX_BYTES && argv[2].len == 2 && get16(argv[2].ptr) < ND_VSHARDS;
     if (row->fn) /* commit records and the coordinator's other log writes never come from another node */
         return false;
-    if (row == e->txns->watch_row)
+    if (row == e->watch_row)
         return argc > 1;
-    if (row == e->script->call_row)
+    if (row == e->call_row)
         return call_is_well_formed(argv, argc);
     return argc == 4 && argv[1].len == TXN_HEAD_BYTES && watches_are_well_formed(&argv[2]) &&
            commands_are_well_formed(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);

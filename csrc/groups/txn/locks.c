@@ -147,8 +147,8 @@ void locks_load(nd_engine *e)
  * change while a vShard is locked. */
 static bool bypasses_locks(const nd_engine *e, const nd_cmdrow *row)
 {
-    return row == e->state_row || row == e->free_row || reads_whole_group(row) || row == e->coordinator->export_row ||
-           row == e->coordinator->stage_row;
+    return row == e->state_row || row == e->free_row || reads_whole_group(row) || row == e->export_row ||
+           row == e->stage_row;
 }
 
 static bool blocks_commands(const nd_engine *e, uint32_t vshard)
@@ -190,7 +190,7 @@ bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vsha
 
 bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
-    return e->locked_n && locks_blocking_vshard(e, e->txns->watch_row, vshard) != ND_VSHARD_NONE &&
+    return e->locked_n && locks_blocking_vshard(e, e->watch_row, vshard) != ND_VSHARD_NONE &&
            (watch_is_prefix(key) || key_filter_has(&e->locks->v[vshard].covered.written, key_hash(key)));
 }
 
@@ -203,7 +203,7 @@ void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp)
 
 static void record_waiting_client(const nd_engine *e, vshard_lock *v, const deferred_cmd *k)
 {
-    if (k->row != e->lock_row && k->row != e->locks->optimistic_read_row)
+    if (k->row != e->lock_row && k->row != e->optimistic_read_row)
         key_filter_add(&v->clients, client_hash(&k->to));
 }
 
@@ -465,7 +465,7 @@ static uint64_t vshard_version(const nd_engine *e, uint32_t vshard)
 /* Whether the command fetches a key's value for the coordinator's cache, and the cached version is still current. */
 static bool is_cached_copy_current(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
-    const bool asks = row == e->locks->copy_row || row == e->locks->borrow_row;
+    const bool asks = row == e->copy_row || row == e->borrow_row;
     return asks && e->argv[2].len == 8 && get64(e->argv[2].ptr) == vshard_version(e, vshard);
 }
 
@@ -502,7 +502,7 @@ static void run_commands(nd_engine *e, uint32_t common, const nd_arg *commands, 
         left -= left > 0;
         const entry_time when = {at_all->stamp, now_ms, nd_mix64(at_all->seed + number)};
         nd_reply_raw(reply, &(uint32_t){0}, 4);
-        if (e->evictor->uses && (row == e->locks->copy_row || row == e->locks->borrow_row))
+        if (e->evictor->uses && (row == e->copy_row || row == e->borrow_row))
             evict_record_access(e, &e->argv[1]); /* the client's command will run on a copy, at another worker */
         if (row->flags & ND_CMD_WRITE) {
             ND_ASSERT(writes);
@@ -648,7 +648,7 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
 {
     const char *halted = halted_vshard_error(e, vshard);
     group *g = replicated_group_of(e, vshard);
-    uint32_t at = e->locked_n ? locks_blocking_vshard(e, e->locks->optimistic_read_row, vshard) : ND_VSHARD_NONE;
+    uint32_t at = e->locked_n ? locks_blocking_vshard(e, e->optimistic_read_row, vshard) : ND_VSHARD_NONE;
     if (halted) {
         deliver_error(e, to, halted);
         return;
@@ -656,7 +656,7 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     /* Copy the arguments, because `argv` may be e->argv, which is reused below. */
     const nd_arg asked[3] = {argv[0], argv[1], argv[2]}, reads = argv[2];
     if (at != ND_VSHARD_NONE && !(asked[1].ptr[0] & HOW_PASSES_LOCKS) && !reads_bypass_lock(e, vshard, &reads)) {
-        locks_enqueue(e, at, e->locks->optimistic_read_row, vshard, asked, argc, to);
+        locks_enqueue(e, at, e->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
     const bool checks = asked[1].ptr[0] & HOW_CHECKS;
@@ -665,7 +665,7 @@ static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *
     e->place = vshard_group(e, vshard)->applied;
     run_optimistic_reads(e, vshard, asked[1].ptr[0], &reads, &when);
     if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
-        forward_enqueue(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
+        forward_enqueue(e, g, e->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
     const bool is_quiet = !checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
@@ -743,7 +743,7 @@ static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint3
 
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    if (row == e->locks->optimistic_read_row)
+    if (row == e->optimistic_read_row)
         return argc == 3 && (argv[1].len == HOW_BYTES || argv[1].len == HOW_UNTIMED_BYTES) &&
                commands_are_well_formed(e, &argv[2], vshard);
     if (row == e->slice_row)
@@ -754,16 +754,16 @@ bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
 
 bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args)
 {
-    if (row == e->locks->optimistic_read_row)
+    if (row == e->optimistic_read_row)
         return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
-    return row == e->lock_row || row == e->slice_row || row == e->coordinator->pages_row;
+    return row == e->lock_row || row == e->slice_row || row == e->pages_row;
 }
 
 bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                           const dest *to)
 {
     const locks *k = e->locks;
-    if (row != e->lock_row && row != e->slice_row && row != k->optimistic_read_row && row != k->worker_read_row)
+    if (row != e->lock_row && row != e->slice_row && row != e->optimistic_read_row && row != e->worker_read_row)
         return false;
     if (!k->known)
         locks_load(e);
@@ -771,7 +771,7 @@ bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
         handle_lock_request(e, vshard, argv, argc, to);
     else if (row == e->slice_row)
         handle_slice_request(e, vshard, argv, argc, to);
-    else if (row == k->worker_read_row)
+    else if (row == e->worker_read_row)
         handle_worker_read(e, argv, to);
     else
         handle_optimistic_read(e, vshard, argv, argc, to);

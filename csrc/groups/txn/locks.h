@@ -79,7 +79,6 @@ typedef struct locks { /* a worker's vShard locks and change counters */
     bool sealing;       /* set while a local transaction is checked for the next append, in which it precedes locks */
     list ended;         /* unlocked vShards whose queues have yet to be resumed */
     uint16_t *barriers; /* by group: the vShard whose lock a FLUSHALL waits for, + 1; 0 if no FLUSHALL waits */
-    const nd_cmdrow *optimistic_read_row, *worker_read_row, *copy_row, *borrow_row;
 } locks;
 
 static inline uint32_t *locks_key_change_counter(const locks *k, const nd_arg *key)

@@ -357,7 +357,7 @@ void partial_build_page_request(partials *ps, partial *p, pages_head head, bytes
     buffer->len = 0;
     bytes_add(buffer, &head, sizeof head);
     bytes_add(buffer, kinds.ptr, kinds.len);
-    argv[0] = command_name_arg(ps->e->coordinator->pages_row);
+    argv[0] = command_name_arg(ps->e->pages_row);
     argv[1] = bytes_view(buffer);
     argv[2] = p->key;
     argv[3] = bytes_view(&p->calls);

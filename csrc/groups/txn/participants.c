@@ -320,7 +320,7 @@ void participants_send_with_reply_dest(nd_engine *e, const nd_cmdrow *row, uint3
 
 void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx)
 {
-    const nd_cmdrow *row = e->coordinator->outcome_row;
+    const nd_cmdrow *row = e->outcome_row;
     const uint16_t about = (uint16_t)vshard;
     participants_send_request(
         e, NULL, ASK_OUTCOME, vshard + 1, row, ND_COORDINATOR_VSHARD,

@@ -287,20 +287,20 @@ static void probe_numbered_pages(const probe *p, const nd_arg *key, const nd_arg
 static void probe_request(const probe *p, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     const nd_engine *e = p->e;
-    if (row == e->txns->read_row || row == e->txns->exec_row) {
+    if (row == e->read_row || row == e->exec_row) {
         probe_watches(p, &argv[2]);
         probe_commands(p, &argv[3]);
     } else if (row == e->lock_row) {
         probe_watches(p, &argv[3]);
         probe_commands(p, &argv[4]);
-    } else if (row == e->slice_row || row == e->locks->optimistic_read_row || row == e->locks->worker_read_row) {
+    } else if (row == e->slice_row || row == e->optimistic_read_row || row == e->worker_read_row) {
         probe_commands(p, &argv[2]);
-    } else if (row == e->script->call_row && call_is_well_formed(argv, argc)) {
+    } else if (row == e->call_row && call_is_well_formed(argv, argc)) {
         probe_declared_keys(p, argv[1].ptr[4], argv + CALL_FIXED, get32(argv[1].ptr));
-    } else if (row == e->coordinator->pages_row) {
+    } else if (row == e->pages_row) {
         probe_numbered_pages(p, &argv[2], &argv[4]);
         probe_commands(p, &argv[3]);
-    } else if (row == e->txns->watch_row) {
+    } else if (row == e->watch_row) {
         for (uint32_t i = 1; i < argc; i++)
             probe_key(p, &argv[i]);
     }
@@ -396,7 +396,7 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
     } else if (row == p->e->free_row) {
         if (may_read_from_disk(p, vshard))
             nd_coll_read_ahead_orphan(p->e->store, vshard, ORPHAN_PAGES);
-    } else if (row == p->e->coordinator->export_row) {
+    } else if (row == p->e->export_row) {
         probe_numbered_pages(p, &argv[1], &argv[2]);
     } else if (row->fn == cmd_nd_records) {
         if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
@@ -412,7 +412,7 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
     } else if (row == p->e->scan_row || row->fn == cmd_nd_dbkeys) {
         if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
             dry_run(p, row, vshard, argv, argc);
-    } else if (at == 0 && (row == p->e->locks->copy_row || row == p->e->locks->borrow_row)) {
+    } else if (at == 0 && (row == p->e->copy_row || row == p->e->borrow_row)) {
         nd_cmdrow keyed = *row; /* the command table does not mark the first argument as a key */
         keyed.key_first = keyed.key_last = keyed.key_step = 1;
         probe_keyed_command(p, &keyed, argv, argc);

@@ -18,7 +18,7 @@ bool reads_may_group_by_worker(nd_engine *e, const txn_request *ask)
 
 void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 {
-    const nd_cmdrow *row = s->by_worker ? e->locks->worker_read_row : e->locks->optimistic_read_row;
+    const nd_cmdrow *row = s->by_worker ? e->worker_read_row : e->optimistic_read_row;
     uint8_t buffer[HOW_BYTES];
     const uint32_t id = s->id, n = s->n;
     if (what == ASK_OPTIMISTIC_READ)

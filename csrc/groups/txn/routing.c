@@ -11,7 +11,7 @@
 
 bool txn_may_forward(const nd_engine *e, const dest *to)
 {
-    return (to->patient || to->src & SRC_REMOTE) && e->txns->exec_row->level <= e->level;
+    return (to->patient || to->src & SRC_REMOTE) && e->exec_row->level <= e->level;
 }
 
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
@@ -37,11 +37,10 @@ const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
 static void check_lock_conflict(const nd_engine *e, txn *t, const command *c)
 {
     if (!e->locked_n || t->locked != ND_VSHARD_NONE ||
-        locks_blocking_vshard(e, e->txns->exec_row, c->vshard) == ND_VSHARD_NONE)
+        locks_blocking_vshard(e, e->exec_row, c->vshard) == ND_VSHARD_NONE)
         return;
-    const bool passes = c->row == e->txns->watch_row
-                            ? !locks_block_watched_key(e, c->vshard, &c->argv[1])
-                            : locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, &t->to);
+    const bool passes = c->row == e->watch_row ? !locks_block_watched_key(e, c->vshard, &c->argv[1])
+                                               : locks_allow_command(e, c->row, c->vshard, c->argv, c->argc, &t->to);
     if (!passes)
         t->locked = c->vshard;
 }
@@ -101,7 +100,7 @@ static const char *add_watched_key_groups(nd_engine *e, txn *t)
     int existed;
     const char *error = NULL;
     nd_arg argv[2] = {{(const uint8_t *)"watch", 5}};
-    command c = {.row = e->txns->watch_row, .argc = 2, .argv = argv};
+    command c = {.row = e->watch_row, .argc = 2, .argv = argv};
     for (size_t at = 0; !error && at < t->ask.watches.len;) {
         argv[1] = next_watch(&t->ask, &at, &mark, &c.vshard, &existed);
         check_lock_conflict(e, t, &c);
@@ -137,7 +136,7 @@ const char *txn_find_groups_and_size(nd_engine *e, txn *t)
     t->away = t->locked = ND_VSHARD_NONE;
     for (size_t at = 0; !error && next_command(e, &t->ask, &at, &c);) {
         t->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
-        t->tried |= c.row == e->script->call_row || is_pipeline_separator(&c);
+        t->tried |= c.row == e->call_row || is_pipeline_separator(&c);
         if (c.vshard != ND_VSHARD_NONE)
             error = add_command_group_and_size(e, t, &c);
         else if ((t->ask.n == 1 || t->tried) && is_cross_vshard_list_or_set_move(&c))
@@ -169,7 +168,7 @@ const char *txn_find_script_leader(nd_engine *e, txn *t, const script_call *call
     if (call->keys_n == 0)
         return NULL;
     nd_arg argv[2] = {{(const uint8_t *)"watch", 5}, call->argv[0]};
-    const command c = {.row = e->txns->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
+    const command c = {.row = e->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
     const group *g = vshard_group(e, c.vshard);
     const char *halted = halt_error_unless_forwardable(g, txn_may_forward(e, &t->to));
     return halted ? halted : txn_find_leader(e, t, &c);

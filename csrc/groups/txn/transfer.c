@@ -171,7 +171,7 @@ static void send_request(nd_engine *e, const transfer *t)
                      .src = SRC_LOCAL,
                      .resp = 2,
                      .patient = true};
-    const nd_cmdrow *export = e->coordinator->export_row, *stage = e->coordinator->stage_row;
+    const nd_cmdrow *export = e->export_row, *stage = e->stage_row;
     const nd_arg source = bytes_view(&t->source), name = {t->name, t->name_len};
     const uint64_t first = t->terms.pages + 1;
     bytes copy = {0}; /* an immediate reply replaces t->body */

@@ -120,9 +120,9 @@ static void forward_or_defer_script(nd_engine *e, const script_call *call, const
     const nd_arg *argv;
     uint32_t argc = call_encode(e, call, head, &argv);
     if (t->locked != ND_VSHARD_NONE)
-        locks_enqueue_txn(e, vshard, e->script->call_row, argv, argc, &t->to, t->waits.n);
+        locks_enqueue_txn(e, vshard, e->call_row, argv, argc, &t->to, t->waits.n);
     else
-        forward_enqueue(e, vshard_group(e, vshard), e->script->call_row, vshard, argv, argc, &t->to);
+        forward_enqueue(e, vshard_group(e, vshard), e->call_row, vshard, argv, argc, &t->to);
 }
 
 /* Queues the transaction until vShard t->locked is unlocked or, if none is set, forwards it to the leader of the
@@ -683,11 +683,11 @@ static void handle_script_request(nd_engine *e, const nd_arg *argv, uint32_t arg
 
 void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to)
 {
-    if (row == e->script->call_row) {
+    if (row == e->call_row) {
         handle_script_request(e, argv, argc, to);
         return;
     }
-    if (row == e->txns->watch_row) {
+    if (row == e->watch_row) {
         if (!route_watch_request(e, row, argv, argc, to) || !watch_can_run_else_queue(e, row, argv, argc, to))
             return;
         bytes marks = {0};

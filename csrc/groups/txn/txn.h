@@ -89,7 +89,6 @@ typedef struct txn_state {  /* a worker's state for its local transactions */
     bool leased;            /* the running transaction has checked the leader leases of all its groups */
     nd_reply part;          /* buffer for one key's reply when a command such as MGET runs key by key */
     char text[MOVED_BYTES]; /* scratch space for a MOVED error */
-    const nd_cmdrow *read_row, *exec_row, *watch_row; /* internal commands for requests to other workers */
 } txn_state;
 
 #define TXN_LEFT_OUT "ERR applied, but its reply is left out: the replies exceed output_bytes_max"

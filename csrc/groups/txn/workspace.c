@@ -84,10 +84,7 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max)
     e->coordinator->copy_bytes_max = bytes_max;
 }
 
-bool workspace_copies_pages(const nd_engine *e)
-{
-    return e->coordinator->pages_row && e->coordinator->pages_row->level <= e->level;
-}
+bool workspace_copies_pages(const nd_engine *e) { return e->pages_row && e->pages_row->level <= e->level; }
 
 static bool should_record_keyspace_events(const nd_engine *e)
 {
@@ -213,7 +210,7 @@ void workspace_request_value_with_command(const nd_engine *e, const nd_cmdrow *r
 void workspace_request_value(const nd_engine *e, const borrowed_key *key, bytes *reads)
 {
     const nd_arg purpose = text_arg(key->written ? "w" : "");
-    workspace_request_value_with_command(e, e->locks->copy_row, &key->name, &purpose, reads);
+    workspace_request_value_with_command(e, e->copy_row, &key->name, &purpose, reads);
 }
 
 /* Returns the text of a RESP error reply. Errors about sizes are translated to ones that name the remedy. */
@@ -323,7 +320,7 @@ const char *workspace_write_back(nd_engine *e, workspace *w, const borrowed_key 
 {
     nd_reply found;
     borrowed_key now = {.name = key->name, .vshard = key->vshard};
-    const nd_cmdrow *row = e->locks->copy_row;
+    const nd_cmdrow *row = e->copy_row;
     nd_reply_init(&found);
     found.resp = 2;
     workspace_run(e, w, row, (nd_arg[]){command_name_arg(row), key->name, text_arg("w")}, 3, &found);
