@@ -12,20 +12,21 @@
 #include "clients/window.h"
 #include "commands/cmd_check.h"
 #include "commands/cmd_staging.h"
-#include "groups/engines/cold_fetch.h"
 #include "groups/changes.h"
 #include "groups/damage.h"
 #include "groups/disk_damage.h"
+#include "groups/engines/cold_fetch.h"
+#include "groups/engines/vector_sets.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/mirror.h"
-#include "groups/parking.h"
 #include "groups/noop_writes.h"
+#include "groups/parking.h"
+#include "groups/requests/request.h"
 #include "groups/split.h"
 #include "groups/state_hash.h"
 #include "groups/txn_hooks.h"
-#include "groups/engines/vector_sets.h"
 #include "waiting/blocking.h"
 
 #define LOOK_AHEAD 16 /* number of commands whose rows are prefetched together */
@@ -118,21 +119,6 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
         e->fatal = c.fatal;
     if (__builtin_expect(c.owes, 0))
         e->owes = true;
-}
-
-/* Returns the record of pending writes for the command's client, or NULL if it has no client or the client is gone. */
-origin *find_client_origin(nd_engine *e, const dest *to)
-{
-    origin *from = NULL;
-    if (to->src & SRC_REMOTE) {
-        from = &e->remotes[to->src & ~SRC_REMOTE].origin;
-    } else if (to->src == SRC_LOCAL && !(to->conn & CONN_CALL)) {
-        conn *c = e->conns[to->conn];
-        from = c ? &c->origin : NULL;
-    } else if (to->src != SRC_LOCAL && to->conn < e->backpressure[to->src - 1].origins_cap) {
-        from = &e->backpressure[to->src - 1].origins[to->conn];
-    }
-    return from && from->gen == to->gen ? from : NULL;
 }
 
 void release_pending_op(nd_engine *e, const op *o)

@@ -42,7 +42,6 @@ bool run_read_under_lease(nd_engine *e, const group *g, const nd_cmdrow *row, ui
                           uint32_t argc, nd_reply *reply);
 /* Whether this replica leads the group and its lease is still valid, so that it may serve reads. */
 bool holds_leader_lease(const group *g);
-origin *find_client_origin(nd_engine *e, const dest *to);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
 void release_pending_op(nd_engine *e, const op *o);
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);

@@ -34,17 +34,18 @@
 #include "groups/damage.h"
 #include "groups/disk_damage.h"
 #include "groups/engines/cold_fetch.h"
+#include "groups/engines/vector_sets.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/mirror.h"
 #include "groups/noop_writes.h"
 #include "groups/parking.h"
+#include "groups/requests/request.h"
 #include "groups/split.h"
 #include "groups/txn_hooks.h"
-#include "groups/engines/vector_sets.h"
-#include "waiting/blocking.h"
 #include "store/expiry.h"
+#include "waiting/blocking.h"
 
 #define POOL_MAX 64
 #define PROPOSED_BYTES_MAX 33554432 /* with one more append, this stays below what Raft accepts uncommitted */

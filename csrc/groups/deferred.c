@@ -3,10 +3,9 @@
 
 #include "clients/backpressure.h"
 #include "clients/progress.h"
-#include "groups/apply.h"
 #include "groups/batch.h"
 #include "groups/forward.h"
-#include "groups/txn_hooks.h"
+#include "groups/requests/request.h"
 
 deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                            const dest *to)

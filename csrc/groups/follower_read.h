@@ -9,6 +9,7 @@
 #ifndef ND_FOLLOWER_READ_H
 #define ND_FOLLOWER_READ_H
 #include "clients/conn.h"
+#include "engine/group.h"
 #include "engine/remotes.h"
 #include "raft/closed.h"
 

@@ -10,19 +10,16 @@
  */
 #include "groups/forward.h"
 
-#include <errno.h>
-
 #include "channels/pubsub.h"
 #include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "groups/apply.h"
 #include "groups/disk_damage.h"
-#include "groups/parking.h"
+#include "groups/requests/request.h"
 #include "groups/split.h"
 #include "groups/txn_hooks.h"
 
-#define COMMAND_PREFIX 20
 #define REPLY_PREFIX 16
 /* The largest reply to a forwarded command that is sent unsplit. A message has room for this much on top of the items
  * already queued in it. */
@@ -75,15 +72,15 @@ void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg 
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
-    uint8_t *q = outgoing_reserve(&r->commands, COMMAND_PREFIX + 4 + k->n);
+    uint8_t *q = outgoing_reserve(&r->commands, FORWARD_PREFIX_BYTES + 4 + k->n);
     put32(q, k->id);
     put32(q + 4, k->vshard | g->narrowed << 16);
     put64(q + 8, g->term);
     put16(q + 16, k->row->id);
     q[18] = k->to.resp;
     q[19] = r->member != g->leader;
-    put32(q + COMMAND_PREFIX, k->argc);
-    memcpy(q + COMMAND_PREFIX + 4, k->args, k->n);
+    put32(q + FORWARD_PREFIX_BYTES, k->argc);
+    memcpy(q + FORWARD_PREFIX_BYTES + 4, k->args, k->n);
     k->sent = true;
     k->member = r->member;
     k->overtook_in = 0;
@@ -497,7 +494,7 @@ static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *
     free(k);
 }
 
-static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
+bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
     if (n - *at < REPLY_PREFIX || n - *at - REPLY_PREFIX < get32(q + 12) || get32(q + 4) >= ND_VSHARDS)
@@ -632,11 +629,8 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const nd
     return true;
 }
 
-_Static_assert(COMMAND_PREFIX == PARKING_NOTE_BYTES, "a parked command keeps its prefix");
-
-/* Runs, relays or rejects a command from another node. `prefix` is the command's header in the message. */
-static void serve_forwarded(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                            const dest *sender, const uint8_t *prefix)
+void forward_serve_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                           const dest *sender, const uint8_t *prefix)
 {
     dest to = *sender;
     remote *r = &e->remotes[to.src & ~SRC_REMOTE];
@@ -657,58 +651,13 @@ static void serve_forwarded(nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
         submit_locally(e, row, vshard, argv, argc, &to, &r->origin);
 }
 
-static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)
-{
-    const uint8_t *q = p + *at;
-    if (n - *at < COMMAND_PREFIX)
-        return false;
-    *at += COMMAND_PREFIX;
-    uint32_t vshard = get16(q + 4), argc = decode_args(e, p, n, at);
-    const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(q + 16));
-    if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard >= ND_VSHARDS)
-        return false;
-    remote *r = &e->remotes[number];
-    dest to = {
-        .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
-    /* This worker does not own the vShard: the sender has not yet learned that this node's worker count changed. */
-    if (vshard < e->vshard_first || vshard > e->vshard_last) {
-        forward_reply_not_leader(e, &to);
-        return true;
-    }
-    nd_arg asked[5], *argv = e->argv;
-    if (row->flags & ND_CMD_TXN && argc <= 5) /* copy the arguments: validating the transaction overwrites e->argv */
-        argv = memcpy(asked, argv, argc * sizeof *argv);
-    if (row->flags & ND_CMD_TXN && !txn_is_well_formed(e, row, vshard, argv, argc))
-        return false;
-    e->m->commands_served_for_peers++;
-    if (!parking_delays_command(e, row, vshard, argv, argc, &to, serve_forwarded, q))
-        serve_forwarded(e, row, vshard, argv, argc, &to, q);
-    return true;
-}
-
-/* ---- messages ---- */
+/* ---- connections ---- */
 
 int nd_engine_forwarding_resumed(nd_engine *e)
 {
     bool did = e->went_on;
     e->went_on = false;
     return did;
-}
-
-int nd_engine_remote_receive(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n,
-                             uint64_t now_us, uint64_t stamp)
-{
-    e->now_us = now_us;
-    set_read_stamp(e, stamp);
-    if (kind == ND_REMOTE_MESSAGES)
-        return pubsub_receive_remote(e, member, p, n) ? 0 : -EBADMSG;
-    remote *r = remote_find_or_add(e, member);
-    bool good = r && (kind == ND_REMOTE_COMMANDS || kind == ND_REMOTE_REPLIES);
-    for (size_t at = 0; good && at < n && !e->fatal;)
-        good = kind == ND_REMOTE_REPLIES ? handle_reply(e, r, p, n, &at)
-                                         : handle_command(e, (uint32_t)(r - e->remotes), p, n, &at);
-    coordinator_advance(e);
-    return good ? (e->open_groups.n || txns_are_queued(e) ? ND_TURN_PROPOSE : 0) : -EBADMSG;
 }
 
 /* Fails or requeues the commands in flight on a peer connection that broke. A write may or may not have run, and gets

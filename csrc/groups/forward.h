@@ -19,8 +19,8 @@
  */
 #ifndef ND_FORWARD_H
 #define ND_FORWARD_H
+#include "engine/group.h"
 #include "engine/remotes.h"
-#include "groups/batch.h"
 
 /* cffi:begin */
 /* Records that the remote worker `member` owns the vShards from `first` up to `end`. The default is all vShards. */
@@ -31,15 +31,12 @@ void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up);
 void nd_engine_set_remote_leaving(nd_engine *e, uint32_t member);
 /* Returns 1 if a command that was sent to the remote worker has no reply yet. */
 int nd_engine_awaits_remote(nd_engine *e, uint32_t member);
-/* Handles a message of commands, replies or pub/sub items from the remote worker; reads run at the timestamp `stamp`.
- * Returns ND_TURN_PROPOSE if writes wait to be proposed, and 0 if none do. Returns -EBADMSG if the message is
- * malformed, in which case the items before the bad one were handled. The caller must flush afterwards. */
-int nd_engine_remote_receive(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n,
-                             uint64_t now_us, uint64_t stamp);
 /* Returns 1 if commands that were waiting for a leader have resumed since the last call, so that the event loop must
  * run another iteration. */
 int nd_engine_forwarding_resumed(nd_engine *e);
 /* cffi:end */
+
+#define FORWARD_PREFIX_BYTES 20 /* the header of a command in a message */
 
 typedef struct forward_cmd {
     struct forward_cmd *next;
@@ -80,6 +77,11 @@ void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg 
 /* Divides the parent group's queued commands between the parent and the new child group after a split. Unsent commands
  * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
 void forward_on_group_split(nd_engine *e, group *parent, group *child);
+/* Runs, relays or rejects a command from another node. `prefix` is the command's header in the message. */
+void forward_serve_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                           const dest *to, const uint8_t *prefix);
+/* Takes the reply at offset *at of a message, and advances *at. Returns false if it is malformed. */
+bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at);
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "channels/tracking.h"
+#include "groups/batch.h"
 #include "groups/changes.h"
 #include "groups/forward.h"
 #include "groups/parking.h"

@@ -23,7 +23,7 @@
  */
 #ifndef ND_GROUPS_MIRROR_H
 #define ND_GROUPS_MIRROR_H
-#include "groups/entry_time.h"
+#include "engine/engine.h"
 
 /* cffi:begin */
 /* Whether this worker has applied every write acknowledged so far for the group: the group is not halted, and is either

@@ -12,7 +12,7 @@
  */
 #ifndef ND_NOOP_WRITES_H
 #define ND_NOOP_WRITES_H
-#include "groups/batch.h"
+#include "engine/engine.h"
 
 #define NOOP_BITS 12 /* 2^12 counters predict which writes will change nothing (noop_prediction_counter) */
 #define NOOP_CREDIT_MAX 8

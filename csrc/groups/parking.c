@@ -7,9 +7,10 @@
 #include "base/clock.h"
 #include "clients/progress.h"
 #include "clients/window.h"
-#include "groups/apply.h"
+#include "groups/batch.h"
 #include "groups/deferred.h"
 #include "groups/log_tail.h"
+#include "groups/requests/request.h"
 
 #define ROUNDS_MAX 256       /* most disk fetches that one command waits for */
 #define PROBES_NS 200000000u /* total time that one command may spend finding the rows to fetch */

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "engine/entry.h"
+#include "groups/log_tail.h"
 
 #define BODY_HEADER 8
 #define PART_HEADER 8

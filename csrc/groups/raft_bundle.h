@@ -9,7 +9,7 @@
  */
 #ifndef ND_RAFT_BUNDLE_H
 #define ND_RAFT_BUNDLE_H
-#include "groups/log_tail.h"
+#include "engine/engine.h"
 #include "raft/fast_path.h"
 
 /* cffi:begin */

@@ -11,7 +11,8 @@
  */
 #ifndef ND_SPLIT_H
 #define ND_SPLIT_H
-#include "groups/batch.h"
+#include "engine/entry.h"
+#include "engine/group.h"
 
 /* cffi:begin */
 #define ND_ENTRY_SPLITS 1 /* log entry flag of a group split; the entry ends with u16 new group, u16 its first vShard */

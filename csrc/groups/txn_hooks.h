@@ -5,7 +5,7 @@
  */
 #ifndef ND_GROUPS_TXN_HOOKS_H
 #define ND_GROUPS_TXN_HOOKS_H
-#include "clients/conn.h"
+#include "engine/group.h"
 #include "groups/entry_time.h"
 
 struct batch;
@@ -17,9 +17,6 @@ bool txns_are_queued(const nd_engine *e); /* whether transactions are queued for
 /* Whether a transaction waits for the group's writes in flight to finish. The group's other writes must then wait
  * too. */
 bool txns_block_group(const nd_engine *e, uint32_t group);
-/* Whether a request from another node is well formed. The request is an encoded transaction, a list of keys to watch, a
- * script, or a message of the distributed transaction protocol (coordinator.h). */
-bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Handles a request from any worker, including this one, to run a transaction or a script, or to watch keys. */
 void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to);
 /* Adds queued transactions to the next log append, filling e->recs and e->rec_batches from index 0. Returns the number
@@ -57,8 +54,6 @@ uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_
  * lock, and its client has nothing in the lock's queue. `to` is NULL if the client has no other command under way. */
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                          const dest *to);
-/* Whether the terms of a lock request, its second argument, say that the transaction needs space. */
-static inline bool lock_request_needs_storage(const nd_arg *terms) { return terms->len % 2; }
 /* Queues a command until locked_vshard is unlocked, or replies with an error if it cannot be queued. */
 void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                    uint32_t argc, const dest *to);
@@ -81,52 +76,8 @@ bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_arg *found, const dest *to);
-/* Whether the command is a distributed transaction request that only the leader of the vShard's group may handle. */
-bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row);
 void coordinator_on_leader_change(
     nd_engine *e); /* call when the leader or term of group 0, which coordinates, may have changed */
 void coordinator_advance(nd_engine *e); /* advances distributed transactions; call after commands and after commits */
 
-/* An internal request, which a worker sends on its own behalf, is identified by dest.seq: 16 bits for the attempt, 5
- * for the kind of request, and the low 11 (this mask) for the participant or member. Replies go to
- * coordinator_on_reply. */
-#define PART_MASK 2047u
-
-/* Kinds of internal request that a worker sends on its own behalf. They start at 16, because lower values are the steps
- * of the distributed commit protocol (enum nd_due). */
-enum {
-    ASK_OPTIMISTIC_READ = 16,
-    ASK_CHECK,
-    ASK_MARKS,
-    ASK_SCRIPT_READ,
-    ASK_EACH,
-    ASK_COORDINATOR,
-    ASK_EPOCH,
-    ASK_OUTCOME,
-    ASK_PAGES,
-    ASK_CLOSED,
-    ASK_TRANSFER,
-    ASK_BATCH,
-    ASK_RECONNAISSANCE
-};
-
-/* Whether the request, with its encoded arguments, takes or releases a lock, or reads for the holder of one. */
-bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args);
-
-/* Whether the request is a step of a transaction that is under way. Such a step frees the write backlog, so it never
- * waits for room there. */
-static inline bool is_transaction_step(const nd_engine *e, const nd_cmdrow *row, const dest *to)
-{
-    if (to->src & SRC_REMOTE)
-        return row != e->spread_row && coordinator_needs_leader(e, row);
-    return row != e->spread_row && (to->conn & CONN_CALL) && to->seq;
-}
-
-static inline uint32_t call_seq(uint32_t attempt, uint32_t kind, uint32_t part)
-{
-    return attempt << 16 | kind << 11 | part;
-}
-static inline uint32_t call_attempt(const dest *to) { return to->seq >> 16; }
-static inline uint32_t call_kind(const dest *to) { return to->seq >> 11 & 31; }
-static inline uint32_t call_participant_index(const dest *to) { return to->seq & PART_MASK; }
 #endif

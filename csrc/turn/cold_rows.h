@@ -6,7 +6,6 @@
  */
 #ifndef ND_COLD_ROWS_H
 #define ND_COLD_ROWS_H
-#include "groups/parking.h"
 #include "groups/scripts/speculate.h"
 
 bool cold_rows_park_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);

@@ -6,8 +6,8 @@
  */
 #ifndef ND_MULTI_PYTHON_H
 #define ND_MULTI_PYTHON_H
+#include "clients/conn.h"
 #include "engine/entry.h"
-#include "groups/txn/txn.h"
 
 typedef struct python_queue { /* one per transaction */
     bytes commands;           /* for each: u32 QUEUED_* flags, u32 position in the transaction, the encoded command */

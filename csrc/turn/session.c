@@ -7,7 +7,7 @@
 #include "channels/tracking.h"
 #include "clients/access.h"
 #include "clients/latency.h"
-#include "groups/txn/txn.h"
+#include "groups/requests/encoding.h"
 #include "turn/eval.h"
 #include "turn/multi.h"
 #include "waiting/blocking.h"

@@ -15,7 +15,6 @@
 #ifndef ND_TURN_H
 #define ND_TURN_H
 #include "clients/clients.h"
-#include "groups/apply.h"
 
 /* cffi:begin */
 int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_metrics *metrics, nd_engine **out);

@@ -9,9 +9,11 @@
 
 #include "engine/entry.h"
 #include "engine/remotes.h"
+#include "groups/apply.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/raft_bundle.h"
+#include "groups/receive.h"
 #include "groups/txn/txn.h"
 #include "net/frame.h"
 #include "turn/events.h"

@@ -5,6 +5,7 @@
 #include <linux/sockios.h>
 #include <sys/ioctl.h>
 
+#include "base/nd.h"
 #include "talk_kit.h"
 
 /* Runs both workers until they have nothing to do but commit. */

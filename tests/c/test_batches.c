@@ -3,7 +3,6 @@
 #include "rounds_kit.h"
 
 #include "groups/txn/coordinator.h"
-#include "groups/txn/locks.h"
 
 #define CLIENTS 8u
 #define QUEUED_2 "+OK\r\n+QUEUED\r\n+QUEUED\r\n"

@@ -13,6 +13,7 @@
 #include "groups/forward.h"
 #include "groups/follower_read.h"
 #include "groups/log_tail.h"
+#include "groups/receive.h"
 
 #define NODES 3u
 #define LOGS (GROUPS / WORKERS)

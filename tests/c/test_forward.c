@@ -8,6 +8,7 @@
 #include "engine/group.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
+#include "groups/receive.h"
 
 #define NODES 3u
 #define TURNS_MAX 100000u

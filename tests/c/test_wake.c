@@ -3,6 +3,7 @@
  */
 #include "worker_kit.h"
 #include "base/timer.h"
+#include "groups/log_tail.h"
 #include "groups/raft_bundle.h"
 #include "groups/forward.h"
 #include "net/frame.h"

@@ -9,6 +9,7 @@
 #include <fcntl.h>
 #include <sys/socket.h>
 
+#include "groups/apply.h"
 #include "turn/turn.h"
 #include "base/slot.h"
 #include "ring_kit.h"

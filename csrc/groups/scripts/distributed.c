@@ -1,7 +1,8 @@
 /* distributed.c: see distributed.h. */
-#include "groups/mirror.h"
-#include "clients/costs.h"
 #include "groups/scripts/distributed.h"
+
+#include "clients/costs.h"
+#include "groups/mirror.h"
 
 #include "base/clock.h"
 #include "base/num.h"
@@ -17,7 +18,6 @@
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
-#include "groups/txn/locks.h"
 
 #define HISTORY_CALLS 64 /* for so many calls, a script is expected to repeat what script_history records */
 #define LOCK_ALL_ROUND 4 /* after so many runs that lack keys, a batch locks all vShards */

@@ -18,6 +18,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_DISTRIBUTED_H
 #define ND_GROUPS_SCRIPTS_DISTRIBUTED_H
+#include "groups/scripts/key_cache.h"
 #include "groups/txn/participants.h"
 
 /* CPU time limit for the scripts that run in one transaction. The remaining scripts go into the next. */

@@ -8,13 +8,11 @@
 #include "commands/rdb/dump.h"
 #include "commands/rdb/rdb.h"
 #include "commands/series/rules.h"
-#include "engine/entry.h"
-#include "groups/apply.h"
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/replay.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
-#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 #include "store/coll.h"
 
 #define BYTES_MAX (64u << 20)
@@ -83,8 +81,6 @@ bool key_cache_is_large(const key_cache *cs)
 }
 
 /* ---- beginning and ending a run of scripts ---- */
-
-bool key_cache_allows_unnamed_keys(const nd_engine *e) { return e->borrow_row && e->borrow_row->level <= e->level; }
 
 static void on_key_accessed(void *cs, const nd_arg *name) { key_cache_require_key(cs, name); }
 

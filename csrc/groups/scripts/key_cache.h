@@ -14,6 +14,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_KEY_CACHE_H
 #define ND_GROUPS_SCRIPTS_KEY_CACHE_H
+#include "groups/txn/key_sets.h"
 #include "groups/txn/workspace.h"
 #include "lua/vm.h"
 
@@ -50,9 +51,6 @@ typedef struct key_cache {
     struct reconnaissance *reconnaissance; /* the run that owns this cache (reconnaissance.h), or NULL */
 } key_cache;
 
-/* Whether commands on cached values may use keys that they do not name, as SORT patterns and time series compaction
- * rules do. True once all nodes run a version that can fetch such keys (nd.borrow). */
-bool key_cache_allows_unnamed_keys(const nd_engine *e);
 void key_cache_free(key_cache *cs);
 /* Whether the cache exceeds its limits. If so, call key_cache_free once no script needs it. */
 bool key_cache_is_large(const key_cache *cs);

@@ -11,8 +11,8 @@
 #include "clients/costs.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
+#include "groups/requests/encoding.h"
 #include "groups/scripts/key_cache.h"
-#include "groups/txn/txn.h"
 
 #define STEP_LISTS_MAX 16               /* so many results may be steps of SCAN, beside the 64 that any script gets */
 #define LISTS_MAX (64 + STEP_LISTS_MAX) /* most prefetched KEYS, SCAN and DBSIZE results per script call */

@@ -3,6 +3,7 @@
 
 #include "base/slot.h"
 #include "commands/cmd_staging.h"
+#include "groups/txn/batches.h"
 #include "groups/txn/transfer.h"
 #include "store/pages.h"
 

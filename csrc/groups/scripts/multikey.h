@@ -11,7 +11,8 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_MULTIKEY_H
 #define ND_GROUPS_SCRIPTS_MULTIKEY_H
-#include "groups/scripts/speculate.h"
+#include "engine/engine.h"
+#include "lua/vm.h"
 
 /* Runs a script's command on keys of several vShards. `reply` must be empty. */
 void multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,

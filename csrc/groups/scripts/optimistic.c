@@ -7,7 +7,9 @@
 #include "clients/costs.h"
 #include "groups/apply.h"
 #include "groups/scripts/distributed.h"
-#include "groups/txn/locks.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/txn.h"
 #include "groups/txn/txn_progress.h"
 #include "store/fetch.h"
 

@@ -16,8 +16,8 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_OPTIMISTIC_H
 #define ND_GROUPS_SCRIPTS_OPTIMISTIC_H
-#include "groups/scripts/speculate.h"
-#include "groups/txn/participants.h"
+#include "groups/requests/encoding.h"
+#include "lua/vm.h"
 
 typedef struct optimistic_script optimistic_script;
 

@@ -5,9 +5,10 @@
 #include "base/fiber.h"
 #include "clients/clients.h"
 #include "clients/costs.h"
+#include "engine/entry.h"
+#include "groups/scripts/distributed.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
-#include "groups/txn/locks.h"
 
 #define READS_MAX 1024             /* requests that are sent together */
 #define TRIES_MAX 256              /* a command that still lacks pages then gets the reply for empty keys */

@@ -10,7 +10,8 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_RECONNAISSANCE_H
 #define ND_GROUPS_SCRIPTS_RECONNAISSANCE_H
-#include "groups/scripts/distributed.h"
+#include "groups/txn/participants.h"
+#include "lua/vm.h"
 
 typedef struct reconnaissance reconnaissance;
 

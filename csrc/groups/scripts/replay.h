@@ -1,7 +1,7 @@
 /* replay.h: log forms for writes that cannot be replayed as they are, but change only a small part of their keys. */
 #ifndef ND_GROUPS_SCRIPTS_REPLAY_H
 #define ND_GROUPS_SCRIPTS_REPLAY_H
-#include "groups/txn/txn.h"
+#include "groups/requests/request.h"
 
 /* Whether replay_encode_deterministic_writes handles the write: SPOP, which chooses at random, or XREADGROUP, on any number of streams. */
 bool replay_can_rewrite_command(const nd_engine *e, const nd_cmdrow *row);

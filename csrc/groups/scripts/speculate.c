@@ -23,9 +23,9 @@
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/wait.h"
-#include "groups/txn/locks.h"
 #include "groups/txn/timing.h"
 #include "groups/txn/txn.h"
+#include "groups/txn_hooks.h"
 
 #define KEPT_BYTES_MAX (256u << 20) /* limit on the old rows kept to roll back speculative writes */
 #define MERGED_NS 10000000          /* a merged pipeline stops after this time */

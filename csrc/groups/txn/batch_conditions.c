@@ -6,6 +6,7 @@
  */
 #include "groups/txn/batches.h"
 
+#include "engine/entry.h"
 #include "groups/mirror.h"
 
 #define MOVED_BYTES_MAX (8u << 20) /* a batch takes further moves only while its elements total less than this */

@@ -3,11 +3,12 @@
 
 #include "base/slot.h"
 #include "clients/progress.h"
-#include "groups/apply.h"
+#include "engine/entry.h"
+#include "engine/group.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/large_results.h"
 #include "groups/scripts/speculate.h"
-#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 
 #define MEMBERS_MAX 512
 #define RENEWAL_MS 100          /* interval between progress notices */

@@ -23,6 +23,7 @@
  */
 #ifndef ND_GROUPS_TXN_BATCHES_H
 #define ND_GROUPS_TXN_BATCHES_H
+#include "groups/txn/coordinator.h"
 #include "groups/txn/participants.h"
 
 #define SLOW_STEP_MS 30000 /* after progress with large values, the coordinator extends a deadline by this time */

@@ -15,8 +15,9 @@
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/reads.h"
-#include "groups/txn/txn_progress.h"
 #include "groups/txn/transfer.h"
+#include "groups/txn/txn_progress.h"
+#include "groups/txn_hooks.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
@@ -141,15 +142,6 @@ static void on_independent_reply(nd_engine *e, dist_txn *s, participant *p, cons
 
 /* ---- the coordinator ---- */
 
-const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *asked, bool writes,
-                                            uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
-{
-    txn_encode_request(e, asked, writes, head, argv);
-    head[4] = (uint8_t)(asked->single | writes << 1);
-    argv[0] = command_name_arg(e->spread_row);
-    return e->spread_row;
-}
-
 uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *asked)
 {
     return writes || asked->watches.len ? nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u
@@ -168,22 +160,6 @@ static void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool 
         forward_to_new_leader(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, to);
     else
         forward_enqueue(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
-}
-
-/* A SORT with patterns reads other keys, and the compaction rules of a time series write some. */
-static bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked, const command *c)
-{
-    return is_script(c) || reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
-           (!asked->single && (c->row->traits & ND_TRAIT_SERIES) && key_cache_allows_unnamed_keys(e));
-}
-
-bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask)
-{
-    command c;
-    for (size_t at = 0; next_command(e, ask, &at, &c);)
-        if (may_use_unnamed_keys(e, ask, &c))
-            return true;
-    return false;
 }
 
 /* Whether the transaction runs as scripts do: on copies of its keys, under locks. That holds if it has a script or reads
@@ -564,15 +540,6 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     }
 }
 
-bool result_is_retryable(const uint8_t *p, size_t n)
-{
-    static const char *const codes[] = {"-TRYAGAIN", "-OVERLOAD", "-UNKNOWN", "-DEADLINE"};
-    for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
-        if (n > strlen(codes[i]) && memcmp(p, codes[i], strlen(codes[i])) == 0)
-            return true;
-    return false;
-}
-
 static bool is_lock_granted(enum lock_reply status)
 {
     return status == LOCK_HELD || status == LOCK_FENCED || status == LOCK_WATCH_CHANGED;
@@ -741,12 +708,6 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
 }
 
 /* ---- requests from workers ---- */
-
-bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
-{
-    return row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || row == e->spread_row ||
-           row == e->outcome_row || row == e->pages_row;
-}
 
 /* Handles a participant's query about a lock that was never released. If the transaction is still under way, it will
  * release the lock itself. Otherwise it never committed, so this function releases the lock, by sending the participant

@@ -35,9 +35,9 @@
  */
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H
+#include "groups/requests/encoding.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/txn/gathering.h"
-#include "groups/txn/txn.h"
 #include "sequencer/sequencer.h"
 
 /* cffi:begin */
@@ -75,6 +75,7 @@ typedef struct script_history {
 } script_history;
 
 struct dist_txn;
+struct script_call;
 
 typedef struct batch_queue { /* the transactions that wait for a batch (batches.h) */
     struct batch_member *first, *last;
@@ -130,9 +131,6 @@ void coordinator_free(nd_engine *e);
 
 /* Returns the coordinating worker: group 0's worker if the transaction writes or watches keys, else this worker. */
 uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *ask);
-/* Encodes the transaction as a request to the coordinator (nd.spread). The arguments are as for txn_encode_request. */
-const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
-                                            uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
 /* Starts a distributed transaction, whose reply goes to `to`. */
 void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 /* Starts a script whose keys span workers or groups. `found` is a key that the script needs but did not declare, or

@@ -7,6 +7,7 @@
 
 #include "base/slot.h"
 #include "engine/entry.h"
+#include "groups/requests/encoding.h"
 #include "groups/txn/series_rules.h"
 
 #define WRONG_TYPE "WRONGTYPE Operation against a key holding the wrong kind of value"

@@ -7,7 +7,7 @@
  */
 #ifndef ND_GROUPS_TXN_ELEMENT_MOVE_H
 #define ND_GROUPS_TXN_ELEMENT_MOVE_H
-#include "groups/txn/txn.h"
+#include "groups/requests/request.h"
 
 typedef struct element_move { /* a parsed move or rule command; the nd_args point into its arguments */
     nd_arg from, to, member;

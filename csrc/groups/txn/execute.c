@@ -13,6 +13,7 @@
 #include "groups/txn/locks.h"
 #include "groups/txn/timing.h"
 #include "groups/txn/txn.h"
+#include "groups/txn_hooks.h"
 
 static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {

@@ -5,6 +5,7 @@
 #include "engine/entry.h"
 #include "engine/store_failure.h"
 #include "groups/apply.h"
+#include "groups/requests/encoding.h"
 #include "groups/txn/locks.h"
 #include "store/sparse.h"
 

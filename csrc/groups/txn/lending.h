@@ -15,7 +15,7 @@
  */
 #ifndef ND_GROUPS_TXN_LENDING_H
 #define ND_GROUPS_TXN_LENDING_H
-#include "groups/txn/txn.h"
+#include "groups/requests/request.h"
 #include "sequencer/sequencer.h"
 #include "store/coll.h"
 

@@ -1,6 +1,8 @@
 /* lock_times.c: see lock_times.h. */
 #include "groups/txn/lock_times.h"
 
+#include "groups/txn/coordinator.h"
+
 void lock_times_retain_for_txn(nd_engine *e, dist_txn *s)
 {
     list *timed = &e->coordinator->timed;

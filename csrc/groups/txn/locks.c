@@ -27,7 +27,9 @@
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/txn.h"
 #include "groups/txn/txn_progress.h"
+#include "groups/txn_hooks.h"
 
 /* Flag in the index of a command that is nested in a distributed transaction's apply request (nd.slice). It keeps the
  * index distinct from those of the log entry's top-level commands. */
@@ -750,13 +752,6 @@ bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
         return argc == 3 && argv[1].len == ND_TX_BYTES && commands_are_well_formed(e, &argv[2], vshard);
     return argc == 5 && argv[1].len == ND_TX_BYTES && watches_are_well_formed(&argv[3]) &&
            commands_are_well_formed(e, &argv[4], vshard);
-}
-
-bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args)
-{
-    if (row == e->optimistic_read_row)
-        return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
-    return row == e->lock_row || row == e->slice_row || row == e->pages_row;
 }
 
 bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,

@@ -17,10 +17,9 @@
 #define ND_GROUPS_TXN_LOCKS_H
 #include "clients/conn.h"
 #include "commands/txn_records.h"
+#include "engine/group.h"
 #include "groups/entry_time.h"
 #include "groups/txn/key_sets.h"
-#include "groups/txn/validation.h"
-#include "groups/txn_hooks.h"
 
 #define KEY_COUNTERS (1u << 18)
 

@@ -4,7 +4,7 @@
 #include "base/long_work.h"
 #include "commands/rdb/outline.h"
 #include "engine/entry.h"
-#include "groups/txn/coordinator.h"
+#include "groups/requests/encoding.h"
 #include "store/fetch.h"
 #include "store/sparse.h"
 

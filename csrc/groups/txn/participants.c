@@ -1,5 +1,6 @@
 /* participants.c: see participants.h. */
 #include "groups/txn/participants.h"
+
 #include "commands/cmd_staging.h"
 #include "groups/parking.h"
 
@@ -13,6 +14,7 @@
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/transfer.h"
+#include "groups/txn/txn.h"
 
 #define SPARE_PARTICIPANTS_MAX 64
 #define SPARE_BYTES_MAX 4096 /* of the buffers that a spare participant keeps */

@@ -8,9 +8,9 @@
 #define ND_GROUPS_TXN_PARTICIPANTS_H
 #include <string.h>
 
-#include "engine/entry.h"
-#include "groups/txn/coordinator.h"
+#include "groups/requests/encoding.h"
 #include "groups/txn/element_move.h"
+#include "groups/txn/key_sets.h"
 #include "groups/txn/validation.h"
 #include "groups/txn/workspace.h"
 
@@ -132,7 +132,6 @@ size_t participants_assign_commands(nd_engine *e, dist_txn *s);
 void participants_regroup_by_vshard(nd_engine *e, dist_txn *s); /* ends s->by_worker */
 void participant_results(participant *p, const uint8_t *from, size_t n);
 nd_arg next_result(participant *p);
-bool result_is_retryable(const uint8_t *p, size_t n);     /* whether the result is a temporary error */
 bool is_left_out_of_txn_error(const nd_arg *result);      /* whether the result was dropped for its size */
 bool result_is_refusal(const nd_arg *result);             /* whether the result is any other error */
 int64_t participants_latest_lock_time(const dist_txn *s); /* returns the latest time of the locks */
@@ -144,8 +143,6 @@ const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text
 
 /* Gives each watched key to the participant for its vShard. */
 void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask);
-/* Whether the transaction has a script, or another command that may use keys that it does not name. */
-bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask);
 /* Whether this worker leads group 0 and has applied all that was committed in earlier terms. */
 bool is_coordinator(const nd_engine *e);
 /* Hands the transaction to the sequencer for locking, or forwards it if this worker is not the coordinator. */

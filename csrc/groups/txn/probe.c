@@ -9,10 +9,8 @@
 #include "commands/cmd_node.h"
 #include "engine/group.h"
 #include "groups/apply.h"
+#include "groups/requests/encoding.h"
 #include "groups/scripts/speculate.h"
-#include "groups/txn/coordinator.h"
-#include "groups/txn/locks.h"
-#include "groups/txn/txn.h"
 #include "store/page_cache.h"
 #include "store/pages.h"
 

@@ -2,12 +2,12 @@
 #include "groups/txn/routing.h"
 
 #include "base/slot.h"
-#include "groups/apply.h"
 #include "groups/batch.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/locks.h"
+#include "groups/txn_hooks.h"
 
 bool txn_may_forward(const nd_engine *e, const dest *to)
 {

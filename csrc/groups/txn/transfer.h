@@ -9,7 +9,7 @@
  */
 #ifndef ND_GROUPS_TXN_TRANSFER_H
 #define ND_GROUPS_TXN_TRANSFER_H
-#include "groups/txn/txn.h"
+#include "engine/engine.h"
 
 typedef struct transfer transfer;
 

@@ -15,6 +15,8 @@
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/routing.h"
+#include "groups/txn_hooks.h"
+#include "groups/watch.h"
 
 #define APPEND_BYTES (2 * ND_BATCH_BYTES_MAX) /* size limit of a WAL append with several transactions */
 #define SCRIPTS_NS 5000000                    /* time budget for running scripts while one WAL append is assembled */

@@ -3,6 +3,7 @@
 
 #include "clients/progress.h"
 #include "groups/batch.h"
+#include "groups/groupset.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 

@@ -12,7 +12,6 @@
 #include "commands/rdb/outline.h"
 #include "groups/apply.h"
 #include "groups/txn/coordinator.h"
-#include "groups/txn/locks.h"
 #include "store/fetch.h"
 
 #define IDLE_BYTES_MAX (4u << 20)  /* most memory that the worker's scratch store keeps between uses */

@@ -1,11 +1,5 @@
-/* encoding.c: encodes, decodes and validates transactions as command arguments, for sending between workers (txn.h). */
-#include "groups/follower_read.h"
-#include "groups/mirror.h"
-#include "groups/scripts/speculate.h"
-#include "groups/txn/coordinator.h"
-#include "groups/txn/element_move.h"
-#include "groups/txn/locks.h"
-#include "groups/txn/txn.h"
+/* encoding.c: see encoding.h. */
+#include "groups/requests/encoding.h"
 
 #include <string.h>
 
@@ -24,6 +18,15 @@ const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, 
     argv[2] = ask->watches;
     argv[3] = ask->commands;
     return row;
+}
+
+const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *asked, bool writes,
+                                            uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
+{
+    txn_encode_request(e, asked, writes, head, argv);
+    head[4] = (uint8_t)(asked->single | writes << 1);
+    argv[0] = command_name_arg(e->spread_row);
+    return e->spread_row;
 }
 
 /* ---- decoding ---- */
@@ -87,6 +90,8 @@ bool needs_workspace(const command *c)
     return c->vshard == ND_VSHARD_NONE && !is_split_across_vshards(c) && nd_cmdrow_has_keys(c->row);
 }
 
+bool key_cache_allows_unnamed_keys(const nd_engine *e) { return e->borrow_row && e->borrow_row->level <= e->level; }
+
 bool reads_unnamed_remote_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                uint32_t vshard)
 {
@@ -94,6 +99,22 @@ bool reads_unnamed_remote_keys(const nd_engine *e, const nd_cmdrow *row, const n
         return vshard == ND_VSHARD_NONE && series_has_latest_option(argv, argc) && key_cache_allows_unnamed_keys(e);
     return (row->flags & ND_CMD_PATTERNS) && key_cache_allows_unnamed_keys(e) &&
            sort_may_read_other_vshards(argv, argc, vshard);
+}
+
+/* A SORT with patterns reads other keys, and the compaction rules of a time series write some. */
+bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked, const command *c)
+{
+    return is_script(c) || reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
+           (!asked->single && (c->row->traits & ND_TRAIT_SERIES) && key_cache_allows_unnamed_keys(e));
+}
+
+bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask)
+{
+    command c;
+    for (size_t at = 0; next_command(e, ask, &at, &c);)
+        if (may_use_unnamed_keys(e, ask, &c))
+            return true;
+    return false;
 }
 
 uint32_t single_key_command(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard)
@@ -120,36 +141,6 @@ nd_arg next_watch(const txn_request *ask, size_t *at, uint64_t *mark, uint32_t *
     return (nd_arg){p + WATCH_HEADER, get32(p + 12)};
 }
 
-/* ---- validating requests from other nodes ---- */
-
-/* Whether `commands` holds exactly n valid commands. Writes that need several vShards at once are valid only at the
- * coordinator (`apart`), or in a transaction that runs speculatively. */
-static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint32_t n, bool apart)
-{
-    size_t at = 0;
-    uint32_t found = 0;
-    bool spans = false, speculative = false;
-    while (commands->len - at >= COMMAND_HEADER) {
-        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
-        uint32_t vshard = get16(commands->ptr + at + 2);
-        at += 4;
-        uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
-        const bool script = row && row == e->call_row;
-        const bool own = row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && !(row->flags & ND_CMD_SIDECAR) &&
-                         row != e->empty_row && row != e->place_row && !is_mirror_command(e, row);
-        if (!argc || !row || !nd_cmdrow_arity_fits(row, argc) || (script ? !call_is_well_formed(e->argv, argc) : own))
-            return false;
-        bool splits = row->flags & ND_CMD_SPLIT && nd_cmdrow_args_divide_among_keys(row, argc);
-        const command one = {.row = row, .vshard = vshard, .argc = argc, .argv = e->argv};
-        if (vshard >= ND_VSHARDS && vshard != ND_VSHARD_NONE)
-            return false;
-        spans |= vshard == ND_VSHARD_NONE && !splits && (row->flags & ND_CMD_WRITE);
-        speculative |= script || is_pipeline_separator(&one) || (n == 1 && is_cross_vshard_list_or_set_move(&one));
-        found++;
-    }
-    return at == commands->len && found == n && (!spans || apart || speculative);
-}
-
 bool watches_are_well_formed(const nd_arg *watches)
 {
     size_t at = 0;
@@ -160,24 +151,4 @@ bool watches_are_well_formed(const nd_arg *watches)
         at += WATCH_HEADER + get32(p + 12);
     }
     return at == watches->len;
-}
-
-bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
-{
-    if (row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row)
-        return locks_are_well_formed(e, row, vshard, argv, argc);
-    if (row == e->pages_row)
-        return lending_is_well_formed(e, argv, argc);
-    if (row == e->follower_reads->row)
-        return argc == 1;
-    if (row == e->outcome_row)
-        return argc == 3 && argv[1].len == ND_TX_BYTES && argv[2].len == 2 && get16(argv[2].ptr) < ND_VSHARDS;
-    if (row->fn) /* commit records and the coordinator's other log writes never come from another node */
-        return false;
-    if (row == e->watch_row)
-        return argc > 1;
-    if (row == e->call_row)
-        return call_is_well_formed(argv, argc);
-    return argc == 4 && argv[1].len == TXN_HEAD_BYTES && watches_are_well_formed(&argv[2]) &&
-           commands_are_well_formed(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);
 }

@@ -1,0 +1,43 @@
+/* request.c: see request.h. */
+#include "groups/requests/request.h"
+
+#include "clients/backpressure.h"
+#include "engine/entry.h"
+#include "engine/remotes.h"
+#include "groups/txn/validation.h"
+
+origin *find_client_origin(nd_engine *e, const dest *to)
+{
+    origin *from = NULL;
+    if (to->src & SRC_REMOTE) {
+        from = &e->remotes[to->src & ~SRC_REMOTE].origin;
+    } else if (to->src == SRC_LOCAL && !(to->conn & CONN_CALL)) {
+        conn *c = e->conns[to->conn];
+        from = c ? &c->origin : NULL;
+    } else if (to->src != SRC_LOCAL && to->conn < e->backpressure[to->src - 1].origins_cap) {
+        from = &e->backpressure[to->src - 1].origins[to->conn];
+    }
+    return from && from->gen == to->gen ? from : NULL;
+}
+
+bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
+{
+    return row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || row == e->spread_row ||
+           row == e->outcome_row || row == e->pages_row;
+}
+
+bool result_is_retryable(const uint8_t *p, size_t n)
+{
+    static const char *const codes[] = {"-TRYAGAIN", "-OVERLOAD", "-UNKNOWN", "-DEADLINE"};
+    for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
+        if (n > strlen(codes[i]) && memcmp(p, codes[i], strlen(codes[i])) == 0)
+            return true;
+    return false;
+}
+
+bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, const uint8_t *args)
+{
+    if (row == e->optimistic_read_row)
+        return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
+    return row == e->lock_row || row == e->slice_row || row == e->pages_row;
+}
