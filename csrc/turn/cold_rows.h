@@ -6,7 +6,8 @@
  */
 #ifndef ND_COLD_ROWS_H
 #define ND_COLD_ROWS_H
-#include "groups/scripts/speculate.h"
+#include "clients/conn.h"
+#include "groups/scripts/call.h"
 
 bool cold_rows_park_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 bool cold_rows_park_transaction(nd_engine *e, conn *c, const bytes *commands, const bytes *watches);

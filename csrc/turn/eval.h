@@ -12,7 +12,7 @@
 #ifndef ND_EVAL_H
 #define ND_EVAL_H
 #include "clients/conn.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/call.h"
 
 /* cffi:begin */
 /* Limits the CPU time for running or compiling a script. */

@@ -281,7 +281,7 @@ static void track_reads(nd_engine *e, conn *c)
     command one;
     for (size_t at = 0; next_command(e, &queued, &at, &one);)
         if (one.row == e->call_row)
-            tracking_record_txn_script(e, c, one.argv + CALL_FIXED, get32(one.argv[1].ptr));
+            tracking_record_txn_script(e, c, one.argv + CALL_FIXED, call_header_of(one.argv).keys_n);
         else
             tracking_record_txn_command(e, c, one.row, one.argv, one.argc);
 }

@@ -19,8 +19,9 @@
  */
 #ifndef ND_PIPELINE_H
 #define ND_PIPELINE_H
+#include "clients/conn.h"
 #include "groups/requests/encoding.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/call.h"
 
 #define PIPELINE_BYTES_MAX 1048576 /* a connection with a larger queue is not read */
 

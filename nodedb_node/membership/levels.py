@@ -109,7 +109,7 @@ SQL_READABLE_CLAIMS = 12  # queries beside a block that only adds to a table: wo
 GRAPH_LOCALITY = 12  # GRAPH.COPY … PARTITION, and PageRank on gathered edges: engines/graph/algorithms/whole_graph.py
 GRAPH_DEFERRED = 12  # ghosts, and range indexes that are filled in steps: workers/engines/graph/deferred.py
 SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clients: csrc/groups/scripts/keyspace.h
-DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/scripts/speculate.h
+DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/requests/call_header.h
 
 PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/base/trig.h
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/forward.h

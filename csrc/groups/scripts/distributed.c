@@ -9,7 +9,6 @@
 #include "base/slot.h"
 #include "channels/notify.h"
 #include "channels/pubsub.h"
-#include "clients/clients.h"
 #include "commands/cmd_staging.h"
 #include "commands/txn_records.h"
 #include "groups/apply.h"
@@ -47,7 +46,7 @@ static void for_each_job_key(nd_engine *e, const batch_member *job, void (*fn)(v
     if (job->found.p)
         fn(ctx, &(nd_arg){job->found.p, (uint32_t)job->found.len});
     for (size_t at = 0; next_command(e, &job->ask, &at, &c);) {
-        for (uint32_t i = 0; is_script(&c) && i < get32(c.argv[1].ptr); i++)
+        for (uint32_t i = 0; is_script(&c) && i < call_header_of(c.argv).keys_n; i++)
             if (may_be_key(&c.argv[CALL_FIXED + i]))
                 fn(ctx, &c.argv[CALL_FIXED + i]);
         for (uint32_t n = 0, k; !is_script(&c) && (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
@@ -65,7 +64,7 @@ static script_history *find_history(nd_engine *e, const batch_member *job)
     const char *error;
     command c;
     for (size_t at = 0; !script && next_command(e, &job->ask, &at, &c);)
-        if (is_script(&c) && !(c.argv[1].ptr[5] & CALL_UNKNOWN) && script_vm(e))
+        if (is_script(&c) && !(call_header_of(c.argv).flags & CALL_UNKNOWN) && script_vm(e))
             script = nd_vm_compile(script_vm(e), &c.argv[3], &error);
     return script ? &e->coordinator->histories[get16(script->sha) % SCRIPT_HISTORIES] : NULL;
 }
@@ -106,12 +105,12 @@ void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, 
     }
     batch_member *job = batch_member_new(e, &(txn_request){0}, &call, to);
     call_release_references(&call);
-    if (get16(argv[1].ptr + 6)) {
+    if (call_header_of(argv).found_n) {
         const nd_arg *found = &argv[argc - 1];
         bytes_add(&job->found, found->ptr, found->len);
     }
-    if (get32(argv[1].ptr + 8))
-        job->pipeline = nd_mix64((uint64_t)to->src << 32 | get32(argv[1].ptr + 8));
+    if (call_header_of(argv).client)
+        job->pipeline = nd_mix64((uint64_t)to->src << 32 | call_header_of(argv).client);
     enqueue_job(e, job);
 }
 

@@ -18,6 +18,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_KEYSPACE_H
 #define ND_GROUPS_SCRIPTS_KEYSPACE_H
+#include "clients/conn.h"
 #include "groups/scripts/speculate.h"
 
 /* cffi:begin */

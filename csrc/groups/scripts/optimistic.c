@@ -440,7 +440,7 @@ static bool may_only_read(nd_engine *e, const txn_request *ask, list *histories)
                 return false;
             continue;
         }
-        if ((c.argv[1].ptr[5] & (CALL_EXCLUSIVE | CALL_UNKNOWN)) != CALL_EXCLUSIVE || !script_vm(e))
+        if ((call_header_of(c.argv).flags & (CALL_EXCLUSIVE | CALL_UNKNOWN)) != CALL_EXCLUSIVE || !script_vm(e))
             return false;
         const nd_script *script = nd_vm_compile(script_vm(e), &c.argv[3], &error);
         if (!script || !optimistic_admits_call(e, script))

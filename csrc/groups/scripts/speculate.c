@@ -738,7 +738,7 @@ static bool run_queued_script(nd_engine *e, const nd_arg *argv, uint32_t argc)
     speculation *t = &e->script->speculation;
     script_call c;
     const size_t begun = t->answer.len;
-    const uint8_t flags = argv[1].ptr[5];
+    const uint8_t flags = call_header_of(argv).flags;
     const char *unknown = flags & CALL_FUNCTION ? ND_NO_FUNCTION_TEXT : ND_NO_SCRIPT_TEXT;
     const char *error = flags & CALL_UNKNOWN ? unknown : call_decode(e, argv, argc, &c);
     if (error) {

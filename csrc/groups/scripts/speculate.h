@@ -24,41 +24,10 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_SPECULATE_H
 #define ND_GROUPS_SCRIPTS_SPECULATE_H
-#include "clients/conn.h"
 #include "groups/groupset.h"
+#include "groups/scripts/call.h"
 #include "lua/functions.h"
 #include "lua/vm.h"
-
-/* Size of the header of nd.script, the internal command that carries a script call: u32 number of keys, u8 database, u8
- * CALL_* flags, u16 number of undeclared keys after the arguments, u32 client connection + 1 (0 if none), which keeps a
- * client's scripts in order. */
-#define CALL_HEAD_BYTES 12
-#define CALL_READS_ONLY 1 /* EVAL_RO and the other read-only variants */
-/* Number of nd.script arguments before the script's own: command name, header, the user's ACL rules, script text. */
-#define CALL_FIXED 4
-#define CALL_FIRST 2       /* the client has no earlier command outstanding */
-#define CALL_UNKNOWN 4     /* the hash or function name is unknown, so there is no script text */
-#define CALL_FUNCTION 8    /* calls a library function (FCALL) */
-#define CALL_LISTS 16      /* prefetched KEYS, SCAN and DBSIZE results (keyspace.h) follow the arguments */
-#define CALL_UNLISTED 32   /* roll the script back if it needs a KEYS, SCAN or DBSIZE result that was not prefetched */
-#define CALL_BY_HASH 64    /* EVALSHA; only statistics depend on it */
-#define CALL_EXCLUSIVE 128 /* no other command of the client runs until the reply (optimistic.h) */
-#define ND_NO_FUNCTION_TEXT "ERR Function not found"
-#define ND_NO_SCRIPT_TEXT "NOSCRIPT No matching script. Please use EVAL."
-#define ND_NO_VM_TEXT "ERR this worker has no memory for scripts"
-
-/* A client's request to run a script. */
-typedef struct script_call {
-    nd_script *script;
-    nd_acl_user *user; /* each command is checked against this user's ACL rules; NULL allows all */
-    uint8_t db, flags;
-    uint32_t keys_n, argc; /* argc counts the keys and the other arguments */
-    const nd_arg *argv;
-    nd_arg lists; /* prefetched replies to KEYS, SCAN and DBSIZE (keyspace.h) */
-} script_call;
-
-/* Whether an entry of KEYS is short enough for a key. Some scripts get other data that way. */
-static inline bool may_be_key(const nd_arg *declared) { return declared->len <= ND_KEY_BYTES_MAX; }
 
 /* How a speculative run ended. Every value but SPECULATE_RAN means that the run was abandoned without changes. */
 typedef enum speculate_end {
@@ -149,19 +118,6 @@ void script_init(nd_engine *e);
 void script_free(nd_engine *e);
 void script_state_free(script_state *s);
 nd_vm *script_vm(nd_engine *e); /* returns NULL if there is no memory for an interpreter */
-
-/* Returns a deep copy of the call, to be freed with call_free. */
-script_call *call_copy(const script_call *call);
-void call_free(script_call *call);
-
-/* Encodes the call as an nd.script command for another worker. Returns the number of arguments, which point into the
- * call and `head`. */
-uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HEAD_BYTES], const nd_arg **argv);
-bool call_is_well_formed(const nd_arg *argv, uint32_t argc); /* whether argv is a well-formed nd.script */
-/* Decodes an nd.script command into *call, whose references call_release_references drops. Returns NULL, or the error that
- * prevents the script from running here. */
-const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_call *call);
-void call_release_references(script_call *call);
 
 /* Runs a script, or a transaction with scripts, speculatively for the WAL append being assembled. On SPECULATE_RAN,
  * e->script->speculation has the reply in `answer`, the writes in `effects` and their count in `n`. Later runs for the

@@ -5,9 +5,9 @@
 #include "clients/progress.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/large_results.h"
-#include "groups/scripts/speculate.h"
 #include "groups/txn/txn.h"
 
 #define MEMBERS_MAX 512

@@ -6,10 +6,10 @@
 #include "groups/apply.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
+#include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
-#include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
@@ -201,7 +201,7 @@ static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
 {
     command c;
     const bool has_one =
-        asked->single && next_command(e, asked, &(size_t){0}, &c) && is_script(&c) && get16(c.argv[1].ptr + 6);
+        asked->single && next_command(e, asked, &(size_t){0}, &c) && is_script(&c) && call_header_of(c.argv).found_n;
     return has_one ? c.argv[c.argc - 1] : (nd_arg){(const uint8_t *)"", 0};
 }
 
@@ -260,12 +260,12 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
     nd_arg *all = malloc((argc + 1) * sizeof *all);
     ND_ASSERT(all);
     memcpy(all, argv, argc * sizeof *all);
-    if (to->src == SRC_LOCAL && !(to->conn & CONN_CALL))
-        put32(head + 8, to->conn + 1);
-    if (found) {
-        put16(head + 6, 1);
+    call_header header = call_header_of(argv);
+    header.client = to->src == SRC_LOCAL && !(to->conn & CONN_CALL) ? to->conn + 1 : 0;
+    header.found_n = found != NULL;
+    call_header_put(head, &header);
+    if (found)
         all[argc++] = *found;
-    }
     log_encode(&command, e->call_row->id, ND_VSHARD_NONE, all, argc);
     coordinator_submit(e, &(txn_request){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
     free(command.p);

@@ -9,8 +9,8 @@
 #include "commands/cmd_node.h"
 #include "engine/group.h"
 #include "groups/apply.h"
+#include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
-#include "groups/scripts/speculate.h"
 #include "store/page_cache.h"
 #include "store/pages.h"
 
@@ -294,7 +294,7 @@ static void probe_request(const probe *p, const nd_cmdrow *row, const nd_arg *ar
     } else if (row == e->slice_row || row == e->optimistic_read_row || row == e->worker_read_row) {
         probe_commands(p, &argv[2]);
     } else if (row == e->call_row && call_is_well_formed(argv, argc)) {
-        probe_declared_keys(p, argv[1].ptr[4], argv + CALL_FIXED, get32(argv[1].ptr));
+        probe_declared_keys(p, call_header_of(argv).db, argv + CALL_FIXED, call_header_of(argv).keys_n);
     } else if (row == e->pages_row) {
         probe_numbered_pages(p, &argv[2], &argv[4]);
         probe_commands(p, &argv[3]);

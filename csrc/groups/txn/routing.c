@@ -3,7 +3,7 @@
 
 #include "base/slot.h"
 #include "groups/batch.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/call.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/locks.h"

@@ -7,6 +7,7 @@
 #include "clients/costs.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/scripts/speculate.h"
 
 timing_start timing_begin(const nd_engine *e)
 {

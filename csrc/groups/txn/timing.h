@@ -5,7 +5,7 @@
 #ifndef ND_TXN_TIMING_H
 #define ND_TXN_TIMING_H
 #include "groups/requests/encoding.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/call.h"
 
 typedef struct timing_start {
     uint64_t ns, charged_ns, slow_total, answer_bytes;

@@ -1,5 +1,6 @@
-/* call_encoding.c: copies a script call (speculate.h), and encodes and decodes it for sending between workers. */
-#include "base/database.h"
+/* call.c: see call.h. */
+#include "groups/scripts/call.h"
+
 #include "engine/entry.h"
 #include "groups/scripts/speculate.h"
 
@@ -53,11 +54,8 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
         ND_ASSERT(s->argv);
         s->argv_cap = argc;
     }
-    put32(head, call->keys_n);
-    head[4] = call->db;
-    head[5] = call->flags | (call->lists.len ? CALL_LISTS : 0);
-    put16(head + 6, 0);
-    put32(head + 8, 0);
+    const uint8_t flags = call->flags | (call->lists.len ? CALL_LISTS : 0);
+    call_header_put(head, &(call_header){.keys_n = call->keys_n, .db = call->db, .flags = flags});
     s->argv[0] = command_name_arg(e->call_row);
     s->argv[1] = (nd_arg){head, CALL_HEAD_BYTES};
     s->argv[2] = call->user ? call->user->form : (nd_arg){(const uint8_t *)"", 0};
@@ -70,19 +68,6 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
     return argc;
 }
 
-/* Returns how many extra arguments end an encoded script call: undeclared keys and prefetched KEYS results. */
-static uint32_t count_extra_arguments(const nd_arg *argv)
-{
-    return get16(argv[1].ptr + 6) + ((argv[1].ptr[5] & CALL_LISTS) != 0);
-}
-
-bool call_is_well_formed(const nd_arg *argv, uint32_t argc)
-{
-    return argc >= CALL_FIXED && argv[1].len == CALL_HEAD_BYTES &&
-           (uint64_t)get32(argv[1].ptr) + count_extra_arguments(argv) <= argc - CALL_FIXED &&
-           argv[1].ptr[4] < ND_DATABASES;
-}
-
 const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_call *call)
 {
     const char *error = NULL;
@@ -93,14 +78,15 @@ const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_
     nd_acl_user *user = argv[2].len ? nd_acl_user_new(argv[2].ptr, argv[2].len) : NULL;
     if (argv[2].len && !user)
         return "ERR the script's user has rules from another version: retry when all nodes run the same version";
+    const call_header header = call_header_of(argv);
     *call = (script_call){.script = nd_script_ref(script),
                           .user = user,
-                          .db = argv[1].ptr[4],
-                          .flags = argv[1].ptr[5] & ~CALL_LISTS,
-                          .keys_n = get32(argv[1].ptr),
-                          .argc = argc - CALL_FIXED - count_extra_arguments(argv),
+                          .db = header.db,
+                          .flags = header.flags & ~CALL_LISTS,
+                          .keys_n = header.keys_n,
+                          .argc = argc - CALL_FIXED - call_extra_arguments(&header),
                           .argv = argv + CALL_FIXED};
-    if (argv[1].ptr[5] & CALL_LISTS)
+    if (header.flags & CALL_LISTS)
         call->lists = call->argv[call->argc];
     return NULL;
 }
