@@ -2,6 +2,7 @@
 #include "worker_kit.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 
 #define ARGS_MAX 8
 

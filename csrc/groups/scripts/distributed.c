@@ -17,6 +17,7 @@
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 
 #define HISTORY_CALLS 64 /* for so many calls, a script is expected to repeat what script_history records */
 #define LOCK_ALL_ROUND 4 /* after so many runs that lack keys, a batch locks all vShards */
@@ -57,7 +58,7 @@ static void for_each_job_key(nd_engine *e, const batch_member *job, void (*fn)(v
 static void add_key_vshard_to_set(void *bits, const nd_arg *key) { bit_set(bits, nd_vshard_of_key(key)); }
 static void add_required_key(void *key_cache, const nd_arg *key) { key_cache_require_key(key_cache, key); }
 
-/* Returns the history of the job's first script, or NULL. Scripts whose hashes collide share one. */
+/* Returns the history of the job's first script, or NULL. */
 static script_history *find_history(nd_engine *e, const batch_member *job)
 {
     const nd_script *script = job->call ? job->call->script : NULL;
@@ -66,7 +67,7 @@ static script_history *find_history(nd_engine *e, const batch_member *job)
     for (size_t at = 0; !script && next_command(e, &job->ask, &at, &c);)
         if (is_script(&c) && !(call_header_of(c.argv).flags & CALL_UNKNOWN) && script_vm(e))
             script = nd_vm_compile(script_vm(e), &c.argv[3], &error);
-    return script ? &e->coordinator->histories[get16(script->sha) % SCRIPT_HISTORIES] : NULL;
+    return script ? history_of(e, script) : NULL;
 }
 
 static void enqueue_job(nd_engine *e, batch_member *job)

@@ -4,6 +4,7 @@
 #include "base/slot.h"
 #include "commands/cmd_staging.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/transfer.h"
 #include "store/pages.h"
 

@@ -51,7 +51,7 @@ struct optimistic_script {
     nd_engine *e;
     dist_txn *s;
     script_call *call; /* NULL for a transaction */
-    list histories;    /* of its scripts, as indexes into coordinator.histories */
+    list histories;    /* of its scripts, as indexes into script_state.histories */
     list called;       /* speculation.called of the complete run */
     attempt a;
     uint64_t busy_ns;
@@ -63,8 +63,6 @@ struct optimistic_script {
 
 /* ---- predictions ---- */
 
-static uint32_t history_index(const nd_script *script) { return get16(script->sha) % SCRIPT_HISTORIES; }
-
 static bool is_enabled(const nd_engine *e)
 {
     return (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e) && !monitor_is_active(e);
@@ -72,7 +70,7 @@ static bool is_enabled(const nd_engine *e)
 
 bool optimistic_admits_call(nd_engine *e, const nd_script *script)
 {
-    script_history *h = &e->coordinator->histories[history_index(script)];
+    script_history *h = history_of(e, script);
     if (!h->locking)
         return is_enabled(e);
     h->locking--;
@@ -81,13 +79,13 @@ bool optimistic_admits_call(nd_engine *e, const nd_script *script)
 
 bool optimistic_is_expected(const nd_engine *e, const nd_script *script)
 {
-    return e->coordinator->histories[history_index(script)].reading && is_enabled(e);
+    return history_of(e, script)->reading && is_enabled(e);
 }
 
 static void record_outcome(const optimistic_script *o, bool succeeded)
 {
     for (uint32_t i = 0; i < o->histories.n; i++) {
-        script_history *h = &o->e->coordinator->histories[o->histories.v[i]];
+        script_history *h = &o->e->script->histories[o->histories.v[i]];
         h->failures = succeeded ? 0 : h->failures + (h->failures < FAILURES_MAX);
         h->locking = succeeded ? 0 : (uint8_t)((1u << (h->failures - 1)) - 1);
         h->reading = !succeeded ? 0 : o->has_waited ? EXPECTED_CALLS : h->reading - (h->reading > 0);

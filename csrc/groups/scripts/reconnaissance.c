@@ -9,6 +9,7 @@
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 
 #define READS_MAX 1024             /* requests that are sent together */
 #define TRIES_MAX 256              /* a command that still lacks pages then gets the reply for empty keys */

@@ -558,21 +558,6 @@ nd_vm *script_vm(nd_engine *e)
 
 /* ---- running a script ---- */
 
-/* Returns a pointer to the flag "this script's last run changed nothing". Scripts whose hashes collide share it. */
-static uint8_t *last_run_read_only_flag(nd_engine *e, const nd_script *s)
-{
-    return &e->script->speculation
-                .read_only_hints[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.read_only_hints];
-}
-
-static uint8_t *last_run_apart_flag(nd_engine *e, const nd_script *s)
-{
-    speculation *t = &e->script->speculation;
-    return &t->apart_hints[get16(s->sha) % sizeof t->apart_hints];
-}
-
-bool speculate_was_distributed(nd_engine *e, const script_call *call) { return *last_run_apart_flag(e, call->script); }
-
 /* Whether the leader lease has expired on a group that the script read, other than the group whose commit the script
  * awaits (t->depends_on). The script takes effect only at that commit, and by then a new leader may have changed the
  * values read. */
@@ -703,7 +688,7 @@ speculate_end speculate_find_first_key_owner(nd_engine *e, const script_call *c,
         t->end = SPECULATE_CHANGES;
     costs_end_attempt(e, attempt, t->end == SPECULATE_RAN);
     if (t->end == SPECULATE_CHANGES)
-        *last_run_read_only_flag(e, c->script) = false;
+        history_of(e, c->script)->was_read_only = false;
     if (t->end == SPECULATE_RAN && !t->abort_error[0])
         speculate_update_commandstats(e);
     if (t->abort_error[0])
@@ -715,8 +700,8 @@ speculate_end speculate_find_first_key_owner(nd_engine *e, const script_call *c,
 
 speculate_end speculate_try_read_only_script(nd_engine *e, const script_call *c, const dest *to)
 {
-    return *last_run_read_only_flag(e, c->script) && (c->flags & CALL_FIRST) ? speculate_find_first_key_owner(e, c, to)
-                                                                             : SPECULATE_CHANGES;
+    return history_of(e, c->script)->was_read_only && (c->flags & CALL_FIRST) ? speculate_find_first_key_owner(e, c, to)
+                                                                              : SPECULATE_CHANGES;
 }
 
 /* Rolls the store back to the savepoint `mark`, and discards the writes recorded for the log. */
@@ -965,9 +950,9 @@ speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn
     }
     costs_end_attempt(e, attempt, t->end == SPECULATE_RAN);
     if ((t->end == SPECULATE_RAN || t->end == SPECULATE_APART) && txn->call)
-        *last_run_apart_flag(e, txn->call->script) = t->end == SPECULATE_APART;
+        history_of(e, txn->call->script)->was_distributed = t->end == SPECULATE_APART;
     if (t->end == SPECULATE_RAN && txn->call)
-        *last_run_read_only_flag(e, txn->call->script) = t->n == 0;
+        history_of(e, txn->call->script)->was_read_only = t->n == 0;
     if (t->end == SPECULATE_RAN && !t->abort_error[0])
         speculate_update_commandstats(e);
     if (t->answer.len > max_reply_size(e))

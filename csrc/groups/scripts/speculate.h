@@ -26,6 +26,7 @@
 #define ND_GROUPS_SCRIPTS_SPECULATE_H
 #include "groups/groupset.h"
 #include "groups/scripts/call.h"
+#include "groups/scripts/history.h"
 #include "lua/functions.h"
 #include "lua/vm.h"
 
@@ -96,8 +97,6 @@ typedef struct speculation { /* state of the script that this worker is running 
     uint64_t slow_turn_us; /* e->now_us when a run was last abandoned for its large values */
     uint64_t suspended_ns; /* how long the running script has waited for reads (reconnaissance.h) */
     nd_reply answer;
-    uint8_t read_only_hints[4096]; /* by script hash: whether the script's last run changed nothing */
-    uint8_t apart_hints[4096];     /* by script hash: whether its last run ended with SPECULATE_APART */
 } speculation;
 
 typedef struct script_state { /* a worker's Lua interpreter and script state */
@@ -112,7 +111,13 @@ typedef struct script_state { /* a worker's Lua interpreter and script state */
     speculation speculation;
     nd_arg *argv; /* reusable argument array for encoding a script call (call_encode) */
     uint32_t argv_cap;
+    script_history histories[SCRIPT_HISTORIES];
 } script_state;
+
+static inline script_history *history_of(const nd_engine *e, const nd_script *script)
+{
+    return &e->script->histories[history_index(script)];
+}
 
 void script_init(nd_engine *e);
 void script_free(nd_engine *e);
@@ -131,8 +136,6 @@ bool speculate_on_key_cache(nd_engine *e, const script_call *call, const struct 
 /* Like speculate_on_key_cache, but with optimistic reads. Returns how the run ended. */
 speculate_end speculate_optimistically(nd_engine *e, const script_call *call, const struct txn_request *ask,
                                        struct optimistic_script *optimistic, repeated_run *repeated, const dest *to);
-/* Whether the script last needed the coordinator, so that it would probably wait for a lock here in vain. */
-bool speculate_was_distributed(nd_engine *e, const script_call *call);
 /* Adds the commands in speculation.called to INFO commandstats. Call only for runs that are not repeated. */
 void speculate_update_commandstats(nd_engine *e);
 /* Records a null reply and no writes instead of running a transaction whose watched key has changed. */

@@ -8,6 +8,7 @@
 
 #include "engine/entry.h"
 #include "groups/mirror.h"
+#include "groups/txn/coordinator.h"
 
 #define MOVED_BYTES_MAX (8u << 20) /* a batch takes further moves only while its elements total less than this */
 

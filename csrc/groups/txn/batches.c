@@ -7,7 +7,9 @@
 #include "engine/group.h"
 #include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
+#include "groups/scripts/history.h"
 #include "groups/scripts/large_results.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
 
 #define MEMBERS_MAX 512

@@ -23,7 +23,6 @@
  */
 #ifndef ND_GROUPS_TXN_BATCHES_H
 #define ND_GROUPS_TXN_BATCHES_H
-#include "groups/txn/coordinator.h"
 #include "groups/txn/participants.h"
 
 #define SLOW_STEP_MS 30000 /* after progress with large values, the coordinator extends a deadline by this time */
@@ -49,12 +48,12 @@ typedef struct batch_member { /* a client's transaction or script */
     member_share *shares; /* one for each of `vshards`; a move has its source first */
     uint32_t n_shares;
     element_move move;
-    bool is_script;           /* it is `call`, or a transaction that runs like a script; it has no shares */
-    struct script_call *call; /* NULL if the member is the transaction in `ask` */
-    bytes found;              /* an undeclared key that the script is known to need */
-    script_history *history;  /* of its first script, or NULL */
-    bool finds_keys;          /* it is batched with all other scripts that use undeclared keys */
-    bool watch_failed;        /* the locks of its batch of scripts have found a watched key changed */
+    bool is_script;                 /* it is `call`, or a transaction that runs like a script; it has no shares */
+    struct script_call *call;       /* NULL if the member is the transaction in `ask` */
+    bytes found;                    /* an undeclared key that the script is known to need */
+    struct script_history *history; /* of its first script, or NULL */
+    bool finds_keys;                /* it is batched with all other scripts that use undeclared keys */
+    bool watch_failed;              /* the locks of its batch of scripts have found a watched key changed */
     bool deferred; /* it is left to the next batch, because an earlier script may write a key that it watches */
     uint32_t operations_max;     /* where a run of this merged pipeline has stopped, or 0 */
     uint64_t pipeline;           /* a hash of the connection, if the order of its scripts must be kept; else 0 */

@@ -62,17 +62,7 @@ void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clie
 
 #define LOCK_REPLY_BYTES 17 /* header size of the reply to a lock request; the read results follow */
 
-#define SCRIPT_HISTORIES 1024
 #define SPARE_ARRAYS 8
-
-/* For how many more calls a script is expected to behave as it recently did (scripts/distributed.c). */
-typedef struct script_history {
-    uint8_t undeclared;  /* it used a key that it had not declared */
-    uint8_t unpredicted; /* it used a key that the dry run had not found */
-    uint8_t reading;     /* it read keys of other workers or nodes without locks (scripts/optimistic.h) */
-    uint8_t locking;     /* it needed locks */
-    uint8_t failures;    /* the number of optimistic attempts in a row that ended so; each doubles `locking` */
-} script_history;
 
 struct dist_txn;
 struct script_call;
@@ -101,9 +91,8 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     /* Sends a command to another worker of this node (peer.c). */
     void (*forward)(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                     uint32_t argc, const dest *to);
-    script_history histories[SCRIPT_HISTORIES]; /* by script hash */
-    key_cache key_cache;                        /* cached copies of keys' values, on which distributed scripts run */
-    workspace workspace;                        /* scratch store for commands that span vShards (workspace_acquire) */
+    key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
+    workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
     /* The participants of finished transactions, whose buffers are used again. */
     struct spare_array {

@@ -12,6 +12,7 @@
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn.h"

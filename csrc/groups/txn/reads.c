@@ -3,6 +3,7 @@
 
 #include "base/clock.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn_progress.h"
 

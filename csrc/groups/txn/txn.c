@@ -6,7 +6,6 @@
 
 #include "base/clock.h"
 #include "base/slot.h"
-#include "clients/clients.h"
 #include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/forward.h"
@@ -412,7 +411,8 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
         return true;
     }
     if (how == SPECULATE_LOCKED) {
-        const bool waits_again = t->waits.n < LOCK_WAITS_MAX && !(t->call && speculate_was_distributed(e, t->call));
+        const bool waits_again =
+            t->waits.n < LOCK_WAITS_MAX && !(t->call && history_of(e, t->call->script)->was_distributed);
         reroute_pipelined_scripts(e, before, t, waits_again ? e->script->speculation.vshard : ND_VSHARD_NONE, NULL);
         return true;
     }

@@ -5,6 +5,7 @@
 #include "groups/batch.h"
 #include "groups/groupset.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 
 #define LATE_TICK_MS 200
