@@ -7,9 +7,11 @@
 #include "clients/backpressure.h"
 #include "clients/moved.h"
 #include "engine/group.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
+#include "groups/scripts/on_copies.h"
+#include "groups/scripts/on_rows.h"
 #include "groups/scripts/optimistic.h"
-#include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
 #include "store/once.h"
@@ -49,7 +51,12 @@ bool eval_needs_python(nd_engine *e, conn *c, const nd_cmdrow *row, script_call 
     if (!call->script)
         return !c->asked && (is_fcall(row) || e->cfg.workers > 1);
     const dest to = front_reply_destination(e, c);
-    return keyspace_needs_prefetch(e, c, call, &to);
+    bytes wanted = {0};
+    if (keyspace_attach_lists(e, c, call))
+        speculate_find_missing_listing(e, call, &to, &wanted);
+    const bool needs_list = keyspace_needs_prefetch(c, call, &wanted);
+    free(wanted.p);
+    return needs_list;
 }
 
 /* ---- parsing the command ---- */
@@ -181,15 +188,16 @@ static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
 static bool run_keyless(nd_engine *e, conn *c, const script_call *call)
 {
     const dest to = front_reply_destination(e, c);
-    const speculation *t = &e->script->speculation;
-    switch (speculate_find_first_key_owner(e, call, &to)) {
+    const script_run *t = &e->script->run;
+    const rows_outcome trial = speculate_find_first_key_owner(e, call, &to);
+    switch (trial.end) {
     case SPECULATE_RAN:
         conn_reserve_reply_slot(e, c, false, 0);
         deliver_reply(e, &to, t->answer.buf, t->answer.len);
         return true;
     case SPECULATE_LEAVES:
-        if (nd_routing_table_lookup(e->page, t->vshard).here != e->cfg.self + 1)
-            return forward_script(e, c, call, t->vshard * ND_SLOTS_PER_VSHARD, t->vshard);
+        if (nd_routing_table_lookup(e->page, trial.vshard).here != e->cfg.self + 1)
+            return forward_script(e, c, call, trial.vshard * ND_SLOTS_PER_VSHARD, trial.vshard);
         /* fall through */
     default:
         return submit_local_script(e, c, call, true);

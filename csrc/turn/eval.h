@@ -1,5 +1,5 @@
 /* eval.h: a connection's side of EVAL, EVALSHA, FCALL and their _RO forms, and the worker's script cache.
- * groups/scripts/speculate.h runs the scripts.
+ * groups/scripts/run.h runs the scripts.
  *
  * A script goes to the worker of its first key. Consecutive scripts on this worker's keys keep their order in its
  * queue. So do, at the coordinator, a distributed script (scripts/distributed.h) and all scripts that directly

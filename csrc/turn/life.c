@@ -25,7 +25,7 @@
 #include "groups/forward.h"
 #include "groups/noop_writes.h"
 #include "groups/parking.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"

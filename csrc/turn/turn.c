@@ -22,7 +22,7 @@
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/parking.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/txn/coordinator.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/txn/locks.h"

@@ -1,6 +1,6 @@
 /* test_routes.c: which route a distributed request takes. A wrong one would mostly give the right reply, only slower. */
 #include "worker_kit.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/coordinator.h"
 

@@ -187,7 +187,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "local-scripts-pass-locks": Mutation(
         "a local script uses a locked key",
         CONTENTION,
-        (("csrc/groups/scripts/speculate.c", "if (is_vshard_locked(e, of_key) &&", "if (false &&"),),
+        (("csrc/groups/scripts/on_rows.c", "if (is_vshard_locked(e, of_key) &&", "if (false &&"),),
     ),
     "next-lock-goes-first": Mutation(
         "a local transaction finds the next lock in its way whenever it has waited for one",

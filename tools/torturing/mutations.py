@@ -14,7 +14,7 @@ class Mutation(NamedTuple):
 
 
 STORE, PAGES, MULTIKEY = "csrc/store/store.c", "csrc/store/store_pages.c", "csrc/groups/scripts/multikey.c"
-SPECULATE = "csrc/groups/scripts/speculate.c"
+ON_ROWS = "csrc/groups/scripts/on_rows.c"
 
 LEND_TO_FIRST_VSHARD = """        for (uint32_t i = 0; i < keys.n; i++) {
             const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_nth_key_index(row, argv, argc, 0)]);
@@ -43,8 +43,8 @@ MUTATIONS = {
         (
             (
                 MULTIKEY,
-                "txn_run_command(e, row, ND_VSHARD_ANY,",
-                "nd_store_savepoint(e->store), txn_run_command(e, row, ND_VSHARD_ANY,",
+                "speculate_run_parts(e, row, ND_VSHARD_ANY,",
+                "nd_store_savepoint(e->store), speculate_run_parts(e, row, ND_VSHARD_ANY,",
             ),
         ),
     ),
@@ -98,9 +98,9 @@ MUTATIONS = {
         "a transaction follows its script that names no key to another leader",
         (
             (
-                SPECULATE,
-                "    const nd_vm_run how = {",
-                "    t->declares_keys = c->keys_n != 0;\n    const nd_vm_run how = {",
+                ON_ROWS,
+                "!t->declares_keys",
+                "e->script->run.call && !e->script->run.call->keys_n",
             ),
         ),
         nodes=3,

@@ -2,7 +2,7 @@
 #include "groups/scripts/call.h"
 
 #include "engine/entry.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
 
 #include <string.h>
 

@@ -12,10 +12,12 @@
 #include "commands/cmd_staging.h"
 #include "commands/txn_records.h"
 #include "groups/apply.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/large_results.h"
+#include "groups/scripts/on_copies.h"
 #include "groups/scripts/reconnaissance.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/run.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/coordinator.h"
 
@@ -73,7 +75,7 @@ static script_history *find_history(nd_engine *e, const batch_member *job)
 static void enqueue_job(nd_engine *e, batch_member *job)
 {
     job->is_script = true;
-    if (e->now_us && e->script->speculation.slow_turn_us == e->now_us) { /* the turn's time may be long past */
+    if (e->now_us && e->script->slow_turn_us == e->now_us) { /* the turn's time may be long past */
         job->began_ms = dist_txn_now(e) + SLOW_STEP_MS;
         job->renewed_ms = dist_txn_now(e);
     }
@@ -324,7 +326,7 @@ static bool passes_watches(const key_cache *cs, batch_member *job)
 
 static void run_job(nd_engine *e, distributed_batch *j, batch_member *job)
 {
-    const speculation *t = &e->script->speculation;
+    const script_run *t = &e->script->run;
     key_cache *cs = &e->coordinator->key_cache;
     const size_t before = nd_store_savepoint(cs->workspace.store);
     const uint32_t known = j->keys.n, failing = cs->failing_effects;
@@ -356,7 +358,7 @@ static void run_jobs(nd_engine *e, distributed_batch *j)
     j->effects.len = 0;
     j->missed = NULL;
     j->batch->left = NULL;
-    e->script->speculation.called.n = 0;
+    e->script->run.called.n = 0;
     for (batch_member *job = j->batch->first; job && !e->fatal && !j->batch->left; job = job->next)
         if (job != j->batch->first && (job == j->end || nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS))
             j->end = j->batch->left = job; /* a later run that went further would lack keys */

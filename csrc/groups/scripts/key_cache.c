@@ -5,14 +5,7 @@
 #include <string.h>
 
 #include "base/slot.h"
-#include "commands/rdb/dump.h"
-#include "commands/rdb/rdb.h"
-#include "commands/series/rules.h"
-#include "groups/scripts/multikey.h"
-#include "groups/scripts/replay.h"
-#include "groups/scripts/speculate.h"
-#include "groups/txn/coordinator.h"
-#include "groups/txn/txn.h"
+#include "groups/requests/encoding.h"
 #include "store/coll.h"
 
 #define BYTES_MAX (64u << 20)
@@ -47,7 +40,7 @@ static void grow_table(key_cache *cs)
         *find_bucket(cs, &cs->v[i].name) = i + 1;
 }
 
-static key_copy *find_or_add_key(key_cache *cs, const nd_arg *name)
+key_copy *key_cache_find_or_add(key_cache *cs, const nd_arg *name)
 {
     uint32_t *place = cs->n ? find_bucket(cs, name) : NULL;
     if (place && *place)
@@ -109,7 +102,7 @@ void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_
 
 key_copy *key_cache_require_key(key_cache *cs, const nd_arg *name)
 {
-    key_copy *c = find_or_add_key(cs, name);
+    key_copy *c = key_cache_find_or_add(cs, name);
     const bool fresh = c->run != cs->runs;
     bit_set(cs->vshards.bits, c->vshard);
     if (fresh) {
@@ -149,120 +142,6 @@ void key_cache_end_script_run(nd_engine *e, key_cache *cs, bool keep_changes)
     while (keep_changes && rc >= 0 && nd_store_orphan_get(cs->workspace.store, ND_VSHARD_PRIVATE, gone, &len) == 1)
         rc = nd_coll_free_orphan(cs->workspace.store, ND_VSHARD_PRIVATE, FREED_PAGES);
     e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
-}
-
-/* ---- commands ---- */
-
-/* Runs a command on the copies. If its keys are logged by their final values, logs its keyspace events. */
-static bool run_on_copies(nd_engine *e, key_cache *cs, const command *c, bool logs_value, nd_reply *reply)
-{
-    speculation *t = &e->script->speculation;
-    const bool changed = workspace_run_recorded(e, &cs->workspace, c, reply, logs_value ? &t->effects : NULL);
-    t->needs_space |= changed && (c->row->flags & ND_CMD_DENYOOM);
-    return changed;
-}
-
-void key_cache_run_command_part(nd_engine *e, key_cache *cs, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                uint32_t argc, nd_reply *reply)
-{
-    const uint32_t first = nd_cmdrow_nth_key_index(row, argv, argc, 0);
-    const size_t begun = reply->len;
-    const bool restores_module = row == e->coordinator->restore_row && argv[3].len && argv[3].ptr[0] == RDB_MODULE;
-    if (restores_module && !dump_is_restorable(&argv[3], e->level, reply))
-        return; /* refuse now a RESTORE that the real vShard would refuse, as of a series with compaction rules */
-    const command c = {.row = row, .argv = argv, .argc = argc};
-    const bool logs_value = first && find_or_add_key(cs, &argv[first])->logs_value;
-    if (!run_on_copies(e, cs, &c, logs_value, reply) || logs_value)
-        return;
-    speculate_record_write(e, row, vshard, argv, argc);
-    cs->failing_effects += reply->len > begun && reply->buf[begun] == '-';
-}
-
-static bool writes_series_with_rules(const key_cache *cs, const borrowed_keys *keys)
-{
-    const workspace *w = &cs->workspace;
-    for (uint32_t i = 0; i < keys->n; i++)
-        if (keys->v[i].written && series_has_rules(w->store, ND_VSHARD_PRIVATE, &keys->v[i].name, w->now_ms))
-            return true;
-    return false;
-}
-
-/* Runs a command that cannot be replayed from the log, and flags the keys that it may have changed, so that their final
- * values are logged instead. */
-static void run_and_log_values(nd_engine *e, key_cache *cs, const borrowed_keys *keys, const command *c,
-                               nd_reply *reply)
-{
-    if (writes_series_with_rules(cs, keys)) {
-        nd_reply_error(reply, ERR_RULES_STAY);
-        return;
-    }
-    const bool changed = run_on_copies(e, cs, c, true, reply);
-    for (uint32_t i = 0; changed && i < keys->n; i++) {
-        key_copy *copy = find_or_add_key(cs, &keys->v[i].name);
-        copy->script = copy->logs_value ? copy->script : cs->scripts;
-        copy->logs_value |= keys->v[i].written;
-    }
-}
-
-/* Runs a command, and logs it in another form (replay.h). */
-static void run_and_log_rewritten(nd_engine *e, key_cache *cs, const command *c, nd_reply *reply)
-{
-    const size_t begun = reply->len;
-    if (!run_on_copies(e, cs, c, false, reply))
-        return;
-    const nd_arg result = {reply->buf + begun, (uint32_t)(reply->len - begun)};
-    replay_encode_deterministic_writes(e, c, &result, &e->script->speculation.effects);
-}
-
-/* Whether replaying the command on the real keys could give a different result than it gave on the cached copies. */
-static bool is_unrepeatable(const nd_cmdrow *row)
-{
-    return (row->flags & ND_CMD_PATTERNS) || (row->traits & ND_TRAIT_RANDOM);
-}
-
-static void dispatch_keyed_command(nd_engine *e, key_cache *cs, const borrowed_keys *keys, const nd_cmdrow *row,
-                                   const nd_arg *argv, uint32_t argc, nd_reply *reply)
-{
-    const command c = {.row = row, .argv = argv, .argc = argc};
-    bool several = false, logs_value = false;
-    for (uint32_t i = 0; i < keys->n; i++) {
-        several |= keys->v[i].vshard != keys->v[0].vshard;
-        logs_value |= find_or_add_key(cs, &keys->v[i].name)->logs_value;
-    }
-    /* If a key is logged by its final value, a replayed multi-key command would see the key's old value. */
-    const bool apart = several || (logs_value && keys->n > 1), splits = speculate_splits_by_key(row, argc, apart);
-    if (!(row->flags & ND_CMD_WRITE) || keys->n == 0)
-        workspace_run(e, &cs->workspace, row, argv, argc, reply);
-    else if (splits || (!apart && !is_unrepeatable(row)))
-        txn_run_command(e, row, splits ? ND_VSHARD_NONE : keys->v[0].vshard, argv, argc, reply);
-    else if (!logs_value && replay_can_rewrite_command(e, row))
-        run_and_log_rewritten(e, cs, &c, reply);
-    else if (!multikey_run_as_steps(e, row, argv, argc, reply))
-        run_and_log_values(e, cs, keys, &c, reply);
-}
-
-nd_called key_cache_run_redis_call(nd_engine *e, key_cache *cs, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                   nd_reply *reply)
-{
-    borrowed_keys *keys = &cs->command_keys;
-    keys->n = 0;
-    borrowed_add_command_keys(e, keys, row, argv, argc);
-    for (const borrowed_key *key = keys->v; keys->n && key < keys->v + keys->n; key++) {
-        key_cache_require_key(cs, &key->name);
-        if (!key->written)
-            continue;
-        if (touches_only_named_keys(row))
-            write_set_add_key(&cs->written, key->vshard, &key->name);
-        else
-            write_set_add(&cs->written, row, key->vshard, argv, argc);
-    }
-    if (cs->calls_after_miss && cs->calls_after_miss++ > cs->calls_after_miss_max)
-        return ND_CALL_ENDS;
-    const uint64_t seed = cs->workspace.seed;
-    dispatch_keyed_command(e, cs, keys, row, argv, argc, reply);
-    cs->workspace.seed = nd_mix64(seed + 1) + 1; /* the same in every run, however many steps the command took */
-    cs->calls_after_miss += !cs->calls_after_miss && cs->workspace.partials.missed;
-    return ND_CALL_DONE;
 }
 
 /* ---- fetching and writing back values ---- */

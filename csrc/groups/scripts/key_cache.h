@@ -16,7 +16,6 @@
 #define ND_GROUPS_SCRIPTS_KEY_CACHE_H
 #include "groups/txn/key_sets.h"
 #include "groups/txn/workspace.h"
-#include "lua/vm.h"
 
 typedef struct key_copy {
     nd_arg name; /* the key's name, allocated and freed by the cache */
@@ -48,7 +47,6 @@ typedef struct key_cache {
     write_set written;             /* the keys that the scripts so far may have written */
     vshard_bits vshards;           /* the vShards that the running script has used */
     uint32_t operations_max; /* a merged pipeline goes no further than in its earlier runs, whose keys are known */
-    struct reconnaissance *reconnaissance; /* the run that owns this cache (reconnaissance.h), or NULL */
 } key_cache;
 
 void key_cache_free(key_cache *cs);
@@ -61,6 +59,7 @@ void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_
 /* Undoes the latest script. `mark` is the scratch store's savepoint from before it. */
 void key_cache_undo_script(nd_engine *e, key_cache *cs, size_t mark);
 key_copy *key_cache_require_key(key_cache *cs, const nd_arg *name); /* the result is valid until the next call */
+key_copy *key_cache_find_or_add(key_cache *cs, const nd_arg *name); /* likewise, but the run does not need the key */
 void key_cache_end_script_run(nd_engine *e, key_cache *cs,
                               bool keep_changes); /* undoes the scripts' changes unless `keep_changes` */
 
@@ -70,12 +69,6 @@ void key_cache_encode_fetch(const nd_engine *e, const key_copy *c, bytes *reads)
 const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint64_t holder, uint64_t version,
                                  const nd_arg *answer, char error[WORKSPACE_ERROR_BYTES]);
 
-/* key_cache_run_redis_call runs a redis.call command that has keys on the cached values. key_cache_run_command_part runs the part of such a
- * command that concerns one vShard. Writes are recorded for the log in speculation.effects. */
-nd_called key_cache_run_redis_call(nd_engine *e, key_cache *cs, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                   nd_reply *reply);
-void key_cache_run_command_part(nd_engine *e, key_cache *cs, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                uint32_t argc, nd_reply *reply);
 /* Appends the command that sets the real key to its cached value. Returns NULL, or an error for the client. */
 const char *key_cache_write_back(nd_engine *e, key_cache *cs, const key_copy *c, bytes *writes,
                                  char error[WORKSPACE_ERROR_BYTES]);

@@ -7,12 +7,10 @@
 #include "base/num.h"
 #include "base/slot.h"
 #include "channels/monitor.h"
-#include "clients/clients.h"
-#include "clients/costs.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
-#include "groups/requests/encoding.h"
-#include "groups/scripts/key_cache.h"
+#include "groups/scripts/interpreter.h"
+#include "store/rowhash.h"
 
 #define STEP_LISTS_MAX 16               /* so many results may be steps of SCAN, beside the 64 that any script gets */
 #define LISTS_MAX (64 + STEP_LISTS_MAX) /* most prefetched KEYS, SCAN and DBSIZE results per script call */
@@ -110,7 +108,7 @@ static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg 
 }
 
 /* Encodes the request that prefetches the result of this KEYS, SCAN or DBSIZE. Returns NULL, or the command's error. */
-static const char *encode_list_request(speculation *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+static const char *encode_list_request(script_run *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                        bytes *request, scan_range *range)
 {
     const nd_arg all = {(const uint8_t *)"*", 1};
@@ -194,7 +192,7 @@ static uint64_t cursor_after(const nd_engine *e, const scan_order *o, size_t end
 
 static const scan_order *scan_order_of(nd_engine *e, const nd_arg *list)
 {
-    speculation *t = &e->script->speculation;
+    script_run *t = &e->script->run;
     for (const scan_order *known = t->scans; known; known = known->next)
         if (known->list == list->ptr)
             return known;
@@ -213,7 +211,7 @@ static const scan_order *scan_order_of(nd_engine *e, const nd_arg *list)
     return t->scans;
 }
 
-void keyspace_end_script(speculation *t)
+void keyspace_end_script(script_run *t)
 {
     for (scan_order *next; t->scans; t->scans = next) {
         next = t->scans->next;
@@ -223,7 +221,7 @@ void keyspace_end_script(speculation *t)
 
 static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *range, nd_reply *reply)
 {
-    const bool resumes = range->cursor && !e->script->speculation.scans;
+    const bool resumes = range->cursor && !e->script->run.scans;
     const scan_order *o = scan_order_of(e, list);
     const size_t least = o->n / RESUMED_DIVISOR < RESUMED_KEYS_MAX ? o->n / RESUMED_DIVISOR : RESUMED_KEYS_MAX;
     const size_t count = resumes && (size_t)range->count < least ? least : (size_t)range->count;
@@ -250,7 +248,7 @@ static void reply_to_scan(nd_engine *e, const nd_arg *list, const scan_range *ra
     }
 }
 
-static bool fits_in_error(const speculation *t, const bytes *request)
+static bool fits_in_error(const script_run *t, const bytes *request)
 {
     return sizeof NEEDS_LIST - 1 + 2 * request->len <= sizeof t->abort_error;
 }
@@ -260,7 +258,7 @@ static void abort_for_key_listing(nd_engine *e, const bytes *request)
 {
     bytes reply = {0};
     bytes_add(&reply, NEEDS_LIST, sizeof NEEDS_LIST - 1);
-    const bool fits = fits_in_error(&e->script->speculation, request);
+    const bool fits = fits_in_error(&e->script->run, request);
     for (size_t i = 0; fits && i < request->len; i++)
         bytes_add(&reply, (uint8_t[]){'a' + (request->p[i] >> 4), 'a' + (request->p[i] & 15)}, 2);
     bytes_add(&reply, "\r\n", 2);
@@ -272,7 +270,7 @@ static void abort_for_key_listing(nd_engine *e, const bytes *request)
 /* Answers a SCAN with the reply to that one step, or has it fetched. Returns false if the script needs all keys. */
 static bool reply_with_scan_step(nd_engine *e, const nd_arg *argv, uint32_t argc, uint64_t cursor, nd_reply *reply)
 {
-    speculation *t = &e->script->speculation;
+    script_run *t = &e->script->run;
     if (!(t->call->flags & CALL_UNLISTED) || e->level < ND_LEVEL_SCRIPT_SCAN_STEPS || is_list_cursor(cursor) ||
         t->scan_calls++ >= STEPS_MAX)
         return false;
@@ -295,19 +293,18 @@ static bool reply_with_scan_step(nd_engine *e, const nd_arg *argv, uint32_t argc
     return taken;
 }
 
-nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                       nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
+bool keyspace_try_reply(nd_engine *e, const command *c, nd_reply *reply, bytes *wanted)
 {
-    speculation *t = &e->script->speculation;
-    nd_called done = ND_CALL_DONE;
-    nd_arg list = {(const uint8_t *)"*0\r\n", 4};
-    bytes request = {0};
+    script_run *t = &e->script->run;
+    const bool scans = c->row->traits & ND_TRAIT_SCANS_KEYS;
+    nd_arg list;
     scan_range range = {.count = 10};
-    const char *problem = encode_list_request(t, row, argv, argc, &request, &range);
+    wanted->len = 0;
+    const char *problem = encode_list_request(t, c->row, c->argv, c->argc, wanted, &range);
     if (problem) {
         nd_reply_error(reply, problem);
-    } else if (find_key_listing(&t->call->lists, &request, &list)) {
-        if ((row->traits & ND_TRAIT_SCANS_KEYS) && list.ptr[0] != '-')
+    } else if (find_key_listing(&t->call->lists, wanted, &list)) {
+        if (scans && list.ptr[0] != '-')
             reply_to_scan(e, &list, &range, reply);
         else if (list.ptr[0] == '_' ||
                  (list.ptr[0] == '$' && list.ptr[1] == '-')) /* encode nil in the script's RESP version */
@@ -315,43 +312,28 @@ nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const
         else
             nd_reply_raw(reply, list.ptr, list.len);
         reply->refused = list.ptr[0] == '-'; /* encode_list_request has accepted the arguments */
-    } else if ((row->traits & ND_TRAIT_SCANS_KEYS) && reply_with_scan_step(e, argv, argc, range.cursor, reply)) {
-        done = ND_CALL_DONE;
-    } else if ((t->call->flags & CALL_UNLISTED) && !t->wanted_list) {
-        abort_for_key_listing(e, &request);
-    } else if (t->wanted_list) {
-        bytes_add(t->wanted_list, request.p, request.len);
-        t->end = SPECULATE_APART;
-        done = ND_CALL_ENDS;
-    } else {
-        snprintf(error, ND_CALL_ERROR_BYTES, "%s", NOT_LISTED);
-        reply->refused = true;
-        done = ND_CALL_REFUSED;
+    } else if (!scans || !reply_with_scan_step(e, c->argv, c->argc, range.cursor, reply)) {
+        return false;
     }
-    free(request.p);
-    return done;
+    wanted->len = 0;
+    return true;
+}
+
+nd_called keyspace_reply_from_prefetch(nd_engine *e, const command *c, nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
+{
+    bytes wanted = {0};
+    const bool is_missing = !keyspace_try_reply(e, c, reply, &wanted);
+    const bool may_restart = e->script->run.call->flags & CALL_UNLISTED;
+    if (is_missing && may_restart)
+        abort_for_key_listing(e, &wanted);
+    free(wanted.p);
+    if (!is_missing || may_restart)
+        return ND_CALL_DONE;
+    reply->refused = true;
+    return speculate_refuse_call(error, NOT_LISTED);
 }
 
 /* ---- fetching key lists before the script runs ---- */
-
-/* Does a dry run of the script, to find the first KEYS, SCAN or DBSIZE result that has not been fetched yet. */
-static void find_missing_key_listing(nd_engine *e, const script_call *call, const dest *to, bytes *wanted)
-{
-    speculation *t = &e->script->speculation;
-    key_cache cs = {0};
-    list keys = {0};
-    const dest *served = e->clients->served;
-    key_cache_begin_script_run(e, &cs, &keys, 0, (int64_t)(e->stamp >> 16));
-    t->wanted_list = wanted;
-    const costs_attempt attempt = costs_begin_attempt(e);
-    speculate_on_key_cache(e, call, &(txn_request){0}, &cs, to);
-    costs_end_attempt(e, attempt, false);
-    t->wanted_list = NULL;
-    key_cache_end_script_run(e, &cs, false);
-    key_cache_free(&cs);
-    free(keys.v);
-    e->clients->served = served;
-}
 
 static bool needs_key_listings(const nd_engine *e, const script_call *call)
 {
@@ -384,23 +366,21 @@ bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n)
     return true;
 }
 
-bool keyspace_needs_prefetch(nd_engine *e, conn *c, script_call *call, const dest *to)
+bool keyspace_attach_lists(const nd_engine *e, conn *c, script_call *call)
 {
-    bytes wanted = {0};
-    nd_arg pending;
     if (!c->asked)
         keyspace_free(c);
     if (!needs_key_listings(e, call))
         return false;
     call->lists = bytes_view(&c->lists);
-    if (find_pending_request(&call->lists, &pending))
-        return true;
-    if (has_room_for_key_listing(c))
-        find_missing_key_listing(e, call, to, &wanted);
-    if (wanted.len)
-        append_list_field(&c->lists, wanted.p, wanted.len);
-    free(wanted.p);
-    return wanted.len != 0;
+    return !find_pending_request(&call->lists, &(nd_arg){0}) && has_room_for_key_listing(c);
+}
+
+bool keyspace_needs_prefetch(conn *c, const script_call *call, const bytes *wanted)
+{
+    if (wanted->len)
+        append_list_field(&c->lists, wanted->p, wanted->len);
+    return wanted->len || find_pending_request(&call->lists, &(nd_arg){0});
 }
 
 void keyspace_free(conn *c)

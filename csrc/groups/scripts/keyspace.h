@@ -19,7 +19,7 @@
 #ifndef ND_GROUPS_SCRIPTS_KEYSPACE_H
 #define ND_GROUPS_SCRIPTS_KEYSPACE_H
 #include "clients/conn.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/run_state.h"
 
 /* cffi:begin */
 /* Returns the KEYS or DBSIZE request whose result the connection's script waits for, or NULL if there is none. The
@@ -34,13 +34,17 @@ bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script
 /* Returns true if the reply says that the script was rolled back because a KEYS, SCAN or DBSIZE result was not
  * prefetched. Records in the connection which result to fetch. */
 bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n);
-/* Attaches the KEYS, SCAN and DBSIZE results fetched so far to the call. Returns true if the script needs another
- * result, which the worker's Python code must fetch. */
-bool keyspace_needs_prefetch(nd_engine *e, conn *c, script_call *call, const dest *to);
+/* Attaches the KEYS, SCAN and DBSIZE results fetched so far to the call. Returns true if a dry run must look for more. */
+bool keyspace_attach_lists(const nd_engine *e, conn *c, script_call *call);
+/* Records the request that the dry run has found, if any. Returns true if the worker's Python code must fetch a result. */
+bool keyspace_needs_prefetch(conn *c, const script_call *call, const bytes *wanted);
 void keyspace_free(conn *c);
 
-/* Answers a script's KEYS, SCAN or DBSIZE from the prefetched results. Used by multikey.c. */
-nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                       nd_reply *reply, char error[ND_CALL_ERROR_BYTES]);
-void keyspace_end_script(speculation *t); /* frees what its calls of SCAN have kept */
+/* Answers a script's KEYS, SCAN or DBSIZE from the prefetched results. If the result is missing, returns false, and its
+ * request in `wanted`. */
+bool keyspace_try_reply(nd_engine *e, const command *c, nd_reply *reply, bytes *wanted);
+/* Likewise, but restarts the script for a missing result, or else refuses the command. */
+nd_called keyspace_reply_from_prefetch(nd_engine *e, const command *c, nd_reply *reply,
+                                       char error[ND_CALL_ERROR_BYTES]);
+void keyspace_end_script(script_run *t); /* frees what its calls of SCAN have kept */
 #endif

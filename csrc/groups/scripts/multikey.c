@@ -1,16 +1,15 @@
 /* multikey.c: see multikey.h. */
+#include "groups/scripts/multikey.h"
+
 #include "base/num.h"
 #include "base/slot.h"
 #include "clients/key_names.h"
-#include "commands/cmd_staging.h"
 #include "engine/entry.h"
 #include "groups/apply.h"
-#include "groups/scripts/keyspace.h"
-#include "groups/scripts/multikey.h"
+#include "groups/scripts/interpreter.h"
 #include "groups/scripts/replay.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
-#include "groups/txn/txn.h"
 #include "groups/txn/workspace.h"
 
 #include <string.h>
@@ -26,7 +25,7 @@ static bool run_command_step(nd_engine *e, uint32_t vshard, nd_reply *reply, con
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
     ND_ASSERT(row && nd_cmdrow_arity_fits(row, argc));
     reply->len = 0;
-    txn_run_command(e, row, vshard, argv, argc, reply);
+    speculate_run_parts(e, row, vshard, argv, argc, reply);
     return !e->fatal && reply->len && reply->buf[0] != '-';
 }
 
@@ -116,7 +115,7 @@ static void pop_from_first_existing(nd_engine *e, const nd_cmdrow *row, const nd
 /* Runs the command on empty keys to check its arguments. Returns false, and leaves the error in `reply`, if one is wrong. */
 static bool has_valid_arguments(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
-    workspace *w = workspace_acquire(e, speculate_now_ms(e));
+    workspace *w = workspace_acquire(e, e->script->run.setup.now_ms);
     workspace_run(e, w, row, argv, argc, reply);
     workspace_release(e, w);
     const bool valid = reply->len == 0 || reply->buf[0] != '-';
@@ -155,7 +154,7 @@ static void run_encoded_commands(nd_engine *e, const bytes *encoded, nd_reply *r
         const size_t begun = replies->len;
         nd_arg *argv = args_decode(p + COMMAND_HEADER, argc);
         nd_reply_raw(replies, &(uint32_t){0}, 4);
-        txn_run_command(e, nd_cmdtab_by_id(e->tab, get16(p)), get16(p + 2), argv, argc, replies);
+        speculate_run_parts(e, nd_cmdtab_by_id(e->tab, get16(p)), get16(p + 2), argv, argc, replies);
         put32(replies->buf + begun, (uint32_t)(replies->len - begun - 4));
         at += logged_command_size(argv, argc);
         free(argv);
@@ -191,9 +190,8 @@ static void write_keys(nd_engine *e, const bytes *writes, nd_reply *replies)
 }
 
 /* Runs a write on copies of its keys in the scratch store, and then writes the changed keys to the real rows. If a key
- * cannot be loaded or encoded for writing back, the script is aborted. Values that are too large for that make it a
- * distributed script, which can stage them (large_results.h). */
-static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+ * cannot be loaded or encoded for writing back, the script is aborted. Returns as multikey_run_across_vshards does. */
+static nd_arg run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
     char error[WORKSPACE_ERROR_BYTES];
     borrowed_keys keys = {0};
@@ -205,7 +203,7 @@ static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *a
     borrowed_drop_duplicates(&keys);
     nd_reply_init(&values);
     values.resp = 2;
-    workspace *w = workspace_acquire(e, speculate_now_ms(e));
+    workspace *w = workspace_acquire(e, e->script->run.setup.now_ms);
     const bool stages = e->level >= ND_LEVEL_STAGING;
     w->partials.allowance = stages ? (int64_t)e->coordinator->stage_bytes * LOCAL_FACTOR : INT64_MAX;
     const char *problem = load_keys(e, w, &keys, &values, error);
@@ -217,10 +215,11 @@ static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *a
         if (keys.v[i].written)
             problem = workspace_write_back(e, w, &keys.v[i], &writes, error);
     const bool too_large = w->partials.allowance < 0 || workspace_is_size_error(problem) ||
-                           e->script->speculation.effects.len + writes.len > TXN_BYTES_MAX;
+                           e->script->run.effects.len + writes.len > TXN_BYTES_MAX;
     workspace_release(e, w);
+    nd_arg large = {0};
     if (stages && too_large) {
-        speculate_restart_as_distributed(e, &keys.v[0].name);
+        large = keys.v[0].name;
     } else if (problem) {
         speculate_abort_with_refusal(e, problem);
     } else {
@@ -231,14 +230,17 @@ static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *a
     free(writes.p);
     free(events.p);
     free(keys.v);
+    return large;
 }
 
-void multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+nd_arg multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                   nd_reply *reply)
 {
     if (!(row->flags & ND_CMD_WRITE))
-        txn_run_command(e, row, ND_VSHARD_ANY, argv, argc, reply);
+        speculate_run_parts(e, row, ND_VSHARD_ANY, argv, argc, reply);
     else if (!multikey_run_as_steps(e, row, argv, argc, reply))
-        run_in_workspace(e, row, argv, argc, reply);
+        return run_in_workspace(e, row, argv, argc, reply);
+    return (nd_arg){0};
 }
 
 /* ---- commands about all keys: KEYS, SCAN, DBSIZE and RANDOMKEY ---- */
@@ -252,7 +254,7 @@ static void reply_key_count(nd_engine *e, nd_reply *reply)
 {
     uint64_t rows = 0, expiring;
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++)
-        rows += nd_store_db_key_count(e->store, v, e->script->speculation.db, &expiring);
+        rows += nd_store_db_key_count(e->store, v, e->script->run.db, &expiring);
     nd_reply_int(reply, (int64_t)rows);
 }
 
@@ -264,7 +266,7 @@ static void reply_random_key(nd_engine *e, nd_reply *reply)
     nd_reply drawn; /* an array of the group's number of keys, and a key or nil */
     nd_reply_init(&drawn);
     drawn.resp = 2;
-    snprintf(db, sizeof db, "%u", e->script->speculation.db);
+    snprintf(db, sizeof db, "%u", e->script->run.db);
     nd_reply_nil(reply);
     for (uint32_t i = 0; i < e->groups_n; i++) {
         if (!run_command_step(e, e->groups[i].first, &drawn, (const nd_arg[]){text_arg("nd.randomkey"), text_arg(db)},
@@ -302,7 +304,7 @@ static bool scan_one_step(nd_engine *e, listing *l, const nd_arg *options, uint3
     nd_arg argv[ARGS_MAX + 4] = {text_arg("nd.scan")};
     uint32_t argc = 2;
     snprintf(from, sizeof from, "%llu", (unsigned long long)l->cursor);
-    snprintf(db, sizeof db, "%u", e->script->speculation.db);
+    snprintf(db, sizeof db, "%u", e->script->run.db);
     argv[1] = text_arg(from);
     for (uint32_t i = 0; i < n; i++)
         argv[argc++] = options[i];
@@ -316,7 +318,7 @@ static bool scan_one_step(nd_engine *e, listing *l, const nd_arg *options, uint3
     uint64_t size = (uint64_t)(end - keys);
     l->cursor = strtoull((const char *)next.ptr, NULL, 10);
     l->n += strtoull((const char *)count + 1, NULL, 10);
-    l->n -= key_names_filter(e->script->speculation.call->user, piece->buf + (keys - piece->buf), &size);
+    l->n -= key_names_filter(e->script->run.call->user, piece->buf + (keys - piece->buf), &size);
     if (size)
         memcpy(bytes_reserve(&l->found, size), keys, size);
     l->found.len += size;
@@ -358,7 +360,7 @@ static void reply_visible_random_key(nd_engine *e, nd_reply *reply)
 {
     reply_random_key(e, reply);
     const nd_arg drawn = reply->len && reply->buf[0] == '$' ? bulk_contents(reply) : (nd_arg){0};
-    if (key_name_is_visible(e->script->speculation.call->user, &drawn))
+    if (key_name_is_visible(e->script->run.call->user, &drawn))
         return;
     listing l = {.cursor = random_seed_for_read(e) % ND_VSHARDS};
     bool good = true;
@@ -386,15 +388,10 @@ static uint64_t parse_scan_count(const nd_arg *options, uint32_t n)
     return count;
 }
 
-nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                        nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
+void multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                   nd_reply *reply)
 {
     uint64_t cursor = 0;
-    if (e->cfg.workers > 1 || e->shared_n || e->script->speculation.key_cache || e->script->speculation.optimistic)
-        return keyspace_reply_from_prefetch(e, row, argv, argc, reply, error);
-    nd_called may = speculate_access_all_groups(e, error);
-    if (may != ND_CALL_DONE)
-        return may;
     if (row->traits & ND_TRAIT_COUNTS_KEYS)
         reply_key_count(e, reply);
     else if (row->traits & ND_TRAIT_DRAWS_KEY)
@@ -408,5 +405,4 @@ nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, cons
         nd_reply_error(reply, "ERR invalid cursor");
     else
         list_keys(e, cursor, argv + 2, argc - 2, parse_scan_count(argv + 2, argc - 2), true, reply);
-    return ND_CALL_DONE;
 }

@@ -7,9 +7,10 @@
 #include "clients/costs.h"
 #include "groups/apply.h"
 #include "groups/scripts/distributed.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
+#include "groups/scripts/keyspace.h"
+#include "groups/scripts/run.h"
 #include "groups/txn/coordinator.h"
-#include "groups/txn/txn.h"
 #include "groups/txn/txn_progress.h"
 #include "store/fetch.h"
 
@@ -44,7 +45,10 @@ typedef struct attempt {
     size_t bytes;
     bool validating, has_conflict;
     bool last_was_alone; /* the last read was made after all others were answered */
-    repeated_run run;
+    /* These make its runs alike: */
+    uint64_t seed;
+    uint64_t time_us; /* TIME of the first script; 0 until one needs it */
+    uint32_t operations_max;
 } attempt;
 
 struct optimistic_script {
@@ -52,12 +56,12 @@ struct optimistic_script {
     dist_txn *s;
     script_call *call; /* NULL for a transaction */
     list histories;    /* of its scripts, as indexes into script_state.histories */
-    list called;       /* speculation.called of the complete run */
+    list called;       /* script_run.called of the complete run */
     attempt a;
     uint64_t busy_ns;
     bool is_due, needs_locks, has_waited;
     /* State of the current run: */
-    uint32_t replies, guesses, draws;
+    uint32_t scripts, replies, guesses, draws;
     bool is_void, time_is_stale;
 };
 
@@ -235,7 +239,7 @@ static const script_read *find_or_add_read(optimistic_script *o, const command *
     }
     for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c->row, c->argv, c->argc, n)) != 0; n++)
         r.keys_hash += nd_rowhash_key(c->argv[k].ptr, c->argv[k].len);
-    o->time_is_stale = o->time_is_stale || (a->run.time_us && !has_read_keys(a, r.keys_hash));
+    o->time_is_stale = o->time_is_stale || (a->time_us && !has_read_keys(a, r.keys_hash));
     a->last_was_alone = !o->is_void;
     a->bytes += r.command.len;
     a->reads[a->n] = r;
@@ -260,16 +264,20 @@ static const script_read *find_guess(optimistic_script *o, const script_read *wa
     return NULL;
 }
 
-bool optimistic_run_is_void(const optimistic_script *o) { return o->is_void || o->time_is_stale; }
+static bool optimistic_run_is_void(const optimistic_script *o) { return o->is_void || o->time_is_stale; }
 
-int64_t optimistic_choose_time(optimistic_script *o)
-{
-    o->time_is_stale |= o->is_void; /* the reads so far are sent only after this run */
-    return o->s->validation.latest_ms > read_ms(o->e) ? o->s->validation.latest_ms : read_ms(o->e);
-}
+/* ---- the mode ---- */
 
-void optimistic_run_command_part(optimistic_script *o, const command *c, nd_reply *reply)
+static optimistic_script *running_script(const nd_engine *e) { return e->script->run.setup.state; }
+
+/* Adds no reply if it ends the run. */
+static void run_part(nd_engine *e, const command *c, nd_reply *reply)
 {
+    optimistic_script *o = running_script(e);
+    if (c->vshard == ND_VSHARD_NONE) {
+        speculate_run_as_read(e, c, reply);
+        return;
+    }
     const script_read *r = find_or_add_read(o, c, reply->resp);
     o->is_void |= !r->reply.len;
     if (!o->is_void) {
@@ -281,51 +289,75 @@ void optimistic_run_command_part(optimistic_script *o, const command *c, nd_repl
     if (r && !o->needs_locks)
         nd_reply_raw(reply, r->reply.p, r->reply.len);
     else
-        o->e->script->speculation.end = SPECULATE_WAITS;
+        speculate_stop(e, SPECULATE_WAITS);
 }
 
-nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 nd_reply *reply)
+/* Runs a command, or ends the run: with SPECULATE_WAITS for a reply, and with SPECULATE_CHANGES if it needs locks. */
+static nd_called run_command(nd_engine *e, const command *c, nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
-    speculation *t = &o->e->script->speculation;
     uint32_t vshard = ND_VSHARD_NONE;
     bool several = false;
-    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
-        const uint32_t of_key = nd_vshard_of_key(&argv[k]);
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c->row, c->argv, c->argc, n)) != 0; n++) {
+        const uint32_t of_key = nd_vshard_of_key(&c->argv[k]);
         several |= n > 0 && of_key != vshard;
         vshard = of_key;
     }
     /* The coordinator's copy of a collection has its own order, so a cursor must always meet the same of the two. */
-    if (!(row->flags & (ND_CMD_READ | ND_CMD_FAST)) || (row->traits & ND_TRAIT_CURSOR) ||
-        (several && !speculate_splits_by_key(row, argc, true)) ||
-        reads_unnamed_remote_keys(o->e, row, argv, argc, vshard)) {
-        t->end = SPECULATE_CHANGES;
+    if (!(c->row->flags & (ND_CMD_READ | ND_CMD_FAST)) || (c->row->traits & ND_TRAIT_CURSOR) ||
+        (several && !speculate_splits_by_key(c->row, c->argc, true)) ||
+        reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, vshard)) {
+        speculate_stop(e, SPECULATE_CHANGES);
     } else if (several) {
-        nd_arg *own = malloc(argc * sizeof *own); /* `argv` may be e->argv, which a local read overwrites */
+        nd_arg *own = malloc(c->argc * sizeof *own); /* `argv` may be e->argv, which a local read overwrites */
         ND_ASSERT(own);
-        txn_run_command(o->e, row, ND_VSHARD_NONE, memcpy(own, argv, argc * sizeof *own), argc, reply);
+        speculate_run_parts(e, c->row, ND_VSHARD_NONE, memcpy(own, c->argv, c->argc * sizeof *own), c->argc, reply);
         free(own);
     } else {
-        speculate_run_script_command(o->e, row, vshard, argv, argc, reply);
+        run_part(e, &(command){c->row, vshard, c->argc, c->argv}, reply);
     }
-    return t->end == SPECULATE_RAN ? ND_CALL_DONE : ND_CALL_ENDS;
+    return e->script->run.end == SPECULATE_RAN ? ND_CALL_DONE : ND_CALL_ENDS;
 }
+
+static uint64_t begin_script(nd_engine *e)
+{
+    optimistic_script *o = running_script(e);
+    return nd_mix64(o->a.seed + o->scripts++);
+}
+
+static uint64_t choose_time_us(nd_engine *e)
+{
+    optimistic_script *o = running_script(e);
+    const int64_t latest_ms = o->s->validation.latest_ms;
+    o->time_is_stale |= o->is_void && !o->a.time_us; /* the reads so far are sent only after this run */
+    return speculate_repeatable_time_us(e, latest_ms > read_ms(e) ? latest_ms : read_ms(e), &o->a.time_us, o->scripts);
+}
+
+static bool is_final(const nd_engine *e) { return !optimistic_run_is_void(running_script(e)); }
+
+static const script_mode OPTIMISTIC = {.begin_script = begin_script,
+                                       .choose_time_us = choose_time_us,
+                                       .run_call = run_command,
+                                       .run_queued = run_command,
+                                       .list_keys = keyspace_reply_from_prefetch,
+                                       .run_part = run_part,
+                                       .is_final = is_final,
+                                       .loads_its_vshard = true};
 
 /* ---- attempts ---- */
 
 static void begin_attempt(optimistic_script *o)
 {
     clear_attempt(&o->a);
-    o->a.run.seed = random_seed_for_read(o->e);
+    o->a.seed = random_seed_for_read(o->e);
     const bool is_local = !o->e->shared_n;
-    validation_begin(&o->s->validation, o->e->level, is_local, is_local ? nd_clock_ns(CLOCK_MONOTONIC) : o->a.run.seed);
+    validation_begin(&o->s->validation, o->e->level, is_local, is_local ? nd_clock_ns(CLOCK_MONOTONIC) : o->a.seed);
 }
 
 static void swap_called_commands(optimistic_script *o)
 {
     const list own = o->called;
-    o->called = o->e->script->speculation.called;
-    o->e->script->speculation.called = own;
+    o->called = o->e->script->run.called;
+    o->e->script->run.called = own;
 }
 
 /* Keeps the result of a complete run, and sends the second reads. If one read was made after all others, at the
@@ -333,13 +365,13 @@ static void swap_called_commands(optimistic_script *o)
 static void begin_validation(optimistic_script *o)
 {
     attempt *a = &o->a;
-    const nd_reply *answer = &o->e->script->speculation.answer;
+    const nd_reply *answer = &o->e->script->run.answer;
     o->s->reply.len = 0;
     bytes_add(&o->s->reply, answer->buf, answer->len);
     swap_called_commands(o);
     a->validating = true;
     const validation *v = &o->s->validation;
-    const bool skips_last = a->last_was_alone && !a->run.time_us && a->reads[a->n - 1].seen.now_ms == v->latest_ms;
+    const bool skips_last = a->last_was_alone && !a->time_us && a->reads[a->n - 1].seen.now_ms == v->latest_ms;
     const uint32_t n = validation_needs_checks(v) ? a->n - skips_last : 0;
     for (uint32_t i = 0; i < n; i++)
         send_read(o, i);
@@ -351,19 +383,26 @@ static void run_once(optimistic_script *o)
     attempt *a = &o->a;
     const uint64_t busy_ns = e->busy_ns;
     const uint32_t known = a->answered = a->n;
-    o->replies = o->guesses = o->draws = 0;
+    o->scripts = o->replies = o->guesses = o->draws = 0;
     o->is_void = o->time_is_stale = false;
     const costs_attempt costs = costs_begin_attempt(e);
-    const speculate_end end = speculate_optimistically(e, o->call, &o->s->ask, o, &a->run, &o->s->to);
+    e->script->run.called.n = 0;
+    script_run_in_mode(e, &(run_setup){.mode = &OPTIMISTIC,
+                                       .state = o,
+                                       .call = o->call,
+                                       .ask = &o->s->ask,
+                                       .to = &o->s->to,
+                                       .now_ms = read_ms(e),
+                                       .operations_max = &a->operations_max});
     o->busy_ns += e->busy_ns - busy_ns;
-    o->needs_locks |= end != SPECULATE_RAN && !o->is_void;
+    o->needs_locks |= e->script->run.end != SPECULATE_RAN && !o->is_void;
     costs_end_attempt(e, costs, !o->needs_locks); /* the reads of a void run are recorded, and not repeated */
     if (!o->needs_locks && !optimistic_run_is_void(o)) {
         begin_validation(o);
         return;
     }
     if (o->time_is_stale)
-        a->run.time_us = 0;
+        a->time_us = 0;
     o->needs_locks |= ++a->runs == RUNS_MAX || o->busy_ns > BUSY_NS_MAX;
     for (uint32_t i = known; i < a->n && !o->needs_locks; i++)
         if (!a->reads[i].sent)

@@ -35,15 +35,4 @@ void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p,
 /* Whether a read is outstanding at one of these vShards. Here and in optimistic_free, `o` may be NULL. */
 bool optimistic_awaits_vshards(const optimistic_script *o, uint32_t first, uint32_t last);
 void optimistic_free(optimistic_script *o);
-
-/* ---- for speculate.c, during a run ---- */
-
-bool optimistic_run_is_void(const optimistic_script *o);
-/* Call when the run chooses its TIME. Returns the time in ms that it must not precede. */
-int64_t optimistic_choose_time(optimistic_script *o);
-/* Runs a command, or ends the run: with SPECULATE_WAITS for a reply, and with SPECULATE_CHANGES if it needs locks. */
-nd_called optimistic_run_command(optimistic_script *o, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 nd_reply *reply);
-/* Runs the part of such a command that concerns one vShard. Adds no reply if it ends the run. */
-void optimistic_run_command_part(optimistic_script *o, const command *c, nd_reply *reply);
 #endif

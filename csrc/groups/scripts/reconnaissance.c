@@ -7,7 +7,9 @@
 #include "clients/costs.h"
 #include "engine/entry.h"
 #include "groups/scripts/distributed.h"
-#include "groups/scripts/speculate.h"
+#include "groups/scripts/interpreter.h"
+#include "groups/scripts/keyspace.h"
+#include "groups/scripts/on_copies.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/coordinator.h"
 
@@ -24,6 +26,7 @@ typedef struct key_read {
 } key_read;
 
 struct reconnaissance {
+    copies_run copies;
     nd_engine *e;
     dist_txn *s;
     nd_fiber *fiber;
@@ -46,18 +49,12 @@ struct reconnaissance {
 
 /* ---- on the fiber ---- */
 
-static void run_job(void *ctx)
-{
-    reconnaissance *r = ctx;
-    r->job_failed = !speculate_on_key_cache(r->e, NULL, &r->ask, &r->cache, &r->to);
-}
-
 static void suspend(void *ctx)
 {
     reconnaissance *r = ctx;
     const uint64_t began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     nd_fiber_suspend(r->fiber);
-    r->script.speculation.suspended_ns += nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
+    r->script.run.suspended_ns += nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
 }
 
 /* The worker's keep_alive calls Python, which must run on the thread's own stack. */
@@ -90,12 +87,12 @@ static void plan_page_reads(reconnaissance *r)
 static bool try_command(reconnaissance *r, const command *c, nd_reply *reply)
 {
     key_cache *cs = &r->cache;
-    speculation *t = &r->script.speculation;
+    script_run *t = &r->script.run;
     const size_t effects = t->effects.len;
     partials_begin_run(&cs->workspace.partials, r->s->tx.count);
     cs->calls_after_miss = 0;
     (void)nd_store_savepoint(cs->workspace.store);
-    key_cache_run_redis_call(r->e, cs, c->row, c->argv, c->argc, reply);
+    on_copies_run_command(r->e, c, reply);
     if (!cs->calls_after_miss) {
         nd_store_release_savepoint(cs->workspace.store);
         return true;
@@ -106,14 +103,16 @@ static bool try_command(reconnaissance *r, const command *c, nd_reply *reply)
     return false;
 }
 
-nd_called reconnaissance_run_call(reconnaissance *r, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                  nd_reply *reply)
+/* Suspends the run until the command has its keys and pages. */
+static nd_called run_command(nd_engine *e, const command *given, nd_reply *reply)
 {
+    reconnaissance *r = e->script->run.setup.state;
+    ND_ASSERT(e->script == &r->script);
     const uint64_t seed = r->cache.workspace.seed;
     bytes saved = {0}; /* the arguments may be in buffers of the engine */
-    log_encode(&saved, row->id, ND_VSHARD_NONE, argv, argc);
-    nd_arg *own = args_decode(saved.p + COMMAND_HEADER, argc);
-    const command c = {.row = row, .argv = own, .argc = argc};
+    log_encode(&saved, given->row->id, ND_VSHARD_NONE, given->argv, given->argc);
+    nd_arg *own = args_decode(saved.p + COMMAND_HEADER, given->argc);
+    const command c = {.row = given->row, .argv = own, .argc = given->argc};
     for (uint32_t tries = 1; !r->cancelled && !try_command(r, &c, reply) && tries < TRIES_MAX; tries++) {
         if (r->cache.workspace.partials.missed)
             plan_page_reads(r);
@@ -127,6 +126,16 @@ nd_called reconnaissance_run_call(reconnaissance *r, const nd_cmdrow *row, const
     free(own);
     free(saved.p);
     return r->cancelled ? ND_CALL_ENDS : ND_CALL_DONE;
+}
+
+static const script_mode RECONNAISSANCE = {ON_COPIES_FIELDS, .list_keys = keyspace_reply_from_prefetch,
+                                           .is_final = on_copies_is_never_final, .may_suspend = true};
+
+static void run_job(void *ctx)
+{
+    reconnaissance *r = ctx;
+    r->job_failed =
+        !on_copies_run(r->e, &(run_setup){.mode = &RECONNAISSANCE, .state = r, .ask = &r->ask, .to = &r->to});
 }
 
 /* ---- reads ---- */
@@ -241,7 +250,7 @@ reconnaissance *reconnaissance_new(nd_engine *e, dist_txn *s)
 
                                .keep_alive = request_keep_alive,
                                .keep_alive_ctx = r};
-    nd_reply_init(&r->script.speculation.answer);
+    nd_reply_init(&r->script.run.answer);
     r->fiber = nd_fiber_new(run_job, r);
     if (!r->script.vm || !r->fiber) {
         reconnaissance_free(r);
@@ -251,7 +260,7 @@ reconnaissance *reconnaissance_new(nd_engine *e, dist_txn *s)
     j->reconnaissances++;
     key_cache_begin_script_run(e, &r->cache, &r->keys, s->tx.count, j->now_ms);
     nd_store_release_savepoint(r->cache.workspace.store);
-    r->cache.reconnaissance = r;
+    r->copies = (copies_run){&r->cache, run_command};
     r->cache.time_us = j->time_us;
     for (uint32_t i = 0; i < j->keys.n; i++)
         key_cache_require_key(&r->cache, &e->coordinator->key_cache.v[j->keys.v[i]].name);

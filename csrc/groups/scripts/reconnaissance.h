@@ -11,7 +11,6 @@
 #ifndef ND_GROUPS_SCRIPTS_RECONNAISSANCE_H
 #define ND_GROUPS_SCRIPTS_RECONNAISSANCE_H
 #include "groups/txn/participants.h"
-#include "lua/vm.h"
 
 typedef struct reconnaissance reconnaissance;
 
@@ -23,7 +22,4 @@ bool reconnaissance_advance(reconnaissance *r);
 /* Takes the reply to a request of the kind ASK_RECONNAISSANCE. Here and in reconnaissance_free, `r` may be NULL. */
 void reconnaissance_on_reply(reconnaissance *r, const dest *to, const uint8_t *p, size_t n);
 void reconnaissance_free(reconnaissance *r);
-/* Takes the place of key_cache_run_redis_call during the run. */
-nd_called reconnaissance_run_call(reconnaissance *r, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                  nd_reply *reply);
 #endif

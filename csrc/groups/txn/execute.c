@@ -8,7 +8,6 @@
 #include "groups/apply.h"
 #include "groups/changes.h"
 #include "groups/mirror.h"
-#include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/timing.h"
@@ -87,10 +86,6 @@ static void run_write(nd_engine *e, const command *c, group *g, nd_reply *reply)
 /* Runs a command that stays within one vShard, or has no key. */
 static void run_single_command(nd_engine *e, const command *c, nd_reply *reply)
 {
-    if (__builtin_expect(e->script->speculation.on, 0)) {
-        speculate_run_script_command(e, c->row, c->vshard, c->argv, c->argc, reply);
-        return;
-    }
     group *g = c->vshard == ND_VSHARD_NONE ? NULL : vshard_group(e, c->vshard);
     if (e->coordinator->joined && coordinator_reply(e, c, reply))
         return;
@@ -109,7 +104,7 @@ static void run_single_command(nd_engine *e, const command *c, nd_reply *reply)
 }
 
 /* Runs a command on keys of several vShards, one key at a time. Sums integer replies and concatenates arrays. */
-static void run_key_by_key(nd_engine *e, const command *c, nd_reply *reply)
+static void run_key_by_key(nd_engine *e, const command *c, part_runner *run_part, nd_reply *reply)
 {
     nd_reply *r = &e->txns->part;
     nd_arg argv[ND_CMD_PART_ARGS];
@@ -122,7 +117,7 @@ static void run_key_by_key(nd_engine *e, const command *c, nd_reply *reply)
         r->len = 0;
         r->resp = reply->resp;
         r->refused = false;
-        run_single_command(e, &part, r);
+        run_part(e, &part, r);
         reply->refused |= r->refused;
         if (r->len == 0) /* the store failed */
             return;
@@ -157,7 +152,7 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
     command c;
     for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
         size_t before = r->len;
-        txn_run_command(e, c.row, c.vshard, c.argv, c.argc, r);
+        txn_run_command(e, &c, run_single_command, r);
         if (r->len > max_reply_size(e)) { /* drop only the reply: the writes must not depend on output limits */
             r->len = before;
             nd_reply_error(r, TXN_LEFT_OUT);
@@ -173,14 +168,12 @@ void txn_run(nd_engine *e, const txn_request *ask, const dest *to)
     deliver_reply(e, to, e->reply.buf, e->reply.len);
 }
 
-void txn_run_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     nd_reply *reply)
+void txn_run_command(nd_engine *e, const command *c, part_runner *run_part, nd_reply *reply)
 {
-    const command c = {.row = row, .vshard = vshard, .argc = argc, .argv = argv};
-    if (is_split_across_vshards(&c))
-        run_key_by_key(e, &c, reply);
+    if (is_split_across_vshards(c))
+        run_key_by_key(e, c, run_part, reply);
     else
-        run_single_command(e, &c, reply);
+        run_part(e, c, reply);
 }
 
 txn_request txn_commands_to_log(const txn *t)

@@ -9,8 +9,9 @@
 #include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/forward.h"
+#include "groups/scripts/interpreter.h"
+#include "groups/scripts/on_rows.h"
 #include "groups/scripts/optimistic.h"
-#include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/routing.h"
@@ -244,7 +245,7 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
     else if (t->away != ND_VSHARD_NONE)
         forward_or_defer_script(e, call, t, t->away);
     else
-        deliver_reply(e, to, e->script->speculation.answer.buf, e->script->speculation.answer.len);
+        deliver_reply(e, to, e->script->run.answer.buf, e->script->run.answer.len);
     free_txn(t);
 }
 
@@ -252,6 +253,7 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 static void dequeue_txn(nd_engine *e, txn *before, txn *t)
 {
     progress_renew(e, &t->to, &t->start_ms, progress_now_ms(e));
+    e->gathered_bytes -= t->size; /* once it is logged, the log entry's size counts instead */
     *(before ? &before->next : &e->txns->first) = t->next;
     if (e->txns->last == t)
         e->txns->last = before;
@@ -329,13 +331,13 @@ static bool script_must_wait(const nd_engine *e, const txn *t)
     return false;
 }
 
-static void save_script_effects(nd_engine *e, txn *t)
+static void save_script_effects(nd_engine *e, txn *t, uint32_t depends_on)
 {
-    const speculation *x = &e->script->speculation;
+    const script_run *x = &e->script->run;
     t->answer.len = t->effects.len = 0;
     bytes_add(&t->answer, x->answer.buf, x->answer.len);
     bytes_add(&t->effects, x->effects.p, x->effects.len);
-    t->group = x->depends_on;
+    t->group = depends_on;
     t->needs_space = x->needs_space;
 }
 
@@ -378,7 +380,6 @@ static void reroute_pipelined_scripts(nd_engine *e, txn *before, txn *t, uint32_
             before = t;
             continue;
         }
-        e->gathered_bytes -= t->size;
         dequeue_txn(e, before, t);
         queue_or_distribute_script(e, t, locked, NULL);
     }
@@ -390,42 +391,44 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
 {
     if (script_must_wait(e, t) || watched_key_has_pending_write(e, a, &t->ask))
         return false;
-    speculate_end how = SPECULATE_RAN;
+    if (!watches_are_unchanged(e, &t->ask, entry_time_next(e, m->stamp))) {
+        dequeue_txn(e, before, t);
+        reply_watch_failed(e, &t->to);
+        finish_txn(e, t);
+        return true;
+    }
     e->locks->sealing = true;
-    if (watches_are_unchanged(e, &t->ask, entry_time_next(e, m->stamp)))
-        how = speculate_run_script(e, a, t, m);
-    else
-        speculate_record_watch_failure(e, &t->to);
+    const rows_outcome outcome = speculate_run_script(e, a, t, m);
+    const speculate_end how = outcome.end;
     e->locks->sealing = false;
     if (how == SPECULATE_WAITS || how == SPECULATE_FAILS) {
-        group_set_add_all(&t->groups, &e->script->speculation.touched);
-        if (e->script->speculation.vshard != ND_VSHARD_NONE)
-            group_set_add(&t->groups, group_number_of_vshard(e, e->script->speculation.vshard));
+        group_set_add_all(&t->groups, &outcome.touched);
+        if (outcome.vshard != ND_VSHARD_NONE)
+            group_set_add(&t->groups, group_number_of_vshard(e, outcome.vshard));
         return false;
     }
-    e->gathered_bytes -= t->size;
     dequeue_txn(e, before, t);
     if (how == SPECULATE_APART) {
-        const bytes *missing = &e->script->speculation.missing;
-        reroute_pipelined_scripts(e, before, t, ND_VSHARD_NONE, &(nd_arg){missing->p, (uint32_t)missing->len});
+        const nd_arg missing = bytes_view(&e->script->run.missing);
+        reroute_pipelined_scripts(e, before, t, ND_VSHARD_NONE, &missing);
         return true;
     }
     if (how == SPECULATE_LOCKED) {
         const bool waits_again =
             t->waits.n < LOCK_WAITS_MAX && !(t->call && history_of(e, t->call->script)->was_distributed);
-        reroute_pipelined_scripts(e, before, t, waits_again ? e->script->speculation.vshard : ND_VSHARD_NONE, NULL);
+        reroute_pipelined_scripts(e, before, t, waits_again ? outcome.vshard : ND_VSHARD_NONE, NULL);
         return true;
     }
     if (how == SPECULATE_LEAVES) {
         if (txn_may_forward(e, &t->to))
-            defer_or_forward(e, t, e->script->speculation.vshard);
+            defer_or_forward(e, t, outcome.vshard);
         else
             deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
         finish_txn(e, t);
         return true;
     }
-    save_script_effects(e, t);
-    if (e->script->speculation.depends_on != ND_GROUPS_MAX) {
+    save_script_effects(e, t, outcome.depends_on);
+    if (outcome.depends_on != ND_GROUPS_MAX) {
         add_txn_to_wal_append(e, a, t, m->alone);
         a->bytes += t->effects.len;
     } else {
@@ -538,7 +541,6 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
             before = t;
             continue;
         }
-        e->gathered_bytes -= t->size; /* leaving the queue; once logged, the log entry's size counts instead */
         dequeue_txn(e, before, t);
         if (error) {
             txn_refuse_or_distribute(e, t, error);

@@ -51,7 +51,7 @@ typedef struct txn {
     bool keyed;       /* the transaction has at least one key, so `groups` is not empty */
     group_set groups; /* the groups of all its keys, including watched keys */
     /* The remaining fields are for transactions that run speculatively before they are logged, which sets `tried`:
-     * scripts, transactions with scripts, and element moves between vShards (scripts/speculate.h). */
+     * scripts, transactions with scripts, and element moves between vShards (scripts/on_rows.h). */
     struct script_call *call; /* the script to run; NULL if the commands are in `ask` */
     bool tried;
     bytes effects, answer; /* the speculative run's writes, encoded like txn_request.commands, and its reply */
@@ -98,9 +98,8 @@ void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
 
 /* Starts a script. A script that is probably read-only is tried at once; others wait for the next WAL append. */
 void txn_submit_script(nd_engine *e, const struct script_call *call, const dest *to);
-/* Runs one command of a transaction or script. `vshard` is ND_VSHARD_NONE if the command has no key, or runs key by
- * key. */
-void txn_run_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     nd_reply *reply);
+typedef void part_runner(nd_engine *e, const command *c, nd_reply *reply);
+/* Runs one command of a transaction or script by `run_part`: key by key if it is split across vShards, else whole. */
+void txn_run_command(nd_engine *e, const command *c, part_runner *run_part, nd_reply *reply);
 
 #endif
