@@ -26,6 +26,7 @@
 #include "groups/requests/request.h"
 #include "groups/split.h"
 #include "groups/state_hash.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn_hooks.h"
 #include "waiting/blocking.h"
 

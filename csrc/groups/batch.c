@@ -43,6 +43,7 @@
 #include "groups/parking.h"
 #include "groups/requests/request.h"
 #include "groups/split.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn_hooks.h"
 #include "store/expiry.h"
 #include "waiting/blocking.h"

@@ -8,6 +8,7 @@
 #include "groups/changes.h"
 #include "groups/forward.h"
 #include "groups/parking.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn_hooks.h"
 
 #define PART_HEADER 8 /* header of each encoded log entry: u32 payload length, u32 entry kind */

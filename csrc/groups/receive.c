@@ -10,6 +10,7 @@
 #include "groups/parking.h"
 #include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/lending.h"
 #include "groups/txn/locks.h"

@@ -6,6 +6,7 @@
 #include "groups/apply.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn_hooks.h"
 #include "waiting/blocking.h"
 

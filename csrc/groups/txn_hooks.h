@@ -69,15 +69,8 @@ void locks_bump_change_counters(nd_engine *e, uint32_t vshard);
 
 /* ---- the coordinator: txn/coordinator.h ---- */
 
-/* Handles a request to the transaction coordinator: to run a distributed transaction (nd.spread), to report its outcome
- * (nd.fate), or to log one of the coordinator's own records. Returns false for any other command. */
-bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                                const dest *to);
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_arg *found, const dest *to);
-void coordinator_on_leader_change(
-    nd_engine *e); /* call when the leader or term of group 0, which coordinates, may have changed */
-void coordinator_advance(nd_engine *e); /* advances distributed transactions; call after commands and after commits */
 
 #endif

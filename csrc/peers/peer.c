@@ -36,6 +36,7 @@
 #include "engine/entry.h"
 #include "groups/batch.h"
 #include "groups/parking.h"
+#include "groups/requests/request.h"
 #include "groups/txn/coordinator.h"
 #include "waiting/blocking.h"
 

@@ -6,7 +6,7 @@
 #include "groups/batch.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/engines/vector_sets.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 
 nd_queue_facts nd_engine_queue_facts(const nd_engine *e)
 {

@@ -2,7 +2,7 @@
  * on other keys pass their locks. */
 #include "rounds_kit.h"
 
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 
 #define CLIENTS 8u
 #define QUEUED_2 "+OK\r\n+QUEUED\r\n+QUEUED\r\n"

@@ -1,8 +1,9 @@
 /* test_routes.c: which route a distributed request takes. A wrong one would mostly give the right reply, only slower. */
 #include "worker_kit.h"
+#include "groups/coordinator/intake.h"
 #include "groups/scripts/interpreter.h"
-#include "groups/txn/batches.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/batch_members.h"
+#include "groups/txn/coordinator_state.h"
 
 #define ARGS_MAX 8
 

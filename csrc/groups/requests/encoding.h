@@ -7,6 +7,8 @@
 #define TXN_BYTES_MAX (ND_ENTRY_BYTES_MAX - 65536) /* most bytes that a transaction may log, to fit one WAL append */
 #define TXN_HEAD_BYTES 5                           /* request header: u32 number of commands, u8 txn_request.single */
 #define WATCH_HEADER 16                            /* size of the fields before each key in txn_request.watches */
+/* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
+#define READ_FAILED 4
 
 /* A request to run a transaction; the buffers belong to the caller. `commands` is encoded as in a log entry (batch.c),
  * with vShard ND_VSHARD_NONE for a command that has no key, or keys in several vShards. `watches` has, for each watched

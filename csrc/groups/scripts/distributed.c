@@ -18,8 +18,8 @@
 #include "groups/scripts/on_copies.h"
 #include "groups/scripts/reconnaissance.h"
 #include "groups/scripts/run.h"
-#include "groups/txn/batches.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/batch_members.h"
+#include "groups/txn/coordinator_state.h"
 
 #define HISTORY_CALLS 64 /* for so many calls, a script is expected to repeat what script_history records */
 #define LOCK_ALL_ROUND 4 /* after so many runs that lack keys, a batch locks all vShards */

@@ -8,7 +8,7 @@
 #include "groups/apply.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/replay.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/workspace.h"
 

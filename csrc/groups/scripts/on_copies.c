@@ -11,7 +11,7 @@
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/replay.h"
 #include "groups/scripts/run.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 
 typedef struct listing_run {
     copies_run copies;

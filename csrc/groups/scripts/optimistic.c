@@ -6,11 +6,12 @@
 #include "channels/monitor.h"
 #include "clients/costs.h"
 #include "groups/apply.h"
+#include "groups/coordinator/intake.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/run.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/txn_progress.h"
 #include "store/fetch.h"
 

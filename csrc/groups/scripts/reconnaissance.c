@@ -10,8 +10,8 @@
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/on_copies.h"
-#include "groups/txn/batches.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/batch_members.h"
+#include "groups/txn/coordinator_state.h"
 
 #define READS_MAX 1024             /* requests that are sent together */
 #define TRIES_MAX 256              /* a command that still lacks pages then gets the reply for empty keys */

@@ -3,7 +3,7 @@
 
 #include "base/slot.h"
 #include "engine/entry.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 
 #define MEMBERS_MAX 65536 /* in one command */
 

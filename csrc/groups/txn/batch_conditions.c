@@ -4,11 +4,11 @@
  * writes what it watches or moves; otherwise the member is deferred to the next batch. Moves that take from the same
  * end of a list are the exception: the locks read as many elements as there are moves, and each move gets the next.
  */
-#include "groups/txn/batches.h"
 
 #include "engine/entry.h"
 #include "groups/mirror.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/batch_members.h"
+#include "groups/txn/coordinator_state.h"
 
 #define MOVED_BYTES_MAX (8u << 20) /* a batch takes further moves only while its elements total less than this */
 

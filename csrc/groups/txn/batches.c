@@ -5,15 +5,15 @@
 #include "clients/progress.h"
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/coordinator/intake.h"
 #include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/history.h"
 #include "groups/scripts/large_results.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/txn.h"
 
 #define MEMBERS_MAX 512
-#define RENEWAL_MS 100          /* interval between progress notices */
 #define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
 #define BATCH_BYTES_MAX 1048576 /* a member that is larger forms a batch of its own */
 #define TIME_COMMAND_BYTES 48   /* at least the size of the command that begins a slice, with one member */
@@ -57,32 +57,6 @@ static void fail_batch_member(nd_engine *e, batch_member *m, const char *error)
 static bool is_past_deadline(const nd_engine *e, const batch_member *m)
 {
     return dist_txn_now(e) >= dist_txn_deadline(e, m->began_ms);
-}
-
-/* Restarts the member's deadline, here and at its client's worker. Returns false if that is not due yet. */
-static bool renew_deadline(nd_engine *e, batch_member *m, bool at_once)
-{
-    if (dist_txn_now(e) < (m->renewed_ms || at_once ? m->renewed_ms : m->began_ms) + RENEWAL_MS)
-        return false;
-    m->renewed_ms = dist_txn_now(e);
-    m->began_ms = dist_txn_now(e) + SLOW_STEP_MS;
-    progress_send(e, &m->to, PROGRESS_SLOW);
-    return true;
-}
-
-void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
-{
-    for (batch_member *m = s->batch->first; m; m = m->next)
-        if (renew_deadline(e, m, at_once)) {
-            s->began_ms = m->began_ms;
-            s->batch->slow_until_ms = dist_txn_now(e) + e->waits.timeouts.command_ms;
-        }
-    nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_now(e), dist_txn_deadline(e, s->began_ms));
-}
-
-bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
-{
-    return s->batch->slow_until_ms && dist_txn_now(e) < dist_txn_deadline(e, s->began_ms);
 }
 
 /* Lets the clients of a batch time out if it has stopped progressing, as when a group is down after the commit. */
@@ -150,21 +124,6 @@ static void find_member_vshards_and_size(nd_engine *e, batch_member *m)
     }
 }
 
-batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const script_call *call, const dest *to)
-{
-    const size_t size = ask->commands.len + ask->watches.len;
-    batch_member *m = malloc(sizeof *m + size);
-    ND_ASSERT(m);
-    *m = (batch_member){.to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size};
-    m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
-    if (call) {
-        m->call = call_copy(call);
-        m->held_bytes += logged_command_size(call->argv, call->argc) + call->lists.len;
-    }
-    e->gathered_bytes += m->held_bytes;
-    return m;
-}
-
 static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
                                                 uint64_t began_ms)
 {
@@ -190,16 +149,6 @@ static bool conflicts_with(const batch_uses *u, const batch_member *m)
 }
 
 /* ---- the queue ---- */
-
-void txn_batches_add(nd_engine *e, batch_member *m)
-{
-    batch_queue *q = &e->coordinator->queue;
-    *(q->first ? &q->last->next : &q->first) = m;
-    q->last = m;
-    e->pending++;
-    e->coordinator->due = true;
-    gathering_count_arrival(&q->gathering);
-}
 
 bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
@@ -291,7 +240,7 @@ static bool waits_for_slow_work(nd_engine *e, batch_uses *slow, batch_member *m)
         return false;
     if (m->pipeline)
         key_filter_add(&slow->pipelines, (uint32_t)m->pipeline);
-    renew_deadline(e, m, false);
+    batch_member_renew_deadline(e, m, false);
     return true;
 }
 
@@ -350,16 +299,6 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
         b->n++;
         conflict_set_add(&b->uses, m);
     }
-}
-
-void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m)
-{
-    command c;
-    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
-        log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
-    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
-        if (h->commands)
-            bytes_add(&s->parts[h->part].counts, (const uint8_t *)&h->commands, 4);
 }
 
 /* Adds the member's vShards to the batch's participants, and its keys to their locks. */

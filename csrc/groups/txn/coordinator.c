@@ -1,295 +1,26 @@
 /* coordinator.c: see coordinator.h. The code that concerns a single transaction is in participants.c. */
 #include "groups/txn/coordinator.h"
 
-#include "base/slot.h"
 #include "clients/progress.h"
 #include "groups/apply.h"
+#include "groups/coordinator/fan_out.h"
+#include "groups/coordinator/intake.h"
 #include "groups/follower_read.h"
-#include "groups/forward.h"
-#include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/reads.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn_progress.h"
-#include "groups/txn_hooks.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
-/* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
-#define READ_FAILED 4
-
-bool is_coordinator(const nd_engine *e)
-{
-    const group *g = &e->groups[0];
-    return e->coordinator->sequencer && (!g->shared || (g->leads && g->lease_us));
-}
-
-/* Whether the transaction writes unconditionally, so its commit record can be logged while its locks are taken. */
-static bool writes_unconditionally(const dist_txn *s)
-{
-    return s->batch ? !s->batch->judged : s->writes && !dist_txn_runs_on_coordinator(s) && !s->ask.watches.len;
-}
-
-void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
-{
-    uint16_t vshards[ND_VSHARDS];
-    if (!is_coordinator(e)) {
-        uint8_t head[TXN_HEAD_BYTES];
-        nd_arg argv[4];
-        const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
-        if (s->tries == OPTIMISTIC_TRIES && e->level >= ND_LEVEL_BATCHES)
-            head[4] |= READ_FAILED;
-        s->left = 1;
-        participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
-        return;
-    }
-    for (uint32_t i = 0; i < s->n; i++)
-        vshards[i] = s->parts[i].vshard;
-    s->phase = PHASE_LOCKING;
-    e->coordinator->due = true;
-    nd_sequencer_add(e->coordinator->sequencer, s->id, vshards, s->n, dist_txn_deadline(e, s->began_ms),
-                     writes_unconditionally(s));
-}
-
-/* ---- WATCH ---- */
-
-void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to)
-{
-    const nd_cmdrow *row = e->watch_row;
-    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, false, to);
-    uint16_t *places = participant_index_table(e, s);
-    for (uint32_t i = 0; i < n; i++) {
-        uint32_t vshard = nd_vshard_of_key(&keys[i]);
-        log_encode(&participant_of(s, places, vshard)->commands, row->id, (uint16_t)vshard,
-                   (nd_arg[]){command_name_arg(row), keys[i]}, 2);
-    }
-    s->left = s->n;
-    for (uint32_t i = 0; i < s->n; i++)
-        s->parts[i].awaited = true;
-    const uint32_t id = s->id, parts = s->n;
-    for (uint32_t i = 0; i < parts && dist_txn_find(e, id) == s; i++) {
-        const bytes *all = &s->parts[i].commands;
-        nd_arg *argv = malloc((n + 1) * sizeof *argv);
-        uint32_t argc = 1;
-        ND_ASSERT(argv);
-        argv[0] = command_name_arg(row);
-        for (size_t at = 4; at < all->len; at += 4) {
-            ND_ASSERT(decode_args(e, all->p, all->len, &at) == 2);
-            argv[argc++] = e->argv[1];
-        }
-        participants_send_request(e, s, ASK_MARKS, i, row, s->parts[i].vshard, argv, argc);
-        free(argv);
-    }
-}
-
-/* Stores the versions of one participant's watched keys, which arrive as a bulk string. Replies to the client when all
- * participants have answered. */
-static void on_watch_versions(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
-{
-    const uint8_t *end = memchr(answer, '\n', n);
-    ND_ASSERT(end);
-    participant_results(p, end + 1, strtoull((const char *)answer + 1, NULL, 10));
-    if (s->left)
-        return;
-    bytes all = {0};
-    for (uint32_t i = 0; i < s->n; i++)
-        bytes_add(&all, s->parts[i].results.p, s->parts[i].results.len);
-    e->reply.len = 0;
-    nd_reply_bulk(&e->reply, all.p, all.len);
-    free(all.p);
-    deliver_reply(e, &s->to, e->reply.buf, e->reply.len);
-    dist_txn_mark_answered(e, s);
-    dist_txn_forget(e, s);
-}
-
-/* ---- independent commands ---- */
-
-void coordinator_send_each(nd_engine *e, const nd_arg *commands, const dest *to)
-{
-    const txn_request all = {.commands = *commands};
-    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, to);
-    command c;
-    for (size_t at = 0; next_command(e, &all, &at, &c);)
-        participant_new(s, c.vshard)->awaited = true;
-    s->left = s->n;
-    uint32_t i = 0;
-    for (size_t at = 0, begin = 0; next_command(e, &all, &at, &c); begin = at) { /* the last reply frees `s` */
-        nd_arg *argv = args_decode(commands->ptr + begin + COMMAND_HEADER, c.argc);
-        participants_send_request(e, s, ASK_EACH, i++, c.row, c.vshard, argv, c.argc);
-        free(argv);
-    }
-}
-
-static void on_independent_reply(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
-{
-    participant_results(p, answer, n);
-    if (s->left)
-        return;
-    bytes_add(&s->reply, "+", 1);
-    for (p = s->parts; p < s->parts + s->n; p++) {
-        const uint32_t len = (uint32_t)p->results.len;
-        bytes_add(&s->reply, &len, sizeof len);
-        bytes_add(&s->reply, p->results.p, p->results.len);
-    }
-    deliver_reply(e, &s->to, s->reply.p, s->reply.len);
-    dist_txn_forget(e, s);
-}
 
 /* ---- the coordinator ---- */
-
-uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *asked)
-{
-    return writes || asked->watches.len ? nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u
-                                        : e->cfg.self;
-}
-
-/* Forwards the transaction to the leader of group 0, on whichever node that is. */
-static void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
-{
-    uint8_t head[TXN_HEAD_BYTES];
-    nd_arg argv[4];
-    const nd_cmdrow *row = coordinator_encode_request(e, asked, writes, head, argv);
-    dest waits = *to;
-    waits.patient = true;     /* wait for a leader: no other node could run the transaction sooner */
-    if (to->src & SRC_REMOTE) /* return another node's request, so that the sender looks for the new leader */
-        forward_to_new_leader(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, to);
-    else
-        forward_enqueue(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
-}
-
-/* Whether the transaction runs as scripts do: on copies of its keys, under locks. That holds if it has a script or reads
- * unnamed keys of other vShards. It also holds if a command needs several vShards at once, except for an optimistic
- * read, a lone element move, and what participants_assign_commands refuses. */
-static bool runs_as_script(nd_engine *e, const txn_request *asked, bool writes)
-{
-    command c;
-    element_move move;
-    bool borrows = false, refused = false, needs_locks = writes || asked->watches.len;
-    for (size_t at = 0; next_command(e, asked, &at, &c);) {
-        if (is_script(&c) || reads_unnamed_remote_keys(e, c.row, c.argv, c.argc, c.vshard))
-            return true;
-        borrows |= needs_workspace(&c) && !(asked->single && element_move_parse(&c, &move));
-        refused |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);
-        needs_locks |= may_use_unnamed_keys(e, asked, &c);
-    }
-    return borrows && needs_locks && !refused;
-}
-
-/* Submits a script, or a transaction that runs like one. Returns false for all others. */
-static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
-{
-    command c = {0};
-    if (!runs_as_script(e, asked, writes))
-        return false;
-    next_command(e, asked, &(size_t){0}, &c);
-    if (is_coordinator(e) && asked->single && is_script(&c))
-        distributed_submit_script(e, c.argv, c.argc, to);
-    else if (is_coordinator(e))
-        distributed_submit_transaction(e, asked, to);
-    else
-        dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, true, to));
-    return true;
-}
-
-/* Returns the undeclared key that a single script is known to need, or an empty one. */
-static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
-{
-    command c;
-    const bool has_one =
-        asked->single && next_command(e, asked, &(size_t){0}, &c) && is_script(&c) && call_header_of(c.argv).found_n;
-    return has_one ? c.argv[c.argc - 1] : (nd_arg){(const uint8_t *)"", 0};
-}
-
-void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
-{
-    const bool was_sent_to_coordinator = to->src & SRC_REMOTE && to->seq <= e->groups[0].last;
-    const bool was_sent_to_leader = to->src & SRC_REMOTE && !was_sent_to_coordinator;
-    if (writes && was_sent_to_leader && !vshard_group(e, to->seq)->leads) {
-        forward_reply_leadership_lost(e, to);
-        return;
-    }
-    if (writes && (!was_sent_to_coordinator || is_coordinator(e)) && optimistic_submit(e, asked, to))
-        return;
-    if (writes && was_sent_to_leader && !is_coordinator(e) && e->level >= ND_LEVEL_RETURNED_WRITES) {
-        const nd_arg found = found_key_of(e, asked);
-        forward_reply_needs_coordinator(e, to, &found);
-        return;
-    }
-    if ((writes || asked->watches.len || was_sent_to_coordinator) && e->coordinator->sequencer && !is_coordinator(e)) {
-        /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
-         * vShard), send the request back, even a read. Going on could deadlock: if the sender is the new leader, it
-         * runs no forwarded command until its own requests are answered. */
-        if (was_sent_to_coordinator)
-            forward_to_coordinator(e, asked, writes, to);
-        else
-            dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, writes, to));
-        return;
-    }
-    if (submit_script(e, asked, writes, to))
-        return;
-    if ((writes || asked->watches.len) && is_coordinator(e) &&
-        txn_batches_try_enqueue(e, asked, writes, to, dist_txn_now(e)))
-        return;
-    dist_txn *s = dist_txn_begin(e, asked, writes, to);
-    s->by_worker = !writes && !asked->watches.len && reads_may_group_by_worker(e, asked);
-    size_t size = participants_assign_commands(e, s);
-    if (size > TXN_BYTES_MAX || s->error[0]) {
-        dist_txn_fail(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);
-        dist_txn_forget(e, s);
-    } else if (s->n == 0) { /* no command has a key */
-        participants_merge_replies(e, s);
-        dist_txn_forget(e, s);
-    } else if (writes || asked->watches.len) {
-        dist_txn_submit_to_sequencer(e, s);
-    } else {
-        send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
-    }
-}
-
-void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
-{
-    uint8_t head[CALL_HEAD_BYTES];
-    const nd_arg *argv;
-    bytes command = {0};
-    uint32_t argc = call_encode(e, call, head, &argv);
-    nd_arg *all = malloc((argc + 1) * sizeof *all);
-    ND_ASSERT(all);
-    memcpy(all, argv, argc * sizeof *all);
-    call_header header = call_header_of(argv);
-    header.client = to->src == SRC_LOCAL && !(to->conn & CONN_CALL) ? to->conn + 1 : 0;
-    header.found_n = found != NULL;
-    call_header_put(head, &header);
-    if (found)
-        all[argc++] = *found;
-    log_encode(&command, e->call_row->id, ND_VSHARD_NONE, all, argc);
-    coordinator_submit(e, &(txn_request){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
-    free(command.p);
-    free(all);
-}
-
-void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 const nd_arg *found, const dest *to)
-{
-    if (row == e->exec_row || row == e->read_row) {
-        const txn_request asked = txn_decode_request(argv, argc);
-        coordinator_submit(e, &asked, true, to);
-        return;
-    }
-    script_call call;
-    const char *error = row == e->call_row ? call_decode(e, argv, argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
-    if (error) {
-        deliver_error(e, to, error);
-        return;
-    }
-    call.flags &= ~CALL_EXCLUSIVE; /* the leader has found that it needs locks */
-    coordinator_submit_script(e, &call, found->len ? found : NULL, to);
-    call_release_references(&call);
-}
 
 /* Starts coordinating by logging a new coordinator epoch (nd.epoch). on_new_epoch_reply then resumes the previous coordinator's
  * unfinished transactions. */
@@ -609,12 +340,6 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
 }
 
 /* ---- replies ---- */
-
-void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                    uint32_t argc)
-{
-    participants_send_request(e, NULL, ASK_OUTCOME, 0, row, vshard, argv, argc);
-}
 
 void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {

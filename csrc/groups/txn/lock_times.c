@@ -1,7 +1,7 @@
 /* lock_times.c: see lock_times.h. */
 #include "groups/txn/lock_times.h"
 
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 
 void lock_times_retain_for_txn(nd_engine *e, dist_txn *s)
 {

@@ -26,7 +26,6 @@
 #include "groups/deferred.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
-#include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
 #include "groups/txn/txn_progress.h"
 #include "groups/txn_hooks.h"

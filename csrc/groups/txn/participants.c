@@ -13,6 +13,7 @@
 #include "groups/scripts/optimistic.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn.h"
@@ -328,6 +329,44 @@ void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx)
     participants_send_request(
         e, NULL, ASK_OUTCOME, vshard + 1, row, ND_COORDINATOR_VSHARD,
         (nd_arg[]){command_name_arg(row), {(const uint8_t *)tx, ND_TX_BYTES}, {(const uint8_t *)&about, 2}}, 3);
+}
+
+void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                    uint32_t argc)
+{
+    participants_send_request(e, NULL, ASK_OUTCOME, 0, row, vshard, argv, argc);
+}
+
+bool is_coordinator(const nd_engine *e)
+{
+    const group *g = &e->groups[0];
+    return e->coordinator->sequencer && (!g->shared || (g->leads && g->lease_us));
+}
+
+bool writes_unconditionally(const dist_txn *s)
+{
+    return s->batch ? !s->batch->judged : s->writes && !dist_txn_runs_on_coordinator(s) && !s->ask.watches.len;
+}
+
+void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
+{
+    uint16_t vshards[ND_VSHARDS];
+    if (!is_coordinator(e)) {
+        uint8_t head[TXN_HEAD_BYTES];
+        nd_arg argv[4];
+        const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
+        if (s->tries == OPTIMISTIC_TRIES && e->level >= ND_LEVEL_BATCHES)
+            head[4] |= READ_FAILED;
+        s->left = 1;
+        participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
+        return;
+    }
+    for (uint32_t i = 0; i < s->n; i++)
+        vshards[i] = s->parts[i].vshard;
+    s->phase = PHASE_LOCKING;
+    e->coordinator->due = true;
+    nd_sequencer_add(e->coordinator->sequencer, s->id, vshards, s->n, dist_txn_deadline(e, s->began_ms),
+                     writes_unconditionally(s));
 }
 
 /* ---- replies to the client ---- */

@@ -166,4 +166,14 @@ void participants_merge_replies(nd_engine *e, dist_txn *s);
 bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s);
 /* Turns an element move into writes for both participants. Replies at once if nothing changes or it is refused. */
 void dist_txn_plan_element_move(nd_engine *e, dist_txn *s);
+/* Sends a command to the leader of its vShard, and drops the reply. */
+void coordinator_send_without_reply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                    uint32_t argc);
+/* Appends one command's reply, from a participant's results or the scratch store, while a distributed transaction's
+ * reply is being assembled. Returns false if the command has no key, in which case the caller runs it. */
+bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply);
+/* Asks the coordinator for the outcome of a transaction that has held the vShard's lock for too long. */
+void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx);
+/* Whether the transaction writes unconditionally, so its commit record can be logged while its locks are taken. */
+bool writes_unconditionally(const dist_txn *s);
 #endif

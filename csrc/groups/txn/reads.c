@@ -2,8 +2,8 @@
 #include "groups/txn/reads.h"
 
 #include "base/clock.h"
+#include "groups/coordinator/intake.h"
 #include "groups/txn/batches.h"
-#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn_progress.h"
 

@@ -3,8 +3,8 @@
 
 #include "base/slot.h"
 #include "groups/batch.h"
+#include "groups/coordinator/intake.h"
 #include "groups/scripts/call.h"
-#include "groups/txn/coordinator.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/locks.h"
 #include "groups/txn_hooks.h"

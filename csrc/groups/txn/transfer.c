@@ -7,7 +7,7 @@
 #include "clients/progress.h"
 #include "commands/cmd_staging.h"
 #include "engine/entry.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/lending.h"
 #include "groups/txn/participants.h"
 #include "store/staged.h"

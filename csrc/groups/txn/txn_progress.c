@@ -4,8 +4,9 @@
 #include "clients/progress.h"
 #include "groups/batch.h"
 #include "groups/groupset.h"
-#include "groups/txn/batches.h"
+#include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/locks.h"
 
 #define LATE_TICK_MS 200

@@ -11,7 +11,9 @@
 #include "commands/rdb/dump.h"
 #include "commands/rdb/outline.h"
 #include "groups/apply.h"
+#include "groups/requests/encoding.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/coordinator_state.h"
 #include "store/fetch.h"
 
 #define IDLE_BYTES_MAX (4u << 20)  /* most memory that the worker's scratch store keeps between uses */

@@ -1,0 +1,69 @@
+/* batch_members.c: see batch_members.h. */
+#include "groups/txn/batch_members.h"
+
+#include "clients/progress.h"
+#include "engine/entry.h"
+#include "groups/scripts/call.h"
+#include "groups/txn/coordinator_state.h"
+
+#define RENEWAL_MS 100 /* interval between progress notices */
+
+batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const script_call *call, const dest *to)
+{
+    const size_t size = ask->commands.len + ask->watches.len;
+    batch_member *m = malloc(sizeof *m + size);
+    ND_ASSERT(m);
+    *m = (batch_member){.to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size};
+    m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
+    if (call) {
+        m->call = call_copy(call);
+        m->held_bytes += logged_command_size(call->argv, call->argc) + call->lists.len;
+    }
+    e->gathered_bytes += m->held_bytes;
+    return m;
+}
+
+void txn_batches_add(nd_engine *e, batch_member *m)
+{
+    batch_queue *q = &e->coordinator->queue;
+    *(q->first ? &q->last->next : &q->first) = m;
+    q->last = m;
+    e->pending++;
+    e->coordinator->due = true;
+    gathering_count_arrival(&q->gathering);
+}
+
+bool batch_member_renew_deadline(nd_engine *e, batch_member *m, bool at_once)
+{
+    if (dist_txn_now(e) < (m->renewed_ms || at_once ? m->renewed_ms : m->began_ms) + RENEWAL_MS)
+        return false;
+    m->renewed_ms = dist_txn_now(e);
+    m->began_ms = dist_txn_now(e) + SLOW_STEP_MS;
+    progress_send(e, &m->to, PROGRESS_SLOW);
+    return true;
+}
+
+void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
+{
+    for (batch_member *m = s->batch->first; m; m = m->next)
+        if (batch_member_renew_deadline(e, m, at_once)) {
+            s->began_ms = m->began_ms;
+            s->batch->slow_until_ms = dist_txn_now(e) + e->waits.timeouts.command_ms;
+        }
+    nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_now(e), dist_txn_deadline(e, s->began_ms));
+}
+
+bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
+{
+    return s->batch->slow_until_ms && dist_txn_now(e) < dist_txn_deadline(e, s->began_ms);
+}
+
+void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m)
+{
+    command c;
+    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
+        log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
+        if (h->commands)
+            bytes_add(&s->parts[h->part].counts, (const uint8_t *)&h->commands, 4);
+}

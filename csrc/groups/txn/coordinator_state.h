@@ -1,0 +1,58 @@
+/* coordinator_state.h: a worker's state as the coordinator of distributed transactions (coordinator/coordinator.h). */
+#ifndef ND_GROUPS_TXN_COORDINATOR_STATE_H
+#define ND_GROUPS_TXN_COORDINATOR_STATE_H
+#include "engine/engine.h"
+#include "groups/scripts/key_cache.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/gathering.h"
+
+struct dist_txn;
+
+typedef struct batch_queue { /* the transactions that wait for a batch (batches.h) */
+    struct batch_member *first, *last;
+    vshard_bits troubled; /* vShards that wait for a group that does not answer, as of the last tick */
+    vshard_bits away;     /* those of them that have left a lock request and its release unanswered */
+    bool ticked;          /* a tick has yet to be handled */
+    uint64_t moved_ms;    /* when any transaction last made progress */
+    vshard_bits stuck;    /* vShards on which nothing has moved for long, as of the last tick (txn_progress.h) */
+    uint64_t renewed_ms;  /* when the deadlines were last renewed */
+    gathering gathering;
+} batch_queue;
+
+typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */
+    struct dist_txn **v;     /* hash table of transactions, indexed by the low bits of their ids */
+    uint32_t cap, n, last_id;
+    nd_sequencer *sequencer; /* NULL if this worker has no replica of group 0 */
+    bool begins;             /* the log entry that starts this coordinator's epoch is in flight */
+    bool due;                /* the sequencer may have protocol steps ready to run */
+    bool looked;             /* the store was searched for commit records left by a restart or a former leader */
+    bool stale;              /* the log rejected a commit record, because a newer coordinator exists */
+    uint64_t term; /* Raft term of group 0 while this worker coordinates; 0 otherwise, or if group 0 is unreplicated */
+    uint32_t leader_generation; /* counts this worker's resignations as coordinator, to detect stale replies */
+    /* Sends a command to another worker of this node (peer.c). */
+    void (*forward)(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                    uint32_t argc, const dest *to);
+    key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
+    workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
+    batch_queue queue;
+    /* The participants of finished transactions, whose buffers are used again. */
+    struct spare_array {
+        struct participant *parts;
+        uint32_t cap;
+    } spares[SPARE_ARRAYS];
+    uint32_t spares_n;
+    list due_scripts;        /* ids of the optimistic scripts that can go on */
+    list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
+    struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
+    uint16_t
+        place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
+    const nd_cmdrow *commit_row, *settled_row, *epoch_row;
+    const nd_cmdrow *restore_row; /* the RESTORE command, which writes back keys changed in the scratch store */
+    const nd_cmdrow *popped_row, *silent_restore_row, *silent_delete_row;
+    uint32_t copy_bytes_max;
+    struct transfer *transfers; /* oldest first (transfer.h) */
+    uint32_t last_transfer;     /* the newest id */
+    uint32_t stage_bytes;       /* larger results are staged (scripts/large_results.h) */
+    const nd_cmdrow *install_row;
+} coordinator;
+#endif
