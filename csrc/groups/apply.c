@@ -27,6 +27,7 @@
 #include "groups/split.h"
 #include "groups/state_hash.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
 #include "groups/txn_hooks.h"
 #include "waiting/blocking.h"
 
@@ -208,6 +209,15 @@ void refuse_skipped_proposal(nd_engine *e, group *g, const batch *b, nd_reply *r
         g->stopped_at = b->index;
 }
 
+static void apply_to_vshard(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                            const entry_time *when, nd_reply *reply)
+{
+    if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0))
+        locks_apply_protocol_command(e, row, vshard, argv, argc, when, reply);
+    else
+        txn_apply_write(e, row, vshard, argv, argc, when, reply);
+}
+
 /* Applies a write to its vShard (key partition), or to all vShards of the group. A nonzero replay_index is the write's
  * log index: vShards that have already applied it, or whose replay must stop before it (e->ends), are skipped. */
 static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vshard, uint32_t argc,
@@ -223,7 +233,7 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
             continue;
         reply->len = 0; /* a command for a whole group returns only the last vShard's reply */
         if (!replay_index || replay_index > nd_store_applied_index(e->store, v))
-            txn_apply_write(e, row, v, e->argv, argc, when, reply);
+            apply_to_vshard(e, row, v, e->argv, argc, when, reply);
         else if (!reply->discard)
             refuse_skipped_proposal(e, g, g->flying, reply);
     }

@@ -88,7 +88,6 @@ static void batch_free(batch *b)
     free(b->entry.p);
     free(b->reads.p);
     free(b->ops);
-    txn_list_free(b->txns);
     free(b);
 }
 

@@ -34,7 +34,6 @@ void txns_forward_to_new_leader(nd_engine *e, struct batch *b);
 void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                      const entry_time *when, nd_reply *reply);
 void txns_send_progress(nd_engine *e, const struct txn *first); /* sends a notice to a batch's transactions */
-void txn_list_free(struct txn *first);                          /* frees a batch's transactions without replying */
 
 /* ---- locks: txn/locks.h ---- */
 

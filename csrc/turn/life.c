@@ -329,6 +329,7 @@ void nd_engine_free(nd_engine *e)
         close(e->epoll_fd);
     forward_free(e);
     remotes_free(e);
+    txn_free(e);
     batches_free(e);
     pubsub_free(e);
     notify_free(e);
@@ -341,7 +342,6 @@ void nd_engine_free(nd_engine *e)
     peers_free(e);
     backpressure_free(e);
     access_free(e);
-    txn_free(e);
     coordinator_free(e);
     follower_read_free(e);
     cold_fetch_free(e);

@@ -93,7 +93,7 @@ static void enqueue_job(nd_engine *e, batch_member *job)
 
 void distributed_submit_transaction(nd_engine *e, const txn_request *ask, const dest *to)
 {
-    batch_member *job = batch_member_new(e, ask, NULL, to);
+    batch_member *job = batch_member_new(e, ask, to);
     job->alone = ask->watches.len && e->level < ND_LEVEL_BATCHES;
     enqueue_job(e, job);
 }
@@ -106,7 +106,10 @@ void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, 
         deliver_error(e, to, error);
         return;
     }
-    batch_member *job = batch_member_new(e, &(txn_request){0}, &call, to);
+    batch_member *job = batch_member_new(e, &(txn_request){0}, to);
+    job->call = call_copy(&call);
+    job->held_bytes = logged_command_size(call.argv, call.argc) + call.lists.len;
+    e->gathered_bytes += job->held_bytes;
     call_release_references(&call);
     if (call_header_of(argv).found_n) {
         const nd_arg *found = &argv[argc - 1];

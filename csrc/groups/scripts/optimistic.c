@@ -459,8 +459,10 @@ void optimistic_advance(nd_engine *e)
     uint32_t i = 0;
     for (; i < due->n && !e->fatal && e->busy_ns - busy_ns < RUN_NS; i++) {
         dist_txn *s = dist_txn_find(e, due->v[i]);
-        if (s && s->optimistic && advance_script(s->optimistic))
+        if (s && s->optimistic && advance_script(s->optimistic)) {
+            optimistic_free(s);
             dist_txn_forget(e, s);
+        }
     }
     due->n -= i;
     if (due->n)
@@ -510,8 +512,10 @@ bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to)
     return true;
 }
 
-void optimistic_free(optimistic_script *o)
+void optimistic_free(dist_txn *s)
 {
+    optimistic_script *o = s->optimistic;
+    s->optimistic = NULL;
     if (!o)
         return;
     if (o->call)

@@ -17,6 +17,7 @@
 #ifndef ND_GROUPS_SCRIPTS_OPTIMISTIC_H
 #define ND_GROUPS_SCRIPTS_OPTIMISTIC_H
 #include "groups/requests/encoding.h"
+#include "groups/txn/participants.h"
 #include "lua/vm.h"
 
 typedef struct optimistic_script optimistic_script;
@@ -32,7 +33,7 @@ bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to);
 void optimistic_advance(nd_engine *e);
 /* Takes the reply to a request of the kind ASK_SCRIPT_READ. */
 void optimistic_on_reply(optimistic_script *o, const dest *to, const uint8_t *p, size_t n);
-/* Whether a read is outstanding at one of these vShards. Here and in optimistic_free, `o` may be NULL. */
+/* Whether a read is outstanding at one of these vShards. `o` may be NULL. */
 bool optimistic_awaits_vshards(const optimistic_script *o, uint32_t first, uint32_t last);
-void optimistic_free(optimistic_script *o);
+void optimistic_free(dist_txn *s); /* frees s->optimistic, if it is set */
 #endif

@@ -3,22 +3,17 @@
 
 #include "clients/progress.h"
 #include "engine/entry.h"
-#include "groups/scripts/call.h"
 #include "groups/txn/coordinator_state.h"
 
 #define RENEWAL_MS 100 /* interval between progress notices */
 
-batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const script_call *call, const dest *to)
+batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest *to)
 {
     const size_t size = ask->commands.len + ask->watches.len;
     batch_member *m = malloc(sizeof *m + size);
     ND_ASSERT(m);
     *m = (batch_member){.to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size};
     m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
-    if (call) {
-        m->call = call_copy(call);
-        m->held_bytes += logged_command_size(call->argv, call->argc) + call->lists.len;
-    }
     e->gathered_bytes += m->held_bytes;
     return m;
 }

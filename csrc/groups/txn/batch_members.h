@@ -61,8 +61,8 @@ typedef struct txn_batch {
     bool stranded;          /* it only waits for the release of a lock whose vShard is away, as of the last tick */
 } txn_batch;
 
-/* Creates a member with copies of `ask` and of `call`, which may be NULL. Set its vShards before queueing it. */
-batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const struct script_call *call, const dest *to);
+/* Creates a member with a copy of `ask`. Set its vShards before queueing it. */
+batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest *to);
 void txn_batches_add(nd_engine *e, batch_member *m); /* queues a member */
 /* Reports that a batch is making progress with large values. Its deadline restarts, as does that of the members that
  * wait for it, and these do not hold back others. A batch that has only just begun is left alone, unless

@@ -127,7 +127,7 @@ static void find_member_vshards_and_size(nd_engine *e, batch_member *m)
 static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
                                                 uint64_t began_ms)
 {
-    batch_member *m = batch_member_new(e, ask, NULL, to);
+    batch_member *m = batch_member_new(e, ask, to);
     m->writes = writes;
     m->began_ms = began_ms;
     find_member_vshards_and_size(e, m);

@@ -2,6 +2,7 @@
 #include "groups/txn/coordinator.h"
 
 #include "clients/progress.h"
+#include "commands/cmd_staging.h"
 #include "groups/apply.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
@@ -19,6 +20,42 @@
 #include "groups/txn/txn_progress.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
+
+void coordinator_init(nd_engine *e)
+{
+    e->coordinator->stage_bytes = STAGING_CHUNK_BYTES;
+    e->coordinator->due = e->groups[0].mine;
+    if (e->groups[0].mine)
+        e->coordinator->sequencer = nd_sequencer_new();
+}
+
+static void forget_txn(nd_engine *e, dist_txn *s)
+{
+    optimistic_free(s);
+    distributed_free(e, s->scripts);
+    s->scripts = NULL;
+    txn_batch *members = s->batch;
+    s->batch = NULL;
+    dist_txn_forget(e, s);
+    txn_batch_free(e, members);
+}
+
+void coordinator_free(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    for (uint32_t i = 0; i < all->cap; i++)
+        if (all->v[i])
+            forget_txn(e, all->v[i]);
+    dist_txns_free(e);
+    free(all->timed.v);
+    free(all->due_scripts.v);
+    txn_batches_free(e);
+    transfers_free(e);
+    key_cache_free(&all->key_cache);
+    workspace_free(&all->workspace);
+    if (all->sequencer)
+        nd_sequencer_free(all->sequencer);
+}
 
 /* ---- the coordinator ---- */
 
@@ -58,7 +95,7 @@ static void stop_coordinating(nd_engine *e)
             dist_txn_mark_answered(e, s);
             forward_to_coordinator(e, &s->ask, s->writes, &s->to);
         }
-        dist_txn_forget(e, s);
+        forget_txn(e, s);
     }
     free(ordered.v);
     key_cache_free(&all->key_cache); /* the next coordinator's script writes would not invalidate this cache */
@@ -266,7 +303,7 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
         dist_txn_fail(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
         break;
     case ND_DUE_FORGET:
-        dist_txn_forget(e, s);
+        forget_txn(e, s);
         break;
     }
 }
@@ -399,7 +436,7 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
     } else if (what == ASK_COORDINATOR || (n && p[0] == '-')) {
         deliver_reply(e, &s->to, p, n);
         dist_txn_mark_answered(e, s);
-        dist_txn_forget(e, s);
+        forget_txn(e, s);
     } else if (what == ASK_MARKS) {
         on_watch_versions(e, s, &s->parts[number], p, n);
     } else {
@@ -427,7 +464,7 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
                  worker == nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u;
         if (asked) {
             dist_txn_fail(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
-            dist_txn_forget(e, s);
+            forget_txn(e, s);
         }
     }
 }
@@ -589,10 +626,10 @@ void coordinator_tick(nd_engine *e)
         if (s && s->optimistic && dist_txn_now(e) > dist_txn_deadline(e, s->began_ms) &&
             optimistic_awaits_vshards(s->optimistic, 0, ND_VSHARDS)) {
             dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]); /* the client's own timeout would say UNKNOWN */
-            dist_txn_forget(e, s);
+            forget_txn(e, s);
             continue;
         }
         if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) > s->began_ms + e->waits.timeouts.forget_ms)
-            dist_txn_forget(e, s); /* the client got its timeout error long ago */
+            forget_txn(e, s); /* the client got its timeout error long ago */
     }
 }

@@ -39,10 +39,6 @@ static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vs
 void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                      const entry_time *when, nd_reply *reply)
 {
-    if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0)) {
-        locks_apply_protocol_command(e, row, vshard, argv, argc, when, reply);
-        return;
-    }
     bump_change_counters(e, row, vshard, argv, argc);
     if (__builtin_expect(row == e->expire_row || row == e->hexpire_row, 0))
         e->locks->swept_ms[vshard] = when->now_ms;

@@ -1,7 +1,6 @@
 /* participants.c: see participants.h. */
 #include "groups/txn/participants.h"
 
-#include "commands/cmd_staging.h"
 #include "groups/parking.h"
 
 #include "base/database.h"
@@ -9,13 +8,10 @@
 #include "base/slot.h"
 #include "groups/apply.h"
 #include "groups/mirror.h"
-#include "groups/scripts/distributed.h"
-#include "groups/scripts/optimistic.h"
-#include "groups/txn/batches.h"
+#include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/locks.h"
-#include "groups/txn/transfer.h"
 #include "groups/txn/txn.h"
 
 #define SPARE_PARTICIPANTS_MAX 64
@@ -25,14 +21,6 @@ static const char WITH_ONCE[] =
     "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys span vShards: send them separately";
 
 /* ---- creation and cleanup ---- */
-
-void coordinator_init(nd_engine *e)
-{
-    e->coordinator->stage_bytes = STAGING_CHUNK_BYTES;
-    e->coordinator->due = e->groups[0].mine;
-    if (e->groups[0].mine)
-        e->coordinator->sequencer = nd_sequencer_new();
-}
 
 static void free_buffers(participant *p)
 {
@@ -65,33 +53,19 @@ static void recycle_array(coordinator *all, dist_txn *s)
 
 static void free_participants(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(!s->optimistic && !s->scripts && !s->batch);
     recycle_array(e->coordinator, s);
     free(s->keys.v);
     free(s->reply.p);
-    optimistic_free(s->optimistic);
-    distributed_free(e, s->scripts);
-    txn_batch_free(e, s->batch);
 }
 
-void coordinator_free(nd_engine *e)
+void dist_txns_free(nd_engine *e)
 {
     coordinator *all = e->coordinator;
-    for (uint32_t i = 0; i < all->cap; i++)
-        if (all->v[i]) {
-            free_participants(e, all->v[i]);
-            free(all->v[i]);
-        }
+    ND_ASSERT(all->n == 0);
     for (uint32_t i = 0; i < all->spares_n; i++)
         free_array(all->spares[i].parts, all->spares[i].cap);
     free(all->v);
-    free(all->timed.v);
-    free(all->due_scripts.v);
-    txn_batches_free(e);
-    transfers_free(e);
-    key_cache_free(&all->key_cache);
-    workspace_free(&all->workspace);
-    if (all->sequencer)
-        nd_sequencer_free(all->sequencer);
 }
 
 dist_txn *dist_txn_find(const nd_engine *e, uint32_t id)

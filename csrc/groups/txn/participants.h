@@ -120,7 +120,9 @@ static inline uint64_t dist_txn_deadline(const nd_engine *e, uint64_t began_ms)
 dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 dist_txn *dist_txn_find(const nd_engine *e, uint32_t id); /* returns NULL if the transaction was freed */
 void dist_txn_mark_answered(nd_engine *e, dist_txn *s);   /* records that the client has received its reply */
+/* Frees the transaction. Its `scripts`, `optimistic` and `batch` belong to higher layers, which free them first. */
 void dist_txn_forget(nd_engine *e, dist_txn *s);
+void dist_txns_free(nd_engine *e); /* frees the table, once all transactions are forgotten */
 
 participant *participant_new(dist_txn *s, uint32_t vshard);
 /* Returns a table that maps each vShard to its participant's index + 1, or 0. Valid until the next call. */

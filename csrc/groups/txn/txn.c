@@ -40,7 +40,7 @@ static void free_txn(txn *t)
     free(t);
 }
 
-void txn_list_free(txn *t)
+static void txn_list_free(txn *t)
 {
     while (t) {
         txn *next = t->next;
@@ -52,6 +52,9 @@ void txn_list_free(txn *t)
 void txn_free(nd_engine *e)
 {
     txn_list_free(e->txns->first);
+    for (uint32_t i = 0; i < e->groups_n; i++)
+        for (const batch *b = e->groups[i].flying; b; b = b->next)
+            txn_list_free(b->txns);
     nd_reply_free(&e->txns->part);
     watch_free(e->watched);
 }

@@ -91,7 +91,7 @@ txn_request
 txn_commands_to_log(const txn *t); /* returns the commands to log: after a speculative run, only its writes */
 
 void txn_init(nd_engine *e);
-void txn_free(nd_engine *e);
+void txn_free(nd_engine *e);             /* call before batches_free, as it also frees the transactions in flight */
 void txns_report_progress(nd_engine *e); /* for the queued transactions */
 /* Starts a transaction. Its reply goes to `to`, either at once or after the commit. */
 void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
