@@ -7,6 +7,7 @@
 #define ND_GROUPS_TXN_HOOKS_H
 #include "engine/group.h"
 #include "groups/entry_time.h"
+#include "groups/requests/encoding.h"
 
 struct batch;
 struct txn;
@@ -68,6 +69,9 @@ void locks_bump_change_counters(nd_engine *e, uint32_t vshard);
 
 /* ---- the coordinator: txn/coordinator.h ---- */
 
+/* Submits a request again that has failed without locks. A read keeps its deadline, which began at began_ms. */
+void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
+                                   uint64_t began_ms);
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_arg *found, const dest *to);

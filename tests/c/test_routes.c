@@ -1,6 +1,7 @@
 /* test_routes.c: which route a distributed request takes. A wrong one would mostly give the right reply, only slower. */
 #include "worker_kit.h"
 #include "groups/coordinator/intake.h"
+#include "groups/coordinator/route.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator_state.h"
@@ -101,8 +102,38 @@ static void requests_take_their_routes(uint32_t level)
     end_both(ws);
 }
 
+static void fallbacks_and_requests_of_other_nodes_take_their_routes(void)
+{
+    const txn_shape read = {.can_be_batched = true}, write = {.writes = true, .can_be_batched = true};
+    const txn_shape borrowing_read = {.borrows = true},
+                    script = {.writes = true, .may_only_read = true, .needs_copies = true};
+    const struct {
+        const txn_shape *shape;
+        route_context at;
+        route_kind wanted;
+    } rows[] = {
+        {&read, {.level = 13, .needs_locks = true}, ROUTE_TO_COORDINATOR},
+        {&read, {.level = 13, .needs_locks = true, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
+        {&read, {.level = 9, .needs_locks = true, .is_coordinator = true}, ROUTE_UNBATCHED},
+        {&borrowing_read, {.level = 13, .needs_locks = true, .is_coordinator = true}, ROUTE_SCRIPT_BATCH},
+        {&script, {.level = 13, .is_coordinator = true}, ROUTE_SCRIPT_BATCH},
+        {&script, {.level = 13, .expects_reads = true, .needs_locks = true}, ROUTE_TO_COORDINATOR},
+        {&script, {SENT_TO_LEADER, .level = 13, .expects_reads = true}, ROUTE_OPTIMISTIC_SCRIPT},
+        {&script, {SENT_TO_FORMER_LEADER, .level = 13, .expects_reads = true}, ROUTE_RETURN},
+        {&read, {SENT_TO_FORMER_LEADER, .level = 13}, ROUTE_OPTIMISTIC_READ},
+        {&read, {SENT_TO_COORDINATOR, .level = 13}, ROUTE_RETURN},
+        {&write, {SENT_TO_LEADER, .level = 13}, ROUTE_RETURN_FOR_COORDINATOR},
+        {&write, {SENT_TO_LEADER, .level = 12}, ROUTE_TO_COORDINATOR},
+        {&write, {SENT_TO_LEADER, .level = 13, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
+        {&write, {SENT_TO_FORMER_LEADER, .level = 12, .is_coordinator = true}, ROUTE_RETURN},
+    };
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++)
+        ND_ASSERT(txn_route(rows[i].shape, &rows[i].at) == rows[i].wanted);
+}
+
 int main(void)
 {
+    fallbacks_and_requests_of_other_nodes_take_their_routes();
     requests_take_their_routes(9);
     requests_take_their_routes(12);
     requests_take_their_routes(ND_APPLY_LEVEL);

@@ -3,11 +3,11 @@
 
 #include "clients/conn.h"
 #include "engine/entry.h"
+#include "groups/coordinator/route.h"
 #include "groups/forward.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/txn/batches.h"
-#include "groups/txn/coordinator_state.h"
 #include "groups/txn/reads.h"
 #include "groups/txn_hooks.h"
 
@@ -30,39 +30,14 @@ void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool writes,
         forward_enqueue(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
 }
 
-/* Whether the transaction runs as scripts do: on copies of its keys, under locks. That holds if it has a script or reads
- * unnamed keys of other vShards. It also holds if a command needs several vShards at once, except for an optimistic
- * read, a lone element move, and what participants_assign_commands refuses. */
-static bool runs_as_script(nd_engine *e, const txn_request *asked, bool writes)
-{
-    command c;
-    element_move move;
-    bool borrows = false, refused = false, needs_locks = writes || asked->watches.len;
-    for (size_t at = 0; next_command(e, asked, &at, &c);) {
-        if (is_script(&c) || reads_unnamed_remote_keys(e, c.row, c.argv, c.argc, c.vshard))
-            return true;
-        borrows |= needs_workspace(&c) && !(asked->single && element_move_parse(&c, &move));
-        refused |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);
-        needs_locks |= may_use_unnamed_keys(e, asked, &c);
-    }
-    return borrows && needs_locks && !refused;
-}
+/* ---- the routes ---- */
 
-/* Submits a script, or a transaction that runs like one. Returns false for all others. */
-static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
-{
-    command c = {0};
-    if (!runs_as_script(e, asked, writes))
-        return false;
-    next_command(e, asked, &(size_t){0}, &c);
-    if (is_coordinator(e) && asked->single && is_script(&c))
-        distributed_submit_script(e, c.argv, c.argc, to);
-    else if (is_coordinator(e))
-        distributed_submit_transaction(e, asked, to);
-    else
-        dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, true, to));
-    return true;
-}
+typedef struct submission {
+    const txn_request *ask;
+    const dest *to;
+    bool writes, needs_locks;
+    uint64_t began_ms; /* the start of its deadline */
+} submission;
 
 /* Returns the undeclared key that a single script is known to need, or an empty one. */
 static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
@@ -73,50 +48,126 @@ static nd_arg found_key_of(nd_engine *e, const txn_request *asked)
     return has_one ? c.argv[c.argc - 1] : (nd_arg){(const uint8_t *)"", 0};
 }
 
-void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
+static void return_for_coordinator(nd_engine *e, const submission *it)
 {
-    const bool was_sent_to_coordinator = to->src & SRC_REMOTE && to->seq <= e->groups[0].last;
-    const bool was_sent_to_leader = to->src & SRC_REMOTE && !was_sent_to_coordinator;
-    if (writes && was_sent_to_leader && !vshard_group(e, to->seq)->leads) {
-        forward_reply_leadership_lost(e, to);
-        return;
+    const nd_arg found = found_key_of(e, it->ask);
+    forward_reply_needs_coordinator(e, it->to, &found);
+}
+
+/* Takes CALL_EXCLUSIVE from the scripts in `commands`, so that the coordinator does not try them without locks again. */
+static void mark_scripts_as_needing_locks(nd_engine *e, uint8_t *commands, uint32_t len)
+{
+    command c;
+    for (size_t at = 0; next_command(e, &(txn_request){.commands = {commands, len}}, &at, &c);) {
+        if (!is_script(&c))
+            continue;
+        call_header header = call_header_of(c.argv);
+        header.flags &= ~CALL_EXCLUSIVE;
+        call_header_put(commands + (c.argv[1].ptr - commands), &header);
     }
-    if (writes && (!was_sent_to_coordinator || is_coordinator(e)) && optimistic_submit(e, asked, to))
-        return;
-    if (writes && was_sent_to_leader && !is_coordinator(e) && e->level >= ND_LEVEL_RETURNED_WRITES) {
-        const nd_arg found = found_key_of(e, asked);
-        forward_reply_needs_coordinator(e, to, &found);
-        return;
+}
+
+/* A message has no flag for needs_locks. A read says READ_FAILED instead, or is sent as a write if it runs on copies. */
+static void send_to_coordinator(nd_engine *e, const submission *it, const txn_shape *shape)
+{
+    uint8_t head[TXN_HEAD_BYTES];
+    nd_arg argv[4];
+    dist_txn *s = dist_txn_begin(e, it->ask, it->writes || txn_runs_on_copies(shape, it->needs_locks), it->to);
+    const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
+    if (it->needs_locks && shape->may_only_read)
+        mark_scripts_as_needing_locks(e, dist_txn_buffers(s), s->ask.commands.len);
+    if (it->needs_locks && !s->writes) {
+        s->tries = OPTIMISTIC_TRIES;
+        head[4] |= e->level >= ND_LEVEL_BATCHES ? READ_FAILED : 0;
     }
-    if ((writes || asked->watches.len || was_sent_to_coordinator) && e->coordinator->sequencer && !is_coordinator(e)) {
-        /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
-         * vShard), send the request back, even a read. Going on could deadlock: if the sender is the new leader, it
-         * runs no forwarded command until its own requests are answered. */
-        if (was_sent_to_coordinator)
-            forward_to_coordinator(e, asked, writes, to);
-        else
-            dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, writes, to));
-        return;
-    }
-    if (submit_script(e, asked, writes, to))
-        return;
-    if ((writes || asked->watches.len) && is_coordinator(e) &&
-        txn_batches_try_enqueue(e, asked, writes, to, dist_txn_now(e)))
-        return;
-    dist_txn *s = dist_txn_begin(e, asked, writes, to);
-    s->by_worker = !writes && !asked->watches.len && reads_may_group_by_worker(e, asked);
-    size_t size = participants_assign_commands(e, s);
-    if (size > TXN_BYTES_MAX || s->error[0]) {
+    participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
+}
+
+static void enqueue_for_script_batch(nd_engine *e, const submission *it)
+{
+    command c;
+    if (it->ask->single && next_command(e, it->ask, &(size_t){0}, &c) && is_script(&c))
+        distributed_submit_script(e, c.argv, c.argc, it->to);
+    else
+        distributed_submit_transaction(e, it->ask, it->to);
+}
+
+/* Divides the request among its participants. Returns NULL if it is answered instead: it is refused, or has no key. */
+static dist_txn *begin_with_participants(nd_engine *e, const submission *it, bool by_worker)
+{
+    dist_txn *s = dist_txn_begin(e, it->ask, it->writes, it->to);
+    s->began_ms = it->began_ms;
+    s->by_worker = by_worker;
+    const size_t size = participants_assign_commands(e, s);
+    if (size > TXN_BYTES_MAX || s->error[0])
         dist_txn_fail(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);
-        dist_txn_forget(e, s);
-    } else if (s->n == 0) { /* no command has a key */
+    else if (s->n == 0)
         participants_merge_replies(e, s);
-        dist_txn_forget(e, s);
-    } else if (writes || asked->watches.len) {
-        dist_txn_submit_to_sequencer(e, s);
-    } else {
-        send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
+    else
+        return s;
+    dist_txn_forget(e, s);
+    return NULL;
+}
+
+static route_sender sender_of(const nd_engine *e, const dest *to)
+{
+    if (!(to->src & SRC_REMOTE))
+        return SENT_BY_THIS_NODE;
+    const group *g = vshard_group(e, to->seq); /* `seq` is the vShard that the sender has addressed */
+    return g == e->groups ? SENT_TO_COORDINATOR : g->leads ? SENT_TO_LEADER : SENT_TO_FORMER_LEADER;
+}
+
+static void start_on_route(nd_engine *e, const submission *it)
+{
+    const txn_shape shape = txn_shape_of(e, it->ask, it->writes);
+    route_context at = {.sender = sender_of(e, it->to),
+                        .level = e->level,
+                        .is_coordinator = is_coordinator(e),
+                        .needs_locks = it->needs_locks};
+    list histories = {0};
+    dist_txn *s;
+    at.expects_reads = shape.may_only_read && !it->needs_locks && optimistic_admits_request(e, it->ask, &histories);
+    switch (txn_route(&shape, &at)) {
+    case ROUTE_RETURN:
+        forward_reply_leadership_lost(e, it->to);
+        break;
+    case ROUTE_OPTIMISTIC_SCRIPT:
+        optimistic_submit(e, it->ask, &histories, it->to);
+        break;
+    case ROUTE_OPTIMISTIC_READ:
+        if ((s = begin_with_participants(e, it, reads_may_group_by_worker(e, it->ask))))
+            send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
+        break;
+    case ROUTE_RETURN_FOR_COORDINATOR:
+        return_for_coordinator(e, it);
+        break;
+    case ROUTE_TO_COORDINATOR:
+        send_to_coordinator(e, it, &shape);
+        break;
+    case ROUTE_SCRIPT_BATCH:
+        enqueue_for_script_batch(e, it);
+        break;
+    case ROUTE_COMMAND_BATCH:
+        txn_batches_enqueue(e, it->ask, it->writes, it->to, it->began_ms);
+        break;
+    case ROUTE_UNBATCHED:
+        if ((s = begin_with_participants(e, it, false)))
+            dist_txn_submit_to_sequencer(e, s);
+        break;
     }
+    free(histories.v);
+}
+
+/* ---- entry points ---- */
+
+void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
+{
+    start_on_route(e, &(submission){ask, to, writes, false, dist_txn_now(e)});
+}
+
+void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+{
+    start_on_route(e, &(submission){ask, to, writes, true, began_ms});
 }
 
 void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
@@ -143,9 +194,9 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
 void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                                  const nd_arg *found, const dest *to)
 {
-    if (row == e->exec_row || row == e->read_row) {
+    if (row == e->exec_row) {
         const txn_request asked = txn_decode_request(argv, argc);
-        coordinator_submit(e, &asked, true, to);
+        coordinator_submit_with_locks(e, &asked, true, to, dist_txn_now(e));
         return;
     }
     script_call call;

@@ -6,13 +6,13 @@
 #include "channels/monitor.h"
 #include "clients/costs.h"
 #include "groups/apply.h"
-#include "groups/coordinator/intake.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/txn_progress.h"
+#include "groups/txn_hooks.h"
 #include "store/fetch.h"
 
 #define READS_MAX 16384
@@ -412,12 +412,8 @@ static void run_once(optimistic_script *o)
 
 static void submit_with_locks(optimistic_script *o)
 {
-    command c;
     record_outcome(o, false);
-    for (size_t at = 0; next_command(o->e, &o->s->ask, &at, &c);)
-        if (is_script(&c)) /* the request is the transaction's own copy */
-            ((uint8_t *)(uintptr_t)c.argv[1].ptr)[5] &= ~CALL_EXCLUSIVE;
-    coordinator_submit(o->e, &o->s->ask, true, &o->s->to);
+    coordinator_submit_with_locks(o->e, &o->s->ask, true, &o->s->to, dist_txn_now(o->e));
 }
 
 static void reply_to_client(optimistic_script *o)
@@ -469,39 +465,30 @@ void optimistic_advance(nd_engine *e)
         memmove(due->v, due->v + i, due->n * sizeof *due->v);
 }
 
-/* Whether the request is worth an attempt. Lists the histories of its scripts. */
-static bool may_only_read(nd_engine *e, const txn_request *ask, list *histories)
+bool optimistic_admits_request(nd_engine *e, const txn_request *ask, list *histories)
 {
     const char *error;
     command c;
     for (size_t at = 0; next_command(e, ask, &at, &c);) {
-        if (!is_script(&c)) {
-            if (c.row->flags & (ND_CMD_WRITE | ND_CMD_CHANGES))
-                return false;
+        if (!is_script(&c))
             continue;
-        }
-        if ((call_header_of(c.argv).flags & (CALL_EXCLUSIVE | CALL_UNKNOWN)) != CALL_EXCLUSIVE || !script_vm(e))
-            return false;
-        const nd_script *script = nd_vm_compile(script_vm(e), &c.argv[3], &error);
+        const nd_script *script = script_vm(e) ? nd_vm_compile(script_vm(e), &c.argv[3], &error) : NULL;
         if (!script || !optimistic_admits_call(e, script))
             return false;
         list_push(histories, history_index(script));
     }
-    return histories->n != 0;
+    return true;
 }
 
-bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to)
+void optimistic_submit(nd_engine *e, const txn_request *ask, list *histories, const dest *to)
 {
-    list histories = {0};
     script_call call;
     command c;
-    if (ask->watches.len || !may_only_read(e, ask, &histories)) {
-        free(histories.v);
-        return false;
-    }
+    ND_ASSERT(!ask->watches.len && histories->n > 0);
     optimistic_script *o = malloc(sizeof *o);
     ND_ASSERT(o);
-    *o = (optimistic_script){.e = e, .s = dist_txn_begin(e, ask, false, to), .histories = histories};
+    *o = (optimistic_script){.e = e, .s = dist_txn_begin(e, ask, false, to), .histories = *histories};
+    *histories = (list){0};
     o->s->optimistic = o;
     if (ask->single && next_command(e, ask, &(size_t){0}, &c) && !call_decode(e, c.argv, c.argc, &call)) {
         o->call = call_copy(&call);
@@ -509,7 +496,6 @@ bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to)
     }
     begin_attempt(o);
     schedule(o);
-    return true;
 }
 
 void optimistic_free(dist_txn *s)

@@ -27,8 +27,10 @@ bool optimistic_admits_call(nd_engine *e, const nd_script *script);
 /* Whether the script has recently run without locks, and read keys of other workers or nodes. */
 bool optimistic_is_expected(const nd_engine *e, const nd_script *script);
 
-/* Starts the request, or returns false if it must take locks. Nothing runs before optimistic_advance. */
-bool optimistic_submit(nd_engine *e, const txn_request *ask, const dest *to);
+/* Applies optimistic_admits_call to each script of the request, and lists their histories. */
+bool optimistic_admits_request(nd_engine *e, const txn_request *ask, list *histories);
+/* Starts the request, and takes over that list. Nothing runs before optimistic_advance. */
+void optimistic_submit(nd_engine *e, const txn_request *ask, list *histories, const dest *to);
 /* Continues the scripts whose replies have arrived. The rows must hold no speculative writes. */
 void optimistic_advance(nd_engine *e);
 /* Takes the reply to a request of the kind ASK_SCRIPT_READ. */

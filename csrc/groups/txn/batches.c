@@ -69,18 +69,6 @@ static void end_grace_period_if_stalled(nd_engine *e, txn_batch *b)
         }
 }
 
-static bool can_be_batched(nd_engine *e, const txn_request *ask)
-{
-    command c;
-    for (size_t at = 0; next_command(e, ask, &at, &c);) {
-        const bool internal = (c.row->flags & (ND_CMD_INTERNAL | ND_CMD_SIDECAR)) == ND_CMD_INTERNAL;
-        const bool moves = ask->single && ask->n == 1 && !ask->watches.len && is_cross_vshard_list_or_set_move(&c);
-        if ((internal && c.row != e->empty_row) || (needs_workspace(&c) && !moves))
-            return false;
-    }
-    return true;
-}
-
 /* Returns the member's share of the vShard, and adds one if there is none. `index` is valid for m->vshards only. */
 static member_share *find_or_add_vshard_share(batch_member *m, uint16_t index[ND_VSHARDS], uint32_t vshard)
 {
@@ -150,22 +138,16 @@ static bool conflicts_with(const batch_uses *u, const batch_member *m)
 
 /* ---- the queue ---- */
 
-bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
-    if (e->level < ND_LEVEL_BATCHES || !can_be_batched(e, ask))
-        return false;
     batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
-    if (m->n_shares == 0) {
-        free_member(e, m);
-        return false;
+    ND_ASSERT(e->level >= ND_LEVEL_BATCHES && m->n_shares > 0);
+    if (m->size <= TXN_BYTES_MAX) {
+        txn_batches_add(e, m);
+        return;
     }
-    if (m->size > TXN_BYTES_MAX) {
-        deliver_error(e, to, DIST_TXN_TOO_LARGE);
-        free_member(e, m);
-        return true;
-    }
-    txn_batches_add(e, m);
-    return true;
+    deliver_error(e, to, DIST_TXN_TOO_LARGE);
+    free_member(e, m);
 }
 
 /* Puts a list of members at the front of the queue. */

@@ -18,6 +18,7 @@
 #include "groups/txn/reads.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn_progress.h"
+#include "groups/txn_hooks.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 
@@ -378,69 +379,90 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
 
 /* ---- replies ---- */
 
+/* Takes a participant's reply to a request that does not go through the sequencer. */
+static void on_unsequenced_reply(nd_engine *e, dist_txn *s, uint32_t what, participant *from, const uint8_t *p,
+                                 size_t n)
+{
+    if (!from->awaited)
+        return;
+    ND_ASSERT(s->left > 0);
+    s->left--;
+    from->awaited = false;
+    if (what == ASK_EACH) {
+        on_independent_reply(e, s, from, p, n);
+    } else if (n && p[0] == '-') {
+        deliver_reply(e, &s->to, p, n);
+        forget_txn(e, s);
+    } else if (what == ASK_MARKS) {
+        on_watch_versions(e, s, from, p, n);
+    } else {
+        on_optimistic_read(e, s, what, from, p, n);
+    }
+}
+
+static void on_reply_of_current_attempt(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *p,
+                                        size_t n)
+{
+    switch (what) {
+    case ASK_PAGES:
+        if (n && p[0] != '-')
+            s->heard_ms = dist_txn_now(e);
+        distributed_on_pages_reply(e, s, &s->parts[number], &(nd_arg){p, (uint32_t)n});
+        break;
+    case ASK_COORDINATOR:
+        ND_ASSERT(!dist_txn_is_sequenced(s));
+        deliver_reply(e, &s->to, p, n);
+        forget_txn(e, s);
+        break;
+    case ASK_OPTIMISTIC_READ:
+    case ASK_CHECK:
+    case ASK_MARKS:
+    case ASK_EACH:
+        ND_ASSERT(!dist_txn_is_sequenced(s));
+        on_unsequenced_reply(e, s, what, &s->parts[number], p, n);
+        break;
+    default: /* a step of the sequencer */
+        if (dist_txn_is_sequenced(s) && number < s->n)
+            on_step_reply(e, s, what, number, p, n);
+    }
+}
+
 void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     const uint32_t what = call_kind(to), number = call_participant_index(to);
     dist_txn *s = dist_txn_find(e, to->conn & ~CONN_CALL);
-    if (what == ASK_TRANSFER) {
-        transfers_on_reply(e, to, p, n);
-        return;
-    }
-    if (is_progress_notice(p, n)) {
+    if (what != ASK_TRANSFER && is_progress_notice(p, n)) {
         if (s)
             txn_progress_take_notice(e, s, to, p[0]);
         return;
     }
-    if (what == ASK_OUTCOME && number) /* a query has its vShard + 1 there, and an unwanted reply has 0 */
-        txn_progress_take_reply(e, number - 1, p, n);
-    if (what == ASK_EPOCH)
+    switch (what) {
+    case ASK_TRANSFER:
+        transfers_on_reply(e, to, p, n);
+        break;
+    case ASK_OUTCOME:
+        if (number) /* a query has its vShard + 1 there, and an unwanted reply has 0 */
+            txn_progress_take_reply(e, number - 1, p, n);
+        break;
+    case ASK_EPOCH:
         on_new_epoch_reply(e, number, p, n);
-    if (what == ASK_CLOSED) {
+        break;
+    case ASK_CLOSED:
         follower_read_on_reply(e, to, p, n);
-        return;
-    }
-    if (what == ASK_RECONNAISSANCE) {
+        break;
+    case ASK_RECONNAISSANCE:
         reconnaissance_on_reply(s && s->scripts ? s->scripts->reconnaissance : NULL, to, p, n);
-        return;
-    }
-    if (what == ASK_SCRIPT_READ) {
+        break;
+    case ASK_SCRIPT_READ:
         if (s && s->optimistic)
             optimistic_on_reply(s->optimistic, to, p, n);
-        return;
-    }
-    if (what == ASK_BATCH) {
+        break;
+    case ASK_BATCH:
         txn_batch_ended(e, s, p, n);
-        return;
-    }
-    if (!s || call_attempt(to) != ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
-        return; /* the transaction is gone, or the reply belongs to an earlier attempt */
-    if (what == ASK_PAGES) {
-        const nd_arg reply = {p, (uint32_t)n};
-        if (n && p[0] != '-')
-            s->heard_ms = dist_txn_now(e);
-        distributed_on_pages_reply(e, s, &s->parts[number], &reply);
-        return;
-    }
-    if (what < ASK_OPTIMISTIC_READ && dist_txn_is_sequenced(s) && number < s->n) {
-        on_step_reply(e, s, what, number, p, n);
-        return;
-    }
-    if (what < ASK_OPTIMISTIC_READ || dist_txn_is_sequenced(s) ||
-        (what != ASK_COORDINATOR && !s->parts[number].awaited))
-        return;
-    s->left--;
-    if (what != ASK_COORDINATOR)
-        s->parts[number].awaited = false;
-    if (what == ASK_EACH) {
-        on_independent_reply(e, s, &s->parts[number], p, n);
-    } else if (what == ASK_COORDINATOR || (n && p[0] == '-')) {
-        deliver_reply(e, &s->to, p, n);
-        dist_txn_mark_answered(e, s);
-        forget_txn(e, s);
-    } else if (what == ASK_MARKS) {
-        on_watch_versions(e, s, &s->parts[number], p, n);
-    } else {
-        on_optimistic_read(e, s, what, &s->parts[number], p, n);
+        break;
+    default: /* the transaction may be gone, or the reply may belong to an earlier attempt */
+        if (s && call_attempt(to) == ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
+            on_reply_of_current_attempt(e, s, what, number, p, n);
     }
 }
 
@@ -506,8 +528,9 @@ bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vsh
         lending_serve_request(e, vshard, argv, to);
     } else if (row == e->spread_row) {
         const txn_request asked = txn_decode_request(argv, argc);
-        const bool needs_locks = argv[1].ptr[4] & READ_FAILED && is_coordinator(e);
-        if (!needs_locks || !txn_batches_try_enqueue(e, &asked, false, to, dist_txn_now(e)))
+        if (argv[1].ptr[4] & READ_FAILED)
+            coordinator_submit_with_locks(e, &asked, false, to, dist_txn_now(e));
+        else
             coordinator_submit(e, &asked, argv[1].ptr[4] & 2, to);
     } else {
         return false;

@@ -98,7 +98,7 @@ dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, cons
         all->last_id = all->last_id % (CONN_CALL - 1) + 1;
     while (all->v[all->last_id & (all->cap - 1)]);
     *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_now(e)};
-    s->ask = txn_request_copy(ask, (uint8_t *)(s + 1));
+    s->ask = txn_request_copy(ask, dist_txn_buffers(s));
     s->size = ask->commands.len + ask->watches.len;
     if (all->spares_n) {
         s->parts = all->spares[--all->spares_n].parts;
@@ -325,16 +325,8 @@ bool writes_unconditionally(const dist_txn *s)
 void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
 {
     uint16_t vshards[ND_VSHARDS];
-    if (!is_coordinator(e)) {
-        uint8_t head[TXN_HEAD_BYTES];
-        nd_arg argv[4];
-        const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
-        if (s->tries == OPTIMISTIC_TRIES && e->level >= ND_LEVEL_BATCHES)
-            head[4] |= READ_FAILED;
-        s->left = 1;
-        participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
-        return;
-    }
+    ND_ASSERT(e->coordinator->sequencer && s->phase == PHASE_UNSEQUENCED && s->n > 0);
+    ND_ASSERT(s->kind != KIND_WORKSPACE && !s->by_worker);
     for (uint32_t i = 0; i < s->n; i++)
         vshards[i] = s->parts[i].vshard;
     s->phase = PHASE_LOCKING;

@@ -105,6 +105,7 @@ typedef struct dist_txn {
     struct txn_batch *batch;              /* the clients' transactions, if this is a batch (batches.h) */
 } dist_txn;
 
+static inline uint8_t *dist_txn_buffers(dist_txn *s) { return (uint8_t *)(s + 1); } /* those of `ask`, commands first */
 static inline bool dist_txn_is_sequenced(const dist_txn *s) { return s->phase != PHASE_UNSEQUENCED; }
 static inline bool dist_txn_may_commit(const dist_txn *s) { return s->phase >= PHASE_LOGGING; }
 static inline bool dist_txn_runs_on_coordinator(const dist_txn *s) { return s->kind != KIND_PER_VSHARD; }
@@ -147,7 +148,7 @@ const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text
 void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask);
 /* Whether this worker leads group 0 and has applied all that was committed in earlier terms. */
 bool is_coordinator(const nd_engine *e);
-/* Hands the transaction to the sequencer for locking, or forwards it if this worker is not the coordinator. */
+/* Hands the transaction to the sequencer for locking. This worker must be the coordinator. */
 void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s);
 /* Sends a request to the worker that owns the vShard. `s` is NULL if the request belongs to no transaction. */
 void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,

@@ -2,10 +2,9 @@
 #include "groups/txn/reads.h"
 
 #include "base/clock.h"
-#include "groups/coordinator/intake.h"
-#include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn_progress.h"
+#include "groups/txn_hooks.h"
 
 #define GROUPED_ARGS_MAX 256 /* bounds the rows that one request reads, or waits for */
 
@@ -38,10 +37,10 @@ void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
                                   (nd_arg[]){command_name_arg(row), how, bytes_view(&s->parts[i].reads)}, 3);
 }
 
-/* Submits an optimistic read again as a transaction that takes locks, like a write. */
+/* Submits an optimistic read again as a transaction that takes locks. */
 static void read_under_locks(nd_engine *e, dist_txn *s)
 {
-    coordinator_submit(e, &s->ask, true, &s->to);
+    coordinator_submit_with_locks(e, &s->ask, false, &s->to, s->began_ms);
     dist_txn_forget(e, s);
 }
 
@@ -87,11 +86,7 @@ void on_optimistic_read(nd_engine *e, dist_txn *s, uint32_t what, participant *p
             participants_regroup_by_vshard(e, s);
         if (++s->tries < OPTIMISTIC_TRIES)
             send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
-        else if (s->kind == KIND_WORKSPACE)
-            read_under_locks(e, s);
-        else if (is_coordinator(e) && txn_batches_try_enqueue(e, &s->ask, false, &s->to, s->began_ms))
-            dist_txn_forget(e, s);
         else
-            dist_txn_submit_to_sequencer(e, s);
+            read_under_locks(e, s);
     }
 }
