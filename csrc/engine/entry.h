@@ -32,6 +32,11 @@ static inline uint64_t get64(const uint8_t *p)
 
 static inline nd_arg text_arg(const char *text) { return (nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)}; }
 
+static inline bool arg_equals(const nd_arg *arg, const char *word)
+{
+    return arg->len == strlen(word) && memcmp(arg->ptr, word, arg->len) == 0;
+}
+
 /* Returns the command's name, as argv[0] of a command that the engine creates. */
 static inline nd_arg command_name_arg(const nd_cmdrow *row) { return text_arg(row->name); }
 

@@ -1,213 +1,34 @@
-/* apply.c: runs reads, and applies committed entries in log order. The entry format is at the top of batch.c. */
+/* apply.c: applies committed entries in log order. The entry format is at the top of batch.c. */
 #include "groups/apply.h"
 
 #include <errno.h>
 #include <string.h>
 
 #include "base/clock.h"
-#include "channels/notify.h"
-#include "clients/backpressure.h"
 #include "clients/clients.h"
-#include "clients/costs.h"
-#include "clients/window.h"
 #include "commands/cmd_check.h"
-#include "commands/cmd_staging.h"
-#include "groups/changes.h"
 #include "groups/damage.h"
 #include "groups/disk_damage.h"
 #include "groups/engines/cold_fetch.h"
-#include "groups/engines/vector_sets.h"
-#include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
-#include "groups/mirror.h"
 #include "groups/noop_writes.h"
 #include "groups/parking.h"
-#include "groups/requests/request.h"
+#include "groups/refusal.h"
+#include "groups/rows/run.h"
 #include "groups/split.h"
 #include "groups/state_hash.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
-#include "groups/txn_hooks.h"
+#include "groups/txn/txn.h"
+#include "groups/vshard/expiry.h"
+#include "groups/vshard/read.h"
+#include "groups/vshard/write.h"
 #include "waiting/blocking.h"
 
 #define LOOK_AHEAD 16 /* number of commands whose rows are prefetched together */
 
-static void set_group_range(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
-{
-    if (reads_whole_group(row)) {
-        const group *g = vshard_group(e, c->vshard);
-        c->vshard_first = g->first;
-        c->vshard_last = g->last;
-    }
-}
-
-/* Returns the maximum size of a reply: it must fit a client's output limit, and a shared-memory message to another
- * worker. */
-size_t max_reply_size(const nd_engine *e)
-{
-    const size_t most = ND_RING_MESSAGE_BYTES_MAX - 64;
-    return e->cfg.output_bytes_max < most ? e->cfg.output_bytes_max : most;
-}
-
-/* Returns the apply level (log format version) for a write: that of the log entry being applied. If no entry is being
- * applied, the write is a trial run for a future entry, and uses the cluster's level. */
-static uint32_t apply_level_for_write(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
-
-void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
-         nd_reply *reply)
-{
-    const int fence = nd_store_fence_state(e->store, vshard);
-    if (__builtin_expect(fence != ND_FENCE_OPEN, 0) && fence_rejects_command(e, fence, row, vshard, argv, argc, reply))
-        return;
-    nd_cmd c = {.store = e->store, /* naming all fields avoids zeroing the whole struct for each command */
-                .tab = e->tab,
-                .vshard = vshard,
-                .vshard_first = vshard,
-                .vshard_last = vshard,
-                .stamp = when->stamp,
-                .now_ms = when->now_ms,
-                .seed = when->seed,
-                .place = e->place,
-                .number = e->command,
-                .level = row->flags & ND_CMD_WRITE ? apply_level_for_write(e) : 0,
-                .argv = argv,
-                .argc = argc,
-                .found = 0,
-                .missed = 0,
-                .paged = 0,
-                .reply = reply,
-                .max_reply_size = max_reply_size(e),
-                .fatal = 0,
-                .stopped = false,
-                .owes = false,
-                .reads = (row->flags & ND_CMD_READ) != 0,
-                .lacks = LACKS_NOTHING,
-                .parts_bytes = 0,
-                .cold = &e->colds->cold,
-                .all_indexed = e->level >= ND_LEVEL_UNLABELLED ? e->all_indexed : NULL,
-                .reach = e->reach,
-                .guard = damage_prepare_guard(e, row->flags & ND_CMD_WRITE, apply_level_for_write(e)),
-                .waits = NULL};
-    set_group_range(e, row, &c);
-    if (__builtin_expect(e->evictor->uses != NULL, 0))
-        evict_record_command_access(e, row, argv, argc);
-    size_t before = reply->len;
-    const bool timed = costs_should_time(e, row);
-    uint64_t began_ns = timed ? nd_clock_ns(CLOCK_MONOTONIC) : 0;
-    row->fn(&c);
-    if (__builtin_expect(disk_has_damage(e), 0) &&
-        disk_damage_replace_reply(e, row, vshard, argv, argc, c.fatal, reply, before))
-        return;
-    if (__builtin_expect(e->guard.found != 0, 0) && damage_handle_corrupt_collection(e, &c, before)) {
-        run(e, row, vshard, argv, argc, when, reply);
-        return;
-    }
-    e->lacks = LACKS_NOTHING;
-    if (__builtin_expect(c.lacks, 0) && (c.reads || c.stopped)) {
-        e->lacks = c.lacks;
-        if (c.reads)
-            series_reply_if_archived(&c, before);
-    }
-    if (timed && !c.fatal)
-        costs_record_command(e, &(timed_run){row, argv, argc, vshard, reply->len - before, began_ns});
-    e->m->by_command[row->number].runs++;
-    if ((row->flags & (ND_CMD_READ | ND_CMD_INTERNAL)) == ND_CMD_READ) {
-        e->m->keyspace_hits += c.found;
-        e->m->keyspace_misses += c.missed;
-    }
-    e->made += reply->len - before;
-    if (c.fatal && !e->fatal)
-        e->fatal = c.fatal;
-    if (__builtin_expect(c.owes, 0))
-        e->owes = true;
-}
-
-void release_pending_op(nd_engine *e, const op *o)
-{
-    e->pending--;
-    if (o->read)
-        return;
-    origin *from = find_client_origin(e, &o->to);
-    if (from && from->pending && --from->pending == 0) {
-        from->vshards = from->promised = from->planned_ns = from->largest = 0;
-        if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
-            window_reopen(e, o->to.src - 1u, o->to.conn, from);
-    }
-}
-
-bool holds_leader_lease(const group *g) { return g->leads && nd_clock_us() < g->lease_us; }
-
-/* Runs a read, and checks the leader lease only afterwards: a replica that lost its leadership during the read could
- * have missed the newest value. */
-bool run_read_under_lease(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                          uint32_t argc, nd_reply *reply)
-{
-    size_t before = reply->len;
-    const entry_time when = time_for_read(e);
-    run(e, row, vshard, argv, argc, &when, reply);
-    if (!g || holds_leader_lease(g)) {
-        if (__builtin_expect(row->fn == cmd_nd_export, 0) && reply->len > before && reply->buf[before] == STAGING_DONE)
-            nd_reply_raw(reply, &(uint64_t){changes_key_version(e, vshard, &argv[1])}, 8);
-        if (__builtin_expect(e->notify->classes & ND_NOTIFY_MISS, 0))
-            notify_missed_keys(e, row, vshard, argv, argc);
-        return true;
-    }
-    reply->len = before;
-    return false;
-}
-
-/* Runs a read that waited for its client's earlier writes, once those are committed (`committed`) or refused. */
-void run_read(nd_engine *e, batch *b, const op *o, bool committed)
-{
-    if (dest_is_gone(e, &o->to))
-        return;
-    /* Refuse the read if the client's worker has a backlog of replies. If postponed, it would see later writes. */
-    if (peer_is_behind(e, &o->to)) {
-        e->m->overload_refusals++;
-        deliver_error(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
-        return;
-    }
-    size_t at = o->offset + 4;
-    uint32_t argc = decode_args(e, b->reads.p, b->reads.len, &at);
-    ND_ASSERT(argc);
-    if (__builtin_expect(e->colds->first != NULL, 0) &&
-        cold_fetch_queue_behind_earlier(e, o->row, o->vshard, e->argv, argc, &o->to))
-        return;
-    e->reply.len = 0;
-    e->reply.resp = o->to.resp;
-    group *g = replicated_group_of(e, o->vshard);
-    /* After the writes commit, the read needs no lease check if it arrived before they were proposed (`early`), or if
-     * it precedes a pending group split and the leader lease that the split suspended has not expired. */
-    const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
-    if (__builtin_expect(o->row == e->vsim_row, 0) &&
-        vector_sets_query(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
-        return;
-    const bool leased = run_read_under_lease(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
-    if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
-    else if (leased)
-        deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
-    else
-        forward_to_new_leader(e, g, o->row, o->vshard, e->argv, argc, &o->to);
-}
-
 /* ---- apply ---- */
-
-uint64_t command_seed(uint64_t seed, uint32_t n)
-{
-    uint64_t z = seed + 0x9E3779B97F4A7C15ull * (n + 1);
-    z = (z ^ (z >> 30)) * 0xBF58476D1CE4E5B9ull;
-    z = (z ^ (z >> 27)) * 0x94D049BB133111EBull;
-    return z ^ (z >> 31);
-}
-
-void refuse_skipped_proposal(nd_engine *e, group *g, const batch *b, nd_reply *reply)
-{
-    nd_reply_error(reply, e->texts[ND_TEXT_UNKNOWN]);
-    if (g->leads && g->term == b->term)
-        g->stopped_at = b->index;
-}
 
 static void apply_to_vshard(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                             const entry_time *when, nd_reply *reply)
@@ -451,7 +272,7 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
                 return rc;
         }
         if (g->stopped_at) {
-            log_tail_discard_up_to(e, g, commits[i].last);
+            discard_entries_up_to(e, g, commits[i].last);
             stopped = ND_TURN_STOPPED;
         }
     }
@@ -576,16 +397,6 @@ uint64_t nd_engine_newest_timestamp(nd_engine *e) { return e->newest; }
 uint64_t nd_engine_applied_index(nd_engine *e, uint32_t number) { return e->groups[number].applied; }
 
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t number) { return e->groups[number].applied_term; }
-
-uint64_t nd_engine_reach(nd_engine *e, uint32_t number)
-{
-    uint64_t reach = 0;
-    for (uint32_t v = e->groups[number].first; v < e->groups[number].rows_end; v++) {
-        const uint64_t index = nd_store_applied_index(e->store, v);
-        reach = index > reach ? index : reach;
-    }
-    return reach;
-}
 
 void nd_engine_applied_set(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
 {

@@ -1,9 +1,7 @@
-/* apply.h: executes reads, and applies committed log entries to the rows. */
+/* apply.h: applies committed log entries to the rows. */
 #ifndef ND_APPLY_H
 #define ND_APPLY_H
-#include "groups/batch.h"
-#include "groups/entry_time.h"
-#include "store/rowhash.h"
+#include "engine/engine.h"
 
 /* cffi:begin */
 /* Applies committed entries. While the store is full, it postpones those of other leaders, which no admission here has
@@ -29,44 +27,6 @@ uint64_t nd_engine_newest_timestamp(nd_engine *e);
 uint64_t nd_engine_applied_index(nd_engine *e, uint32_t group);
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t group);
 void nd_engine_applied_set(nd_engine *e, uint32_t group, uint64_t index, uint64_t term);
-/* Returns the highest stored index among the group's vShards. A replica that has applied less is incomplete: a
- * checkpoint or an install has stored only some of its vShards. */
-uint64_t nd_engine_reach(nd_engine *e, uint32_t group);
 /* cffi:end */
 
-void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
-         nd_reply *reply);
-/* Runs a read. Returns false, leaving the reply unchanged, if group g has no valid leader lease, so that the result may
- * be stale. */
-bool run_read_under_lease(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                          uint32_t argc, nd_reply *reply);
-/* Whether this replica leads the group and its lease is still valid, so that it may serve reads. */
-bool holds_leader_lease(const group *g);
-/* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
-void release_pending_op(nd_engine *e, const op *o);
-void run_read(nd_engine *e, batch *b, const op *o, bool committed);
-/* Replies to a write of this process whose vShard has passed its entry. A former leader may have got the entry by a
- * snapshot. In the current leader, the rows must come from another history than the log, so the group halts. */
-void refuse_skipped_proposal(nd_engine *e, group *g, const batch *b, nd_reply *reply);
-size_t max_reply_size(const nd_engine *e);
-uint64_t command_seed(uint64_t seed, uint32_t n); /* derives the random seed of a log entry's n-th command */
-
-static inline uint64_t random_seed_for_read(nd_engine *e)
-{
-    return nd_mix64(e->stamp + 0x9e3779b97f4a7c15u * ++e->reads);
-}
-
-/* Sets the timestamp at which reads run in this event-loop iteration. */
-static inline void set_read_stamp(nd_engine *e, uint64_t stamp)
-{
-    e->stamp = stamp;
-    e->newest = stamp > e->newest ? stamp : e->newest;
-}
-
-static inline int64_t read_ms(const nd_engine *e) { return (int64_t)(e->stamp >> 16); }
-
-static inline entry_time time_for_read(nd_engine *e)
-{
-    return (entry_time){e->stamp, read_ms(e), random_seed_for_read(e)};
-}
 #endif

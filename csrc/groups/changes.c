@@ -54,25 +54,6 @@ void vshard_changed(nd_engine *e, uint32_t vshard, change how)
         tracking_on_missed_changes(e);
 }
 
-/* Writes that WATCH ignores, such as XREADGROUP, have a version of their own, under a name made of the key's hash. */
-static nd_arg unwatched_version_key(const nd_arg *key, uint64_t *hash)
-{
-    *hash = nd_rowhash_key(key->ptr, key->len);
-    return (nd_arg){(const uint8_t *)hash, sizeof *hash};
-}
-
-uint64_t changes_key_version(nd_engine *e, uint32_t vshard, const nd_arg *key)
-{
-    const nd_arg second = unwatched_version_key(key, &(uint64_t){0});
-    return watch_current_version(e->watched, vshard, key) + watch_current_version(e->watched, vshard, &second);
-}
-
-static void record_unreported_write(nd_engine *e, const nd_arg *key)
-{
-    const nd_arg second = unwatched_version_key(key, &(uint64_t){0});
-    watch_on_key_change(e->watched, &second);
-}
-
 /* Returns the hash of a key's row, or 0 if there is none. For a large collection, the hash covers the element count but
  * not the elements, which are stored in separate pages. */
 static uint64_t hash_of_row(nd_engine *e, uint32_t vshard, const nd_arg *key, int64_t now_ms)

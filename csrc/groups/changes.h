@@ -8,7 +8,7 @@
  */
 #ifndef ND_CHANGES_H
 #define ND_CHANGES_H
-#include "clients/conn.h"
+#include "engine/engine.h"
 
 typedef enum change {
     CHANGE_WRITTEN,   /* a command wrote or deleted the key */
@@ -35,6 +35,4 @@ void changes_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
  * state that changes_before_write recorded before the write. */
 void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                           int64_t now_ms, const unchanged *before);
-/* Returns a number that changes with every write to the key, including those that WATCH ignores. */
-uint64_t changes_key_version(nd_engine *e, uint32_t vshard, const nd_arg *key);
 #endif

@@ -3,9 +3,9 @@
 
 #include "clients/backpressure.h"
 #include "clients/progress.h"
-#include "groups/batch.h"
 #include "groups/forward.h"
 #include "groups/requests/request.h"
+#include "groups/upcalls.h"
 
 deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                            const dest *to)

@@ -7,10 +7,10 @@
 
 #include "base/clock.h"
 #include "commands/txn_records.h"
-#include "groups/apply.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/forward.h"
 #include "groups/requests/request.h"
+#include "groups/rows/run.h"
 
 #define ROW_BYTES 20
 #define OMITTED_US 80000     /* bounds how often a leader is asked whose reply has left a group out */

@@ -10,15 +10,17 @@
  */
 #include "groups/forward.h"
 
+#include "base/slot.h"
 #include "channels/pubsub.h"
 #include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
-#include "groups/apply.h"
+#include "engine/entry.h"
+#include "groups/batch.h"
 #include "groups/disk_damage.h"
 #include "groups/requests/request.h"
-#include "groups/split.h"
-#include "groups/txn_hooks.h"
+#include "groups/rows/run.h"
+#include "groups/upcalls.h"
 
 #define REPLY_PREFIX 16
 /* The largest reply to a forwarded command that is sent unsplit. A message has room for this much on top of the items
@@ -62,6 +64,31 @@ static void queue_reply(nd_engine *e, const dest *to, uint32_t outcome, const ui
 }
 
 void forward_reply_not_leader(nd_engine *e, const dest *to) { queue_reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+
+const char *not_leader_error(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                             bool tls, char text[MOVED_BYTES])
+{
+    uint32_t begin = 0;
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &begin);
+    uint32_t key = inner ? nd_cmdrow_nth_key_index(inner, argv + begin, argc - begin, 0) : 0;
+    const node_address *leader = g->leader ? find_node_address(e, (g->leader - 1) / ND_WORKERS_MAX + 1) : NULL;
+    if (!leader || !key)
+        return e->texts[ND_TEXT_CLUSTERDOWN];
+    const nd_arg *name = &argv[begin + key];
+    format_moved_error(leader, (g->leader - 1) % ND_WORKERS_MAX, tls, nd_slot_of(name->ptr, name->len), text,
+                       MOVED_BYTES);
+    return text;
+}
+
+void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
+{
+    char text[24];
+    snprintf(text, sizeof text, "SPLIT %u", g->last + 1);
+    if (to->src & SRC_REMOTE)
+        forward_reply_not_leader(e, to);
+    else
+        deliver_error(e, to, text);
+}
 
 void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg *found)
 {

@@ -85,4 +85,18 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);
+/* Returns a MOVED error naming the group's leader, or CLUSTERDOWN if there is no leader or the command has no key. */
+const char *not_leader_error(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                             bool tls, char text[MOVED_BYTES]);
+
+/* Whether a whole-group command, such as FLUSHALL, expects vShards that a split has taken from the group. */
+static inline bool split_outdates_command(const group *g, const nd_cmdrow *row, const dest *to)
+{
+    return (row->flags & ND_CMD_GROUP_ALL) && to->end > g->last + 1;
+}
+
+/* Rejects, without running it, a whole-group command (such as FLUSHALL) that was addressed to the group's range from
+ * before a split. The reply is "-SPLIT end", where `end` is the first vShard after the group's new range. A forwarded
+ * command is returned to its sender instead. */
+void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to);
 #endif

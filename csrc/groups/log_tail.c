@@ -3,13 +3,8 @@
 
 #include <string.h>
 
-#include "channels/tracking.h"
+#include "engine/entry.h"
 #include "groups/batch.h"
-#include "groups/changes.h"
-#include "groups/forward.h"
-#include "groups/parking.h"
-#include "groups/txn/coordinator.h"
-#include "groups/txn_hooks.h"
 
 #define PART_HEADER 8 /* header of each encoded log entry: u32 payload length, u32 entry kind */
 
@@ -59,7 +54,7 @@ static void grow_ring(log_tail *t)
     t->head = 0;
 }
 
-static void append_entry(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
+void log_tail_append(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
 {
     log_tail *t = &g->tail;
     truncate_from(e, t, index);
@@ -78,7 +73,8 @@ static void append_entry(nd_engine *e, group *g, uint64_t index, log_tail_entry 
 
 void log_tail_add_proposed(nd_engine *e, group *g, batch *b)
 {
-    append_entry(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA, false});
+    log_tail_append(e, g, b->index,
+                    (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA, false});
 }
 
 void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
@@ -97,53 +93,6 @@ void log_tail_free(nd_engine *e, group *g)
     truncate_from(e, &g->tail, 0);
     free(g->tail.v);
     g->tail = (log_tail){0};
-}
-
-void nd_engine_set_replicated(nd_engine *e, uint32_t number, uint32_t shared)
-{
-    ND_ASSERT(number < e->groups_n);
-    group *g = &e->groups[number];
-    if (g->shared == (shared != 0))
-        return;
-    g->shared = shared != 0;
-    e->shared_n += shared ? 1 : -1u;
-    if (!shared)
-        log_tail_free(e, g);
-    locks_on_replication_change(e, number);
-}
-
-void nd_engine_set_role(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lease_us, uint64_t term,
-                        uint32_t leader)
-{
-    ND_ASSERT(number < e->groups_n);
-    group *g = &e->groups[number];
-    if (g->leader != leader) /* client-side caches may have missed invalidations during the leader change */
-        tracking_on_missed_changes(e);
-    g->leads = leads != 0;
-    *(g->splitting ? &g->paused_lease_us : &g->lease_us) = lease_us;
-    g->leader = leader;
-    e->m->groups[number].leader = leader;
-    g->term = term;
-    e->m->groups[number].term = term;
-    g->away.declined = false;
-    locks_on_leader_change(e, number);
-    if (number == 0)
-        coordinator_on_leader_change(e);
-    forward_dispatch(e, g);
-}
-
-void nd_engine_cache_entry(nd_engine *e, uint32_t number, uint64_t index, uint64_t term, uint32_t kind,
-                           const uint8_t *p, uint32_t len)
-{
-    group *g = &e->groups[number];
-    uint8_t *copy = malloc(len ? len : 1);
-    ND_ASSERT(g->shared && copy);
-    memcpy(copy, p, len);
-    append_entry(e, g, index, (log_tail_entry){term, copy, NULL, len, kind, false});
-    if (kind == ND_WAL_DATA && len >= ENTRY_HEADER && get64(p + 8) > e->newest)
-        e->newest = get64(p + 8); /* if this replica becomes leader, its timestamps must exceed this entry's */
-    if (__builtin_expect(e->probes, 0))
-        parking_prefetch_for_log_entry(e, number, index);
 }
 
 uint64_t nd_engine_first_cached_index(nd_engine *e, uint32_t number)
@@ -191,23 +140,6 @@ uint64_t nd_encode_log_entries(const nd_wal_rec *recs, uint32_t n, uint8_t *out)
 
 void log_tail_discard_up_to(nd_engine *e, group *g, uint64_t index)
 {
-    while (g->flying && g->flying->index <= index) {
-        batch *b = g->flying;
-        g->flying = b->next;
-        refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
-    }
     while (g->tail.n && g->tail.first <= index)
         drop_oldest(e, &g->tail);
-}
-
-void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
-{
-    group *g = &e->groups[number];
-    log_tail_discard_up_to(e, g, index);
-    g->stopped_at = 0;
-    g->applied = index;
-    g->applied_term = term;
-    memset(g->hashes, 0, sizeof g->hashes);
-    for (uint32_t v = g->first; v < g->rows_end; v++)
-        vshard_changed(e, v, CHANGE_INSTALLED);
 }

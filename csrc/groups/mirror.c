@@ -4,13 +4,12 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "commands/cmd_check.h"
 #include "commands/series/cold.h"
-#include "commands/state.h"
-#include "groups/apply.h"
 #include "groups/changes.h"
-#include "groups/disk_damage.h"
-#include "groups/txn_hooks.h"
+#include "groups/queues/lock_table.h"
+#include "groups/rows/fence.h"
+#include "groups/rows/run.h"
+#include "groups/vshard/write.h"
 #include "store/rowhash.h"
 
 #define RECORD_HEAD 42
@@ -36,47 +35,6 @@ int nd_store_peek_page(nd_store *s, uint32_t vshard, const uint8_t *name, uint32
 }
 
 bool nd_has_orphan_pages(nd_store *s, uint32_t vshard) { return nd_store_orphans_next(s, vshard) == vshard; }
-
-static bool is_word(const nd_arg *arg, const char *word)
-{
-    return arg->len == strlen(word) && memcmp(arg->ptr, word, arg->len) == 0;
-}
-
-/* Whether the cluster-wide metadata document with this number is one that a mirror (read-only copy of a cluster) takes
- * from its source: the definitions of functions, indexes and tables. A mirror keeps its own other documents. */
-static bool is_mirrored_document(const nd_arg *number) { return is_word(number, "3") || is_word(number, "4"); }
-
-const char *fence_error_for_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
-{
-    if (e->in_record || row->flags & ND_CMD_TXN || is_mirror_command(e, row) || row == e->place_row)
-        return NULL;
-    if (row->fn == cmd_nd_state_get)
-        return NULL;
-    if (row == e->state_row)
-        return is_mirrored_document(&argv[1]) ? FENCE_READONLY : NULL;
-    if (row->flags & ND_CMD_WRITE)
-        return row == e->time_row || row == e->split_row || row->fn == cmd_nd_resume ? NULL : FENCE_READONLY;
-    return row->flags & ND_CMD_READ && nd_store_fence_state(e->store, vshard) == ND_FENCE_LOADING ? FENCE_LOADING
-                                                                                                  : NULL;
-}
-
-bool fence_rejects_command(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                           uint32_t argc, nd_reply *reply)
-{
-    if (!(row->flags & (ND_CMD_READ | ND_CMD_WRITE)) || (fence == ND_STORE_DAMAGED && reads_whole_group(row)))
-        return false;
-    if (fence < 0) {
-        store_failed(e, fence);
-        disk_damage_replace_reply(e, row, vshard, argv, argc, fence, reply, reply->len);
-        return true;
-    }
-    const char *error = fence_error_for_command(e, row, vshard, argv);
-    if (error) {
-        e->lacks = LACKS_NOTHING;
-        nd_reply_error(reply, error);
-    }
-    return error != NULL;
-}
 
 /* Decodes the command of the record at `at` into e->argv. Returns its row of the command table, or NULL if the record
  * is malformed or cannot run here. */
@@ -186,14 +144,14 @@ static void apply_write_fence_change(nd_engine *e, uint32_t vshard, uint64_t tok
     const int before = nd_store_fence_state(e->store, vshard);
     int after = -1;
     if (before == ND_FENCE_OPEN)
-        after = is_word(how, "close") ? ND_FENCE_CLOSED : -1;
-    else if (is_word(how, "take"))
+        after = arg_equals(how, "close") ? ND_FENCE_CLOSED : -1;
+    else if (arg_equals(how, "take"))
         after = before;
-    else if (holds && is_word(how, "load"))
+    else if (holds && arg_equals(how, "load"))
         after = ND_FENCE_LOADING;
-    else if (holds && is_word(how, "ready"))
+    else if (holds && arg_equals(how, "ready"))
         after = ND_FENCE_CLOSED;
-    else if (holds && is_word(how, "open"))
+    else if (holds && arg_equals(how, "open"))
         after = ND_FENCE_OPEN;
     const int rc = after < 0 ? 0 : nd_store_fence_set(e->store, vshard, after, token);
     store_failed(e, rc);

@@ -4,7 +4,7 @@
 #include "channels/notify.h"
 #include "clients/clients.h"
 #include "commands/series/cold.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 
 /* Flags of commands that go to the log even if they change no key, because they have other effects. ONCE, the
  * exactly-once wrapper, for example stores its reply for retries. */

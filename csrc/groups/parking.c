@@ -10,6 +10,7 @@
 #include "groups/batch.h"
 #include "groups/deferred.h"
 #include "groups/log_tail.h"
+#include "groups/queues/lock_table.h"
 #include "groups/requests/request.h"
 
 #define ROUNDS_MAX 256       /* most disk fetches that one command waits for */

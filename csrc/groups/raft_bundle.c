@@ -6,6 +6,7 @@
 
 #include "engine/entry.h"
 #include "groups/log_tail.h"
+#include "groups/replica.h"
 
 #define BODY_HEADER 8
 #define PART_HEADER 8

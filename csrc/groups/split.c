@@ -3,11 +3,13 @@
 
 #include <stdio.h>
 
-#include "groups/apply.h"
 #include "groups/forward.h"
-#include "groups/log_tail.h"
+#include "groups/refusal.h"
+#include "groups/replica.h"
+#include "groups/rows/run.h"
 #include "groups/txn/coordinator.h"
-#include "groups/txn_hooks.h"
+#include "groups/txn/txn.h"
+#include "groups/upcalls.h"
 #include "waiting/blocking.h"
 
 #define SPLIT_BYTES 4
@@ -61,16 +63,6 @@ void resume_group_after_split(nd_engine *e, group *g)
     locks_on_leader_change(e, group_index(e, g));
     if (g == e->groups)
         coordinator_on_leader_change(e);
-}
-
-void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
-{
-    char text[24];
-    snprintf(text, sizeof text, "SPLIT %u", g->last + 1);
-    if (to->src & SRC_REMOTE)
-        forward_reply_not_leader(e, to);
-    else
-        deliver_error(e, to, text);
 }
 
 /* ---- routing ---- */

@@ -13,9 +13,9 @@
 #define ND_SPLIT_H
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/batch.h"
 
 /* cffi:begin */
-#define ND_ENTRY_SPLITS 1 /* log entry flag of a group split; the entry ends with u16 new group, u16 its first vShard */
 
 typedef struct nd_split {
     uint32_t parent, child, first;
@@ -46,17 +46,5 @@ static inline bool is_split_entry(const uint8_t *entry) { return get16(entry + 2
 
 /* Applies a log entry that splits the group (is_split_entry). Returns false, with nothing done, if it is malformed. */
 bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint64_t index, uint64_t term);
-/* Lets the group accept commands again, after the log entry of its proposed split was applied or discarded. */
-void resume_group_after_split(nd_engine *e, group *g);
 
-/* Whether a whole-group command, such as FLUSHALL, expects vShards that a split has taken from the group. */
-static inline bool split_outdates_command(const group *g, const nd_cmdrow *row, const dest *to)
-{
-    return (row->flags & ND_CMD_GROUP_ALL) && to->end > g->last + 1;
-}
-
-/* Rejects, without running it, a whole-group command (such as FLUSHALL) that was addressed to the group's range from
- * before a split. The reply is "-SPLIT end", where `end` is the first vShard after the group's new range. A forwarded
- * command is returned to its sender instead. */
-void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to);
 #endif

@@ -2,7 +2,6 @@
 #include "groups/state_hash.h"
 
 #include "base/hash.h"
-#include "groups/apply.h"
 
 #define PERIOD_MS 4096
 #define MARKS_OF_A_KIND (ND_HASH_MARKS / 2)
@@ -40,4 +39,14 @@ uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t number, nd_state_hash *ou
         if (g->hashes[i].index)
             out[n++] = g->hashes[i];
     return n;
+}
+
+uint64_t nd_engine_reach(nd_engine *e, uint32_t number)
+{
+    uint64_t reach = 0;
+    for (uint32_t v = e->groups[number].first; v < e->groups[number].rows_end; v++) {
+        const uint64_t index = nd_store_applied_index(e->store, v);
+        reach = index > reach ? index : reach;
+    }
+    return reach;
 }

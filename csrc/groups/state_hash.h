@@ -15,6 +15,9 @@
 /* Fills `out` with the current hash of a replicated group's rows, followed by the hashes recorded at earlier log
  * indexes, and returns their number. `out` must have room for ND_HASH_MARKS + 1. */
 uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t group, nd_state_hash *out);
+/* Returns the highest stored index among the group's vShards. A replica that has applied less is incomplete: a
+ * checkpoint or an install has stored only some of its vShards. */
+uint64_t nd_engine_reach(nd_engine *e, uint32_t group);
 /* cffi:end */
 
 /* Saves the hash of the group's rows if that is due after an entry. before_ms: the time of the previous entry. */

@@ -134,3 +134,22 @@ void watch_prefixes_changed(watch_table *t, uint32_t vshard, const nd_arg *key)
             bump_version(t, hash_of_prefix(vshard, key->ptr, len));
     }
 }
+
+/* Writes that WATCH ignores, such as XREADGROUP, have a version of their own, under a name made of the key's hash. */
+static nd_arg unwatched_version_key(const nd_arg *key, uint64_t *hash)
+{
+    *hash = nd_rowhash_key(key->ptr, key->len);
+    return (nd_arg){(const uint8_t *)hash, sizeof *hash};
+}
+
+uint64_t changes_key_version(nd_engine *e, uint32_t vshard, const nd_arg *key)
+{
+    const nd_arg second = unwatched_version_key(key, &(uint64_t){0});
+    return watch_current_version(e->watched, vshard, key) + watch_current_version(e->watched, vshard, &second);
+}
+
+void record_unreported_write(nd_engine *e, const nd_arg *key)
+{
+    const nd_arg second = unwatched_version_key(key, &(uint64_t){0});
+    watch_on_key_change(e->watched, &second);
+}

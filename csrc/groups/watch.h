@@ -16,6 +16,7 @@
 #ifndef ND_GROUPS_WATCH_H
 #define ND_GROUPS_WATCH_H
 #include "base/nd.h"
+#include "engine/engine.h"
 
 #define WATCH_PREFIX_MARK 65
 #define WATCH_PREFIX_BYTES 63 /* longer prefixes are truncated to this length */
@@ -44,4 +45,7 @@ void watch_on_key_change(watch_table *t, const nd_arg *key);
 void watch_prefixes_changed(watch_table *t, uint32_t vshard, const nd_arg *key);
 void watch_on_vshard_flush(watch_table *t, uint32_t vshard);   /* invalidates the vShard's watches on prefixes */
 void watch_invalidate_vshard(watch_table *t, uint32_t vshard); /* invalidates all watches in the vShard */
+/* Returns a number that changes with every write to the key, including those that WATCH ignores. */
+uint64_t changes_key_version(nd_engine *e, uint32_t vshard, const nd_arg *key);
+void record_unreported_write(nd_engine *e, const nd_arg *key);
 #endif

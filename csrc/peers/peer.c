@@ -34,10 +34,10 @@
 #include "clients/progress.h"
 #include "clients/window.h"
 #include "engine/entry.h"
-#include "groups/batch.h"
 #include "groups/parking.h"
 #include "groups/requests/request.h"
 #include "groups/txn/coordinator.h"
+#include "groups/upcalls.h"
 #include "waiting/blocking.h"
 
 #define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */

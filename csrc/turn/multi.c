@@ -17,7 +17,6 @@
 #include "groups/scripts/keyspace.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/txn.h"
-#include "groups/txn_hooks.h"
 #include "groups/watch.h"
 #include "peers/peer.h"
 #include "store/once.h"

@@ -3,6 +3,7 @@
  */
 /* Proves: S14, S22c, U17, U18, U20 */
 #include "clients/resp.h"
+#include "groups/vshard/expiry.h"
 #include "worker_kit.h"
 
 #include <errno.h>

@@ -12,8 +12,8 @@
 #include "commands/txn_records.h"
 #include "groups/forward.h"
 #include "groups/follower_read.h"
-#include "groups/log_tail.h"
 #include "groups/receive.h"
+#include "groups/replica.h"
 
 #define NODES 3u
 #define LOGS (GROUPS / WORKERS)

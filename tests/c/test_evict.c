@@ -3,6 +3,7 @@
  */
 #include "worker_kit.h"
 #include "groups/evict.h"
+#include "groups/rows/access_history.h"
 
 #define HERE 7u /* a vShard of the worker */
 #define LEVEL_OF_EVICT 6u

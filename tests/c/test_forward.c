@@ -7,8 +7,9 @@
 #include "channels/tracking.h"
 #include "engine/group.h"
 #include "groups/forward.h"
-#include "groups/log_tail.h"
 #include "groups/receive.h"
+#include "groups/refusal.h"
+#include "groups/replica.h"
 
 #define NODES 3u
 #define TURNS_MAX 100000u

@@ -3,7 +3,7 @@
  */
 #include "worker_kit.h"
 #include "commands/txn_records.h"
-#include "groups/batch.h"
+#include "groups/upcalls.h"
 
 #define FIRST 130u /* all are in group 1 */
 #define SECOND 140u

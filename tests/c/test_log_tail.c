@@ -6,6 +6,7 @@
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/parking.h"
+#include "groups/replica.h"
 
 #define LARGE 4194304ul
 

@@ -1,7 +1,8 @@
 /* test_noop_writes.c: writes that change nothing: what a held store lets through, who is answered without the log, and that replies and rows
  * are the same as if the log had taken everything.
  */
-#include "groups/log_tail.h"
+#include "groups/replica.h"
+#include "store/rowhash.h"
 #include "worker_kit.h"
 
 #define OPERATIONS 5000u

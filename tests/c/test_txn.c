@@ -1,6 +1,7 @@
 /* test_txn.c: transactions of clients on sockets, in one worker and over two: in whose order, what is refused as a whole, and who
  * waits for whom.
  */
+#include "groups/vshard/expiry.h"
 #include "talk_kit.h"
 
 static void all_is_done_in_order_wherever_the_keys_are(void)

@@ -3,9 +3,9 @@
  */
 #include "worker_kit.h"
 #include "base/timer.h"
-#include "groups/log_tail.h"
 #include "groups/raft_bundle.h"
 #include "groups/forward.h"
+#include "groups/replica.h"
 #include "net/frame.h"
 #include "turn/wake.h"
 

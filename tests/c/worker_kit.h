@@ -10,6 +10,7 @@
 #include <sys/socket.h>
 
 #include "groups/apply.h"
+#include "groups/seal.h"
 #include "turn/turn.h"
 #include "base/slot.h"
 #include "ring_kit.h"

@@ -9,7 +9,7 @@
 #include "groups/scripts/optimistic.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/reads.h"
-#include "groups/txn_hooks.h"
+#include "groups/upcalls.h"
 
 uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *asked)
 {

@@ -3,8 +3,9 @@
 
 #include <errno.h>
 
-#include "groups/apply.h"
-#include "groups/batch.h"
+#include "clients/conn.h"
+#include "groups/queues/lock_table.h"
+#include "groups/rows/run.h"
 
 #define SCAN_ROWS 200
 #define DUE_BYTES (4u << 20) /* most bytes of series samples that one scan returns */

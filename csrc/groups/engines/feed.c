@@ -8,8 +8,8 @@
 #include "base/slot.h"
 #include "commands/hash.h"
 #include "engine/entry.h"
-#include "groups/apply.h"
 #include "groups/parking.h"
+#include "groups/rows/run.h"
 #include "json/path.h"
 #include "search/record.h"
 

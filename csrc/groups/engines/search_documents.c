@@ -7,9 +7,9 @@
 #include "commands/hash.h"
 #include "engine/entry.h"
 #include "engine/group.h"
-#include "groups/apply.h"
 #include "groups/engines/feed.h"
 #include "groups/follower_read.h"
+#include "groups/rows/run.h"
 
 #define ANSWER_BYTES 1048576 /* no more documents are added once the result has this size */
 #define HEAD_BYTES 5

@@ -7,9 +7,9 @@
 #include "clients/costs.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
-#include "groups/apply.h"
 #include "groups/deferred.h"
-#include "groups/evict.h"
+#include "groups/rows/access_history.h"
+#include "groups/rows/run.h"
 
 #define SETS_MAX 1000
 #define COPIED_AT_ONCE 256        /* set members copied per step; a step takes a few tenths of a millisecond */

@@ -6,7 +6,7 @@
 #include "clients/costs.h"
 #include "clients/databases.h"
 #include "clients/owned_keys.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"

@@ -2,7 +2,6 @@
 #include "groups/scripts/distributed.h"
 
 #include "clients/costs.h"
-#include "groups/mirror.h"
 
 #include "base/clock.h"
 #include "base/num.h"
@@ -11,7 +10,8 @@
 #include "channels/pubsub.h"
 #include "commands/cmd_staging.h"
 #include "commands/txn_records.h"
-#include "groups/apply.h"
+#include "groups/rows/fence.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/large_results.h"

@@ -5,7 +5,7 @@
 #include "base/slot.h"
 #include "clients/key_names.h"
 #include "engine/entry.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/replay.h"
 #include "groups/txn/coordinator_state.h"

@@ -5,7 +5,7 @@
 #include "commands/rdb/dump.h"
 #include "commands/rdb/rdb.h"
 #include "commands/series/rules.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"

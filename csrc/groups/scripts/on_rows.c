@@ -7,12 +7,12 @@
 #include "clients/clients.h"
 #include "clients/costs.h"
 #include "clients/progress.h"
-#include "groups/apply.h"
+#include "groups/batch.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"
 #include "groups/scripts/run.h"
-#include "groups/txn_hooks.h"
 
 typedef struct group_writes {
     uint32_t commands; /* how many writes the script has in the group */

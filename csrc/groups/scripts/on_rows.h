@@ -22,7 +22,7 @@
 #define ND_GROUPS_SCRIPTS_ON_ROWS_H
 #include "engine/engine.h"
 #include "groups/scripts/run_state.h"
-#include "groups/txn/txn.h"
+#include "groups/txn/execute.h"
 
 typedef struct sealing { /* the base timestamp and random seed for the entries of the next WAL append */
     uint64_t stamp, seed;

@@ -5,14 +5,14 @@
 #include "base/slot.h"
 #include "channels/monitor.h"
 #include "clients/costs.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/txn_progress.h"
-#include "groups/txn_hooks.h"
+#include "groups/upcalls.h"
 #include "store/fetch.h"
 
 #define READS_MAX 16384

@@ -2,7 +2,7 @@
 #include "groups/scripts/run.h"
 
 #include "clients/clients.h"
-#include "groups/apply.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/commands.h"
 #include "groups/scripts/interpreter.h"
 

@@ -2,11 +2,11 @@
 #include "groups/scripts/run_state.h"
 
 #include "base/clock.h"
-#include "groups/apply.h"
-#include "groups/evict.h"
+#include "groups/rows/access_history.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
+#include "groups/txn/execute.h"
 #include "groups/txn/lending.h"
-#include "groups/txn/txn.h"
 
 #define SET_BACK_US 1000000 /* TIME follows a clock that goes back this far */
 

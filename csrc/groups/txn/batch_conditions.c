@@ -6,7 +6,7 @@
  */
 
 #include "engine/entry.h"
-#include "groups/mirror.h"
+#include "groups/rows/fence.h"
 #include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator_state.h"
 

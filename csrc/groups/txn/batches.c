@@ -11,7 +11,7 @@
 #include "groups/scripts/history.h"
 #include "groups/scripts/large_results.h"
 #include "groups/txn/coordinator_state.h"
-#include "groups/txn/txn.h"
+#include "groups/txn/execute.h"
 
 #define MEMBERS_MAX 512
 #define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */

@@ -3,10 +3,12 @@
 
 #include "clients/progress.h"
 #include "commands/cmd_staging.h"
-#include "groups/apply.h"
+#include "groups/batch.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/follower_read.h"
+#include "groups/queues/lock_table.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
@@ -18,7 +20,7 @@
 #include "groups/txn/reads.h"
 #include "groups/txn/transfer.h"
 #include "groups/txn/txn_progress.h"
-#include "groups/txn_hooks.h"
+#include "groups/upcalls.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 

@@ -1,70 +1,41 @@
-/* execute.c: runs a transaction's commands on the rows, and builds the client's reply (txn.h). */
+/* execute.c: see execute.h. */
+#include "groups/txn/execute.h"
+
 #include <string.h>
 
-#include "channels/notify.h"
 #include "channels/pubsub.h"
 #include "clients/clients.h"
 #include "clients/costs.h"
-#include "groups/apply.h"
-#include "groups/changes.h"
-#include "groups/mirror.h"
+#include "groups/batch.h"
+#include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
-#include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/timing.h"
-#include "groups/txn/txn.h"
-#include "groups/txn_hooks.h"
+#include "groups/vshard/write.h"
+#include "groups/watch.h"
 
-static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+/* ---- watched keys ---- */
+
+int64_t watched_key_valid_until(nd_engine *e, const txn_request *ask, size_t *at, int64_t now_ms)
 {
-    locks *k = e->locks;
-    const group *g = vshard_group(e, vshard);
-    const bool all = (row->flags & ND_CMD_GROUP_ALL) != 0;
-    /* A write that the coordinator already made in its key cache leaves that cache valid. Time series writes are the
-     * exception, because compaction rules also write to other series. */
-    const bool copied = k->copied && !(row->traits & ND_TRAIT_SERIES);
-    const bool by_key = k->counting && touches_only_named_keys(row);
-    for (uint32_t n = 0, i; by_key && (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
-        ++*locks_key_change_counter(k, &argv[i]);
-    for (uint32_t v = all ? g->first : vshard; v <= (all ? g->last : vshard); v++) {
-        k->changes[v]++;
-        k->unkeyed[v] += !by_key;
-        k->foreign[v] += !copied;
-        if (k->quiet_ns[v] != LOCKS_WRITTEN)
-            list_push(&k->written, v);
-        k->quiet_ns[v] = LOCKS_WRITTEN;
-    }
+    uint64_t mark;
+    uint32_t vshard;
+    int existed;
+    nd_row row;
+    const nd_arg key = next_watch(ask, at, &mark, &vshard, &existed);
+    const int found = nd_store_get(e->store, vshard, &key, now_ms, false, &row);
+    store_failed(e, found);
+    if (found != existed || !watch_is_unchanged(e->watched, vshard, &key, mark))
+        return 0;
+    return found == 1 && row.expire_ms ? row.expire_ms : INT64_MAX;
 }
 
-void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     const entry_time *when, nd_reply *reply)
+bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms)
 {
-    bump_change_counters(e, row, vshard, argv, argc);
-    if (__builtin_expect(row == e->expire_row || row == e->hexpire_row, 0))
-        e->locks->swept_ms[vshard] = when->now_ms;
-    if (__builtin_expect(is_mirror_command(e, row), 0)) {
-        mirror_apply(e, row, vshard, argv, reply);
-        return;
-    }
-    bool tells = e->notify->classes && !reply->discard;
-    bool followed = changes_are_tracked(e);
-    if (__builtin_expect(!followed && !tells, 1)) {
-        run(e, row, vshard, argv, argc, when, reply);
-        return;
-    }
-    uint64_t before = nd_store_hash(e->store, vshard);
-    size_t begun = reply->len;
-    unchanged rows;
-    if (followed)
-        changes_before_write(e, row, vshard, argv, argc, when->now_ms, &rows);
-    if (tells)
-        notify_before_write(e, row, vshard, argv, argc, when->now_ms);
-    run(e, row, vshard, argv, argc, when, reply);
-    bool changed = nd_store_hash(e->store, vshard) != before;
-    if (changed && followed)
-        changes_report_write(e, row, vshard, argv, argc, when->now_ms, &rows);
-    if (tells && reply->len > begun) /* there is no reply if the store failed */
-        notify_after_write(e, row, vshard, argv, argc, when->now_ms, reply->buf + begun, changed);
+    for (size_t at = 0; at < ask->watches.len;)
+        if (!watched_key_valid_until(e, ask, &at, now_ms))
+            return false;
+    return true;
 }
 
 /* ---- running a transaction's commands ---- */

@@ -1,11 +1,13 @@
 /* lending.c: see lending.h. */
 #include "groups/txn/lending.h"
 
+#include "clients/conn.h"
 #include "commands/rdb/outline.h"
+#include "commands/txn_records.h"
 #include "engine/entry.h"
 #include "engine/store_failure.h"
-#include "groups/apply.h"
 #include "groups/requests/encoding.h"
+#include "groups/rows/run.h"
 #include "groups/txn/locks.h"
 #include "store/sparse.h"
 

@@ -6,13 +6,13 @@
 #include "base/database.h"
 #include "base/num.h"
 #include "base/slot.h"
-#include "groups/apply.h"
-#include "groups/mirror.h"
+#include "groups/rows/fence.h"
+#include "groups/rows/run.h"
 #include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/coordinator_state.h"
-#include "groups/txn/locks.h"
-#include "groups/txn/txn.h"
+#include "groups/txn/execute.h"
+#include "groups/upcalls.h"
 
 #define SPARE_PARTICIPANTS_MAX 64
 #define SPARE_BYTES_MAX 4096 /* of the buffers that a spare participant keeps */

@@ -8,9 +8,9 @@
 #include "base/slot.h"
 #include "commands/cmd_node.h"
 #include "engine/group.h"
-#include "groups/apply.h"
 #include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
+#include "groups/rows/run.h"
 #include "store/page_cache.h"
 #include "store/pages.h"
 

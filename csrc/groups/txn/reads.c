@@ -2,9 +2,10 @@
 #include "groups/txn/reads.h"
 
 #include "base/clock.h"
+#include "groups/queues/lock_table.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn_progress.h"
-#include "groups/txn_hooks.h"
+#include "groups/upcalls.h"
 
 #define GROUPED_ARGS_MAX 256 /* bounds the rows that one request reads, or waits for */
 

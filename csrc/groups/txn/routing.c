@@ -2,12 +2,11 @@
 #include "groups/txn/routing.h"
 
 #include "base/slot.h"
-#include "groups/batch.h"
+#include "clients/conn.h"
 #include "groups/coordinator/intake.h"
+#include "groups/forward.h"
 #include "groups/scripts/call.h"
 #include "groups/txn/element_move.h"
-#include "groups/txn/locks.h"
-#include "groups/txn_hooks.h"
 
 bool txn_may_forward(const nd_engine *e, const dest *to)
 {

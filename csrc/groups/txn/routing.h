@@ -3,7 +3,8 @@
  */
 #ifndef ND_GROUPS_TXN_ROUTING_H
 #define ND_GROUPS_TXN_ROUTING_H
-#include "groups/txn/txn.h"
+#include "groups/scripts/call.h"
+#include "groups/txn/execute.h"
 
 /* Returned instead of an error when the transaction spans groups that commit independently, and so needs locks. */
 extern const char TXN_DISTRIBUTED[];
@@ -12,7 +13,7 @@ extern const char TXN_DISTRIBUTED[];
 const char *txn_find_groups_and_size(nd_engine *e, txn *t);
 /* Finds the leader for a script's first key. Returns NULL, or the error that prevents the script from running. The
  * other keys become known when the script runs. */
-const char *txn_find_script_leader(nd_engine *e, txn *t, const struct script_call *call);
+const char *txn_find_script_leader(nd_engine *e, txn *t, const script_call *call);
 /* Checks which node leads the command's group. Returns NULL if this worker does, or if the transaction can be forwarded
  * (which sets t->away). Otherwise returns an error, such as a redirection to the leader, or TXN_DISTRIBUTED. */
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c);

@@ -5,9 +5,9 @@
 
 #include "base/slot.h"
 #include "commands/series/outbox.h"
-#include "groups/apply.h"
-#include "groups/batch.h"
 #include "groups/engines/cold_fetch.h"
+#include "groups/queues/lock_table.h"
+#include "groups/rows/run.h"
 
 /* ---- creating and deleting rules ---- */
 

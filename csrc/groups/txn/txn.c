@@ -7,16 +7,15 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "clients/progress.h"
-#include "groups/apply.h"
+#include "groups/batch.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/forward.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/on_rows.h"
 #include "groups/scripts/optimistic.h"
-#include "groups/txn/locks.h"
 #include "groups/txn/routing.h"
-#include "groups/txn_hooks.h"
 #include "groups/watch.h"
 
 #define APPEND_BYTES (2 * ND_BATCH_BYTES_MAX) /* size limit of a WAL append with several transactions */
@@ -79,28 +78,6 @@ static void watch_keys(nd_engine *e, const nd_arg *keys, uint32_t n, bytes *out)
     }
 }
 
-int64_t watched_key_valid_until(nd_engine *e, const txn_request *ask, size_t *at, int64_t now_ms)
-{
-    uint64_t mark;
-    uint32_t vshard;
-    int existed;
-    nd_row row;
-    const nd_arg key = next_watch(ask, at, &mark, &vshard, &existed);
-    const int found = nd_store_get(e->store, vshard, &key, now_ms, false, &row);
-    store_failed(e, found);
-    if (found != existed || !watch_is_unchanged(e->watched, vshard, &key, mark))
-        return 0;
-    return found == 1 && row.expire_ms ? row.expire_ms : INT64_MAX;
-}
-
-bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms)
-{
-    for (size_t at = 0; at < ask->watches.len;)
-        if (!watched_key_valid_until(e, ask, &at, now_ms))
-            return false;
-    return true;
-}
-
 /* ---- the queue of transactions that wait to be logged ---- */
 
 static void reply_watch_failed(nd_engine *e, const dest *to)
@@ -115,7 +92,7 @@ static txn *txn_from_request(const nd_engine *e, const txn_request *ask, const d
 {
     txn *t = malloc(sizeof *t + ask->commands.len + ask->watches.len);
     ND_ASSERT(t);
-    *t = (txn){.to = *to, .ask = txn_request_copy(ask, (uint8_t *)(t + 1)), .waits = e->txns->resumed};
+    *t = (txn){.to = *to, .ask = txn_request_copy(ask, (uint8_t *)(t + 1)), .waits = e->locks->resumed};
     return t;
 }
 

@@ -27,68 +27,9 @@
  */
 #ifndef ND_GROUPS_TXN_TXN_H
 #define ND_GROUPS_TXN_TXN_H
-#include "groups/groupset.h"
 #include "groups/requests/encoding.h"
-#include "groups/txn/key_sets.h"
-
-typedef struct lock_waits { /* how long a transaction or script has been waiting for locks */
-    uint32_t n;             /* how many times it was queued behind a lock */
-    uint32_t vshard;        /* the vShard of the last such lock */
-} lock_waits;
-
-typedef struct txn {
-    struct txn *next;
-    dest to;
-    txn_request ask; /* the request; its buffers are allocated directly after this struct */
-    size_t size;     /* size of its commands in the log, in bytes; an estimate for scripts */
-    uint32_t group;
-    uint32_t locked; /* a vShard whose lock the transaction must wait for, or ND_VSHARD_NONE */
-    uint32_t away;   /* a vShard to whose leader the transaction must be forwarded, or ND_VSHARD_NONE */
-    lock_waits waits;
-    uint32_t start_ms; /* start of its deadline in the queue (clients/progress.h) */
-    bool writes, needs_space;
-    bool wide;        /* the transaction writes to more than one group */
-    bool keyed;       /* the transaction has at least one key, so `groups` is not empty */
-    group_set groups; /* the groups of all its keys, including watched keys */
-    /* The remaining fields are for transactions that run speculatively before they are logged, which sets `tried`:
-     * scripts, transactions with scripts, and element moves between vShards (scripts/on_rows.h). */
-    struct script_call *call; /* the script to run; NULL if the commands are in `ask` */
-    bool tried;
-    bytes effects, answer; /* the speculative run's writes, encoded like txn_request.commands, and its reply */
-} txn;
-
-typedef struct txn_append { /* tracks the transactions added to the WAL append being assembled */
-    txn *last;              /* the transaction added last; if no group is replicated, all form one list */
-    uint32_t n;
-    size_t bytes; /* total size of the commands of the added transactions */
-    write_set written;
-    group_set plain; /* groups of the append's non-script transactions, whose writes scripts cannot see yet */
-} txn_append;
-
-typedef struct txn_state {  /* a worker's state for its local transactions */
-    txn *first, *last;      /* queue of transactions waiting for the next WAL append */
-    group_set held;         /* groups that a waiting transaction needs; their other writes queue behind it */
-    bool left;              /* scripts were left queued for lack of time, so the next WAL append is due at once */
-    lock_waits resumed;     /* the lock waits of the request that is leaving a lock's queue; zero at other times */
-    bool leased;            /* the running transaction has checked the leader leases of all its groups */
-    nd_reply part;          /* buffer for one key's reply when a command such as MGET runs key by key */
-    char text[MOVED_BYTES]; /* scratch space for a MOVED error */
-} txn_state;
-
-/* Judges the watched key at offset *at by the applied state, and advances *at. Returns 0 if the key has changed or
- * expired, and otherwise the time at which it will expire, or INT64_MAX. */
-int64_t watched_key_valid_until(nd_engine *e, const txn_request *ask, size_t *at, int64_t now_ms);
-/* Returns true if no watched key has changed or expired, judging by the applied state. */
-bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms);
-/* Runs the transaction's commands or, for a distributed transaction, merges the participants' results (coordinator.h).
- * Leaves the complete reply in e->reply. */
-void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to);
-/* Runs the transaction's commands with txn_run_commands, and sends the reply to the client. Used by txn.c. */
-void txn_run(nd_engine *e, const txn_request *ask, const dest *to);
-/* Applies the writes that a speculative run recorded, and then sends the reply that the run produced. */
-void txn_run_effects(nd_engine *e, txn *t);
-txn_request
-txn_commands_to_log(const txn *t); /* returns the commands to log: after a speculative run, only its writes */
+#include "groups/scripts/call.h"
+#include "groups/txn/execute.h"
 
 void txn_init(nd_engine *e);
 void txn_free(nd_engine *e);             /* call before batches_free, as it also frees the transactions in flight */
@@ -97,9 +38,26 @@ void txns_report_progress(nd_engine *e); /* for the queued transactions */
 void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
 
 /* Starts a script. A script that is probably read-only is tried at once; others wait for the next WAL append. */
-void txn_submit_script(nd_engine *e, const struct script_call *call, const dest *to);
-typedef void part_runner(nd_engine *e, const command *c, nd_reply *reply);
-/* Runs one command of a transaction or script by `run_part`: key by key if it is split across vShards, else whole. */
-void txn_run_command(nd_engine *e, const command *c, part_runner *run_part, nd_reply *reply);
+void txn_submit_script(nd_engine *e, const script_call *call, const dest *to);
 
+/* ---- for the files of csrc/groups/ ---- */
+
+bool txns_are_queued(const nd_engine *e); /* whether transactions are queued for the next log append */
+/* Whether a transaction waits for the group's writes in flight to finish. The group's other writes must then wait
+ * too. */
+bool txns_block_group(const nd_engine *e, uint32_t group);
+/* Handles a request from any worker, including this one, to run a transaction or a script, or to watch keys. */
+void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to);
+/* Adds queued transactions to the next log append, filling e->recs and e->rec_batches from index 0. Returns the number
+ * of records, and adds the size of their commands to *total. `alone` means that no group is replicated. */
+uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total);
+/* Call after a group splits: queued transactions that need the parent may now need the child too. */
+void txns_on_group_split(nd_engine *e, uint32_t parent, uint32_t child);
+void txns_apply(nd_engine *e, batch *b); /* runs a committed log entry's transactions */
+void txns_refuse_all_in_batch(nd_engine *e, batch *b,
+                              const char *text); /* fails the batch's transactions with this error */
+/* Forwards the transactions of a log entry that was refused or overwritten to the group's new leader. Transactions that
+ * cannot be forwarded get an error. */
+void txns_forward_to_new_leader(nd_engine *e, batch *b);
+void txns_send_progress(nd_engine *e, const txn *first); /* sends a notice to a batch's transactions */
 #endif

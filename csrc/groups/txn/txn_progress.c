@@ -4,10 +4,10 @@
 #include "clients/progress.h"
 #include "groups/batch.h"
 #include "groups/groupset.h"
+#include "groups/queues/lock_table.h"
 #include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/coordinator_state.h"
-#include "groups/txn/locks.h"
 
 #define LATE_TICK_MS 200
 #define FAILED_ATTEMPTS_MAX 4  /* from then on, releasing locks for another attempt is no progress */
@@ -244,27 +244,6 @@ void txn_progress_answer_query(nd_engine *e, const nd_arg *number, const dest *t
 }
 
 /* ---- at a participant ---- */
-
-static void restart_deadline(nd_engine *e, deferred_cmd *k, uint8_t notice)
-{
-    k->has_grace = notice == PROGRESS_SLOW;
-    k->start_ms = (uint32_t)progress_start_ms(e, notice);
-    progress_send(e, &k->to, notice);
-}
-
-void txn_progress_start_grace(nd_engine *e, deferred_cmd *k)
-{
-    /* Near the deadline, the notice might arrive after the client has had its error. */
-    const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)dist_txn_now(e), e->waits.timeouts.locks_ms);
-    if (k->row != e->lock_row && !too_late)
-        restart_deadline(e, k, PROGRESS_SLOW);
-}
-
-void txn_progress_end_grace(nd_engine *e, deferred_cmd *k)
-{
-    if (k->has_grace)
-        restart_deadline(e, k, PROGRESS_MADE);
-}
 
 void txn_progress_take_reply(nd_engine *e, uint32_t vshard, const uint8_t *reply, size_t n)
 {

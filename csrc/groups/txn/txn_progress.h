@@ -9,7 +9,6 @@
  */
 #ifndef ND_GROUPS_TXN_PROGRESS_H
 #define ND_GROUPS_TXN_PROGRESS_H
-#include "groups/deferred.h"
 #include "groups/txn/participants.h"
 
 /* Call before the sequencer's step is carried out. */
@@ -26,6 +25,4 @@ void txn_progress_catch_up(nd_engine *e); /* call before deadlines are checked, 
 void txn_progress_answer_query(nd_engine *e, const nd_arg *number, const dest *to);
 /* At the participant: takes that reply for the vShard's queue. */
 void txn_progress_take_reply(nd_engine *e, uint32_t vshard, const uint8_t *reply, size_t n);
-void txn_progress_start_grace(nd_engine *e, deferred_cmd *k);
-void txn_progress_end_grace(nd_engine *e, deferred_cmd *k); /* the command gets one more ordinary deadline */
 #endif

@@ -1,0 +1,108 @@
+/* refusal.c: see refusal.h. */
+#include "groups/refusal.h"
+
+#include "channels/tracking.h"
+#include "clients/progress.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
+#include "groups/txn/txn.h"
+#include "groups/vshard/read.h"
+#include "waiting/blocking.h"
+
+void batches_requeue_for_leader(nd_engine *e, group *g, batch *b)
+{
+    for (batch *next; b; b = next) {
+        next = b->next;
+        forward_requeue_batch(e, g, b, e->texts[ND_TEXT_DEPOSED]);
+        batch_recycle(e, b);
+    }
+}
+
+static void resubmit_command(nd_engine *e, batch *b, const op *o)
+{
+    group *g = vshard_group(e, o->vshard);
+    const bytes *from = o->read ? &b->reads : &b->entry;
+    size_t at = o->offset + 4;
+    const uint32_t argc = decode_args(e, from->p, from->len, &at);
+    if (split_outdates_command(g, o->row, &o->to))
+        split_refuse_outdated_command(e, g, &o->to);
+    else if (!o->read)
+        submit_write(e, o->row, o->vshard, e->argv, argc, &o->to, find_client_origin(e, &o->to));
+    else if (g->open || g->sealed)
+        defer_read(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+    else
+        run_read(e, b, o, false);
+    release_pending_op(e, o);
+}
+
+void batches_resubmit(nd_engine *e, batch *b)
+{
+    for (batch *next; b; b = next) {
+        next = b->next;
+        for (uint32_t k = 0; k < b->n_ops; k++)
+            resubmit_command(e, b, &b->ops[k]);
+        batch_recycle(e, b);
+    }
+}
+
+/* Fails the batch's writes with the error `text`. The reads that waited for these writes run on the current rows, or
+ * fail too if the group is halted. */
+void refuse_batch(nd_engine *e, batch *b, const char *text)
+{
+    const char *halted = e->groups[b->group].halted;
+    for (uint32_t k = 0; k < b->n_ops; k++) {
+        const op *o = &b->ops[k];
+        release_pending_op(e, o);
+        if (o->read && !halted)
+            run_read(e, b, o, false);
+        else
+            deliver_error(e, &o->to, o->read ? halted : text);
+    }
+    txns_refuse_all_in_batch(e, b, text);
+    batch_recycle(e, b);
+}
+
+void retry_overwritten_batch(nd_engine *e, batch *b)
+{
+    for (uint32_t k = 0; k < b->n_ops; k++) {
+        const op *o = &b->ops[k];
+        size_t at = o->offset + 4;
+        release_pending_op(e, o);
+        uint32_t argc =
+            o->read ? decode_args(e, b->reads.p, b->reads.len, &at) : decode_args(e, b->entry.p, b->entry.len, &at);
+        if (progress_is_overdue(e, &o->to, b->start_ms))
+            deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
+        else
+            forward_to_new_leader(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
+    }
+    txns_forward_to_new_leader(e, b);
+    batch_recycle(e, b);
+}
+
+void discard_entries_up_to(nd_engine *e, group *g, uint64_t index)
+{
+    while (g->flying && g->flying->index <= index) {
+        batch *b = g->flying;
+        g->flying = b->next;
+        refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
+    }
+    log_tail_discard_up_to(e, g, index);
+}
+
+void nd_engine_halt(nd_engine *e, uint32_t number, const char *text)
+{
+    ND_ASSERT(number < e->groups_n && e->recs_n == 0);
+    group *g = &e->groups[number];
+    if (g->halted)
+        return;
+    g->halted = strdup(text);
+    ND_ASSERT(g->halted);
+    e->halted_n++;
+    while (g->flying) {
+        batch *b = g->flying;
+        g->flying = b->next;
+        refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
+    }
+    blocking_on_all_keys_changed(e); /* clients that are blocked on its keys get the error */
+    tracking_on_missed_changes(e);
+}

@@ -1,0 +1,43 @@
+/* read.c: see read.h. */
+#include "groups/vshard/read.h"
+
+#include "base/clock.h"
+#include "clients/backpressure.h"
+#include "groups/engines/cold_fetch.h"
+#include "groups/engines/vector_sets.h"
+#include "groups/forward.h"
+#include "groups/rows/run.h"
+
+void run_read(nd_engine *e, batch *b, const op *o, bool committed)
+{
+    if (dest_is_gone(e, &o->to))
+        return;
+    /* Refuse the read if the client's worker has a backlog of replies. If postponed, it would see later writes. */
+    if (peer_is_behind(e, &o->to)) {
+        e->m->overload_refusals++;
+        deliver_error(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
+        return;
+    }
+    size_t at = o->offset + 4;
+    uint32_t argc = decode_args(e, b->reads.p, b->reads.len, &at);
+    ND_ASSERT(argc);
+    if (__builtin_expect(e->colds->first != NULL, 0) &&
+        cold_fetch_queue_behind_earlier(e, o->row, o->vshard, e->argv, argc, &o->to))
+        return;
+    e->reply.len = 0;
+    e->reply.resp = o->to.resp;
+    group *g = replicated_group_of(e, o->vshard);
+    /* After the writes commit, the read needs no lease check if it arrived before they were proposed (`early`), or if
+     * it precedes a pending group split and the leader lease that the split suspended has not expired. */
+    const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
+    if (__builtin_expect(o->row == e->vsim_row, 0) &&
+        vector_sets_query(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
+        return;
+    const bool leased = run_read_under_lease(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
+    if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
+        cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
+    else if (leased)
+        deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
+    else
+        forward_to_new_leader(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+}

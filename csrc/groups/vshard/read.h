@@ -1,0 +1,9 @@
+/* read.h: runs a read that has waited in a batch for its client's earlier writes. */
+#ifndef ND_GROUPS_VSHARD_READ_H
+#define ND_GROUPS_VSHARD_READ_H
+#include "engine/engine.h"
+#include "groups/batch.h"
+
+/* Call once those writes are committed (`committed`) or refused. */
+void run_read(nd_engine *e, batch *b, const op *o, bool committed);
+#endif
