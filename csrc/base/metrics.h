@@ -161,7 +161,7 @@ typedef struct nd_metrics {
     uint64_t transactions_staged_bytes;          /* bytes of large values sent to their new vShards */
     uint64_t transactions_damaged;
     uint64_t gathering_waits; /* groups/txn/gathering.h */
-    uint64_t apply_pauses;    /* groups/apply_pace.h */
+    uint64_t apply_pauses;    /* groups/queues/apply_pace.h */
     uint64_t fallbacks;       /* the bits of Fallback in nodedb_node/host/fallbacks.py */
     uint64_t transactions_copied_bytes, transactions_page_requests;
     uint64_t snapshots_sending, rdma_bytes, rdma_fallbacks;

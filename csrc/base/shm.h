@@ -70,7 +70,7 @@ void nd_eventfd_clear(int fd);
 typedef struct nd_ring_mem nd_ring_mem;
 typedef struct nd_routing_table_mem nd_routing_table_mem;
 
-/* A worker's memory report to the others while maxmemory is set (groups/evict.h). Only single words are atomic. */
+/* A worker's memory report to the others while maxmemory is set (groups/vshard/evict.h). Only single words are atomic. */
 typedef struct nd_memory_report {
     uint64_t bytes;      /* size of the worker's rows, without those being evicted */
     uint64_t cutoff;     /* the lowest score among the keys that it would evict next; 0 = it found none */

@@ -165,7 +165,7 @@ struct nd_cmd {
     uint32_t vshard;                    /* the vShard of the command's keys */
     uint32_t vshard_first, vshard_last; /* the group's range, inclusive, for a read with GROUP_ALL */
     uint64_t stamp;     /* HLC of the entry (writes) or of the reading turn (reads): ms << 16 | logical */
-    int64_t now_ms;     /* the time that decides expiry (groups/entry_time.h) */
+    int64_t now_ms;     /* the time that decides expiry (groups/rows/entry_time.h) */
     uint64_t seed;      /* random seed: equal on all replicas for a write, unique for a read */
     uint64_t place;     /* for a transaction's reads: the last log index that the vShard may reflect */
     uint32_t number;    /* index in its entry; with the stamp, unique within the group */

@@ -37,6 +37,6 @@ int nd_check_step(nd_store *s, uint32_t vshard, nd_check_cursor *at, nd_finding 
 int nd_check_repair(nd_store *s, uint32_t vshard, uint32_t part, const uint8_t *key, uint32_t key_len, uint64_t stamp);
 /* cffi:end */
 
-/* nd.resume changes no row: the engine ends the halt of the group when it applies it (groups/damage.h). */
+/* nd.resume changes no row: the engine ends the halt of the group when it applies it (groups/rows/damage.h). */
 void cmd_nd_resume(nd_cmd *c);
 #endif

@@ -1,4 +1,4 @@
-/* cmd_mirror.c: the commands of groups/mirror.h that need no engine. */
+/* cmd_mirror.c: the commands of groups/vshard/mirror.h that need no engine. */
 #include "commands/cmd_util.h"
 
 #define ROW_HEAD 20

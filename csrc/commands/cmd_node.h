@@ -1,4 +1,4 @@
-/* cmd_node.h: the internal commands without declared keys whose rows a probe fetches ahead (groups/probe.h). */
+/* cmd_node.h: the internal commands without declared keys whose rows a probe fetches ahead (groups/rows/probe.h). */
 #ifndef ND_CMD_NODE_H
 #define ND_CMD_NODE_H
 #include "commands/cmd_util.h"

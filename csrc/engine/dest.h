@@ -23,7 +23,7 @@ typedef struct dest {
     };
 } dest;
 
-/* How long a command has been waiting for rows from disk (groups/parking.h). */
+/* How long a command has been waiting for rows from disk (groups/queues/parking.h). */
 typedef struct fetch_progress {
     bool waits;                  /* a disk fetch for the command is in progress */
     uint32_t rounds;             /* fetches so far */

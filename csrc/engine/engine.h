@@ -110,7 +110,7 @@ uint64_t nd_engine_events_dropped(nd_engine *e, uint32_t kind); /* events lost t
 typedef struct conn conn;                 /* clients/conn.h */
 typedef struct backpressure backpressure; /* clients/backpressure.h */
 typedef struct group group;               /* group.h */
-typedef struct batch batch;               /* groups/batch.h */
+typedef struct batch batch;               /* groups/log/batch.h */
 typedef struct remote remote;             /* remotes.h */
 typedef struct peer peer;                 /* peers/peer.h */
 
@@ -161,7 +161,7 @@ struct nd_engine {
     uint64_t remote_ns;       /* the part of busy_ns spent on other nodes' commands in this turn */
     int fatal;
     int refuse;           /* ND_TEXT_* error for writes that need space, or -1 */
-    nd_guard guard;       /* damage guard of the running command (groups/damage.h) */
+    nd_guard guard;       /* damage guard of the running command (groups/rows/damage.h) */
     uint32_t entry_level; /* the apply level of the entry that is being applied, 0 = none is */
     uint32_t level;       /* the cluster's apply level; commands of a higher one are refused */
     bool owes;            /* series updates for other vShards may be pending (groups/txn/series_rules.h) */
@@ -170,7 +170,7 @@ struct nd_engine {
     uint64_t window; /* unacknowledged reply bytes that a worker may send to another worker's client */
     bool leaving;    /* set by nd_engine_begin_drain */
     bool tells;      /* backpressure.taken has grown since the rings were last flushed */
-    bool probes;     /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
+    bool probes;     /* some rows are only on disk, so commands may have to be parked (groups/queues/parking.h) */
     conn **conns;    /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
@@ -225,7 +225,7 @@ struct nd_engine {
     const nd_cmdrow *read_row, *exec_row, *watch_row, *call_row; /* these carry a transaction, WATCH or script */
     const nd_cmdrow *optimistic_read_row, *worker_read_row, *copy_row, *borrow_row;
     const nd_cmdrow *outcome_row, *pages_row, *export_row, *stage_row;
-    bool in_record; /* a mirrored record is running, which may pass the write fence (groups/mirror.h) */
+    bool in_record; /* a mirrored record is running, which may pass the write fence (groups/vshard/mirror.h) */
     bytes splits;   /* applied splits (nd_split, groups/split.h) that Python has not collected yet */
     struct access_state *access;
     uint32_t locked_n; /* number of vShards that are locked or have a queue (groups/txn/locks.h); almost always 0 */

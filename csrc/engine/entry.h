@@ -1,4 +1,4 @@
-/* entry.h: the encoding of commands in log entries, also used between workers and nodes (groups/batch.c). */
+/* entry.h: the encoding of commands in log entries, also used between workers and nodes (groups/log/batch.c). */
 #ifndef ND_ENTRY_H
 #define ND_ENTRY_H
 #include <string.h>

@@ -58,7 +58,7 @@ struct group {
     uint64_t stopped_at; /* replay: the entry that cannot be applied, 0 = none */
     uint64_t postponed;  /* the last committed entry that waits for room or for its rows, 0 = none */
     char *halted;        /* the error that a halted group's commands get; NULL while it serves */
-    char *damaged;       /* its commands' error if a key is damaged; the log continues (groups/damage.h) */
+    char *damaged;       /* its commands' error if a key is damaged; the log continues (groups/rows/damage.h) */
     bool shared;         /* the group has replicas on other nodes; only then are the fields below valid */
     bool leads;          /* this replica leads; reads also need lease_us */
     uint64_t lease_us;

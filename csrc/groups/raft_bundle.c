@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "engine/entry.h"
-#include "groups/log_tail.h"
+#include "groups/log/log_tail.h"
 #include "groups/replica.h"
 
 #define BODY_HEADER 8

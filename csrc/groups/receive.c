@@ -3,18 +3,18 @@
 
 #include "channels/pubsub.h"
 #include "engine/entry.h"
-#include "groups/follower_read.h"
-#include "groups/forward.h"
-#include "groups/parking.h"
+#include "groups/vshard/follower_read.h"
+#include "groups/queues/forward.h"
+#include "groups/queues/parking.h"
 #include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
-#include "groups/txn/coordinator.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/txn/element_move.h"
 #include "groups/txn/lending.h"
 #include "groups/txn/locks.h"
-#include "groups/txn/txn.h"
+#include "groups/local/txn.h"
 
 #include <errno.h>
 

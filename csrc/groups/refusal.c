@@ -3,9 +3,10 @@
 
 #include "channels/tracking.h"
 #include "clients/progress.h"
-#include "groups/forward.h"
-#include "groups/log_tail.h"
-#include "groups/txn/txn.h"
+#include "engine/entry.h"
+#include "groups/local/txn.h"
+#include "groups/log/log_tail.h"
+#include "groups/queues/forward.h"
 #include "groups/vshard/read.h"
 #include "waiting/blocking.h"
 

@@ -2,13 +2,14 @@
 #include "groups/replica.h"
 
 #include "channels/tracking.h"
-#include "groups/changes.h"
-#include "groups/forward.h"
-#include "groups/log_tail.h"
-#include "groups/parking.h"
+#include "engine/entry.h"
+#include "groups/coordinator/coordinator.h"
+#include "groups/log/log_tail.h"
+#include "groups/queues/forward.h"
 #include "groups/queues/lock_table.h"
+#include "groups/queues/parking.h"
 #include "groups/refusal.h"
-#include "groups/txn/coordinator.h"
+#include "groups/vshard/changes.h"
 
 void nd_engine_set_replicated(nd_engine *e, uint32_t number, uint32_t shared)
 {

@@ -2,11 +2,11 @@
 #include "groups/seal.h"
 
 #include "clients/progress.h"
-#include "groups/batch.h"
-#include "groups/forward.h"
-#include "groups/log_tail.h"
+#include "groups/log/batch.h"
+#include "groups/queues/forward.h"
+#include "groups/log/log_tail.h"
 #include "groups/refusal.h"
-#include "groups/txn/txn.h"
+#include "groups/local/txn.h"
 
 #define PROPOSED_BYTES_MAX 33554432 /* with one more append, this stays below what Raft accepts uncommitted */
 

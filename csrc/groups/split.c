@@ -3,12 +3,12 @@
 
 #include <stdio.h>
 
-#include "groups/forward.h"
+#include "groups/queues/forward.h"
 #include "groups/refusal.h"
 #include "groups/replica.h"
 #include "groups/rows/run.h"
-#include "groups/txn/coordinator.h"
-#include "groups/txn/txn.h"
+#include "groups/coordinator/coordinator.h"
+#include "groups/local/txn.h"
 #include "groups/upcalls.h"
 #include "waiting/blocking.h"
 

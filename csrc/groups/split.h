@@ -13,7 +13,7 @@
 #define ND_SPLIT_H
 #include "engine/entry.h"
 #include "engine/group.h"
-#include "groups/batch.h"
+#include "groups/log/batch.h"
 
 /* cffi:begin */
 

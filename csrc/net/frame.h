@@ -10,7 +10,7 @@
 #define ND_FRAME_HEADER_BYTES 20
 #define ND_FRAME_CLASSES 4
 #define ND_FRAME_ONEWAY 8    /* flags */
-#define ND_FRAME_COMMANDS 34 /* frame types; groups/forward.h describes the first three */
+#define ND_FRAME_COMMANDS 34 /* frame types; groups/queues/forward.h describes the first three */
 #define ND_FRAME_REPLIES 35
 #define ND_FRAME_MESSAGES 37
 #define ND_FRAME_BUNDLE 38 /* groups/raft_bundle.h */

@@ -34,9 +34,9 @@
 #include "clients/progress.h"
 #include "clients/window.h"
 #include "engine/entry.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "groups/requests/request.h"
-#include "groups/txn/coordinator.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/upcalls.h"
 #include "waiting/blocking.h"
 

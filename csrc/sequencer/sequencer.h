@@ -1,6 +1,6 @@
 /* sequencer.h: orders conflicting distributed transactions, and decides which locks, commit records and slices are
  * due. It is pure: it handles no messages, sockets or clocks. The leader of group 0 runs it, and
- * groups/txn/coordinator.c builds and sends the requests.
+ * groups/coordinator/coordinator.c builds and sends the requests.
  *
  * A transaction locks each of its vShards with an entry in that group's log. When all locks are held and its
  * conditions are met, a commit record in group 0's log commits it; from then on only that log decides the outcome.

@@ -14,10 +14,10 @@
 #include "store/trap.h"
 #include "wal/wal.h"
 
-/* Offsets in a log entry of commands: see groups/batch.c. */
+/* Offsets in a log entry of commands: see groups/log/batch.c. */
 #define STAMP_AT 8
 #define COMMANDS_AT 24
-#define TIME_ID 590 /* id of nd.time, which comes first if the stamp is not the time (groups/entry_time.h) */
+#define TIME_ID 590 /* id of nd.time, which comes first if the stamp is not the time (groups/rows/entry_time.h) */
 #define TIME_AT (COMMANDS_AT + 8 + 4 + 7)
 
 #define TABLES 3

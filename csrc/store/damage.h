@@ -2,7 +2,7 @@
  *
  * A call that meets damage marks the vShard, and returns ND_STORE_DAMAGED. That code is not fatal. The vShard's other rows can
  * still be read and changed, so that acknowledged writes are kept for a repair. But a command may have stopped halfway, so callers
- * must not serve a marked vShard (groups/disk_damage.h), and it cannot be cut. The mark survives restarts, until an install replaces
+ * must not serve a marked vShard (groups/rows/disk_damage.h), and it cannot be cut. The mark survives restarts, until an install replaces
  * the vShard.
  */
 #ifndef ND_STORE_DAMAGE_H

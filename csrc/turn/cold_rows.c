@@ -4,7 +4,7 @@
 #include "base/num.h"
 #include "clients/clients.h"
 #include "clients/databases.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "turn/front.h"
 
 /* Two kinds of commands cannot be dispatched again: the attempts of a blocked client, and a command whose reply is

@@ -1,4 +1,4 @@
-/* cold_rows.h: parks a connection whose next command needs rows from disk (groups/parking.h).
+/* cold_rows.h: parks a connection whose next command needs rows from disk (groups/queues/parking.h).
  *
  * Each of the park functions returns true if a fetch has started. The caller must then do nothing more about the
  * command, and return the result of cold_rows_save_command. The command is dispatched again when the fetch has

@@ -13,7 +13,7 @@
 #include "groups/scripts/on_copies.h"
 #include "groups/scripts/on_rows.h"
 #include "groups/scripts/optimistic.h"
-#include "groups/txn/txn.h"
+#include "groups/local/txn.h"
 #include "store/once.h"
 #include "turn/cold_rows.h"
 #include "turn/eval.h"

@@ -16,7 +16,7 @@
 #include "commands/cmd_util.h"
 #include "engine/group.h"
 #include "groups/engines/vector_sets.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "groups/queues/lock_table.h"
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"

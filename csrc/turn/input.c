@@ -16,7 +16,7 @@
 #include "clients/tls.h"
 #include "groups/engines/feed.h"
 #include "groups/engines/pacing.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "peers/peer.h"
 #include "turn/events.h"
 #include "turn/front.h"

@@ -16,8 +16,8 @@
 #include "groups/coordinator/intake.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/txn/element_move.h"
-#include "groups/txn/txn.h"
-#include "groups/watch.h"
+#include "groups/local/txn.h"
+#include "groups/rows/watch.h"
 #include "peers/peer.h"
 #include "store/once.h"
 #include "turn/multi_python.h"
@@ -131,7 +131,7 @@ static place locate_key(const nd_engine *e, const nd_arg *key)
     return (place){.slot = slot_number, .vshard = vshard, .worker = route.here - 1u, .route = route};
 }
 
-/* Whether a reserved key is the name of a prefix in a sidecar's WATCH (groups/watch.h). */
+/* Whether a reserved key is the name of a prefix in a sidecar's WATCH (groups/rows/watch.h). */
 static bool watches_prefix(const conn *c, const nd_cmdrow *row, const nd_arg *key)
 {
     return c->sidecar && strcmp(row->name, "watch") == 0 && key->len > ND_OWN_PREFIX_BYTES &&

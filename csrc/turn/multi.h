@@ -2,7 +2,7 @@
  *
  * Each queued command is checked on arrival (name, arity, permissions, keys) and stored in the log's encoding. If
  * one is refused, EXEC runs none. The transaction goes to the worker that has its keys. If several workers have
- * them, or a command needs several vShards at once, it goes to the coordinator (groups/txn/coordinator.h).
+ * them, or a command needs several vShards at once, it goes to the coordinator (groups/coordinator/coordinator.h).
  *
  * In a pipeline, EXEC and commands on several vShards join the connection's queue (pipeline.h). WATCH, and whatever
  * cannot be queued, starts when the connection is idle, and stops its input until it is answered (conn.solo).

@@ -3,7 +3,7 @@
 
 #include "base/clock.h"
 #include "clients/latency.h"
-#include "groups/batch.h"
+#include "groups/log/batch.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/txn/coordinator_state.h"

@@ -1,7 +1,7 @@
 /* wake.h: runs a worker's whole turn in one call, as long as nothing unusual happens.
  *
  * A turn reads the lanes, the disk and the clients, applies what is committed, starts the next append and sends the
- * replies. It handles client commands, including forwarded ones (groups/forward.h), Raft bundles (groups/raft_bundle.h)
+ * replies. It handles client commands, including forwarded ones (groups/queues/forward.h), Raft bundles (groups/raft_bundle.h)
  * and ordinary appends. It leaves everything else untouched and reports it in the returned bits.
  *
  * Python lends the log while nothing waits there (RaftLog.lend), and takes it back before it uses it, so only one of

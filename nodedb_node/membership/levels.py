@@ -19,27 +19,27 @@ UNTOLD = 3  # assumed for versions that report no level
 # The level that each feature needs, in rising order. Commands state theirs in their rows (workers/commands).
 # `python -m tools.docs` copies those that C uses, as ND_LEVEL_…, to csrc/base/levels.h.
 
-DATABASES = 3  # databases 1 to 15: csrc/groups/batch.c
+DATABASES = 3  # databases 1 to 15: csrc/groups/log/batch.c
 
 NAMED_LEADERS = 4  # leaders that the operator chooses
 BUNDLES = 4  # bundled Raft messages: nodedb_node/multiraft/bundle.py
 
 BALANCED = 5  # even numbers of replicas and leaders per node: membership/hashed.py
 
-SPREAD = 6  # distributed transactions: csrc/groups/txn/coordinator.h
-TIMED = 6  # entries that carry an explicit time for expiry: csrc/groups/entry_time.h
+SPREAD = 6  # distributed transactions: csrc/groups/coordinator/coordinator.h
+TIMED = 6  # entries that carry an explicit time for expiry: csrc/groups/rows/entry_time.h
 
 COLD = 7  # time series samples in object storage: csrc/commands/series/cold.h
 SCORERS = 7  # search scorers (workers/engines/search/scorers.py), and Chinese text
 GATHERING = 7  # nodes that follow every group for a while: placement.py
 REDIS_8_OPTIONS = 7  # the options of Redis 8.0 to 8.4: csrc/commands/forms.c
 VECTOR_SETS = 7  # vector sets: csrc/commands/rdb/vset.h
-REPLY_PARTS = 7  # replies between nodes in several parts: csrc/groups/forward.c
+REPLY_PARTS = 7  # replies between nodes in several parts: csrc/groups/queues/forward.c
 
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
 VECTOR_TYPES = 8  # vector fields of BFLOAT16, INT8 and UINT8: workers/engines/search/schema.py
 SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time: csrc/commands/series/cmd_series_find.c
-REPAIRS = 8  # repairs of damaged keys: csrc/groups/damage.h
+REPAIRS = 8  # repairs of damaged keys: csrc/groups/rows/damage.h
 PLACES = 8  # the list of members says where each group is, and groups split: placement/table.py
 SWIM = 8  # nodes that detect failures by datagrams, and ask for reports only when they need them: control/liveness.py
 SQL_COLUMNS = 8  # columns with a unit, or with capitals in an unquoted name: engines/sql/schema/table.py
@@ -116,6 +116,8 @@ RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to i
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/txn/validation.h
 WORD_FORMS = 13  # index processes that score all forms of a word as one: workers/engines/search/plan.py
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
+RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
+TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 

@@ -24,7 +24,7 @@ from nodedb_node.storage.audit import StoreAuditRunner
 
 TRIES = 50
 AGAIN_S = 0.05
-SPREAD = struct.Struct("<IB")  # a transaction's command count and mode (csrc/groups/txn/txn.h)
+SPREAD = struct.Struct("<IB")  # a transaction's command count and mode (csrc/groups/local/txn.h)
 WRITES = 2
 
 

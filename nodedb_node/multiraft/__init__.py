@@ -2,7 +2,7 @@
 
 Invariant: every module here is pure unless its docstring says otherwise: it takes messages, times and completions, and
 returns a RaftOutput (records to write and messages to send). nodedb_node.raft has the rules of one group; entry
-payloads stay in C (csrc/groups/batch.h).
+payloads stay in C (csrc/groups/log/batch.h).
 
     messages.py   heartbeats between processes, RaftOutput, a group's status
     lanes.py      liveness of peers: one heartbeat per connection counts for many groups

@@ -7,7 +7,7 @@ compaction.py, replicas.py, and alone.py for groups without other members.
 
 A group is "shared" if it has members on other nodes. Then, after every event (a frame, a tick, a finished append), the
 worker calls commits() until it returns nothing, and then send(). The engine applies committed entries from its
-in-memory copy of the newest entries (the "tail", csrc/groups/log_tail.h), or else from the log files. An entry counts
+in-memory copy of the newest entries (the "tail", csrc/groups/log/log_tail.h), or else from the log files. An entry counts
 as applied only once the engine has it; reads depend on that.
 """
 
@@ -216,7 +216,7 @@ class RaftLog:
         is below the configured minimum and `reserve` is not set.
 
         The record array and its payloads must not change until reap has returned the last of them. A record that its
-        group refuses gets index 0, and the id of the error text as its term (csrc/groups/batch.h).
+        group refuses gets index 0, and the id of the error text as its term (csrc/groups/log/batch.h).
         """
         self.take_log_from_fast_path()
         assert not self.busy and n > 0, "one append at a time"

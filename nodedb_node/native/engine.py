@@ -311,7 +311,7 @@ class Engine:
     def sweep_expired(self, stamp: int, now_us: int, due_max: int, rows_max: int) -> int:
         return check(lib.nd_engine_sweep_expired(self.handle, stamp, now_us, due_max, rows_max), "expiry")
 
-    # ---- groups with members elsewhere (csrc/groups/log_tail.h) ----
+    # ---- groups with members elsewhere (csrc/groups/log/log_tail.h) ----
 
     def share(self, group: int, shared: bool) -> None:
         """Starts keeping the group's entries for other members, or drops them because no other member is left."""

@@ -92,7 +92,7 @@ class ChangeFeed:
         return int(lib.nd_engine_feed_lagging_indexes(self._handle, self.number, now_ms))
 
     def documents(self, keys: bytes, names: bytes, since_us: int = 0) -> bytes:
-        """The contents of documents (csrc/groups/engines/search_documents.h), as many as fit into one answer."""
+        """The contents of documents (csrc/groups/vshard/search_documents.h), as many as fit into one answer."""
         lib.nd_engine_read_documents(self._handle, keys, len(keys), names, len(names), since_us, self._bytes, self._len)
         return bytes(ffi.buffer(self._bytes[0], self._len[0]))
 

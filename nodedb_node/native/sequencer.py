@@ -1,4 +1,4 @@
-"""csrc/groups/txn/coordinator.h: controls distributed transactions. Does I/O: it changes the engine's state."""
+"""csrc/groups/coordinator/coordinator.h: controls distributed transactions. Does I/O: it changes the engine's state."""
 
 from collections.abc import Callable
 

@@ -31,7 +31,7 @@ class Type(IntEnum):
     BULK_ABORT = 19
     # 32..47: between members of groups
     RAFT = 32  # a Raft message: multiraft/wire.py
-    COMMANDS = 34  # client commands that are forwarded to the leader: csrc/groups/forward.c
+    COMMANDS = 34  # client commands that are forwarded to the leader: csrc/groups/queues/forward.c
     REPLIES = 35  # the replies to forwarded commands
     MESSAGES = 37  # pub/sub messages: csrc/channels/pubsub.c
     BUNDLE = 38  # appends and answers of many groups: csrc/groups/raft_bundle.h

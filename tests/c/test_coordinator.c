@@ -10,8 +10,8 @@
 #include "worker_kit.h"
 #include "base/clock.h"
 #include "commands/txn_records.h"
-#include "groups/forward.h"
-#include "groups/follower_read.h"
+#include "groups/queues/forward.h"
+#include "groups/vshard/follower_read.h"
 #include "groups/receive.h"
 #include "groups/replica.h"
 

@@ -2,7 +2,7 @@
  * client, in transactions, and where the same entries are applied again.
  */
 #include "../../csrc/store/rowhash.h"
-#include "groups/entry_time.h"
+#include "groups/rows/entry_time.h"
 #include "groups/vshard/expiry.h"
 #include "worker_kit.h"
 

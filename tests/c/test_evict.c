@@ -2,7 +2,7 @@
  * each turn when none may leave.
  */
 #include "worker_kit.h"
-#include "groups/evict.h"
+#include "groups/vshard/evict.h"
 #include "groups/rows/access_history.h"
 
 #define HERE 7u /* a vShard of the worker */

@@ -6,7 +6,7 @@
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
 #include "engine/group.h"
-#include "groups/forward.h"
+#include "groups/queues/forward.h"
 #include "groups/receive.h"
 #include "groups/refusal.h"
 #include "groups/replica.h"

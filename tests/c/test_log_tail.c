@@ -3,9 +3,9 @@
  */
 #include "worker_kit.h"
 #include "base/clock.h"
-#include "groups/forward.h"
-#include "groups/log_tail.h"
-#include "groups/parking.h"
+#include "groups/queues/forward.h"
+#include "groups/log/log_tail.h"
+#include "groups/queues/parking.h"
 #include "groups/replica.h"
 
 #define LARGE 4194304ul

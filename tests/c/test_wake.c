@@ -4,7 +4,7 @@
 #include "worker_kit.h"
 #include "base/timer.h"
 #include "groups/raft_bundle.h"
-#include "groups/forward.h"
+#include "groups/queues/forward.h"
 #include "groups/replica.h"
 #include "net/frame.h"
 #include "turn/wake.h"

@@ -8,7 +8,7 @@
 
 #include "commands/series/cold.h"
 #include "base/slot.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "store/store_impl.h"
 #include "turn/turn.h"
 

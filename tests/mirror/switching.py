@@ -134,7 +134,7 @@ class Process:
 
 
 class Fence:
-    """A model of apply_write_fence_change in csrc/groups/mirror.c."""
+    """A model of apply_write_fence_change in csrc/groups/vshard/mirror.c."""
 
     def __init__(self, node):
         self._node, self._cluster = node, node.cluster

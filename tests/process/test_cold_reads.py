@@ -1,4 +1,4 @@
-"""Commands whose rows are only on disk wait alone, and keep their order (csrc/groups/parking.h)."""
+"""Commands whose rows are only on disk wait alone, and keep their order (csrc/groups/queues/parking.h)."""
 
 import select
 import socket

@@ -12,7 +12,7 @@ from nodedb_node.mirror.stream import records
 from nodedb_node.mirror.stream.records import ENTRY, TX, InternalCommandId
 from tests.sim.checkers import require
 
-WATCH = struct.Struct("<12xI")  # precedes each watched key: csrc/groups/txn/txn.c
+WATCH = struct.Struct("<12xI")  # precedes each watched key: csrc/groups/local/txn.c
 
 
 def watched_keys(watches: bytes) -> Iterator[bytes]:

@@ -3,9 +3,9 @@
 from tests.sim.mutation import Mutation
 
 SPECS = ("splits",)
-LOCKS, SPLIT, FORWARD = "csrc/groups/txn/locks.c", "csrc/groups/split.c", "csrc/groups/forward.c"
+LOCKS, SPLIT, FORWARD = "csrc/groups/txn/locks.c", "csrc/groups/split.c", "csrc/groups/queues/forward.c"
 CHILDREN, TABLE, START = (f"nodedb_node.multiraft.{name}" for name in ("children", "splits", "start"))
-TAIL = "csrc/groups/log_tail.c"
+TAIL = "csrc/groups/log/log_tail.c"
 SCENARIO = "tests/workers/test_splits.py::test_"
 
 SPLIT_MUTATIONS: dict[str, Mutation] = {

@@ -4,12 +4,12 @@ from tests.sim.mutation import Mutation
 
 SPECS = ("transactions",)
 ORDER, LOCKS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "csrc/commands/cmd_txn_records.c"
-BATCHES, CONDITIONS = "csrc/groups/txn/batches.c", "csrc/groups/txn/batch_conditions.c"
-KEYS, PARTS = "csrc/groups/txn/key_sets.c", "csrc/groups/txn/participants.c"
+BATCHES, CONDITIONS = "csrc/groups/coordinator/batches.c", "csrc/groups/txn/batch_conditions.c"
+KEYS, PARTS = "csrc/groups/requests/key_sets.c", "csrc/groups/txn/participants.c"
 SCRIPTS = "csrc/groups/scripts/distributed.c"
 PIPELINE = "csrc/turn/pipeline.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
-SPREAD, TXN = "csrc/groups/txn/coordinator.c", "csrc/groups/txn/txn.c"
+SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
 
 TXN_MUTATIONS: dict[str, Mutation] = {
     "slices-before-all-is-held": Mutation(

@@ -51,7 +51,7 @@ def open_store(path: Path, groups: list[int], txn_bytes_max: int = 1 << 20, paus
 
 
 def set_entry(pairs: list[tuple[bytes, bytes]]) -> bytes:
-    """The payload of an entry of SET commands (byte table: csrc/groups/batch.c)."""
+    """The payload of an entry of SET commands (byte table: csrc/groups/log/batch.c)."""
     parts = [struct.pack("<HHIQQ", 1, 0, len(pairs), 1 << 40, 7)]
     for key, value in pairs:
         parts.append(struct.pack("<HHI", SET, slot_of_key(key) // 16, 3))

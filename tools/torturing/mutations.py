@@ -70,7 +70,7 @@ MUTATIONS = {
     ),
     "scripts-overtake": Mutation(
         "while a script waits for a lock, later scripts of its pipeline run",
-        (("csrc/groups/txn/txn.c", "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
+        (("csrc/groups/local/txn.c", "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
     ),
     "group-read-forgotten": Mutation(
         "XREADGROUP counts as changing no key",

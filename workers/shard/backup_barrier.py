@@ -11,8 +11,8 @@ from nodedb_node.membership.documents import BackupIndexesReply
 from nodedb_node.partition import VSHARDS
 from workers.commands.table import BY_NAME
 
-HEAD = struct.Struct("<IB")  # csrc/groups/txn/txn.h: command count, flags
-COMMAND = struct.Struct("<HHI")  # csrc/groups/batch.c: id, vShard, arguments
+HEAD = struct.Struct("<IB")  # csrc/groups/local/txn.h: command count, flags
+COMMAND = struct.Struct("<HHI")  # csrc/groups/log/batch.c: id, vShard, arguments
 LENGTH = struct.Struct("<I")
 
 

@@ -264,7 +264,7 @@ class MemberLanes:
             return True
         return isinstance(self._transport.send(*self._lanes[member], kind, Message(type_, body)), Accepted)
 
-    # ---- client commands that are forwarded to another node, and their replies (csrc/groups/forward.h) ----
+    # ---- client commands that are forwarded to another node, and their replies (csrc/groups/queues/forward.h) ----
 
     def forward(self) -> None:
         """Sends the engine's messages to other nodes in order, and queues those that meet backpressure."""

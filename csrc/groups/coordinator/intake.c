@@ -4,10 +4,10 @@
 #include "clients/conn.h"
 #include "engine/entry.h"
 #include "groups/coordinator/route.h"
-#include "groups/forward.h"
+#include "groups/queues/forward.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
-#include "groups/txn/batches.h"
+#include "groups/coordinator/batches.h"
 #include "groups/txn/reads.h"
 #include "groups/upcalls.h"
 

@@ -4,6 +4,7 @@
 #include <errno.h>
 
 #include "clients/conn.h"
+#include "engine/entry.h"
 #include "groups/queues/lock_table.h"
 #include "groups/rows/run.h"
 

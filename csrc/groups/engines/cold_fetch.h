@@ -8,7 +8,7 @@
 #ifndef ND_COLD_FETCH_H
 #define ND_COLD_FETCH_H
 #include "commands/series/cold.h"
-#include "groups/deferred.h"
+#include "groups/queues/deferred.h"
 
 /* cffi:begin */
 /* Sets the size of the cache of parts (runs of time series samples) fetched from object storage. `used` is 1 if series

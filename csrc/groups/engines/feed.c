@@ -8,7 +8,7 @@
 #include "base/slot.h"
 #include "commands/hash.h"
 #include "engine/entry.h"
-#include "groups/parking.h"
+#include "groups/queues/parking.h"
 #include "groups/rows/run.h"
 #include "json/path.h"
 #include "search/record.h"

@@ -7,7 +7,7 @@
 #include "clients/costs.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
-#include "groups/deferred.h"
+#include "groups/queues/deferred.h"
 #include "groups/rows/access_history.h"
 #include "groups/rows/run.h"
 

@@ -3,8 +3,8 @@
 #define ND_GROUPS_QUEUES_LOCK_TABLE_H
 #include "engine/engine.h"
 #include "engine/group.h"
-#include "groups/deferred.h"
-#include "groups/txn/key_sets.h"
+#include "groups/queues/deferred.h"
+#include "groups/requests/key_sets.h"
 
 #define KEY_COUNTERS (1u << 18)
 

@@ -4,7 +4,7 @@
 #include "clients/backpressure.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
-#include "groups/txn/validation.h"
+#include "groups/requests/validation.h"
 
 origin *find_client_origin(nd_engine *e, const dest *to)
 {

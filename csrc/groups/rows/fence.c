@@ -5,7 +5,7 @@
 #include "commands/series/cold.h"
 #include "commands/state.h"
 #include "engine/entry.h"
-#include "groups/disk_damage.h"
+#include "groups/rows/disk_damage.h"
 
 /* Whether the cluster-wide metadata document with this number is one that a mirror (read-only copy of a cluster) takes
  * from its source: the definitions of functions, indexes and tables. A mirror keeps its own other documents. */

@@ -5,12 +5,12 @@
 #include "channels/notify.h"
 #include "clients/costs.h"
 #include "commands/cmd_staging.h"
-#include "groups/damage.h"
-#include "groups/disk_damage.h"
+#include "groups/rows/damage.h"
+#include "groups/rows/disk_damage.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/rows/access_history.h"
 #include "groups/rows/fence.h"
-#include "groups/watch.h"
+#include "groups/rows/watch.h"
 
 static void set_group_range(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
 {

@@ -3,7 +3,7 @@
 #define ND_GROUPS_ROWS_RUN_H
 #include "engine/engine.h"
 #include "engine/group.h"
-#include "groups/entry_time.h"
+#include "groups/rows/entry_time.h"
 #include "store/rowhash.h"
 
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,

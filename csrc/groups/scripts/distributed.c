@@ -13,7 +13,7 @@
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
-#include "groups/scripts/key_cache.h"
+#include "groups/txn/key_cache.h"
 #include "groups/scripts/large_results.h"
 #include "groups/scripts/on_copies.h"
 #include "groups/scripts/reconnaissance.h"

@@ -3,7 +3,7 @@
  * Those that only read need no locks (optimistic.h).
  *
  * The others run at the transaction coordinator, on cached copies of their keys' values (key_cache.h), while the
- * vShards of all these keys are locked (txn/coordinator.h). They wait in the queue of txn/batches.h. Scripts that
+ * vShards of all these keys are locked (coordinator/coordinator.h). They wait in the queue of coordinator/batches.h. Scripts that
  * share vShards form a batch, which runs in sequence as one transaction.
  *
  * A run that touches a key without its lock is void, and only serves to discover keys. Undeclared keys are found in up
@@ -18,7 +18,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_DISTRIBUTED_H
 #define ND_GROUPS_SCRIPTS_DISTRIBUTED_H
-#include "groups/scripts/key_cache.h"
+#include "groups/txn/key_cache.h"
 #include "groups/txn/participants.h"
 
 /* CPU time limit for the scripts that run in one transaction. The remaining scripts go into the next. */

@@ -7,7 +7,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_LARGE_RESULTS_H
 #define ND_GROUPS_SCRIPTS_LARGE_RESULTS_H
-#include "groups/scripts/key_cache.h"
+#include "groups/txn/key_cache.h"
 #include "groups/txn/participants.h"
 
 #define INSTALL_BYTES 192 /* at least the size of the command that installs a value, without its key */

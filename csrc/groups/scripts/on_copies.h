@@ -2,7 +2,7 @@
 #ifndef ND_GROUPS_SCRIPTS_ON_COPIES_H
 #define ND_GROUPS_SCRIPTS_ON_COPIES_H
 #include "engine/engine.h"
-#include "groups/scripts/key_cache.h"
+#include "groups/txn/key_cache.h"
 #include "groups/scripts/run_state.h"
 
 /* Runs the script, or the transaction `ask` if `call` is NULL, between key_cache_begin_script_run and its end. Leaves the

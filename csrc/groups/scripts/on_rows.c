@@ -7,7 +7,7 @@
 #include "clients/clients.h"
 #include "clients/costs.h"
 #include "clients/progress.h"
-#include "groups/batch.h"
+#include "groups/log/batch.h"
 #include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/keyspace.h"

@@ -13,7 +13,7 @@
  * first key that it touches belongs to another worker, it stops and is sent there. If its keys belong to several
  * workers, or it writes to groups that commit independently, it runs on copies of the values (distributed.h). The run
  * is abandoned when it reaches a group that has a write in flight, or that a non-speculative transaction in the same
- * append writes. The script then waits for that group, as do later commands for it (txn/txn.h).
+ * append writes. The script then waits for that group, as do later commands for it (local/txn.h).
  *
  * A script whose last run changed nothing is first tried immediately, with the store set to refuse writes. If it again
  * changes nothing, it gets its reply like a read.

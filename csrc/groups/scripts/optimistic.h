@@ -1,6 +1,6 @@
 /* optimistic.h: runs a distributed script that only reads, without locks and without the log.
  *
- * Each of the script's commands is sent to its vShard as an optimistic read (txn/coordinator.h), and its reply is
+ * Each of the script's commands is sent to its vShard as an optimistic read (coordinator/coordinator.h), and its reply is
  * recorded. If a reply does not come at once, the run is void, and the script starts again when it has arrived. A void
  * run goes on with the latest reply to the same kind of command, so that a loop sends its reads together.
  *

@@ -2,8 +2,8 @@
 #ifndef ND_GROUPS_TXN_COORDINATOR_STATE_H
 #define ND_GROUPS_TXN_COORDINATOR_STATE_H
 #include "engine/engine.h"
-#include "groups/scripts/key_cache.h"
-#include "groups/txn/coordinator.h"
+#include "groups/txn/key_cache.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/txn/gathering.h"
 
 struct dist_txn;

@@ -6,13 +6,13 @@
 #include "channels/pubsub.h"
 #include "clients/clients.h"
 #include "clients/costs.h"
-#include "groups/batch.h"
+#include "groups/log/batch.h"
 #include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/timing.h"
 #include "groups/vshard/write.h"
-#include "groups/watch.h"
+#include "groups/rows/watch.h"
 
 /* ---- watched keys ---- */
 

@@ -2,7 +2,7 @@
 #ifndef ND_GROUPS_TXN_EXECUTE_H
 #define ND_GROUPS_TXN_EXECUTE_H
 #include "engine/engine.h"
-#include "groups/groupset.h"
+#include "groups/requests/groupset.h"
 #include "groups/queues/lock_table.h"
 #include "groups/requests/encoding.h"
 

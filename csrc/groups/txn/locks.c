@@ -2,7 +2,7 @@
  *
  * The first byte of a reply gives its status and layout (little-endian):
  *
- *   h   The lock is held. i64 time for key expiry, u64 version of the vShard (scripts/key_cache.h), then the result
+ *   h   The lock is held. i64 time for key expiry, u64 version of the vShard (txn/key_cache.h), then the result
  *       of each read as a u32 length and the reply. For a batch, an i64 for each watched key precedes the results:
  *       the time until which the key is unchanged, or 0 if it has changed.
  *   f   As h, but the vShard is a read-only mirror (mirror.h).
@@ -21,9 +21,10 @@
 #include "base/ringset.h"
 #include "channels/notify.h"
 #include "clients/costs.h"
-#include "groups/batch.h"
-#include "groups/deferred.h"
-#include "groups/forward.h"
+#include "engine/entry.h"
+#include "groups/log/batch.h"
+#include "groups/queues/deferred.h"
+#include "groups/queues/forward.h"
 #include "groups/rows/access_history.h"
 #include "groups/rows/run.h"
 #include "groups/txn/execute.h"

@@ -15,7 +15,7 @@
  */
 #ifndef ND_GROUPS_TXN_LOCKS_H
 #define ND_GROUPS_TXN_LOCKS_H
-#include "groups/entry_time.h"
+#include "groups/rows/entry_time.h"
 
 /* The status byte of a reply to a lock request (nd.claim) or to a request to apply and unlock (nd.slice). The values
  * travel between nodes and must not change. */

@@ -1,15 +1,17 @@
 /* participants.c: see participants.h. */
 #include "groups/txn/participants.h"
 
-#include "groups/parking.h"
+#include "clients/conn.h"
+#include "engine/entry.h"
+#include "groups/queues/parking.h"
 
 #include "base/database.h"
 #include "base/num.h"
 #include "base/slot.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
 #include "groups/txn/batch_members.h"
-#include "groups/txn/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/execute.h"
 #include "groups/upcalls.h"

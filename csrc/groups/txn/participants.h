@@ -10,8 +10,8 @@
 
 #include "groups/requests/encoding.h"
 #include "groups/txn/element_move.h"
-#include "groups/txn/key_sets.h"
-#include "groups/txn/validation.h"
+#include "groups/requests/key_sets.h"
+#include "groups/requests/validation.h"
 #include "groups/txn/workspace.h"
 
 #define DIST_TXN_TOO_LARGE "ERR this is more than 17 MiB of writes at once: send it in several parts"
@@ -34,7 +34,7 @@ typedef struct participant { /* one vShard's share of a transaction */
     uint64_t owed_ms;     /* since when it has been silent about a request, or 0 */
     lock_keys keys;       /* the keys to lock, if the transaction locks by key */
     bytes counts;         /* in a batch: how many of `commands` each member has, as u32 values */
-    uint64_t version;     /* version of the vShard's rows, to validate cached copies (scripts/key_cache.h) */
+    uint64_t version;     /* version of the vShard's rows, to validate cached copies (txn/key_cache.h) */
     bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
     bytes commands;       /* this vShard's commands (its "slice"), applied after the commit */
     bytes results;        /* replies to `reads` or to `commands` */

@@ -2,6 +2,7 @@
 #include "groups/txn/reads.h"
 
 #include "base/clock.h"
+#include "engine/entry.h"
 #include "groups/queues/lock_table.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn_progress.h"

@@ -5,6 +5,7 @@
 
 #include "base/slot.h"
 #include "commands/series/outbox.h"
+#include "engine/entry.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/queues/lock_table.h"
 #include "groups/rows/run.h"

@@ -2,11 +2,11 @@
 #include "groups/txn/txn_progress.h"
 
 #include "clients/progress.h"
-#include "groups/batch.h"
-#include "groups/groupset.h"
+#include "groups/log/batch.h"
+#include "groups/requests/groupset.h"
 #include "groups/queues/lock_table.h"
 #include "groups/txn/batch_members.h"
-#include "groups/txn/coordinator.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 
 #define LATE_TICK_MS 200

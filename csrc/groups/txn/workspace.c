@@ -13,7 +13,7 @@
 #include "engine/entry.h"
 #include "groups/requests/encoding.h"
 #include "groups/rows/run.h"
-#include "groups/txn/coordinator.h"
+#include "groups/coordinator/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 #include "store/fetch.h"
 

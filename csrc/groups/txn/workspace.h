@@ -12,7 +12,7 @@
  * The command table says which keys a command may change (nd_cmdrow_writes_key). The callers differ only in how
  * requests and writes travel: an optimistic read sends them to participants (txn/participants.h), a script on one
  * worker runs them itself (scripts/multikey.h), and all others keep the fetched values for later runs
- * (scripts/key_cache.h).
+ * (txn/key_cache.h).
  */
 #ifndef ND_WORKSPACE_H
 #define ND_WORKSPACE_H

@@ -3,8 +3,9 @@
 
 #include "clients/clients.h"
 #include "commands/hash.h"
-#include "groups/parking.h"
+#include "engine/entry.h"
 #include "groups/queues/lock_table.h"
+#include "groups/queues/parking.h"
 #include "store/expiry.h"
 
 /* ---- pages of deleted collections ---- */

@@ -5,7 +5,7 @@
 #include "clients/backpressure.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/engines/vector_sets.h"
-#include "groups/forward.h"
+#include "groups/queues/forward.h"
 #include "groups/rows/run.h"
 
 void run_read(nd_engine *e, batch *b, const op *o, bool committed)

@@ -2,7 +2,7 @@
 #ifndef ND_GROUPS_VSHARD_READ_H
 #define ND_GROUPS_VSHARD_READ_H
 #include "engine/engine.h"
-#include "groups/batch.h"
+#include "groups/log/batch.h"
 
 /* Call once those writes are committed (`committed`) or refused. */
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);

@@ -2,9 +2,9 @@
 #include "groups/vshard/write.h"
 
 #include "channels/notify.h"
-#include "groups/batch.h"
-#include "groups/changes.h"
-#include "groups/mirror.h"
+#include "groups/log/batch.h"
+#include "groups/vshard/changes.h"
+#include "groups/vshard/mirror.h"
 #include "groups/queues/lock_table.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"

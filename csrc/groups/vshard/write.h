@@ -3,7 +3,7 @@
 #define ND_GROUPS_VSHARD_WRITE_H
 #include "engine/engine.h"
 #include "engine/group.h"
-#include "groups/entry_time.h"
+#include "groups/rows/entry_time.h"
 
 /* Applies a write to one vShard, for a log entry or a transaction, and reports the changed keys (changes.h). */
 void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,

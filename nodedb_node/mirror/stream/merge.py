@@ -448,7 +448,7 @@ def has_reached_indexes(positions: list[int], indexes: list[int]) -> bool:
 
 
 def vshards_of_commit_record(order: bytes) -> list[int]:
-    """Returns the participating vShards of a commit record, as csrc/groups/txn/coordinator.c encodes it."""
+    """Returns the participating vShards of a commit record, as csrc/groups/coordinator/coordinator.c encodes it."""
     found, at = [], 0
     while at < len(order):
         vshard, _, size = records.COMMAND.unpack_from(order, at)

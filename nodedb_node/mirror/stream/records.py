@@ -1,4 +1,4 @@
-"""The bytes of log entries (csrc/groups/batch.c) and of records (csrc/groups/mirror.h). Pure.
+"""The bytes of log entries (csrc/groups/log/batch.c) and of records (csrc/groups/vshard/mirror.h). Pure.
 
 A record is one command with everything that its result depends on, so it gives the same rows in a cluster of any shape.
 """

@@ -99,5 +99,5 @@ class DocumentReader:
 
 
 def _batch_of(contents: list[bytes]) -> DocumentBatch:
-    """Each of `contents` is an array with a 32-bit length: csrc/groups/engines/search_documents.h."""
+    """Each of `contents` is an array with a 32-bit length: csrc/groups/vshard/search_documents.h."""
     return DocumentBatch(min(int.from_bytes(one[1:5]) for one in contents), [*map(msgspec.Raw, contents)])

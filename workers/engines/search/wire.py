@@ -103,7 +103,7 @@ class DocumentBatch(Struct, frozen=True, array_like=True):
     """The first `count` of the requested documents, read at one instant."""
 
     count: int
-    contents: list[Raw]  # for each selection, at least `count` documents: csrc/groups/engines/search_documents.h
+    contents: list[Raw]  # for each selection, at least `count` documents: csrc/groups/vshard/search_documents.h
     changed: bytes = b""  # the records of those whose fingerprints differ: csrc/search/record.h
 
 

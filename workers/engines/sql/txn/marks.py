@@ -1,6 +1,6 @@
 """A session's connection to its worker, which tells whether keys have changed and commits writes. Does I/O: it waits.
 
-The worker answers a sidecar's WATCH with a mark for each key (csrc/groups/watch.h). Two marks of a key are equal
+The worker answers a sidecar's WATCH with a mark for each key (csrc/groups/rows/watch.h). Two marks of a key are equal
 only if it has not changed between them. Invariant: a commit is applied only while all given marks hold.
 """
 
@@ -26,9 +26,9 @@ from workers.sidecar.link import Refused
 Marks = dict[bytes, bytes]  # WATCH versions, by key or by the name of a prefix in one vShard
 
 WATCH_KEYS = 1_024  # keys per WATCH command
-MARK = struct.Struct("<12sI")  # csrc/groups/txn/txn.h: the mark with whether the key exists, and the key's length
+MARK = struct.Struct("<12sI")  # csrc/groups/local/txn.h: the mark with whether the key exists, and the key's length
 IDLE_MAX = 32  # the most idle connections to keep
-PREFIX_NAME, PREFIX_BYTES = b"\0once\0A\0{%d}%s", 63  # as in csrc/groups/watch.h
+PREFIX_NAME, PREFIX_BYTES = b"\0once\0A\0{%d}%s", 63  # as in csrc/groups/rows/watch.h
 WRONG_TYPE = b"-WRONGTYPE", b"-ERR Existing key has wrong Redis type"  # JSON commands give the second error
 CONFLICT = "40001", "could not serialize access due to concurrent update", "nothing was written: try again"
 UNKNOWN = "40003", "the outcome of the commit is unknown", "it is applied completely or not at all: read the rows"

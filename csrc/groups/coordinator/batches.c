@@ -1,0 +1,652 @@
+/* batches.c: see batches.h. */
+#include "groups/coordinator/batches.h"
+
+#include "base/slot.h"
+#include "clients/progress.h"
+#include "engine/entry.h"
+#include "engine/group.h"
+#include "groups/coordinator/intake.h"
+#include "groups/scripts/call.h"
+#include "groups/scripts/distributed.h"
+#include "groups/scripts/history.h"
+#include "groups/scripts/large_results.h"
+#include "groups/txn/coordinator_state.h"
+#include "groups/txn/execute.h"
+
+#define MEMBERS_MAX 512
+#define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
+#define BATCH_BYTES_MAX 1048576 /* a member that is larger forms a batch of its own */
+#define TIME_COMMAND_BYTES 48   /* at least the size of the command that begins a slice, with one member */
+
+/* ---- members ---- */
+
+static void free_member(nd_engine *e, batch_member *m)
+{
+    e->gathered_bytes -= m->held_bytes;
+    if (m->call)
+        call_free(m->call);
+    large_results_free(e, m->large);
+    free(m->found.p);
+    free(m->shares);
+    free(m->reply.p);
+    free(m);
+}
+
+static void free_members(nd_engine *e, batch_member *m)
+{
+    for (batch_member *next; m; m = next) {
+        next = m->next;
+        free_member(e, m);
+    }
+}
+
+static void reply_to_member(nd_engine *e, batch_member *m, const uint8_t *p, size_t n)
+{
+    m->answered = true;
+    e->pending--;
+    deliver_reply(e, &m->to, p, n);
+}
+
+static void fail_batch_member(nd_engine *e, batch_member *m, const char *error)
+{
+    e->reply.len = 0;
+    nd_reply_error(&e->reply, error);
+    reply_to_member(e, m, e->reply.buf, e->reply.len);
+}
+
+static bool is_past_deadline(const nd_engine *e, const batch_member *m)
+{
+    return dist_txn_now(e) >= dist_txn_deadline(e, m->began_ms);
+}
+
+/* Lets the clients of a batch time out if it has stopped progressing, as when a group is down after the commit. */
+static void end_grace_period_if_stalled(nd_engine *e, txn_batch *b)
+{
+    for (batch_member *m = b->first; m; m = m->next)
+        if (m->renewed_ms && !m->answered && is_past_deadline(e, m)) {
+            m->renewed_ms = 0;
+            progress_send(e, &m->to, PROGRESS_MADE);
+        }
+}
+
+/* Returns the member's share of the vShard, and adds one if there is none. `index` is valid for m->vshards only. */
+static member_share *find_or_add_vshard_share(batch_member *m, uint16_t index[ND_VSHARDS], uint32_t vshard)
+{
+    if (bit_is_set(m->vshards.bits, vshard))
+        return &m->shares[index[vshard]];
+    if (m->n_shares % 16 == 0) {
+        m->shares = realloc(m->shares, (m->n_shares + 16) * sizeof *m->shares);
+        ND_ASSERT(m->shares);
+    }
+    bit_set(m->vshards.bits, vshard);
+    m->size += PART_HEADER + TIME_COMMAND_BYTES;
+    index[vshard] = (uint16_t)m->n_shares;
+    m->shares[m->n_shares] = (member_share){.vshard = (uint16_t)vshard};
+    return &m->shares[m->n_shares++];
+}
+
+/* Finds the member's vShards and size. */
+static void find_member_vshards_and_size(nd_engine *e, batch_member *m)
+{
+    uint16_t index[ND_VSHARDS];
+    size_t first = 0;
+    command c;
+    if (next_command(e, &m->ask, &first, &c) && needs_workspace(&c)) {
+        m->is_move = element_move_parse(&c, &m->move);
+        m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;
+        m->size = m->ask.commands.len;
+        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.from));
+        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.to));
+    }
+    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);) {
+        find_or_add_vshard_share(m, index, c.vshard)->commands++;
+        m->size += logged_command_size(c.argv, c.argc);
+        m->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
+    }
+    for (size_t at = 0; at < m->ask.watches.len;) {
+        uint64_t mark;
+        uint32_t vshard;
+        int existed;
+        next_watch(&m->ask, &at, &mark, &vshard, &existed);
+        find_or_add_vshard_share(m, index, vshard);
+    }
+}
+
+static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
+                                                uint64_t began_ms)
+{
+    batch_member *m = batch_member_new(e, ask, to);
+    m->writes = writes;
+    m->began_ms = began_ms;
+    find_member_vshards_and_size(e, m);
+    return m;
+}
+
+static void conflict_set_add(batch_uses *u, const batch_member *m)
+{
+    vshards_join(&u->vshards, &m->vshards);
+    u->finds_keys |= m->finds_keys;
+    if (m->pipeline)
+        key_filter_add(&u->pipelines, (uint32_t)m->pipeline);
+}
+
+static bool conflicts_with(const batch_uses *u, const batch_member *m)
+{
+    return vshards_intersect(&u->vshards, &m->vshards) || (u->finds_keys && m->finds_keys) ||
+           (m->pipeline && key_filter_has(&u->pipelines, (uint32_t)m->pipeline));
+}
+
+/* ---- the queue ---- */
+
+void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+{
+    batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
+    ND_ASSERT(e->level >= ND_LEVEL_BATCHES && m->n_shares > 0);
+    if (m->size <= TXN_BYTES_MAX) {
+        txn_batches_add(e, m);
+        return;
+    }
+    deliver_error(e, to, DIST_TXN_TOO_LARGE);
+    free_member(e, m);
+}
+
+/* Puts a list of members at the front of the queue. */
+static void requeue_at_front(nd_engine *e, batch_member *first)
+{
+    batch_queue *q = &e->coordinator->queue;
+    batch_member *last = first;
+    e->coordinator->due = true;
+    if (!first)
+        return;
+    while (last->next)
+        last = last->next;
+    last->next = q->first;
+    q->last = q->first ? q->last : last;
+    q->first = first;
+}
+
+static batch_member *detach_list(batch_member **first)
+{
+    batch_member *m = *first;
+    *first = NULL;
+    return m;
+}
+
+void txn_batches_forward(nd_engine *e)
+{
+    for (batch_member *m = detach_list(&e->coordinator->queue.first), *next; m; m = next) {
+        next = m->next;
+        e->pending--;
+        const nd_arg found = bytes_view(&m->found);
+        if (progress_is_overdue(e, &m->to, (uint32_t)m->began_ms))
+            deliver_error(e, &m->to, e->texts[ND_TEXT_DEPOSED]);
+        else if (m->call)
+            coordinator_submit_script(e, m->call, m->found.p ? &found : NULL, &m->to);
+        else
+            coordinator_submit(e, &m->ask, m->writes, &m->to);
+        free_member(e, m);
+    }
+}
+
+void txn_batches_free(nd_engine *e) { free_members(e, detach_list(&e->coordinator->queue.first)); }
+
+void txn_batch_free(nd_engine *e, txn_batch *b)
+{
+    if (b)
+        free_members(e, b->first);
+    free(b);
+}
+
+/* ---- starting a batch ---- */
+
+static bool needs_unresponsive_group(const nd_engine *e, const batch_member *m)
+{
+    return vshards_intersect(&e->coordinator->queue.troubled, &m->vshards);
+}
+
+/* Whether `m` may join a batch that has members. The results of a slice have one RESP version. Unrelated scripts stay
+ * apart, because a whole batch runs again when one of them needs another key. */
+static bool fits_in_batch(const nd_engine *e, const txn_batch *b, const batch_member *m)
+{
+    const batch_member *first = b->first;
+    if (b->n == MEMBERS_MAX || first->alone || m->alone || first->is_script != m->is_script ||
+        needs_unresponsive_group(e, first) != needs_unresponsive_group(e, m))
+        return false;
+    return m->is_script ? conflicts_with(&b->uses, m) : first->to.resp == m->to.resp;
+}
+
+/* Whether the member waits for its own transfers or for something `slow`. If so, its pipeline becomes slow too. */
+static bool waits_for_slow_work(nd_engine *e, batch_uses *slow, batch_member *m)
+{
+    if (!large_results_are_staging(m->large) && !conflicts_with(slow, m))
+        return false;
+    if (m->pipeline)
+        key_filter_add(&slow->pipelines, (uint32_t)m->pipeline);
+    batch_member_renew_deadline(e, m, false);
+    return true;
+}
+
+/* Whether the member needs a vShard that is away. If so, its pipeline is blocked too. */
+static bool waits_for_outage(const nd_engine *e, batch_uses *blocked, const batch_member *m)
+{
+    const bool waits = vshards_intersect(&e->coordinator->queue.away, &m->vshards);
+    if (waits && m->pipeline)
+        key_filter_add(&blocked->pipelines, (uint32_t)m->pipeline);
+    return waits;
+}
+
+static bool is_logging_unconditional_batch(const dist_txn *s)
+{
+    return s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged;
+}
+
+/* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at
+ * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
+static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
+{
+    return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
+}
+
+/* Dequeues into `b` the first member that is not blocked, and the later ones that fit. A member is blocked by what is
+ * `busy`, and by earlier members that are blocked; so it waits for a bounded number of batches. */
+static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slow, bool takes_scripts,
+                            bool takes_commands, txn_batch *b)
+{
+    batch_queue *q = &e->coordinator->queue;
+    batch_uses blocked = *busy, skipped_scripts = {0};
+    batch_member **end = &b->first;
+    size_t total = 0;
+    for (batch_member **link = &q->first, *m; (m = *link);) {
+        m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
+        if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
+            q->last = m;
+            link = &m->next;
+            continue;
+        }
+        const size_t size = m->size + m->ask.watches.len;
+        const bool waits = conflicts_with(&blocked, m) || !(m->is_script || takes_commands);
+        const bool follows = m->is_script && (!takes_scripts || conflicts_with(&skipped_scripts, m));
+        if (waits || follows || (b->first && (total + size > BATCH_BYTES_MAX || !fits_in_batch(e, b, m)))) {
+            if (waits || m->is_script)
+                conflict_set_add(waits ? &blocked : &skipped_scripts, m);
+            q->last = m;
+            link = &m->next;
+            continue;
+        }
+        *link = m->next;
+        m->next = NULL;
+        *end = m;
+        end = &m->next;
+        total += size;
+        b->n++;
+        conflict_set_add(&b->uses, m);
+    }
+}
+
+/* Adds the member's vShards to the batch's participants, and its keys to their locks. */
+static void add_member_keys_to_locks(nd_engine *e, dist_txn *s, uint16_t *places, batch_member *m)
+{
+    command c;
+    for (member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
+        participant_of(s, places, h->vshard);
+        h->part = places[h->vshard] - 1u;
+    }
+    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
+        lock_keys_add_command(&s->parts[places[c.vshard] - 1u].keys, c.row, c.argv, c.argc);
+    if (m->is_move) {
+        lock_keys_add(&s->parts[m->shares[0].part].keys, &m->move.from, true);
+        lock_keys_add(&s->parts[m->shares[1].part].keys, &m->move.to, true);
+    }
+}
+
+static void prepare_command_batch(nd_engine *e, dist_txn *s)
+{
+    const txn_batch *b = s->batch;
+    uint16_t *places = participant_index_table(e, s);
+    for (batch_member *m = b->first; m; m = m->next)
+        add_member_keys_to_locks(e, s, places, m);
+    if (b->judged)
+        txn_batch_request_conditions(e, s);
+    for (const batch_member *m = b->first; m && !b->judged; m = m->next)
+        txn_batch_add_commands(e, s, places, m);
+    s->lacks_time = !b->judged;
+    s->by_key = true;
+}
+
+static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
+{
+    const batch_member *first = taken->first;
+    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, &(dest){0});
+    txn_batch *b = s->batch = malloc(sizeof *b);
+    ND_ASSERT(b);
+    *b = *taken;
+    s->to = (dest){.conn = CONN_CALL | s->id,
+                   .gen = e->life,
+                   .seq = call_seq(0, ASK_BATCH, 0),
+                   .src = SRC_LOCAL,
+                   .resp = first->to.resp};
+    b->troubled = needs_unresponsive_group(e, first);
+    b->checks_each_watch = e->level >= ND_LEVEL_BATCHES;
+    b->started_ms = dist_txn_now(e);
+    s->began_ms = first->began_ms;
+    for (const batch_member *m = first; m; m = m->next) {
+        b->judged |= m->is_script || m->is_move || m->ask.watches.len;
+        s->needs_space |= m->needs_space;
+        s->began_ms = m->began_ms < s->began_ms ? m->began_ms : s->began_ms;
+    }
+    (first->is_script ? distributed_begin_script_batch : prepare_command_batch)(e, s);
+    dist_txn_submit_to_sequencer(e, s);
+    return b;
+}
+
+/* ---- replies ---- */
+
+static void reply_to_element_move(nd_engine *e, const dist_txn *s, batch_member *m)
+{
+    char text[DAMAGE_TEXT_BYTES];
+    for (uint32_t i = 0; i < 2; i++) {
+        participant peek = s->parts[m->shares[i].part];
+        if (!m->shares[i].commands || !peek.applied)
+            continue;
+        const nd_arg result = next_result(&peek);
+        if (result_is_refusal(&result)) {
+            log_refused_write(e, peek.vshard, i ? &m->move.to : &m->move.from);
+            fail_batch_member(e, m, report_partial_commit(e, &result, text));
+            return;
+        }
+    }
+    reply_to_member(e, m, m->reply.p, m->reply.len);
+}
+
+/* Answers a member from the results at the participants' cursors, and leaves the cursors where they were. */
+static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
+{
+    size_t cursors[ND_VSHARDS];
+    const uint32_t n = m->n_shares;
+    bool lost = false;
+    for (uint32_t i = 0; i < n; i++) {
+        const member_share *h = &m->shares[i];
+        lost |= h->commands && !s->parts[h->part].applied;
+        cursors[i] = s->parts[h->part].at;
+        e->coordinator->place[h->vshard] = h->part + 1u;
+    }
+    if (lost && m->writes) {
+        fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
+    } else if (lost) {
+        m->answered = true; /* its copy takes its place in e->pending */
+        requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to, m->began_ms));
+    } else {
+        e->coordinator->joined = s;
+        txn_run_commands(e, &m->ask, &m->to);
+        e->coordinator->joined = NULL;
+        reply_to_member(e, m, e->reply.buf, e->reply.len);
+    }
+    for (uint32_t i = 0; i < n; i++)
+        s->parts[m->shares[i].part].at = cursors[i];
+}
+
+/* Answers all members or, unless `all` is set, those whose participants have applied their slices. */
+static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
+{
+    for (uint32_t i = 0; i < s->n; i++)
+        s->parts[i].at = 0;
+    for (batch_member *m = s->batch->first; m && !e->fatal; m = m->next) {
+        const member_share *end = m->shares + m->n_shares;
+        bool ready = !m->answered;
+        for (const member_share *h = m->shares; h < end && !all; h++)
+            ready &= s->parts[h->part].applied;
+        if (ready && m->is_move)
+            reply_to_element_move(e, s, m);
+        else if (ready)
+            answer_from_results(e, s, m);
+        for (const member_share *h = m->shares; h < end; h++)
+            for (uint32_t k = 0; k < h->commands && s->parts[h->part].applied; k++)
+                next_result(&s->parts[h->part]);
+    }
+}
+
+/* Delays the next round for the clients of a finished batch, if another batch is about to begin that round. */
+static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
+{
+    coordinator *all = e->coordinator;
+    gathering *g = &all->queue.gathering;
+    bool has_successor = false;
+    if (e->shared_n || !e->polled || finished->judged)
+        return;
+    for (uint32_t i = 0; i < all->cap && !has_successor; i++)
+        has_successor = all->v[i] && all->v[i]->batch && is_logging_unconditional_batch(all->v[i]);
+    if (has_successor)
+        e->m->gathering_waits += gathering_begin(g, e->now_us, finished->n);
+    nd_sequencer_delay_slices(all->sequencer, g->until_us != 0);
+}
+
+void txn_batch_finish(nd_engine *e, dist_txn *s)
+{
+    wait_for_answered_clients(e, s->batch);
+    reply_to_batch_members(e, s, true);
+    free_members(e, detach_list(&s->batch->first));
+    dist_txn_mark_answered(e, s);
+    e->coordinator->due = true;
+}
+
+void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
+{
+    batch_member *rejected, *deferred;
+    bool has_commands = false;
+    txn_batch_check_conditions(e, s, &rejected, &deferred);
+    requeue_at_front(e, deferred);
+    for (batch_member *m = rejected; m; m = m->next)
+        reply_to_member(e, m, m->reply.p, m->reply.len);
+    free_members(e, rejected);
+    for (uint32_t i = 0; i < s->n; i++)
+        has_commands |= s->parts[i].commands.len != 0;
+    if (has_commands)
+        participants_set_time(e, s);
+    else
+        txn_batch_finish(e, s);
+}
+
+/* ---- failures ---- */
+
+/* Queues members that have not committed again, and refuses those whose deadline has passed. */
+static void requeue_uncommitted_members(nd_engine *e, batch_member *first)
+{
+    batch_member *late = NULL;
+    for (batch_member **link = &first, *m; (m = *link);) {
+        if (!is_past_deadline(e, m)) {
+            link = &m->next;
+            continue;
+        }
+        *link = m->next;
+        m->next = late;
+        late = m;
+    }
+    requeue_at_front(e, first);
+    for (batch_member *m = late; m; m = m->next)
+        fail_batch_member(e, m, e->texts[ND_TEXT_TRYAGAIN]);
+    free_members(e, late);
+}
+
+/* Takes the scripts that did not run out of the batch, and queues them again. */
+static void requeue_unrun_scripts(nd_engine *e, txn_batch *b)
+{
+    batch_member *unrun = NULL, **end = &unrun, **link = &b->first;
+    for (batch_member *m; (m = *link) != b->left;) {
+        if (m->deferred) {
+            *link = m->next;
+            *end = m;
+            end = &m->next;
+        } else {
+            link = &m->next;
+        }
+    }
+    *link = NULL;
+    *end = detach_list(&b->left);
+    requeue_at_front(e, unrun);
+}
+
+void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
+{
+    txn_batch *b = s->batch;
+    const bool failed = n == 0 || result[0] != '+';
+    requeue_unrun_scripts(e, b);
+    batch_member *first = detach_list(&b->first);
+    if (failed && b->n > 1 && s->phase != PHASE_APPLYING) { /* nothing was committed */
+        for (batch_member *m = first; m; m = m->next)
+            m->alone |= s->error[0] || (m->is_script && !b->dissolved);
+        requeue_uncommitted_members(e, first);
+        return;
+    }
+    for (batch_member *m = first; m; m = m->next)
+        reply_to_member(e, m, failed ? result : m->reply.p, failed ? n : m->reply.len);
+    free_members(e, first);
+    if (!failed)
+        distributed_publish_messages(e, s->scripts);
+}
+
+void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)
+{
+    batch_member *again = NULL, **end = &again;
+    requeue_unrun_scripts(e, s->batch);
+    if (s->phase == PHASE_APPLYING && !s->scripts)
+        reply_to_batch_members(e, s, false);
+    for (batch_member *m = detach_list(&s->batch->first), *next; m; m = next) {
+        next = m->next;
+        m->next = NULL;
+        if (!m->answered && m->writes && dist_txn_may_commit(s))
+            fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
+        if (m->answered) {
+            free_member(e, m);
+            continue;
+        }
+        *end = m;
+        end = &m->next;
+    }
+    requeue_at_front(e, again);
+}
+
+static bool is_acquiring_locks(const dist_txn *s)
+{
+    return s && dist_txn_is_sequenced(s) && !s->answered && s->phase != PHASE_APPLYING;
+}
+
+/* Collects the vShards of the groups that leave a lock request unanswered. If there are any, adds the vShards of the
+ * slow transactions outside batches, which probably wait for those groups and block whatever shares a vShard. */
+static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
+{
+    const coordinator *all = e->coordinator;
+    const uint64_t now_ms = dist_txn_now(e), timeout_ms = nd_sequencer_lock_timeout_ms(all->sequencer);
+    vshard_bits slow = {0};
+    bool any = false;
+    *troubled = slow;
+    for (uint32_t i = 0; i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        for (uint32_t k = 0; s && (s->batch || s->began_ms + ND_HOLD_MS <= now_ms) && k < s->n; k++) {
+            const participant *p = &s->parts[k];
+            if (!s->batch && is_acquiring_locks(s))
+                bit_set(slow.bits, p->vshard);
+            if (!p->asked_ms || p->asked_ms + timeout_ms > now_ms || bit_is_set(troubled->bits, p->vshard))
+                continue;
+            const group *g = vshard_group(e, p->vshard);
+            for (uint32_t v = g->first; v <= g->last; v++)
+                bit_set(troubled->bits, v);
+            any = true;
+        }
+    }
+    if (any)
+        vshards_join(troubled, &slow);
+}
+
+/* Collects the vShards that have not answered an attempt which was given up. The sequencer repeats the release of their
+ * locks until they do, so their return is noticed. */
+static void find_vshards_away(nd_engine *e, vshard_bits *away)
+{
+    const coordinator *all = e->coordinator;
+    const uint64_t now_ms = dist_txn_now(e), timeout_ms = nd_sequencer_lock_timeout_ms(all->sequencer);
+    *away = (vshard_bits){0};
+    for (uint32_t i = 0; i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        if (!s || !s->batch)
+            continue;
+        s->batch->stranded = false;
+        for (const participant *p = s->parts; p < s->parts + s->n; p++)
+            if (p->asked_ms && p->asked_ms + timeout_ms <= now_ms && nd_sequencer_is_releasing(all->sequencer, s->id)) {
+                bit_set(away->bits, p->vshard);
+                s->batch->stranded = true;
+            }
+    }
+}
+
+/* Gives up a batch in which some members wait only because others need a group that does not answer. */
+static void dissolve_batch_if_partly_blocked(nd_engine *e, dist_txn *s)
+{
+    txn_batch *b = s->batch;
+    bool some = false, all = true;
+    for (const batch_member *m = b->first; m; m = m->next) {
+        some |= needs_unresponsive_group(e, m);
+        all &= needs_unresponsive_group(e, m);
+    }
+    if (b->troubled || !some)
+        return;
+    b->troubled = all;
+    b->uses.finds_keys = false;
+    b->dissolved = !all;
+    if (b->dissolved && nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id))
+        dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]);
+}
+
+static void check_stalled_batches(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    list batches = {0}; /* their ids, as replies may start transactions and so rebuild the table */
+    find_unresponsive_groups(e, &all->queue.troubled);
+    find_vshards_away(e, &all->queue.away);
+    for (uint32_t i = 0; i < all->cap; i++)
+        if (all->v[i] && all->v[i]->batch && !all->v[i]->answered)
+            list_push(&batches, all->v[i]->id);
+    for (uint32_t i = 0; i < batches.n; i++) {
+        dist_txn *s = dist_txn_find(e, batches.v[i]);
+        end_grace_period_if_stalled(e, s->batch);
+        if (s->phase != PHASE_APPLYING)
+            dissolve_batch_if_partly_blocked(e, s);
+        else if (!s->scripts)
+            reply_to_batch_members(e, s, false);
+    }
+    free(batches.v);
+    requeue_uncommitted_members(e, detach_list(&all->queue.first));
+}
+
+static void conflict_set_merge(batch_uses *to, const batch_uses *from)
+{
+    vshards_join(&to->vshards, &from->vshards);
+    key_filter_join(&to->pipelines, &from->pipelines);
+    to->finds_keys |= from->finds_keys;
+}
+
+void txn_batches_start(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    batch_uses busy = {0}, slow = {0};
+    if (all->queue.ticked)
+        check_stalled_batches(e);
+    all->queue.ticked = false;
+    const bool takes_scripts = distributed_trim_key_cache(e);
+    bool takes_commands = true;
+    for (uint32_t i = 0; all->queue.first && i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        /* A committed batch blocks others only if some of its scripts ran out of time, and so must go first. */
+        const bool blocks = s && s->batch && (is_acquiring_locks(s) || s->batch->left);
+        if (blocks && s->batch->stranded && nd_sequencer_is_releasing(all->sequencer, s->id))
+            key_filter_join(&busy.pipelines, &s->batch->uses.pipelines);
+        else if (blocks)
+            conflict_set_merge(dist_txn_now(e) < s->batch->slow_until_ms ? &slow : &busy, &s->batch->uses);
+        takes_commands &= !(s && s->batch && should_delay_unrelated_commands(e, s));
+    }
+    while (all->queue.first) {
+        txn_batch taken = {0};
+        dequeue_members(e, &busy, slow, takes_scripts, takes_commands, &taken);
+        if (!taken.first)
+            return;
+        conflict_set_merge(&busy, &begin_batch(e, &taken)->uses);
+    }
+}

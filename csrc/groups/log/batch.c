@@ -1,0 +1,373 @@
+/* batch.c: collects writes into batches, and encodes them as log entries. apply.c decodes the entries.
+ *
+ * Entry (little-endian, unaligned):
+ *
+ *   offset size
+ *        0    2  apply level (log format version): the highest that the commands need. From cluster level 8 on, it is
+ *                at least the cluster's level (cmd.h). A release that does not know the level halts the group.
+ *        2    2  flags: 1 = the entry splits the group (split.h)
+ *        4    4  number of commands
+ *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; increases with each entry of a group
+ *       16    8  seed, drawn at random: the only randomness a command may use
+ *       24       commands; the first may be nd.time, which sets the time for the others (entry_time.h)
+ *
+ * Command:
+ *        0    2  id of the command (workers/commands; never reused)
+ *        2    2  vShard, 65535 = every vShard of the group
+ *        4    4  number of arguments, the name included
+ *        8       arguments: u32 length, bytes
+ */
+#include "groups/log/batch.h"
+
+#include "base/database.h"
+
+#include <errno.h>
+#include <string.h>
+
+#include "clients/progress.h"
+#include "clients/window.h"
+#include "engine/entry.h"
+#include "engine/remotes.h"
+#include "groups/log/log_tail.h"
+#include "groups/requests/request.h"
+#include "groups/upcalls.h"
+
+#define POOL_MAX 64
+
+/* ---- batches ---- */
+
+batch *batch_new(nd_engine *e, uint32_t number)
+{
+    batch *b = e->pool;
+    if (b) {
+        e->pool = b->next;
+        e->pool_n--;
+        e->pool_bytes -= b->entry.cap + b->reads.cap;
+    } else {
+        b = calloc(1, sizeof *b);
+        ND_ASSERT(b);
+    }
+    b->next = NULL;
+    b->group = number;
+    b->index = 0;
+    b->term = e->groups[number].shared ? e->groups[number].term : 0;
+    b->n_ops = b->commands = 0;
+    b->grows = 0;
+    b->needs_space = b->is_part = b->joined = b->splits = false;
+    b->txns = NULL;
+    b->beside = NULL;
+    b->level = 1;
+    b->reads.len = 0;
+    b->opened_us = e->now_us;
+    b->start_ms = (uint32_t)progress_now_ms(e);
+    b->entry.len = 0;
+    bytes_reserve(&b->entry, ENTRY_HEADER);
+    b->entry.len = ENTRY_HEADER;
+    return b;
+}
+
+static void batch_free(batch *b)
+{
+    free(b->entry.p);
+    free(b->reads.p);
+    free(b->ops);
+    free(b);
+}
+
+void batch_recycle(nd_engine *e, batch *b)
+{
+    e->gathered_bytes -= b->entry.len - ENTRY_HEADER + b->grows;
+    e->deferred_bytes -= b->reads.len;
+    if (__builtin_expect(b->splits, 0))
+        resume_group_after_split(e, &e->groups[b->group]);
+    if (b->index) {
+        e->groups[b->group].moved_ms = progress_now_ms(e);
+        log_tail_adopt_buffer(e, &e->groups[b->group], b);
+    }
+    size_t held = b->entry.cap + b->reads.cap;
+    if (e->pool_n >= POOL_MAX || e->pool_bytes + held > e->cfg.gather_bytes_max / 2) {
+        batch_free(b);
+        return;
+    }
+    b->next = e->pool;
+    e->pool = b;
+    e->pool_n++;
+    e->pool_bytes += held;
+}
+
+static void free_batch_list(batch *b)
+{
+    while (b) {
+        batch *next = b->next;
+        batch_free(b);
+        b = next;
+    }
+}
+
+void batches_free(nd_engine *e)
+{
+    for (uint32_t i = 0; i < e->groups_n; i++) {
+        free_batch_list(e->groups[i].open);
+        free_batch_list(e->groups[i].sealed);
+        log_tail_free(e, &e->groups[i]);
+        free_batch_list(e->groups[i].flying);
+        free(e->groups[i].halted);
+        free(e->groups[i].damaged);
+    }
+    free_batch_list(e->pool);
+}
+
+static op *batch_add_op(batch *b)
+{
+    if (b->n_ops == b->cap_ops) {
+        b->cap_ops = b->cap_ops ? b->cap_ops * 2 : 64;
+        b->ops = realloc(b->ops, b->cap_ops * sizeof *b->ops);
+        ND_ASSERT(b->ops);
+    }
+    return &b->ops[b->n_ops++];
+}
+
+/* Whether a key of the command has the reserved prefix that encodes its database number (SELECT). Releases from before
+ * multiple databases must not apply the command: they would not strip the prefix from the keys that SORT names. */
+static bool has_database_prefix(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    return (argc > 1 && nd_key_is_reserved(argv[1].ptr, argv[1].len)) ||
+           ((row->flags & ND_CMD_TO_DB) && argc > 2 && nd_key_is_reserved(argv[2].ptr, argv[2].len));
+}
+
+/* Returns the highest apply level (log format version) needed by the commands that a distributed transaction runs on
+ * one vShard, and at least `level`. */
+static uint8_t slice_apply_level(const nd_engine *e, const nd_arg *commands, uint8_t level)
+{
+    for (size_t at = 0; commands->len - at >= COMMAND_HEADER;) {
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        const uint32_t argc = get32(commands->ptr + at + 4);
+        nd_arg *argv = args_decode(commands->ptr + at + COMMAND_HEADER, argc);
+        at += logged_command_size(argv, argc);
+        const uint8_t wanted = row ? nd_cmdrow_min_apply_level(row, argv, argc) : 0;
+        level = wanted > level ? wanted : level;
+        free(argv);
+    }
+    return level;
+}
+
+/* Raises the batch's apply level (log format version) to the level that the command needs. For ONCE, the exactly-once
+ * wrapper, the wrapped command counts too. */
+static void raise_apply_level(const nd_engine *e, batch *b, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    uint32_t at = 0;
+    const nd_cmdrow *inner = row->flags & ND_CMD_ONCE ? nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at) : row;
+    uint8_t wanted = inner ? nd_cmdrow_min_apply_level(inner, argv + at, argc - at) : 0;
+    uint8_t level = wanted > row->level ? wanted : row->level;
+    if (row == e->slice_row && e->level < ND_APPLY_LEVEL) /* otherwise the entry gets the highest level anyway */
+        level = slice_apply_level(e, &argv[2], level);
+    if (inner && level < ND_LEVEL_DATABASES && __builtin_expect(has_database_prefix(inner, argv + at, argc - at), 0))
+        level = ND_LEVEL_DATABASES;
+    b->level = level > b->level ? level : b->level;
+}
+
+void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    log_encode(&b->entry, row->id, (uint16_t)vshard, argv, argc);
+    raise_apply_level(e, b, row, argv, argc);
+    b->commands++;
+}
+
+/* ---- collecting ---- */
+
+void seal_open_batch(group *g)
+{
+    batch *b = g->open;
+    g->open = NULL;
+    if (g->sealed)
+        g->sealed_last->next = b;
+    else
+        g->sealed = b;
+    g->sealed_last = b;
+}
+
+static batch *open_batch(nd_engine *e, group *g, uint32_t number, size_t size)
+{
+    if (g->open && g->open->commands > 0 &&
+        (g->open->entry.len + size > ND_BATCH_BYTES_MAX || g->open->commands >= ND_BATCH_COMMANDS_MAX))
+        seal_open_batch(g);
+    if (!g->open)
+        g->open = batch_new(e, number);
+    if (!g->listed) {
+        g->listed = true;
+        list_push(&e->open_groups, number);
+    }
+    return g->open;
+}
+
+void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                  const dest *to, origin *from)
+{
+    uint32_t number = group_number_of_vshard(e, vshard);
+    group *g = &e->groups[number];
+    size_t size = logged_command_size(argv, argc);
+    batch *b = open_batch(e, g, number, size);
+    op *o = batch_add_op(b);
+    *o = (op){.to = *to, .read = false, .vshard = (uint16_t)vshard, .row = row};
+    o->offset = log_append_command(&b->entry, row->id, vshard_for_log_entry(row, vshard), argv, argc, size);
+    b->commands++;
+    /* A distributed transaction cannot fail for a full disk once it commits, so its lock request is checked instead. */
+    b->needs_space |= row->flags & ND_CMD_DENYOOM || (row == e->lock_row && lock_request_needs_storage(&argv[2]));
+    raise_apply_level(e, b, row, argv, argc);
+    uint64_t grows = row->flags & (ND_CMD_GROWS | ND_CMD_ONCE) ? estimate_row_growth(e, row, vshard, argv, argc) : 0;
+    b->grows += grows;
+    e->gathered_bytes += size + grows;
+    e->pending++;
+    if (from) {
+        from->pending++;
+        from->vshards |= 1ull << (vshard & 63);
+        from->largest = size > from->largest ? (uint32_t)size : from->largest;
+    }
+    e->m->commands_write++;
+    count_group_command(e, vshard);
+}
+
+void release_pending_op(nd_engine *e, const op *o)
+{
+    e->pending--;
+    if (o->read)
+        return;
+    origin *from = find_client_origin(e, &o->to);
+    if (from && from->pending && --from->pending == 0) {
+        from->vshards = from->promised = from->planned_ns = from->largest = 0;
+        if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
+            window_reopen(e, o->to.src - 1u, o->to.conn, from);
+    }
+}
+
+void defer_read(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                const dest *to)
+{
+    size_t size = logged_command_size(argv, argc);
+    if (e->deferred_bytes + size > e->cfg.gather_bytes_max) {
+        e->m->overload_refusals++;
+        deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
+        return;
+    }
+    /* Attach the read to the group's newest batch of writes, so that it runs after every write that it must see. */
+    batch *b = g->open ? g->open : g->sealed ? g->sealed_last : g->flying_last;
+    ND_ASSERT(b);
+    op *o = batch_add_op(b);
+    *o = (op){.to = *to, .read = true, .early = g->open || g->sealed, .vshard = (uint16_t)vshard, .row = row};
+    o->offset = log_append_command(&b->reads, row->id, (uint16_t)vshard, argv, argc, size);
+    e->deferred_bytes += size;
+    e->pending++;
+}
+
+/* ---- splits ---- */
+
+void batch_queue_split(nd_engine *e, group *g, const nd_arg argv[2])
+{
+    if (g->open)
+        seal_open_batch(g);
+    batch *b = open_batch(e, g, (uint32_t)(g - e->groups), 0);
+    batch_add(e, b, e->split_row, g->first, argv, 2);
+    e->gathered_bytes += b->entry.len - ENTRY_HEADER;
+    b->splits = true;
+    seal_open_batch(g);
+}
+
+batch *batches_detach_unproposed(group *g)
+{
+    if (g->open)
+        seal_open_batch(g);
+    batch *first = g->sealed;
+    g->sealed = NULL;
+    return first;
+}
+
+/* ---- log records ---- */
+
+void advance_read_stamp(nd_engine *e, const batch *b)
+{
+    uint64_t seen = b->before ? (uint64_t)b->now_ms << 16 : b->stamp;
+    e->stamp = seen > e->stamp ? seen : e->stamp;
+    e->newest = b->stamp > e->newest ? b->stamp : e->newest;
+}
+
+/* Inserts `size` bytes after the entry's header and returns them. Moves the commands and adjusts their offsets. */
+static uint8_t *insert_after_header(batch *b, size_t size)
+{
+    bytes_reserve(&b->entry, size);
+    uint8_t *p = b->entry.p + ENTRY_HEADER;
+    memmove(p + size, p, b->entry.len - ENTRY_HEADER);
+    b->entry.len += size;
+    for (uint32_t i = 0; i < b->n_ops; i++)
+        b->ops[i].offset += b->ops[i].read ? 0 : (uint32_t)size;
+    return p;
+}
+
+/* Sets the time that a batch of writes uses for key expiry, just before the batch is logged. By default this is the
+ * entry's timestamp. If a different time is in force, a command that records it (nd.time) is inserted first. */
+static void entry_time_set_expiry_clock(nd_engine *e, batch *b, uint64_t stamp)
+{
+    b->now_ms = (int64_t)(stamp >> 16);
+    b->before = 0;
+    if (!e->seal_ms)
+        return;
+    char text[24];
+    int n = snprintf(text, sizeof text, "%lld", (long long)e->seal_ms);
+    const nd_arg argv[2] = {command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
+    bytes command = {0};
+    log_encode(&command, e->time_row->id, (uint16_t)e->groups[b->group].first, argv, 2);
+    memcpy(insert_after_header(b, command.len), command.p, command.len);
+    e->gathered_bytes += command.len;
+    free(command.p);
+    b->level = e->time_row->level > b->level ? e->time_row->level : b->level;
+    b->commands++;
+    b->before = 1;
+    b->now_ms = e->seal_ms;
+}
+
+static void finalize_log_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
+{
+    group *g = &e->groups[b->group];
+    stamp = stamp > g->stamp ? stamp : g->stamp + 1;
+    g->stamp = stamp;
+    entry_time_set_expiry_clock(e, b, stamp);
+    /* Use at least the cluster's log format version, because the version that a write needs can depend on the stored
+     * value, as for RENAME of a graph. */
+    if (e->level >= ND_LEVEL_LONG_OFFSETS && b->level < e->level)
+        b->level = (uint8_t)e->level;
+    uint8_t *p = b->entry.p;
+    put16(p, b->level);
+    put16(p + 2, b->splits ? ND_ENTRY_SPLITS : 0);
+    put32(p + 4, b->commands);
+    put64(p + 8, stamp);
+    put64(p + 16, seed);
+    b->stamp = stamp;
+    b->seed = seed;
+}
+
+void batch_build_log_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed)
+{
+    batch *b = e->rec_batches[i];
+    finalize_log_entry(e, b, stamp, seed);
+    e->recs[i] = (nd_wal_rec){.type = ND_WAL_ENTRY,
+                              .kind = ND_WAL_DATA,
+                              .group = b->group,
+                              .data = b->entry.p,
+                              .len = (uint32_t)b->entry.len};
+}
+
+/* ---- progress ---- */
+
+uint64_t batches_moved_ms(const nd_engine *e, const group *g)
+{
+    return g->flying ? remotes_moved_ms(e, g->first, g->moved_ms) : e->waits.backlog.sealed_ms;
+}
+
+bool postpone_step_for_checkpoint(nd_engine *e, const dest *to)
+{
+    if (!e->waits.backlog.store_overflows)
+        return false;
+    if (!e->waits.backlog.late)
+        progress_send(e, to, PROGRESS_MADE);
+    deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
+    return true;
+}

@@ -1,0 +1,28 @@
+/* deferred.h: commands that wait at the worker that owns their rows, and are later resubmitted as if they had just
+ * arrived.
+ */
+#ifndef ND_DEFERRED_H
+#define ND_DEFERRED_H
+#include "engine/engine.h"
+
+typedef struct deferred_cmd {
+    struct deferred_cmd *next;
+    uint64_t until; /* identifies what the command waits for, such as the number of an object storage request */
+    dest to;
+    const nd_cmdrow *row;
+    uint32_t vshard, argc, start_ms;
+    bool has_grace; /* its deadline is suspended (txn/txn_progress.h) */
+    size_t n;
+    uint8_t args[]; /* argc × {u32 length, bytes} */
+} deferred_cmd;
+
+/* Returns a copy of the command. If memory is short, replies with an overload error and returns NULL. */
+deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                           const dest *to);
+/* Whether the command's deadline has passed. The client's worker has then already replied with an error. */
+bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k);
+/* Resubmits the command, unless its deadline has passed, and frees it. A command from another node is returned to its
+ * sender if this worker no longer leads the group. */
+void deferred_resubmit_command(nd_engine *e, deferred_cmd *k);
+void deferred_drop(nd_engine *e, deferred_cmd *k);
+#endif

@@ -1,0 +1,144 @@
+/* key_sets.c: see key_sets.h. */
+#include "groups/requests/key_sets.h"
+
+#include <string.h>
+
+#include "base/database.h"
+#include "engine/entry.h"
+#include "groups/rows/watch.h"
+
+bool vshards_intersect(const vshard_bits *a, const vshard_bits *b)
+{
+    uint64_t both = 0;
+    for (uint32_t i = 0; i < ND_VSHARDS / 64; i++)
+        both |= a->bits[i] & b->bits[i];
+    return both != 0;
+}
+
+void vshards_join(vshard_bits *to, const vshard_bits *from)
+{
+    for (uint32_t i = 0; i < ND_VSHARDS / 64; i++)
+        to->bits[i] |= from->bits[i];
+}
+
+bool touches_only_named_keys(const nd_cmdrow *row)
+{
+    const uint32_t reach_further =
+        ND_CMD_INTERNAL | ND_CMD_GROUP_ALL | ND_CMD_ONCE | ND_CMD_TO_DB | ND_CMD_PATTERNS | ND_CMD_SCRIPT;
+    /* Compaction rules link time series, and renaming one updates its partners. */
+    const bool follows_rules = row->traits & (ND_TRAIT_SERIES | ND_TRAIT_RENAMES);
+    return !(row->flags & reach_further) && nd_cmdrow_has_keys(row) && !follows_rules;
+}
+
+bool watch_is_prefix(const nd_arg *key)
+{
+    return key->len > ND_OWN_PREFIX_BYTES && nd_key_is_reserved(key->ptr, key->len) &&
+           key->ptr[ND_OWN_PREFIX_BYTES] == WATCH_PREFIX_MARK;
+}
+
+void write_set_add_key(write_set *w, uint32_t vshard, const nd_arg *key)
+{
+    bit_set(w->vshards.bits, vshard);
+    bit_set(w->keys, key_hash(key));
+}
+
+void write_set_add(write_set *w, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    bit_set(w->vshards.bits, vshard);
+    if (!touches_only_named_keys(row)) {
+        bit_set(w->whole.bits, vshard);
+        return;
+    }
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        bit_set(w->keys, key_hash(&argv[k]));
+}
+
+bool write_set_has(const write_set *w, uint32_t vshard, const nd_arg *key)
+{
+    return bit_is_set(w->vshards.bits, vshard) &&
+           (bit_is_set(w->whole.bits, vshard) || watch_is_prefix(key) || bit_is_set(w->keys, key_hash(key)));
+}
+
+void key_filter_join(key_filter *to, const key_filter *from)
+{
+    for (uint32_t i = 0; i < FILTER_BITS / 64; i++)
+        to->bits[i] |= from->bits[i];
+}
+
+static bool filter_is_full(const key_filter *f)
+{
+    uint64_t common = UINT64_MAX;
+    for (uint32_t i = 0; i < FILTER_BITS / 64; i++)
+        common &= f->bits[i];
+    return common == UINT64_MAX;
+}
+
+static void add_key_hash_to_filters(lock_keys *k, uint32_t hash, bool writes)
+{
+    key_filter_add(&k->used, hash);
+    if (writes)
+        key_filter_add(&k->written, hash);
+}
+
+void lock_keys_add_all(lock_keys *k, bool writes)
+{
+    memset(&k->used, 0xFF, sizeof k->used);
+    if (writes)
+        k->written = k->used;
+}
+
+void lock_keys_add(lock_keys *k, const nd_arg *key, bool writes)
+{
+    if (watch_is_prefix(key))
+        lock_keys_add_all(k, writes);
+    else
+        add_key_hash_to_filters(k, key_hash(key), writes);
+}
+
+void lock_keys_add_command(lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    const bool writes = (row->flags & ND_CMD_WRITE) != 0;
+    if (!touches_only_named_keys(row)) {
+        lock_keys_add_all(k, writes);
+        return;
+    }
+    for (uint32_t n = 0, i; (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        lock_keys_add(k, &argv[i], writes);
+}
+
+bool lock_keys_conflict(const lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    const key_filter *f = row->flags & ND_CMD_WRITE ? &k->used : &k->written;
+    bool meets = !touches_only_named_keys(row);
+    for (uint32_t n = 0, i; !meets && (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        meets = key_filter_has(f, key_hash(&argv[i]));
+    return meets;
+}
+
+uint32_t lock_terms_encode(const lock_keys *k, uint8_t flags, const nd_tx *unfinished, uint32_t n,
+                           uint8_t out[TERMS_BYTES_MAX])
+{
+    uint32_t len = 2 + n * ND_TX_BYTES;
+    flags |= filter_is_full(&k->written) ? TERMS_WRITES_ALL : filter_is_full(&k->used) ? TERMS_USES_ALL : 0;
+    out[0] = flags;
+    out[1] = (uint8_t)n;
+    memcpy(out + 2, unfinished, len - 2);
+    const key_filter *listed = flags & TERMS_USES_ALL ? &k->written : &k->used;
+    for (uint32_t word = 0; word < FILTER_BITS / 64 && !(flags & TERMS_WRITES_ALL); word++)
+        for (uint64_t left = listed->bits[word]; left; left &= left - 1, len += 2) {
+            const uint32_t bit = 64 * word + (uint32_t)__builtin_ctzll(left);
+            put16(out + len, (uint16_t)(key_filter_has(&k->written, bit) ? bit : bit | TERMS_ONLY_READ));
+        }
+    return len;
+}
+
+uint8_t lock_request_flags(const nd_arg *terms) { return terms->len < 2 ? TERMS_WRITES_ALL : terms->ptr[0]; }
+
+void lock_keys_add_terms(lock_keys *k, const nd_arg *terms)
+{
+    const uint8_t flags = lock_request_flags(terms);
+    if (flags & (TERMS_WRITES_ALL | TERMS_USES_ALL))
+        lock_keys_add_all(k, flags & TERMS_WRITES_ALL);
+    for (uint32_t at = 2 + nd_lock_request_unfinished_txns(terms).len; at + 2 <= terms->len; at += 2)
+        add_key_hash_to_filters(k, get16(terms->ptr + at), !(get16(terms->ptr + at) & TERMS_ONLY_READ));
+}

@@ -1,0 +1,32 @@
+/* replay_ahead.c: see replay_ahead.h. */
+#include "groups/rows/replay_ahead.h"
+
+#include "engine/entry.h"
+#include "engine/group.h"
+#include "groups/queues/parking.h"
+#include "store/page_cache.h"
+
+#define STEP_BYTES (64u << 10)
+
+static void probe_entry(nd_engine *e, const nd_wal_rec *rec)
+{
+    if (rec->type != ND_WAL_ENTRY || rec->kind != ND_WAL_DATA || rec->len < ENTRY_HEADER ||
+        get16(rec->data) > ND_APPLY_LEVEL || rec->group >= e->groups_n || rec->index <= e->groups[rec->group].applied)
+        return;
+    fetch_progress progress = {.stamp = get64(rec->data + 8)};
+    const probe p = {.e = e, .state = &e->parking->prober, .progress = &progress, .follows = true};
+    probe_commands(&p, &(nd_arg){rec->data + ENTRY_HEADER, rec->len - ENTRY_HEADER});
+}
+
+uint32_t nd_engine_prepare_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
+{
+    uint32_t count = 0;
+    for (uint64_t bytes = 0; count < n && bytes < STEP_BYTES; count++)
+        bytes += recs[count].len;
+    if (!nd_store_has_read_disk(e->store) || !nd_store_begin_deferring_reads(e->store))
+        return count;
+    for (uint32_t i = 0; i < count; i++)
+        probe_entry(e, &recs[i]);
+    nd_store_request_deferred_reads(e->store);
+    return count;
+}
