@@ -294,13 +294,6 @@ def test_the_layers_are_described_in_their_order() -> None:
     assert [name for row in rows for name in row.split("/, ")] == LAYERS
 
 
-def test_batching_and_apply_stand_below_transactions_and_scripts() -> None:
-    groups = ROOT / "csrc" / "groups"
-    lower = [*groups.glob("*.[ch]"), *(groups / "engines").glob("*.[ch]")]
-    bad = [place(path) for path in lower if re.search(r'#include "groups/(txn|scripts)/', path.read_text())]
-    assert lower and not bad, "declare what these need in csrc/groups/txn_hooks.h"
-
-
 def test_includes_go_one_way() -> None:
     bad = [
         f"{place(path)} includes {name}"

@@ -31,7 +31,7 @@ void nd_lock_list_for_prefetch(nd_store *s, nd_prefetch_list *l, uint32_t vshard
 /* Decodes a transaction number from a command argument. Returns false if the length is wrong. */
 bool nd_tx_decode(const nd_arg *arg, nd_tx *tx);
 /* Returns the transactions whose lock times must outlive this lock request, as an array of nd_tx. They follow the first
- * two bytes of its terms (groups/requests/key_sets.h), of which the second is their number. */
+ * two bytes of its terms (groups/rows/key_sets.h), of which the second is their number. */
 nd_arg nd_lock_request_unfinished_txns(const nd_arg *terms);
 /* Returns the time of the transaction's lock, 0 if a later lock has replaced it without keeping that time, or < 0 on a
  * fatal error. */

@@ -248,6 +248,7 @@ struct nd_engine {
     struct tls_state *tls;
     struct feed *feed;
     struct colds *colds;
+    struct nd_cold *cold; /* the part of `colds` that commands use */
     struct parking *parking;
     struct vector_sets *vector_sets;
     uint64_t vshard_commands[ND_VSHARDS + 1]; /* commands run here; the last item is ND_VSHARD_PRIVATE */

@@ -10,7 +10,7 @@
 #include "engine/group.h"
 #include "groups/coordinator/intake.h"
 #include "groups/queues/parking.h"
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 #include "groups/upcalls.h"
 #include "peers/peer.h"
 #include "turn/front.h"

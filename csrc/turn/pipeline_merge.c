@@ -13,7 +13,7 @@
 #define _GNU_SOURCE 1 /* memmem */
 #include "engine/entry.h"
 #include "engine/group.h"
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 #include "turn/pipeline_impl.h"
 
 #define OPERATIONS_MAX 2048

@@ -216,7 +216,7 @@ class RaftLog:
         is below the configured minimum and `reserve` is not set.
 
         The record array and its payloads must not change until reap has returned the last of them. A record that its
-        group refuses gets index 0, and the id of the error text as its term (csrc/groups/log/batch.h).
+        group refuses gets index 0, and the id of the error text as its term (csrc/groups/seal.h).
         """
         self.take_log_from_fast_path()
         assert not self.busy and n > 0, "one append at a time"

@@ -5,7 +5,7 @@ from tests.sim.mutation import Mutation
 SPECS = ("transactions",)
 ORDER, LOCKS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "csrc/commands/cmd_txn_records.c"
 BATCHES, CONDITIONS = "csrc/groups/coordinator/batches.c", "csrc/groups/txn/batch_conditions.c"
-KEYS, PARTS = "csrc/groups/requests/key_sets.c", "csrc/groups/txn/participants.c"
+KEYS, PARTS = "csrc/groups/rows/key_sets.c", "csrc/groups/txn/participants.c"
 SCRIPTS = "csrc/groups/scripts/distributed.c"
 PIPELINE = "csrc/turn/pipeline.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)

@@ -51,15 +51,9 @@ int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration
 /* Lets distributed transactions start again. Returns 1 and the sequencer's position, or -1 if this worker cannot be
  * sure that it is still the coordinator. */
 int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position);
-uint64_t nd_engine_transactions_moved_ms(const nd_engine *e); /* when a transaction last made progress here */
-/* Sets the size above which a collection is copied page by page (partial.h). */
-void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
-void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clients] stage_bytes */
 /* cffi:end */
 
 #define LOCK_REPLY_BYTES 17 /* header size of the reply to a lock request; the read results follow */
-
-#define SPARE_ARRAYS 8
 
 void coordinator_init(nd_engine *e);
 void coordinator_free(nd_engine *e);

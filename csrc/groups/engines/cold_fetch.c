@@ -18,6 +18,7 @@ void cold_fetch_init(nd_engine *e)
     nd_reply_init(&all->given);
     nd_reply_init(&all->found);
     all->number = 1;
+    e->cold = &all->cold;
 }
 
 void cold_fetch_free(nd_engine *e)

@@ -4,7 +4,7 @@
 #include "engine/engine.h"
 #include "engine/group.h"
 #include "groups/queues/deferred.h"
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 
 #define KEY_COUNTERS (1u << 18)
 

@@ -5,10 +5,10 @@
 #include "channels/notify.h"
 #include "clients/costs.h"
 #include "commands/cmd_staging.h"
+#include "commands/series/cold.h"
+#include "groups/rows/access_history.h"
 #include "groups/rows/damage.h"
 #include "groups/rows/disk_damage.h"
-#include "groups/engines/cold_fetch.h"
-#include "groups/rows/access_history.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/watch.h"
 
@@ -63,7 +63,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .reads = (row->flags & ND_CMD_READ) != 0,
                 .lacks = LACKS_NOTHING,
                 .parts_bytes = 0,
-                .cold = &e->colds->cold,
+                .cold = e->cold,
                 .all_indexed = e->level >= ND_LEVEL_UNLABELLED ? e->all_indexed : NULL,
                 .reach = e->reach,
                 .guard = damage_prepare_guard(e, row->flags & ND_CMD_WRITE, apply_level_for_write(e)),

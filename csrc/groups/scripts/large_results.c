@@ -4,7 +4,6 @@
 #include "base/slot.h"
 #include "commands/cmd_staging.h"
 #include "groups/txn/batch_members.h"
-#include "groups/coordinator/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/transfer.h"
 #include "store/pages.h"

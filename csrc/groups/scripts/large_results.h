@@ -10,6 +10,10 @@
 #include "groups/txn/key_cache.h"
 #include "groups/txn/participants.h"
 
+/* cffi:begin */
+void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clients] stage_bytes */
+/* cffi:end */
+
 #define INSTALL_BYTES 192 /* at least the size of the command that installs a value, without its key */
 
 typedef struct large_results large_results; /* the transfers of one batch member, which outlast its batches */

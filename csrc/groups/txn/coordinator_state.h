@@ -2,9 +2,16 @@
 #ifndef ND_GROUPS_TXN_COORDINATOR_STATE_H
 #define ND_GROUPS_TXN_COORDINATOR_STATE_H
 #include "engine/engine.h"
-#include "groups/txn/key_cache.h"
-#include "groups/coordinator/coordinator.h"
 #include "groups/txn/gathering.h"
+#include "groups/txn/key_cache.h"
+
+/* cffi:begin */
+uint64_t nd_engine_transactions_moved_ms(const nd_engine *e); /* when a transaction last made progress here */
+/* Sets the size above which a collection is copied page by page (partial.h). */
+void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
+/* cffi:end */
+
+#define SPARE_ARRAYS 8
 
 struct dist_txn;
 

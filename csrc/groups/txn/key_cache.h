@@ -14,7 +14,7 @@
  */
 #ifndef ND_GROUPS_SCRIPTS_KEY_CACHE_H
 #define ND_GROUPS_SCRIPTS_KEY_CACHE_H
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 #include "groups/txn/workspace.h"
 
 typedef struct key_copy {

@@ -8,7 +8,6 @@
 #include "base/database.h"
 #include "base/num.h"
 #include "base/slot.h"
-#include "groups/coordinator/coordinator.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
 #include "groups/txn/batch_members.h"

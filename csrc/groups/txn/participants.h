@@ -10,7 +10,7 @@
 
 #include "groups/requests/encoding.h"
 #include "groups/txn/element_move.h"
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 #include "groups/requests/validation.h"
 #include "groups/txn/workspace.h"
 

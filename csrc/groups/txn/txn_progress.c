@@ -3,10 +3,9 @@
 
 #include "clients/progress.h"
 #include "groups/log/batch.h"
-#include "groups/requests/groupset.h"
 #include "groups/queues/lock_table.h"
+#include "groups/requests/groupset.h"
 #include "groups/txn/batch_members.h"
-#include "groups/coordinator/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 
 #define LATE_TICK_MS 200

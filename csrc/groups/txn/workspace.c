@@ -13,7 +13,6 @@
 #include "engine/entry.h"
 #include "groups/requests/encoding.h"
 #include "groups/rows/run.h"
-#include "groups/coordinator/coordinator.h"
 #include "groups/txn/coordinator_state.h"
 #include "store/fetch.h"
 

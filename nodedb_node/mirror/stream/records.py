@@ -100,7 +100,7 @@ def replace_command_vshard(command: bytes, vshard: int) -> bytes:
 
 
 def command_random_seed(seed: int, number: int) -> int:
-    """Derives a command's random seed from its entry's, like command_seed in csrc/groups/apply.c."""
+    """Derives a command's random seed from its entry's, like command_seed in csrc/groups/rows/run.c."""
     mixed = (seed + 0x9E3779B97F4A7C15 * (number + 1)) & MASK
     mixed = ((mixed ^ mixed >> 30) * 0xBF58476D1CE4E5B9) & MASK
     mixed = ((mixed ^ mixed >> 27) * 0x94D049BB133111EB) & MASK

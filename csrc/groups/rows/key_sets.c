@@ -1,5 +1,5 @@
 /* key_sets.c: see key_sets.h. */
-#include "groups/requests/key_sets.h"
+#include "groups/rows/key_sets.h"
 
 #include <string.h>
 

@@ -1,5 +1,5 @@
 /* replay_ahead.c: see replay_ahead.h. */
-#include "groups/rows/replay_ahead.h"
+#include "groups/queues/replay_ahead.h"
 
 #include "engine/entry.h"
 #include "engine/group.h"
