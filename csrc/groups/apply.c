@@ -121,17 +121,15 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
             run_read(e, b, o, true);
             continue;
         }
-        size_t at = o->offset + 4;
-        uint32_t argc = decode_args(e, b->entry.p, b->entry.len, &at);
-        ND_ASSERT(argc);
+        const vshard_request req = batch_request_of(e, b, o);
         e->reply.len = 0;
         e->reply.resp = o->to.resp;
         e->command = done++;
         e->place = b->index;
         const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
-        run_write(e, o->row, g, vshard_for_log_entry(o->row, o->vshard), argc, &when, g->shared ? b->index : 0,
+        run_write(e, o->row, g, vshard_for_log_entry(o->row, o->vshard), req.argc, &when, g->shared ? b->index : 0,
                   &e->reply);
-        noop_record_outcome(e, o->row, o->vshard, argc);
+        noop_record_outcome(e, o->row, o->vshard, req.argc);
         if (__builtin_expect(o->row == e->expire_row, 0)) /* count only deletes that removed a key, not duplicates */
             e->m->store_expired += e->reply.len == 4 && e->reply.buf[1] == '1';
         if (__builtin_expect(o->row == e->evict_row, 0))
@@ -139,7 +137,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         if (__builtin_expect(o->row == e->hexpire_row, 0) && e->reply.len && e->reply.buf[0] == ':')
             e->m->fields_expired += strtoull((const char *)e->reply.buf + 1, NULL, 10);
         if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-            cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
+            cold_fetch_enqueue(e, &req);
         else
             deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
     }

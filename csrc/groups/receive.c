@@ -94,8 +94,9 @@ static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size
     if (row->flags & ND_CMD_TXN && !txn_is_well_formed(e, row, vshard, argv, argc))
         return false;
     e->m->commands_served_for_peers++;
-    if (!parking_delays_command(e, row, vshard, argv, argc, &to, forward_serve_command, q))
-        forward_serve_command(e, row, vshard, argv, argc, &to, q);
+    const vshard_request req = {row, vshard, argc, argv, &to};
+    if (!parking_delays_command(e, &req, forward_serve_command, q))
+        forward_serve_command(e, &req, q);
     return true;
 }
 

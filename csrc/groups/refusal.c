@@ -3,7 +3,6 @@
 
 #include "channels/tracking.h"
 #include "clients/progress.h"
-#include "engine/entry.h"
 #include "groups/local/txn.h"
 #include "groups/log/log_tail.h"
 #include "groups/queues/forward.h"
@@ -22,15 +21,13 @@ void batches_requeue_for_leader(nd_engine *e, group *g, batch *b)
 static void resubmit_command(nd_engine *e, batch *b, const op *o)
 {
     group *g = vshard_group(e, o->vshard);
-    const bytes *from = o->read ? &b->reads : &b->entry;
-    size_t at = o->offset + 4;
-    const uint32_t argc = decode_args(e, from->p, from->len, &at);
+    const vshard_request req = batch_request_of(e, b, o);
     if (split_outdates_command(g, o->row, &o->to))
         split_refuse_outdated_command(e, g, &o->to);
     else if (!o->read)
-        submit_write(e, o->row, o->vshard, e->argv, argc, &o->to, find_client_origin(e, &o->to));
+        submit_write(e, &req, find_client_origin(e, &o->to));
     else if (g->open || g->sealed)
-        defer_read(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+        defer_read(e, g, &req);
     else
         run_read(e, b, o, false);
     release_pending_op(e, o);
@@ -67,14 +64,12 @@ void retry_overwritten_batch(nd_engine *e, batch *b)
 {
     for (uint32_t k = 0; k < b->n_ops; k++) {
         const op *o = &b->ops[k];
-        size_t at = o->offset + 4;
         release_pending_op(e, o);
-        uint32_t argc =
-            o->read ? decode_args(e, b->reads.p, b->reads.len, &at) : decode_args(e, b->entry.p, b->entry.len, &at);
+        const vshard_request req = batch_request_of(e, b, o);
         if (progress_is_overdue(e, &o->to, b->start_ms))
             deliver_error(e, &o->to, e->texts[ND_TEXT_DEPOSED]);
         else
-            forward_to_new_leader(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
+            forward_to_new_leader(e, &e->groups[b->group], &req);
     }
     txns_forward_to_new_leader(e, b);
     batch_recycle(e, b);

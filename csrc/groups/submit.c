@@ -17,12 +17,11 @@
 #include "groups/local/txn.h"
 #include "groups/upcalls.h"
 
-void dispatch_txn_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to)
+void dispatch_txn_request(nd_engine *e, const vshard_request *req)
 {
-    if (!locks_handle_request(e, row, vshard, argv, argc, to) &&
-        !coordinator_handle_request(e, row, vshard, argv, argc, to) && !follower_read_handle_request(e, row, to))
-        txn_handle_request(e, row, argv, argc, to);
+    if (!locks_handle_request(e, req) && !coordinator_handle_request(e, req) &&
+        !follower_read_handle_request(e, req->row, req->to))
+        txn_handle_request(e, req);
 }
 
 /* Rejects a command for a halted group: replies with `error` and returns true. Returns false if `error` is NULL (not
@@ -36,36 +35,36 @@ static bool refuse_if_group_halted(nd_engine *e, const nd_cmdrow *row, const cha
     return true;
 }
 
-void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to,
-            origin *from)
+void submit(nd_engine *e, const vshard_request *req, origin *from)
 {
-    group *shared = replicated_group_of(e, vshard);
-    if (__builtin_expect((row->flags & (ND_CMD_TXN | ND_CMD_PYTHON)) != 0, 0)) {
+    group *shared = replicated_group_of(e, req->vshard);
+    if (__builtin_expect((req->row->flags & (ND_CMD_TXN | ND_CMD_PYTHON)) != 0, 0)) {
         const bool waits = shared && (!shared->leads || !shared->lease_us || shared->away.first);
-        if (row->flags & ND_CMD_PYTHON)
-            clients_queue_request(e, argv, argc, to);
-        else if (waits && coordinator_needs_leader(e, row))
-            forward_enqueue(e, shared, row, vshard, argv, argc, to);
+        if (req->row->flags & ND_CMD_PYTHON)
+            clients_queue_request(e, req->argv, req->argc, req->to);
+        else if (waits && coordinator_needs_leader(e, req->row))
+            forward_enqueue(e, shared, req);
         else
-            dispatch_txn_request(e, row, vshard, argv, argc, to);
+            dispatch_txn_request(e, req);
         return;
     }
     if (__builtin_expect(e->halted_n != 0, 0) &&
-        !(shared && to->patient) && /* a command that can be forwarded goes to another replica instead */
-        refuse_if_group_halted(e, row, vshard_group(e, vshard)->halted, to))
+        !(shared && req->to->patient) && /* a command that can be forwarded goes to another replica instead */
+        refuse_if_group_halted(e, req->row, vshard_group(e, req->vshard)->halted, req->to))
         return;
     /* Commands cannot run here on a follower, behind queued commands, or on a new leader that has no lease yet. The
      * lease comes with the leader's first commit, which later writes would have to wait for anyway. */
     bool elsewhere = shared && (!shared->leads || !shared->lease_us || shared->away.first);
-    if (__builtin_expect(to->stale && elsewhere && !shared->leads, 0) &&
-        follower_read_serve(e, shared, row, vshard, argv, argc, to))
+    if (__builtin_expect(req->to->stale && elsewhere && !shared->leads, 0) && follower_read_serve(e, shared, req))
         return;
-    if (elsewhere && (to->patient || shared->leads)) /* queue it: only a leased leader knows the current locks */
-        forward_enqueue(e, shared, row, vshard, argv, argc, to);
+    if (elsewhere && (req->to->patient || shared->leads)) /* queue it: only a leased leader knows the current locks */
+        forward_enqueue(e, shared, req);
     else if (elsewhere && !shared->leads)
-        deliver_error(e, to, not_leader_error(e, shared, row, argv, argc, to->tls, (char[MOVED_BYTES]){0}));
+        deliver_error(
+            e, req->to,
+            not_leader_error(e, shared, req->row, req->argv, req->argc, req->to->tls, (char[MOVED_BYTES]){0}));
     else
-        submit_as_leader(e, row, vshard, argv, argc, to, from);
+        submit_as_leader(e, req, from);
 }
 
 /* Returns the error for a command whose group has a damaged key, or whose vShard is damaged on disk; else NULL. */
@@ -76,81 +75,80 @@ static const char *damage_refusal(const nd_engine *e, const nd_cmdrow *row, uint
 }
 
 /* Adds a write to the log, unless it is refused, changes nothing or must wait. */
-static void check_and_submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                   uint32_t argc, const dest *to, origin *from)
+static void check_and_submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
-    const char *fenced = error_if_vshard_fenced(e, row, vshard, argv);
+    const char *fenced = error_if_vshard_fenced(e, req->row, req->vshard, req->argv);
     if (fenced) {
-        deliver_error(e, to, fenced);
+        deliver_error(e, req->to, fenced);
         return;
     }
-    if (cold_fetch_may_be_needed(e, row, vshard, argv) && noop_needs_cold_data(e, row, vshard, argv, argc, to)) {
+    if (cold_fetch_may_be_needed(e, req->row, req->vshard, req->argv) && noop_needs_cold_data(e, req)) {
         /* Fetch the samples it needs from object storage before logging, so the client's commands stay in order. */
-        cold_fetch_enqueue(e, row, vshard, argv, argc, to);
+        cold_fetch_enqueue(e, req);
         return;
     }
-    if (row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, to))
+    if (req->row->fn == cmd_nd_stage && postpone_step_for_checkpoint(e, req->to))
         return;
-    const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
-    if ((refused || noop_is_likely(e, row, vshard, argc)) &&
-        noop_try_without_logging(e, row, vshard, argv, argc, to, from))
+    const bool refused = e->refuse >= 0 && (req->row->flags & ND_CMD_DENYOOM);
+    if ((refused || noop_is_likely(e, req->row, req->vshard, req->argc)) && noop_try_without_logging(e, req, from))
         return;
     if (refused) {
         e->m->overload_refusals++;
-        deliver_error(e, to, e->texts[e->refuse]);
+        deliver_error(e, req->to, e->texts[e->refuse]);
         return;
     }
     if (from)
-        window_reserve_for_command(e, row, vshard, argv, argc, from);
-    submit_write(e, row, vshard, argv, argc, to, from);
+        window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
+    submit_write(e, req, from);
 }
 
-void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      const dest *to, origin *from)
+void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from)
 {
-    const group *shared = replicated_group_of(e, vshard);
-    if (refuse_if_group_halted(e, row, damage_refusal(e, row, vshard), to))
+    const group *shared = replicated_group_of(e, req->vshard);
+    if (refuse_if_group_halted(e, req->row, damage_refusal(e, req->row, req->vshard), req->to))
         return;
-    if (__builtin_expect(split_outdates_command(vshard_group(e, vshard), row, to), 0)) {
-        split_refuse_outdated_command(e, vshard_group(e, vshard), to);
-        return;
-    }
-    uint32_t locked = __builtin_expect(e->locked_n != 0, 0) ? locks_blocking_vshard(e, row, vshard) : ND_VSHARD_NONE;
-    if (__builtin_expect(locked != ND_VSHARD_NONE, 0) && !locks_allow_command(e, row, vshard, argv, argc, to)) {
-        locks_enqueue(e, locked, row, vshard, argv, argc, to);
+    if (__builtin_expect(split_outdates_command(vshard_group(e, req->vshard), req->row, req->to), 0)) {
+        split_refuse_outdated_command(e, vshard_group(e, req->vshard), req->to);
         return;
     }
-    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, row, vshard, argv, argc, to))
+    uint32_t locked =
+        __builtin_expect(e->locked_n != 0, 0) ? locks_blocking_vshard(e, req->row, req->vshard) : ND_VSHARD_NONE;
+    if (__builtin_expect(locked != ND_VSHARD_NONE, 0) &&
+        !locks_allow_command(e, req->row, req->vshard, req->argv, req->argc, req->to)) {
+        locks_enqueue(e, locked, req);
         return;
-    if (row->flags & ND_CMD_WRITE) {
-        check_and_submit_write(e, row, vshard, argv, argc, to, from);
+    }
+    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, req))
+        return;
+    if (req->row->flags & ND_CMD_WRITE) {
+        check_and_submit_write(e, req, from);
         return;
     }
     e->m->commands_read++;
-    count_group_command(e, vshard);
-    if (from && from->pending && (from->vshards >> (vshard & 63) & 1)) {
-        group *g = vshard_group(e, vshard);
+    count_group_command(e, req->vshard);
+    if (from && from->pending && (from->vshards >> (req->vshard & 63) & 1)) {
+        group *g = vshard_group(e, req->vshard);
         if (g->open || g->sealed || g->flying) {
-            window_reserve_for_command(e, row, vshard, argv, argc, from);
-            defer_read(e, g, row, vshard, argv, argc, to);
+            window_reserve_for_command(e, req->row, req->vshard, req->argv, req->argc, from);
+            defer_read(e, g, req);
             return;
         }
     }
-    if (__builtin_expect(row == e->vsim_row, 0) && vector_sets_query(e, shared, vshard, argv, argc, read_ms(e), to))
+    if (__builtin_expect(req->row == e->vsim_row, 0) && vector_sets_query(e, shared, req, read_ms(e)))
         return;
     nd_reply *r = &e->reply;
     r->len = 0;
-    r->resp = to->resp;
+    r->resp = req->to->resp;
     const dest *before = e->clients->served;
-    e->clients->served = to;
-    bool leased = run_read_under_lease(e, shared, row, vshard, argv, argc, r);
+    e->clients->served = req->to;
+    bool leased = run_read_under_lease(e, shared, req->row, req->vshard, req->argv, req->argc, r);
     e->clients->served = before;
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_fetch_enqueue(e, row, vshard, argv, argc, to);
+        cold_fetch_enqueue(e, req);
     else if (leased)
-        deliver_reply(e, to, r->buf, r->len);
-    else if (to->patient || to->src & SRC_REMOTE)
-        forward_enqueue(e, vshard_group(e, vshard), row, vshard, argv, argc, to);
+        deliver_reply(e, req->to, r->buf, r->len);
+    else if (req->to->patient || req->to->src & SRC_REMOTE)
+        forward_enqueue(e, vshard_group(e, req->vshard), req);
     else
-        deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
+        deliver_error(e, req->to, e->texts[ND_TEXT_DEPOSED]);
 }

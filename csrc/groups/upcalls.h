@@ -13,16 +13,13 @@
 
 /* Handles a command from a client or from Python for a vShard (key partition) of this worker: replies at once, adds the
  * command to the next log entry, or forwards it to the leader. */
-void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to,
-            origin *from);
+void submit(nd_engine *e, const vshard_request *req, origin *from);
 /* Runs a read, or adds a write to the next log entry, without first checking for leadership as submit does. This worker
  * must lead the group, or the group must be unreplicated. */
-void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      const dest *to, origin *from);
+void submit_as_leader(nd_engine *e, const vshard_request *req, origin *from);
 /* Dispatches a transaction request (ND_CMD_TXN) to its handler: locks, the coordinator, follower reads or local
  * transactions. Either this worker leads the group, or the handler can forward the request itself. */
-void dispatch_txn_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to);
+void dispatch_txn_request(nd_engine *e, const vshard_request *req);
 
 /* ---- coordinator/intake.c ---- */
 
@@ -30,8 +27,7 @@ void dispatch_txn_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, c
 void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
                                    uint64_t began_ms);
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
-void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 const nd_arg *found, const dest *to);
+void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found);
 
 /* ---- split.c: for batch_recycle, by which every batch ends ---- */
 

@@ -172,28 +172,27 @@ static void push_commands(nd_engine *e, uint32_t worker)
     p->commands.len = 0;
 }
 
-void peer_forward(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                  uint32_t argc, const dest *to)
+void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req)
 {
     peer *p = &e->peers[worker];
-    size_t size = peer_command_bytes(argv, argc);
+    size_t size = peer_command_bytes(req->argv, req->argc);
     if (p->commands.len && p->commands.len + size > PEER_MSG_BYTES)
         push_commands(e, worker);
     uint8_t *q = extend_buffer(&p->commands, size);
-    memcpy(q, &to->conn, 4);
-    memcpy(q + 4, &to->gen, 4);
-    memcpy(q + 8, &to->seq, 4);
-    q[12] = to->resp;
-    q[13] = (uint8_t)(to->tls | to->patient << 1);
-    memcpy(q + 14, &row->id, 2);
-    memcpy(q + 16, &(uint16_t){(uint16_t)vshard}, 2);
-    memcpy(q + 18, &to->stale, 2);
-    memcpy(q + COMMAND_PREFIX, &argc, 4);
+    memcpy(q, &req->to->conn, 4);
+    memcpy(q + 4, &req->to->gen, 4);
+    memcpy(q + 8, &req->to->seq, 4);
+    q[12] = req->to->resp;
+    q[13] = (uint8_t)(req->to->tls | req->to->patient << 1);
+    memcpy(q + 14, &req->row->id, 2);
+    memcpy(q + 16, &(uint16_t){(uint16_t)req->vshard}, 2);
+    memcpy(q + 18, &req->to->stale, 2);
+    memcpy(q + COMMAND_PREFIX, &req->argc, 4);
     q += COMMAND_PREFIX + 4;
-    for (uint32_t i = 0; i < argc; i++) {
-        memcpy(q, &argv[i].len, 4);
-        memcpy(q + 4, argv[i].ptr, argv[i].len);
-        q += 4 + argv[i].len;
+    for (uint32_t i = 0; i < req->argc; i++) {
+        memcpy(q, &req->argv[i].len, 4);
+        memcpy(q + 4, req->argv[i].ptr, req->argv[i].len);
+        q += 4 + req->argv[i].len;
     }
     e->m->commands_forwarded++;
 }
@@ -390,7 +389,7 @@ static bool submit_for_client(nd_engine *e, origin *from, const nd_cmdrow *row, 
     const uint32_t returns_data =
         ND_CMD_READ | ND_CMD_RETURNS; /* other reads may pass their client's earlier commands */
     p->repeatable = (row->flags & (returns_data | ND_CMD_TXN)) == returns_data ? to : NULL;
-    submit(e, row, vshard, e->argv, argc, to, from);
+    submit(e, &(vshard_request){row, vshard, argc, e->argv, to}, from);
     p->repeatable = NULL;
     if (from->room == ROOM_GRANTED)
         from->room = ROOM_UNCHECKED;
@@ -441,8 +440,8 @@ static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, s
         deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* the sender's routes were stale */
     else if (from && !submit_for_client(e, from, row, vshard, argc, &to))
         park_as_first(e, from, past, q, (size_t)(data + *at - q));
-    else if (!from && !parking_delays_command(e, row, vshard, e->argv, argc, &to, NULL, NULL))
-        submit(e, row, vshard, e->argv, argc, &to, NULL);
+    else if (!from && !parking_delays_command(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL, NULL))
+        submit(e, &(vshard_request){row, vshard, argc, e->argv, &to}, NULL);
     if (from && e->busy_ns != busy_ns)
         window_charge_run_time(e, worker, to.conn, from, e->busy_ns - busy_ns);
     return true;

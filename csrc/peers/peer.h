@@ -2,6 +2,7 @@
 #ifndef ND_PEER_H
 #define ND_PEER_H
 #include "clients/backpressure.h"
+#include "groups/requests/request.h"
 
 struct peer {       /* one for each other worker */
     bytes commands; /* commands for the peer that are not yet in the ring */
@@ -14,8 +15,7 @@ struct peer {       /* one for each other worker */
 };
 
 size_t peer_command_bytes(const nd_arg *argv, uint32_t argc);
-void peer_forward(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                  uint32_t argc, const dest *to);
+void peer_forward(nd_engine *e, uint32_t worker, const vshard_request *req);
 void peer_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void peers_poll(nd_engine *e, uint32_t rung);
 void peers_serve_queued_commands(nd_engine *e); /* runs held-back commands while there is room */

@@ -14,6 +14,7 @@
 #include "clients/moved.h"
 #include "clients/owned_keys.h"
 #include "commands/cmd_util.h"
+#include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/queues/parking.h"
@@ -181,7 +182,7 @@ bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker,
     dest to = front_reply_destination(e, c);
     front_charge_estimated_time(e, c, row);
     peer_account_command(e, conn_reserve_reply_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, 0), worker, size);
-    peer_forward(e, worker, row, vshard, argv, argc, &to);
+    peer_forward(e, worker, &(vshard_request){row, vshard, argc, argv, &to});
     return true;
 }
 
@@ -272,7 +273,7 @@ static inline bool route_by_keys(nd_engine *e, conn *c, const nd_cmdrow *row, co
     dest to = front_reply_destination(e, c);
     front_charge_estimated_time(e, c, row);
     conn_reserve_reply_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, 0);
-    submit(e, row, vshard, argv, argc, &to, &c->origin);
+    submit(e, &(vshard_request){row, vshard, argc, argv, &to}, &c->origin);
     if (log_is_full) /* an inline command is always taken: the one after it waits */
         peer_pause_client(e, e->cfg.self, c);
     return true;

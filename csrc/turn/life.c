@@ -401,10 +401,11 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
                .resp = (uint8_t)resp,
                .end = end,
                .patient = for_client || (row->flags & (ND_CMD_LEADER | ND_CMD_SPLIT | ND_CMD_TXN))};
+    const vshard_request req = {row, vshard, argc, argv, &to};
     if (!here)
-        peer_forward(e, worker, row, vshard, argv, argc, &to);
-    else if (!parking_delays_command(e, row, vshard, argv, argc, &to, NULL, NULL))
-        submit(e, row, vshard, argv, argc, &to, NULL);
+        peer_forward(e, worker, &req);
+    else if (!parking_delays_command(e, &req, NULL, NULL))
+        submit(e, &req, NULL);
     return 0;
 }
 

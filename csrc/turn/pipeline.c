@@ -380,13 +380,14 @@ static enum start send_request(nd_engine *e, conn *c, operation *o, outgoing *ou
                 .merged = out->is_merged,
                 .cost = s->cost,
                 .start_ms = (uint32_t)(e->now_us / 1000)};
+    const vshard_request req = {cmd->row, cmd->vshard, cmd->argc, cmd->argv, &to};
     if (out->worker != e->cfg.self) {
         peer_account_command(e, s, out->worker, peer_command_bytes(cmd->argv, cmd->argc));
-        peer_forward(e, out->worker, cmd->row, cmd->vshard, cmd->argv, cmd->argc, &to);
+        peer_forward(e, out->worker, &req);
     } else if (out->traits & TRAIT_DISTRIBUTED) {
         coordinator_submit(e, out->transaction, writes, &to);
     } else {
-        submit(e, cmd->row, cmd->vshard, cmd->argv, cmd->argc, &to, &c->origin);
+        submit(e, &req, &c->origin);
     }
     return START_SENT;
 }

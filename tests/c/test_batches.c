@@ -178,10 +178,7 @@ static void a_transaction_has_one_time(void)
     expire_between_locks(text, "$-1\r\n");
 }
 
-static void lose_request(nd_engine *e, uint32_t to_worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                         uint32_t argc, const dest *to)
-{
-}
+static void lose_request(nd_engine *e, uint32_t to_worker, const vshard_request *req) {}
 
 /* Worker 0 has the batch's latest lock, which two later ones replace. The slice for worker 1 is lost. */
 static void a_new_coordinator_finds_the_same_time(void)

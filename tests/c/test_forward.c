@@ -562,10 +562,10 @@ static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
         g++;
     lead(&c, 3);
     const dest step = {.src = SRC_LOCAL, .conn = CONN_CALL | 1, .seq = 1};
-    forward_enqueue(e, g, e->slice_row, g->first, &(nd_arg){(const uint8_t *)"x", 1}, 1, &step);
+    forward_enqueue(e, g, &(vshard_request){e->slice_row, g->first, 1, &(nd_arg){(const uint8_t *)"x", 1}, &step});
     ND_ASSERT(g->away.sent == 2);
     connect_lanes(&c, 0, broken, false);
-    ND_ASSERT(g->away.sent == 1 && (g->away.first->row == e->slice_row) == (broken == 1));
+    ND_ASSERT(g->away.sent == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
     client_end(&one);
     cluster_end(&c);
 }

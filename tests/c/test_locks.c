@@ -15,7 +15,7 @@ static const nd_arg none = {(const uint8_t *)"", 0};
 static void ask(worker *w, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     const dest to = {.conn = CONN_CALL, .gen = w->engine->life, .src = SRC_LOCAL, .resp = 2, .patient = true};
-    submit(w->engine, nd_cmdtab_find(w->tab, argv, argc), vshard, argv, argc, &to, NULL);
+    submit(w->engine, &(vshard_request){nd_cmdtab_find(w->tab, argv, argc), vshard, argc, argv, &to}, NULL);
     turn(w, 1);
 }
 

@@ -514,27 +514,26 @@ static void handle_outcome_query(nd_engine *e, const nd_arg *argv)
             (nd_arg[]){command_name_arg(slice), {(const uint8_t *)&tx, ND_TX_BYTES}, {(const uint8_t *)"", 0}}, 3);
 }
 
-bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                                const dest *to)
+bool coordinator_handle_request(nd_engine *e, const vshard_request *req)
 {
     const coordinator *all = e->coordinator;
-    if (row == all->commit_row || row == all->settled_row || row == all->epoch_row) {
+    if (req->row == all->commit_row || req->row == all->settled_row || req->row == all->epoch_row) {
         if (!is_coordinator(e))
-            deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
+            deliver_error(e, req->to, e->texts[ND_TEXT_DEPOSED]);
         else
-            submit_write(e, row, vshard, argv, argc, to, NULL);
-    } else if (row == e->outcome_row) {
+            submit_write(e, req, NULL);
+    } else if (req->row == e->outcome_row) {
         /* Always reply, because the participant waits for a reply before it asks another leader. */
-        txn_progress_answer_query(e, &argv[1], to);
-        handle_outcome_query(e, argv);
-    } else if (row == e->pages_row) {
-        lending_serve_request(e, vshard, argv, to);
-    } else if (row == e->spread_row) {
-        const txn_request asked = txn_decode_request(argv, argc);
-        if (argv[1].ptr[4] & READ_FAILED)
-            coordinator_submit_with_locks(e, &asked, false, to, dist_txn_now(e));
+        txn_progress_answer_query(e, &req->argv[1], req->to);
+        handle_outcome_query(e, req->argv);
+    } else if (req->row == e->pages_row) {
+        lending_serve_request(e, req->vshard, req->argv, req->to);
+    } else if (req->row == e->spread_row) {
+        const txn_request asked = txn_decode_request(req->argv, req->argc);
+        if (req->argv[1].ptr[4] & READ_FAILED)
+            coordinator_submit_with_locks(e, &asked, false, req->to, dist_txn_now(e));
         else
-            coordinator_submit(e, &asked, argv[1].ptr[4] & 2, to);
+            coordinator_submit(e, &asked, req->argv[1].ptr[4] & 2, req->to);
     } else {
         return false;
     }

@@ -36,6 +36,7 @@
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H
 #include "engine/engine.h"
+#include "groups/requests/request.h"
 
 /* cffi:begin */
 /* To take a snapshot in which no distributed transaction is partly applied, SQL pauses the sequencer, which orders
@@ -64,8 +65,7 @@ void coordinator_tick(nd_engine *e); /* handles timeouts and retries; call about
 void coordinator_peer_died(nd_engine *e, uint32_t worker);
 /* Handles a request to the transaction coordinator: to run a distributed transaction (nd.spread), to report its outcome
  * (nd.fate), or to log one of the coordinator's own records. Returns false for any other command. */
-bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                                const dest *to);
+bool coordinator_handle_request(nd_engine *e, const vshard_request *req);
 void coordinator_on_leader_change(
     nd_engine *e); /* call when the leader or term of group 0, which coordinates, may have changed */
 void coordinator_advance(nd_engine *e); /* advances distributed transactions; call after commands and after commits */

@@ -25,9 +25,9 @@ void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool writes,
     dest waits = *to;
     waits.patient = true;     /* wait for a leader: no other node could run the transaction sooner */
     if (to->src & SRC_REMOTE) /* return another node's request, so that the sender looks for the new leader */
-        forward_to_new_leader(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, to);
+        forward_to_new_leader(e, &e->groups[0], &(vshard_request){row, ND_COORDINATOR_VSHARD, 4, argv, to});
     else
-        forward_enqueue(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
+        forward_enqueue(e, &e->groups[0], &(vshard_request){row, ND_COORDINATOR_VSHARD, 4, argv, &waits});
 }
 
 /* ---- the routes ---- */
@@ -191,21 +191,21 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
     free(all);
 }
 
-void coordinator_submit_returned(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                 const nd_arg *found, const dest *to)
+void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found)
 {
-    if (row == e->exec_row) {
-        const txn_request asked = txn_decode_request(argv, argc);
-        coordinator_submit_with_locks(e, &asked, true, to, dist_txn_now(e));
+    if (req->row == e->exec_row) {
+        const txn_request asked = txn_decode_request(req->argv, req->argc);
+        coordinator_submit_with_locks(e, &asked, true, req->to, dist_txn_now(e));
         return;
     }
     script_call call;
-    const char *error = row == e->call_row ? call_decode(e, argv, argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
+    const char *error =
+        req->row == e->call_row ? call_decode(e, req->argv, req->argc, &call) : e->texts[ND_TEXT_TRYAGAIN];
     if (error) {
-        deliver_error(e, to, error);
+        deliver_error(e, req->to, error);
         return;
     }
     call.flags &= ~CALL_EXCLUSIVE; /* the leader has found that it needs locks */
-    coordinator_submit_script(e, &call, found->len ? found : NULL, to);
+    coordinator_submit_script(e, &call, found->len ? found : NULL, req->to);
     call_release_references(&call);
 }

@@ -47,10 +47,9 @@ static void enqueue_command(colds *all, deferred_cmd *k, uint64_t until)
     all->last = k;
 }
 
-void cold_fetch_enqueue(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                        const dest *to)
+void cold_fetch_enqueue(nd_engine *e, const vshard_request *req)
 {
-    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    deferred_cmd *k = deferred_new(e, req);
     if (k)
         enqueue_command(e->colds, k, e->colds->number);
 }
@@ -58,35 +57,34 @@ void cold_fetch_enqueue(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
 static nd_arg first_key(const deferred_cmd *k)
 {
     nd_arg key = {NULL, 0};
-    nd_arg *argv = args_decode(k->args, k->argc);
-    const uint32_t at = nd_cmdrow_nth_key_index(k->row, argv, k->argc, 0);
+    nd_arg *argv = args_decode(k->req.args, k->req.argc);
+    const uint32_t at = nd_cmdrow_nth_key_index(k->req.row, argv, k->req.argc, 0);
     if (at)
         key = argv[at]; /* the key's bytes belong to k, so they stay valid after argv is freed */
     free(argv);
     return key;
 }
 
-bool cold_fetch_queue_behind_earlier(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                     uint32_t argc, const dest *to)
+bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req)
 {
-    const uint32_t at = nd_cmdrow_nth_key_index(row, argv, argc, 0);
+    const uint32_t at = nd_cmdrow_nth_key_index(req->row, req->argv, req->argc, 0);
     const deferred_cmd *before = NULL;
-    if (!at || (to->conn & CONN_CALL && to->src == SRC_LOCAL))
+    if (!at || (req->to->conn & CONN_CALL && req->to->src == SRC_LOCAL))
         return false;
     for (const deferred_cmd *k = e->colds->first; k; k = k->next) {
         /* Commands from another node carry a per-command id in `conn`, so they match by sender alone. */
-        const bool client =
-            k->to.src == to->src && k->to.gen == to->gen && (k->to.conn == to->conn || to->src & SRC_REMOTE);
-        if (!client || k->vshard != vshard)
+        const bool client = k->req.to.src == req->to->src && k->req.to.gen == req->to->gen &&
+                            (k->req.to.conn == req->to->conn || req->to->src & SRC_REMOTE);
+        if (!client || k->req.vshard != req->vshard)
             continue;
         const nd_arg key = first_key(k);
-        if (key.ptr && nd_bytes_equal(&key, &argv[at]))
+        if (key.ptr && nd_bytes_equal(&key, &req->argv[at]))
             before = k;
     }
     if (!before)
         return false;
     const uint64_t until = before->until;
-    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    deferred_cmd *k = deferred_new(e, req);
     if (k)
         enqueue_command(e->colds, k, until);
     return true;
@@ -144,7 +142,7 @@ void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
             continue;
         }
         if (!deferred_is_past_deadline(e, k))
-            deliver_error(e, &k->to, error);
+            deliver_error(e, &k->req.to, error);
         deferred_drop(e, k);
     }
 }

@@ -44,8 +44,7 @@ typedef struct colds { /* one per worker */
 void cold_fetch_init(nd_engine *e);
 void cold_fetch_free(nd_engine *e);
 /* Queues a command that needs series samples from object storage, until they are fetched. */
-void cold_fetch_enqueue(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                        const dest *to);
+void cold_fetch_enqueue(nd_engine *e, const vshard_request *req);
 /* Returns true if the write's key is a time series with samples in object storage, which the write may need. */
 static inline bool cold_fetch_may_be_needed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
 {
@@ -56,6 +55,5 @@ static inline bool cold_fetch_may_be_needed(nd_engine *e, const nd_cmdrow *row, 
 }
 /* Queues the command and returns true if an earlier command of its client is waiting for object storage on the same
  * key. Called only while some command is waiting. */
-bool cold_fetch_queue_behind_earlier(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                     uint32_t argc, const dest *to);
+bool cold_fetch_queue_behind_earlier(nd_engine *e, const vshard_request *req);
 #endif

@@ -7,6 +7,7 @@
 #include "clients/costs.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
+#include "engine/entry.h"
 #include "groups/queues/deferred.h"
 #include "groups/rows/access_history.h"
 #include "groups/rows/run.h"
@@ -264,27 +265,26 @@ bool vector_sets_can_answer(nd_engine *e, uint32_t vshard, const nd_arg *argv, u
     return find_queryable_copy(e, vshard, argv, argc, now_ms, &(uint64_t){0}) != NULL;
 }
 
-bool vector_sets_query(nd_engine *e, const group *g, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms,
-                       const dest *to)
+bool vector_sets_query(nd_engine *e, const group *g, const vshard_request *req, int64_t now_ms)
 {
     vector_sets *all = e->vector_sets;
     uint64_t members = 0;
-    const followed_set *s = find_queryable_copy(e, vshard, argv, argc, now_ms, &members);
+    const followed_set *s = find_queryable_copy(e, req->vshard, req->argv, req->argc, now_ms, &members);
     if (!s || (g && !holds_leader_lease(g)))
         return false;
-    deferred_cmd *k = deferred_new(e, e->vsim_row, vshard, argv, argc, to);
+    deferred_cmd *k = deferred_new(e, req);
     if (!k)
         return true;
     if (e->evictor->uses)
-        evict_record_command_access(e, k->row, argv, argc);
+        evict_record_command_access(e, k->req.row, req->argv, req->argc);
     vset_asked *asked = malloc(sizeof *asked);
     ND_ASSERT(asked);
     *asked = (vset_asked){.command = k, .clock = all->clock, .asked_ns = nd_clock_ns(CLOCK_MONOTONIC)};
     *(all->first ? &all->last->next : &all->first) = asked;
     all->last = asked;
-    send_message(all, s, VSET_ASK, members, sizeof(vset_query) + k->n);
-    nd_reply_raw(&all->out, &(vset_query){max_reply_size(e), argc, to->resp}, sizeof(vset_query));
-    nd_reply_raw(&all->out, k->args, k->n);
+    send_message(all, s, VSET_ASK, members, sizeof(vset_query) + k->req.n);
+    nd_reply_raw(&all->out, &(vset_query){max_reply_size(e), req->argc, req->to->resp}, sizeof(vset_query));
+    nd_reply_raw(&all->out, k->req.args, k->req.n);
     return true;
 }
 
@@ -293,15 +293,15 @@ bool vector_sets_query(nd_engine *e, const group *g, uint32_t vshard, const nd_a
 static void run_query_in_worker(nd_engine *e, const vset_asked *asked, const nd_arg *argv, uint64_t until_us)
 {
     const deferred_cmd *k = asked->command;
-    const followed_set *s = find_tracked_set(e->vector_sets, k->vshard, &argv[1]);
+    const followed_set *s = find_tracked_set(e->vector_sets, k->req.vshard, &argv[1]);
     if (!s || s->changed > asked->clock || nd_clock_us() > until_us) {
-        deliver_error(e, &k->to, LOST);
+        deliver_error(e, &k->req.to, LOST);
         return;
     }
     e->reply.len = 0;
-    e->reply.resp = k->to.resp;
-    run_read_under_lease(e, NULL, k->row, k->vshard, argv, k->argc, &e->reply);
-    deliver_reply(e, &k->to, e->reply.buf, e->reply.len);
+    e->reply.resp = k->req.to.resp;
+    run_read_under_lease(e, NULL, k->req.row, k->req.vshard, argv, k->req.argc, &e->reply);
+    deliver_reply(e, &k->req.to, e->reply.buf, e->reply.len);
 }
 
 /* Completes the oldest pending query with the vector process's reply. If `reply` is NULL, the worker tries to run the
@@ -312,13 +312,14 @@ static void complete_oldest_query(nd_engine *e, const nd_arg *reply, uint64_t un
     ND_ASSERT(asked);
     e->vector_sets->first = asked->next;
     deferred_cmd *k = asked->command;
-    nd_arg *argv = args_decode(k->args, k->argc);
-    e->clients->served = &k->to;
+    nd_arg *argv = args_decode(k->req.args, k->req.argc);
+    e->clients->served = &k->req.to;
     if (reply) {
-        costs_record_sidecar_query(e, &(timed_run){k->row, argv, k->argc, k->vshard, reply->len, asked->asked_ns});
+        costs_record_sidecar_query(
+            e, &(timed_run){k->req.row, argv, k->req.argc, k->req.vshard, reply->len, asked->asked_ns});
         e->m->keyspace_hits++;
         e->m->vector_set_queries++;
-        deliver_reply(e, &k->to, reply->ptr, reply->len);
+        deliver_reply(e, &k->req.to, reply->ptr, reply->len);
     } else {
         run_query_in_worker(e, asked, argv, until_us);
     }

@@ -8,8 +8,8 @@
  */
 #ifndef ND_VECTOR_SETS_H
 #define ND_VECTOR_SETS_H
-#include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/requests/request.h"
 
 /* cffi:begin */
 /* Sets the minimum number of members for a set to be copied to the vector process. 0, the default, means never. */
@@ -49,8 +49,7 @@ void vector_sets_free(nd_engine *e);
 bool vector_sets_can_answer(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms);
 /* Sends a VSIM to the vector process if that process can answer it, and group g is NULL or has a valid leader lease.
  * Returns false if the worker must run the command itself. */
-bool vector_sets_query(nd_engine *e, const group *g, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms,
-                       const dest *to);
+bool vector_sets_query(nd_engine *e, const group *g, const vshard_request *req, int64_t now_ms);
 /* Hooks that changes.c calls so that changes to vector sets reach the vector process. For a write, vector_sets_on_write_command
  * is called after vector_sets_key_changed. */
 void vector_sets_key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key);

@@ -103,9 +103,9 @@ static void forward_or_defer_script(nd_engine *e, const script_call *call, const
     const nd_arg *argv;
     uint32_t argc = call_encode(e, call, head, &argv);
     if (t->locked != ND_VSHARD_NONE)
-        locks_enqueue_txn(e, vshard, e->call_row, argv, argc, &t->to, t->waits.n);
+        locks_enqueue_txn(e, &(vshard_request){e->call_row, vshard, argc, argv, &t->to}, t->waits.n);
     else
-        forward_enqueue(e, vshard_group(e, vshard), e->call_row, vshard, argv, argc, &t->to);
+        forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){e->call_row, vshard, argc, argv, &t->to});
 }
 
 /* Queues the transaction until vShard t->locked is unlocked or, if none is set, forwards it to the leader of the
@@ -122,9 +122,9 @@ static void defer_or_forward(nd_engine *e, const txn *t, uint32_t vshard)
     if (t->locked != ND_VSHARD_NONE && t->waits.n >= LOCK_WAITS_MAX)
         coordinator_submit(e, &t->ask, t->writes, &t->to);
     else if (t->locked != ND_VSHARD_NONE)
-        locks_enqueue_txn(e, t->locked, row, argv, 4, &t->to, t->waits.n);
+        locks_enqueue_txn(e, &(vshard_request){row, t->locked, 4, argv, &t->to}, t->waits.n);
     else
-        forward_enqueue(e, vshard_group(e, vshard), row, vshard, argv, 4, &t->to);
+        forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){row, vshard, 4, argv, &t->to});
 }
 
 static void enqueue_txn(nd_engine *e, txn *t)
@@ -180,7 +180,7 @@ static void run_read_only(nd_engine *e, const txn *t)
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
         const nd_cmdrow *row = txn_encode_request(e, &t->ask, false, head, argv);
-        forward_to_new_leader(e, vshard_group(e, vshard), row, vshard, argv, 4, &t->to);
+        forward_to_new_leader(e, vshard_group(e, vshard), &(vshard_request){row, vshard, 4, argv, &t->to});
     } else {
         deliver_error(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
     }
@@ -624,7 +624,7 @@ static bool route_watch_request(nd_engine *e, const nd_cmdrow *row, const nd_arg
     else if (error)
         deliver_error(e, to, error);
     else if (t.away != ND_VSHARD_NONE)
-        forward_enqueue(e, vshard_group(e, t.away), row, t.away, argv, argc, to);
+        forward_enqueue(e, vshard_group(e, t.away), &(vshard_request){row, t.away, argc, argv, to});
     return !error && t.away == ND_VSHARD_NONE;
 }
 
@@ -648,9 +648,9 @@ static bool watch_can_run_else_queue(nd_engine *e, const nd_cmdrow *row, const n
     if (spans_vshards) /* each vShard waits by itself, as all may never be free at once */
         coordinator_run_watch_command(e, argv + 1, argc - 1, to);
     else if (lacks_lease)
-        forward_enqueue(e, vshard_group(e, vshard), row, vshard, argv, argc, to);
+        forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){row, vshard, argc, argv, to});
     else
-        locks_enqueue(e, vshard, row, vshard, argv, argc, to);
+        locks_enqueue(e, vshard, &(vshard_request){row, vshard, argc, argv, to});
     return false;
 }
 
@@ -666,25 +666,26 @@ static void handle_script_request(nd_engine *e, const nd_arg *argv, uint32_t arg
     call_release_references(&call);
 }
 
-void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to)
+void txn_handle_request(nd_engine *e, const vshard_request *req)
 {
-    if (row == e->call_row) {
-        handle_script_request(e, argv, argc, to);
+    if (req->row == e->call_row) {
+        handle_script_request(e, req->argv, req->argc, req->to);
         return;
     }
-    if (row == e->watch_row) {
-        if (!route_watch_request(e, row, argv, argc, to) || !watch_can_run_else_queue(e, row, argv, argc, to))
+    if (req->row == e->watch_row) {
+        if (!route_watch_request(e, req->row, req->argv, req->argc, req->to) ||
+            !watch_can_run_else_queue(e, req->row, req->argv, req->argc, req->to))
             return;
         bytes marks = {0};
-        watch_keys(e, argv + 1, argc - 1, &marks);
+        watch_keys(e, req->argv + 1, req->argc - 1, &marks);
         e->reply.len = 0;
         nd_reply_bulk(&e->reply, marks.p, marks.len);
         free(marks.p);
-        deliver_reply(e, to, e->reply.buf, e->reply.len);
+        deliver_reply(e, req->to, e->reply.buf, e->reply.len);
         return;
     }
-    const txn_request ask = txn_decode_request(argv, argc);
-    txn_submit(e, &ask, to);
+    const txn_request ask = txn_decode_request(req->argv, req->argc);
+    txn_submit(e, &ask, req->to);
 }
 
 bool txns_are_queued(const nd_engine *e) { return e->txns->first != NULL; }

@@ -47,7 +47,7 @@ bool txns_are_queued(const nd_engine *e); /* whether transactions are queued for
  * too. */
 bool txns_block_group(const nd_engine *e, uint32_t group);
 /* Handles a request from any worker, including this one, to run a transaction or a script, or to watch keys. */
-void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to);
+void txn_handle_request(nd_engine *e, const vshard_request *req);
 /* Adds queued transactions to the next log append, filling e->recs and e->rec_batches from index 0. Returns the number
  * of records, and adds the size of their commands to *total. `alone` means that no group is replicated. */
 uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total);

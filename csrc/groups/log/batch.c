@@ -200,31 +200,34 @@ static batch *open_batch(nd_engine *e, group *g, uint32_t number, size_t size)
     return g->open;
 }
 
-void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  const dest *to, origin *from)
+void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
-    uint32_t number = group_number_of_vshard(e, vshard);
+    uint32_t number = group_number_of_vshard(e, req->vshard);
     group *g = &e->groups[number];
-    size_t size = logged_command_size(argv, argc);
+    size_t size = logged_command_size(req->argv, req->argc);
     batch *b = open_batch(e, g, number, size);
     op *o = batch_add_op(b);
-    *o = (op){.to = *to, .read = false, .vshard = (uint16_t)vshard, .row = row};
-    o->offset = log_append_command(&b->entry, row->id, vshard_for_log_entry(row, vshard), argv, argc, size);
+    *o = (op){.to = *req->to, .read = false, .vshard = (uint16_t)req->vshard, .row = req->row};
+    o->offset = log_append_command(&b->entry, req->row->id, vshard_for_log_entry(req->row, req->vshard), req->argv,
+                                   req->argc, size);
     b->commands++;
     /* A distributed transaction cannot fail for a full disk once it commits, so its lock request is checked instead. */
-    b->needs_space |= row->flags & ND_CMD_DENYOOM || (row == e->lock_row && lock_request_needs_storage(&argv[2]));
-    raise_apply_level(e, b, row, argv, argc);
-    uint64_t grows = row->flags & (ND_CMD_GROWS | ND_CMD_ONCE) ? estimate_row_growth(e, row, vshard, argv, argc) : 0;
+    b->needs_space |=
+        req->row->flags & ND_CMD_DENYOOM || (req->row == e->lock_row && lock_request_needs_storage(&req->argv[2]));
+    raise_apply_level(e, b, req->row, req->argv, req->argc);
+    uint64_t grows = req->row->flags & (ND_CMD_GROWS | ND_CMD_ONCE)
+                         ? estimate_row_growth(e, req->row, req->vshard, req->argv, req->argc)
+                         : 0;
     b->grows += grows;
     e->gathered_bytes += size + grows;
     e->pending++;
     if (from) {
         from->pending++;
-        from->vshards |= 1ull << (vshard & 63);
+        from->vshards |= 1ull << (req->vshard & 63);
         from->largest = size > from->largest ? (uint32_t)size : from->largest;
     }
     e->m->commands_write++;
-    count_group_command(e, vshard);
+    count_group_command(e, req->vshard);
 }
 
 void release_pending_op(nd_engine *e, const op *o)
@@ -240,21 +243,21 @@ void release_pending_op(nd_engine *e, const op *o)
     }
 }
 
-void defer_read(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                const dest *to)
+void defer_read(nd_engine *e, group *g, const vshard_request *req)
 {
-    size_t size = logged_command_size(argv, argc);
+    size_t size = logged_command_size(req->argv, req->argc);
     if (e->deferred_bytes + size > e->cfg.gather_bytes_max) {
         e->m->overload_refusals++;
-        deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
+        deliver_error(e, req->to, e->texts[ND_TEXT_OVERLOAD]);
         return;
     }
     /* Attach the read to the group's newest batch of writes, so that it runs after every write that it must see. */
     batch *b = g->open ? g->open : g->sealed ? g->sealed_last : g->flying_last;
     ND_ASSERT(b);
     op *o = batch_add_op(b);
-    *o = (op){.to = *to, .read = true, .early = g->open || g->sealed, .vshard = (uint16_t)vshard, .row = row};
-    o->offset = log_append_command(&b->reads, row->id, (uint16_t)vshard, argv, argc, size);
+    *o = (op){
+        .to = *req->to, .read = true, .early = g->open || g->sealed, .vshard = (uint16_t)req->vshard, .row = req->row};
+    o->offset = log_append_command(&b->reads, req->row->id, (uint16_t)req->vshard, req->argv, req->argc, size);
     e->deferred_bytes += size;
     e->pending++;
 }

@@ -3,7 +3,9 @@
  */
 #ifndef ND_BATCH_H
 #define ND_BATCH_H
+#include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/requests/request.h"
 
 /* cffi:begin */
 #define ND_ENTRY_SPLITS 1 /* log entry flag of a group split; the entry ends with u16 new group, u16 its first vShard */
@@ -53,8 +55,7 @@ static inline uint16_t vshard_for_log_entry(const nd_cmdrow *row, uint32_t vshar
 }
 
 /* Appends a write to the open batch (the next log entry) of the vShard's group. */
-void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  const dest *to, origin *from);
+void submit_write(nd_engine *e, const vshard_request *req, origin *from);
 batch *batch_new(nd_engine *e, uint32_t number);
 /* Appends a command to the batch's log entry, but not to b->ops, so that no client gets a reply for it. */
 void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
@@ -78,6 +79,16 @@ bool postpone_step_for_checkpoint(nd_engine *e, const dest *to);
 void advance_read_stamp(nd_engine *e, const batch *b);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
 void release_pending_op(nd_engine *e, const op *o);
+/* Returns the request of one of the batch's operations. Its arguments are in e->argv. */
+static inline vshard_request batch_request_of(nd_engine *e, const batch *b, const op *o)
+{
+    const bytes *from = o->read ? &b->reads : &b->entry;
+    size_t at = o->offset + 4;
+    const uint32_t argc = decode_args(e, from->p, from->len, &at);
+    ND_ASSERT(argc);
+    return (vshard_request){o->row, o->vshard, argc, e->argv, &o->to};
+}
+
 void batches_free(nd_engine *e);
 
 /* Estimates how many bytes the command may add to a row beyond the size of its arguments. Returns 0 if that is
@@ -85,6 +96,5 @@ void batches_free(nd_engine *e);
 uint64_t estimate_row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 void seal_open_batch(group *g);
 /* Makes a read wait for the writes that the group has collected or proposed. */
-void defer_read(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                const dest *to);
+void defer_read(nd_engine *e, group *g, const vshard_request *req);
 #endif

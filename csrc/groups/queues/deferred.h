@@ -4,21 +4,18 @@
 #ifndef ND_DEFERRED_H
 #define ND_DEFERRED_H
 #include "engine/engine.h"
+#include "groups/requests/request.h"
 
 typedef struct deferred_cmd {
     struct deferred_cmd *next;
     uint64_t until; /* identifies what the command waits for, such as the number of an object storage request */
-    dest to;
-    const nd_cmdrow *row;
-    uint32_t vshard, argc, start_ms;
+    uint32_t start_ms;
     bool has_grace; /* its deadline is suspended (txn/txn_progress.h) */
-    size_t n;
-    uint8_t args[]; /* argc × {u32 length, bytes} */
+    stored_request req;
 } deferred_cmd;
 
 /* Returns a copy of the command. If memory is short, replies with an overload error and returns NULL. */
-deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                           const dest *to);
+deferred_cmd *deferred_new(nd_engine *e, const vshard_request *req);
 /* Whether the command's deadline has passed. The client's worker has then already replied with an error. */
 bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k);
 /* Resubmits the command, unless its deadline has passed, and frees it. A command from another node is returned to its

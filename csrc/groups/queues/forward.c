@@ -12,13 +12,12 @@
 
 #include "base/slot.h"
 #include "channels/pubsub.h"
-#include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
-#include "groups/rows/disk_damage.h"
 #include "groups/requests/request.h"
+#include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"
 
@@ -99,15 +98,15 @@ void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg 
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
-    uint8_t *q = outgoing_reserve(&r->commands, FORWARD_PREFIX_BYTES + 4 + k->n);
+    uint8_t *q = outgoing_reserve(&r->commands, FORWARD_PREFIX_BYTES + 4 + k->req.n);
     put32(q, k->id);
-    put32(q + 4, k->vshard | g->narrowed << 16);
+    put32(q + 4, k->req.vshard | g->narrowed << 16);
     put64(q + 8, g->term);
-    put16(q + 16, k->row->id);
-    q[18] = k->to.resp;
+    put16(q + 16, k->req.row->id);
+    q[18] = k->req.to.resp;
     q[19] = r->member != g->leader;
-    put32(q + FORWARD_PREFIX_BYTES, k->argc);
-    memcpy(q + FORWARD_PREFIX_BYTES + 4, k->args, k->n);
+    put32(q + FORWARD_PREFIX_BYTES, k->req.argc);
+    memcpy(q + FORWARD_PREFIX_BYTES + 4, k->req.args, k->req.n);
     k->sent = true;
     k->member = r->member;
     k->overtook_in = 0;
@@ -139,28 +138,27 @@ static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before,
     if (g->away.notified == k)
         g->away.notified = NULL;
     g->away.sent -= k->sent;
-    e->gathered_bytes -= k->n;
-    e->pending--;
+    request_uncount(e, &k->req);
     return k;
 }
 
-static void submit_locally(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                           const dest *to, origin *from)
+static void submit_locally(nd_engine *e, const vshard_request *req, origin *from)
 {
     const uint64_t busy_ns = e->busy_ns;
-    if (row->flags & ND_CMD_TXN)
-        dispatch_txn_request(e, row, vshard, argv, argc, to);
+    if (req->row->flags & ND_CMD_TXN)
+        dispatch_txn_request(e, req);
     else
-        submit_as_leader(e, row, vshard, argv, argc, to, from);
+        submit_as_leader(e, req, from);
     e->remote_ns += e->busy_ns - busy_ns;
 }
 
 static void submit_dequeued(nd_engine *e, forward_cmd *k)
 {
     e->went_on = true;
-    progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
-    nd_arg *argv = args_decode(k->args, k->argc);
-    submit_locally(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
+    progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+    vshard_request req;
+    nd_arg *argv = request_load(&k->req, &req);
+    submit_locally(e, &req, find_client_origin(e, &k->req.to));
     free(argv);
     free(k);
 }
@@ -176,7 +174,7 @@ static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const
 static void submit_queued_locally(nd_engine *e, group *g)
 {
     while (g->away.first && holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
-        if (waits_for_checkpoint(e, g->away.first->row, &g->away.first->to)) {
+        if (waits_for_checkpoint(e, g->away.first->req.row, &g->away.first->req.to)) {
             g->away.moved_ms = e->waits.backlog.drained_ms;
             return;
         }
@@ -192,12 +190,12 @@ static void reject_forwarded(nd_engine *e, group *g)
     g->away.guests = false;
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
-        if (k->to.src & SRC_REMOTE && !k->sent) {
+        if (k->req.to.src & SRC_REMOTE && !k->sent) {
             dequeue_command(e, g, before, k);
-            forward_reply_not_leader(e, &k->to);
+            forward_reply_not_leader(e, &k->req.to);
             free(k);
         } else {
-            g->away.guests |= (k->to.src & SRC_REMOTE) != 0;
+            g->away.guests |= (k->req.to.src & SRC_REMOTE) != 0;
             before = k;
         }
     }
@@ -231,7 +229,7 @@ static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd
     for (forward_cmd *x = g->away.first; x != k; x = x->next)
         before = x;
     dequeue_command(e, g, before, k);
-    split_refuse_outdated_command(e, g, &k->to);
+    split_refuse_outdated_command(e, g, &k->req.to);
     free(k);
 }
 
@@ -245,7 +243,7 @@ static bool awaits_earlier_replies(const nd_engine *e, const group *g)
     if (a->term != 0 || a->leader != g->leader)
         return true;
     for (const forward_cmd *k = a->first; k; k = k->next)
-        if (k->sent && !(k->is_slow && k->row == e->spread_row))
+        if (k->sent && !(k->is_slow && k->req.row == e->spread_row))
             return true;
     return false;
 }
@@ -253,7 +251,7 @@ static bool awaits_earlier_replies(const nd_engine *e, const group *g)
 /* A client's optimistic read is a step too, but may rely on its place behind that client's writes. */
 static bool may_overtake(const nd_engine *e, const forward_cmd *k)
 {
-    return is_transaction_step(e, k->row, &k->to) && locks_request_needs_no_order(e, k->row, k->args);
+    return is_transaction_step(e, k->req.row, &k->req.to) && locks_request_needs_no_order(e, k->req.row, k->req.args);
 }
 
 static void send_steps_ahead(nd_engine *e, group *g)
@@ -332,8 +330,8 @@ void forward_dispatch(nd_engine *e, group *g)
     for (forward_cmd *k = a->unsent, *next; k; k = next) {
         next = k->next;
         if (has_new_leader)
-            progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
-        if (!k->sent && split_outdates_command(g, k->row, &k->to))
+            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+        if (!k->sent && split_outdates_command(g, k->req.row, &k->req.to))
             refuse_command_outdated_by_split(e, g, k);
         else if (!k->sent)
             send_command(e, g, r, k);
@@ -350,40 +348,25 @@ void forward_reset_time_budget(nd_engine *e)
 }
 
 /* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
-static forward_cmd *copy_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                                 const dest *to)
+static forward_cmd *copy_command(nd_engine *e, const vshard_request *req)
 {
-    const size_t n = args_bytes(argv, argc);
-    if (backlog_refuses(e, n) && !is_transaction_step(e, row, to)) {
-        e->m->overload_refusals++;
-        deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
-        return NULL;
+    forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
+    if (k) {
+        k->id = ++e->remote_id;
+        k->start_ms = (uint32_t)progress_now_ms(e);
     }
-    forward_cmd *k = malloc(sizeof *k + n);
-    ND_ASSERT(k);
-    *k = (forward_cmd){.to = *to,
-                       .row = row,
-                       .id = ++e->remote_id,
-                       .vshard = vshard,
-                       .argc = argc,
-                       .start_ms = (uint32_t)(e->now_us / 1000),
-                       .n = n};
-    args_put(k->args, argv, argc);
-    e->gathered_bytes += n;
-    e->pending++;
     return k;
 }
 
-void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     const dest *to)
+void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
 {
-    forward_cmd *k = copy_command(e, row, vshard, argv, argc, to);
+    forward_cmd *k = copy_command(e, req);
     if (!k)
         return;
     append_to_queue(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
-    g->away.guests |= (to->src & SRC_REMOTE) != 0;
+    g->away.guests |= (req->to->src & SRC_REMOTE) != 0;
     g->away.has_no_steps &= !may_overtake(e, k);
     forward_dispatch(e, g);
 }
@@ -396,14 +379,14 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child)
      * until those in flight have their replies. */
     parent->away = child->away = (away){.member = parent->away.member, .leader = parent->away.leader};
     for (; k; k = next) {
-        away *a = &vshard_group(e, k->vshard)->away;
+        away *a = &vshard_group(e, k->req.vshard)->away;
         next = k->next;
         k->next = NULL;
         k->overtook_in = 0;
         append_to_queue(a, k);
         a->unsent = a->first;
         a->sent += k->sent;
-        a->guests |= (k->to.src & SRC_REMOTE) != 0;
+        a->guests |= (k->req.to.src & SRC_REMOTE) != 0;
     }
 }
 
@@ -417,7 +400,8 @@ static bool is_same_client(const dest *a, const dest *b)
 static bool retry_would_reorder(const forward_cmd *k)
 {
     for (const forward_cmd *later = k->next; later; later = later->next)
-        if (later->sent && is_same_client(&later->to, &k->to) && ((k->row->flags | later->row->flags) & ND_CMD_WRITE))
+        if (later->sent && is_same_client(&later->req.to, &k->req.to) &&
+            ((k->req.row->flags | later->req.row->flags) & ND_CMD_WRITE))
             return true;
     return false;
 }
@@ -429,16 +413,15 @@ void forward_reply_leadership_lost(nd_engine *e, const dest *to)
     queue_reply(e, to, LEADS_NO_MORE, e->reply.buf, e->reply.len);
 }
 
-void forward_to_new_leader(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                           uint32_t argc, const dest *to)
+void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req)
 {
-    const origin *from = find_client_origin(e, to);
-    if (to->src & SRC_REMOTE)
-        forward_reply_leadership_lost(e, to);
-    else if (to->patient && !(from && from->pending))
-        forward_enqueue(e, g, row, vshard, argv, argc, to);
+    const origin *from = find_client_origin(e, req->to);
+    if (req->to->src & SRC_REMOTE)
+        forward_reply_leadership_lost(e, req->to);
+    else if (req->to->patient && !(from && from->pending))
+        forward_enqueue(e, g, req);
     else
-        deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
+        deliver_error(e, req->to, e->texts[ND_TEXT_DEPOSED]);
 }
 
 void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text)
@@ -447,9 +430,7 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
     bool in_order = g->away.sent == 0;
     for (uint32_t i = 0; i < b->n_ops; i++) {
         const op *o = &b->ops[i];
-        const bytes *from = o->read ? &b->reads : &b->entry;
-        size_t at = o->offset + 4;
-        uint32_t argc = decode_args(e, from->p, from->len, &at);
+        const vshard_request req = batch_request_of(e, b, o);
         release_pending_op(e, o);
         if (o->to.src & SRC_REMOTE) {
             forward_reply_not_leader(e, &o->to);
@@ -457,7 +438,7 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
         }
         forward_cmd *k = NULL;
         if (in_order && o->to.patient && !progress_is_overdue(e, &o->to, b->start_ms))
-            k = copy_command(e, o->row, o->vshard, e->argv, argc, &o->to);
+            k = copy_command(e, &req);
         else
             deliver_error(e, &o->to, text);
         if (!k)
@@ -480,9 +461,9 @@ static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *
 {
     if (from->begun.len) {
         bytes_add(&from->begun, p, n);
-        deliver_reply(e, &k->to, from->begun.p, from->begun.len);
+        deliver_reply(e, &k->req.to, from->begun.p, from->begun.len);
     } else {
-        deliver_reply(e, &k->to, p, n);
+        deliver_reply(e, &k->req.to, p, n);
     }
 }
 
@@ -506,17 +487,18 @@ static void relay_progress_notice(nd_engine *e, group *g, uint32_t id, uint8_t n
         return;
     k->start_ms = (uint32_t)progress_start_ms(e, notice);
     k->is_slow |= notice == PROGRESS_SLOW;
-    progress_send(e, &k->to, notice);
+    progress_send(e, &k->req.to, notice);
 }
 
 static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *found)
 {
-    nd_arg *argv = args_decode(k->args, k->argc);
-    progress_renew(e, &k->to, &k->start_ms, progress_now_ms(e));
-    if (progress_is_overdue(e, &k->to, k->start_ms))
-        deliver_error(e, &k->to, e->texts[ND_TEXT_DEADLINE]);
+    vshard_request req;
+    nd_arg *argv = request_load(&k->req, &req);
+    progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+    if (progress_is_overdue(e, &k->req.to, k->start_ms))
+        deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEADLINE]);
     else
-        coordinator_submit_returned(e, k->row, argv, k->argc, found, &k->to);
+        coordinator_submit_returned(e, &req, found);
     free(argv);
     free(k);
 }
@@ -542,9 +524,9 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
         remote_drop_partial_reply(from);
         return true;
     }
-    if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
+    if (k->req.to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
         dequeue_command(e, g, before, k);
-        queue_reply(e, &k->to, outcome, q + REPLY_PREFIX, get32(q + 12));
+        queue_reply(e, &k->req.to, outcome, q + REPLY_PREFIX, get32(q + 12));
         free(k);
     } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !retry_would_reorder(k))) {
         k->sent = false;
@@ -572,7 +554,7 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
 static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
 {
     dequeue_command(e, g, before, k);
-    deliver_error(e, &k->to, text);
+    deliver_error(e, &k->req.to, text);
     free(k);
 }
 
@@ -604,7 +586,7 @@ static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
         /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
         if (g->away.term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
             k->start_ms = now_ms;
-        progress_renew(e, &k->to, &k->start_ms, command_moved_ms(e, g, r, k));
+        progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, r, k));
     }
 }
 
@@ -616,9 +598,9 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
         group *g = &e->groups[i];
         report_progress(e, g, now_ms);
         for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
-            uint32_t kind = !k->sent                       ? ND_TEXT_CLUSTERDOWN
-                            : k->row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
-                                                           : ND_TEXT_DEADLINE;
+            uint32_t kind = !k->sent                           ? ND_TEXT_CLUSTERDOWN
+                            : k->req.row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
+                                                               : ND_TEXT_DEADLINE;
             fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
         }
         g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
@@ -637,15 +619,14 @@ void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, siz
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
  * either, or if the command could overtake others in this worker's forwarding queue. */
-static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const nd_cmdrow *row, uint32_t vshard,
-                            const nd_arg *argv, uint32_t argc, const dest *to)
+static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vshard_request *req)
 {
     away *a = &g->away;
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
     bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
     if (!takes_commands(leader) || leader == from || waits)
         return false;
-    forward_cmd *k = copy_command(e, row, vshard, argv, argc, to);
+    forward_cmd *k = copy_command(e, req);
     if (!k)
         return true;
     append_to_queue(a, k);
@@ -656,26 +637,28 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const nd
     return true;
 }
 
-void forward_serve_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                           const dest *sender, const uint8_t *prefix)
+void forward_serve_command(nd_engine *e, const vshard_request *received, const uint8_t *prefix)
 {
-    dest to = *sender;
+    dest to = *received->to;
+    vshard_request req = *received;
+    req.to = &to;
+    ND_ASSERT(to.src & SRC_REMOTE);
     remote *r = &e->remotes[to.src & ~SRC_REMOTE];
     if (r->origin.gen != to.gen)
         return; /* the connection broke during a wait for the disk, so the sender has failed or retried the command */
-    group *g = replicated_group_of(e, vshard);
+    group *g = replicated_group_of(e, req.vshard);
     bool same_term = g && g->term == get64(prefix + 8) && g->narrowed == get16(prefix + 6);
-    if (same_term && row->flags & ND_CMD_GROUP_ALL)
+    if (same_term && req.row->flags & ND_CMD_GROUP_ALL)
         to.end = (uint16_t)(g->last + 1);
-    if (same_term && !g->leads && prefix[19] && relay_to_leader(e, g, r, row, vshard, argv, argc, &to))
+    if (same_term && !g->leads && prefix[19] && relay_to_leader(e, g, r, &req))
         return;
     if (!same_term || !g->leads)
         forward_reply_not_leader(e, &to);
     else if (g->away.first || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns) ||
-             waits_for_checkpoint(e, row, &to))
-        forward_enqueue(e, g, row, vshard, argv, argc, &to);
+             waits_for_checkpoint(e, req.row, &to))
+        forward_enqueue(e, g, &req);
     else
-        submit_locally(e, row, vshard, argv, argc, &to, &r->origin);
+        submit_locally(e, &req, &r->origin);
 }
 
 /* ---- connections ---- */
@@ -698,14 +681,14 @@ static void fail_in_flight(nd_engine *e, group *g, uint32_t member)
             before = k;
             continue;
         }
-        if (k->row->flags & ND_CMD_WRITE) {
+        if (k->req.row->flags & ND_CMD_WRITE) {
             fail_command(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
             continue;
         }
         /* Return a relayed command to its sender, because only that node knows the client's later commands. */
-        if (k->to.src & SRC_REMOTE) {
+        if (k->req.to.src & SRC_REMOTE) {
             dequeue_command(e, g, before, k);
-            forward_reply_leadership_lost(e, &k->to);
+            forward_reply_leadership_lost(e, &k->req.to);
             free(k);
             continue;
         }

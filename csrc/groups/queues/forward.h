@@ -21,6 +21,7 @@
 #define ND_FORWARD_H
 #include "engine/group.h"
 #include "engine/remotes.h"
+#include "groups/requests/request.h"
 
 /* cffi:begin */
 /* Records that the remote worker `member` owns the vShards from `first` up to `end`. The default is all vShards. */
@@ -40,19 +41,15 @@ int nd_engine_forwarding_resumed(nd_engine *e);
 
 typedef struct forward_cmd {
     struct forward_cmd *next;
-    dest to;
-    const nd_cmdrow *row;
-    uint32_t id, vshard, argc, start_ms;
+    uint32_t id, start_ms;
     uint32_t member; /* its receiver, while it is sent */
     bool sent;
     bool is_slow;         /* it has got the notice PROGRESS_SLOW */
     uint64_t overtook_in; /* the term to whose leader it was sent ahead of earlier commands, or 0 */
-    size_t n;
-    uint8_t args[]; /* argc × {u32 length, bytes} */
+    stored_request req;
 } forward_cmd;
 
-void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     const dest *to);
+void forward_enqueue(nd_engine *e, group *g, const vshard_request *req);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
  * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */
@@ -60,8 +57,7 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
 /* Queues for the group's new leader a command that did not run because leadership changed. The client gets an error
  * instead if it follows redirects itself, or if it has later writes pending, which may already have run. A command from
  * another node goes back to its sender. */
-void forward_to_new_leader(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                           uint32_t argc, const dest *to);
+void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req);
 /* Resets the time budget that commands from other nodes share in each event-loop iteration (clients/turn_time.h), and
  * resumes the commands that were queued because it was used up. */
 void forward_reset_time_budget(nd_engine *e);
@@ -78,8 +74,7 @@ void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg 
  * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
 void forward_on_group_split(nd_engine *e, group *parent, group *child);
 /* Runs, relays or rejects a command from another node. `prefix` is the command's header in the message. */
-void forward_serve_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                           const dest *to, const uint8_t *prefix);
+void forward_serve_command(nd_engine *e, const vshard_request *req, const uint8_t *prefix);
 /* Takes the reply at offset *at of a message, and advances *at. Returns false if it is malformed. */
 bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at);
 void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n);

@@ -181,14 +181,14 @@ static void restart_deadline(nd_engine *e, deferred_cmd *k, uint8_t notice)
 {
     k->has_grace = notice == PROGRESS_SLOW;
     k->start_ms = (uint32_t)progress_start_ms(e, notice);
-    progress_send(e, &k->to, notice);
+    progress_send(e, &k->req.to, notice);
 }
 
 void txn_progress_start_grace(nd_engine *e, deferred_cmd *k)
 {
     /* Near the deadline, the notice might arrive after the client has had its error. */
     const bool too_late = timeout_has_elapsed(k->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.locks_ms);
-    if (k->row != e->lock_row && !too_late)
+    if (k->req.row != e->lock_row && !too_late)
         restart_deadline(e, k, PROGRESS_SLOW);
 }
 
@@ -200,8 +200,8 @@ void txn_progress_end_grace(nd_engine *e, deferred_cmd *k)
 
 static void record_waiting_client(const nd_engine *e, vshard_lock *v, const deferred_cmd *k)
 {
-    if (k->row != e->lock_row && k->row != e->optimistic_read_row)
-        key_filter_add(&v->clients, client_hash(&k->to));
+    if (k->req.row != e->lock_row && k->req.row != e->optimistic_read_row)
+        key_filter_add(&v->clients, client_hash(&k->req.to));
 }
 
 static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
@@ -218,26 +218,24 @@ static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
     v->last = k;
     if (v->slow)
         txn_progress_start_grace(e, k);
-    if (k->row->flags & ND_CMD_GROUP_ALL)
+    if (k->req.row->flags & ND_CMD_GROUP_ALL)
         e->locks->barriers[group_number_of_vshard(e, at)] = (uint16_t)(at + 1);
 }
 
-void locks_enqueue(nd_engine *e, uint32_t at, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                   const dest *to)
+void locks_enqueue(nd_engine *e, uint32_t at, const vshard_request *req)
 {
-    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    deferred_cmd *k = deferred_new(e, req);
     if (k)
         enqueue_lock_waiter(e, at, k);
 }
 
-void locks_enqueue_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                       const dest *to, uint32_t waits)
+void locks_enqueue_txn(nd_engine *e, const vshard_request *req, uint32_t waits)
 {
-    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    deferred_cmd *k = deferred_new(e, req);
     if (!k)
         return;
     k->until = waits + 1; /* the number of the wait that ends when it leaves the queue */
-    enqueue_lock_waiter(e, vshard, k);
+    enqueue_lock_waiter(e, req->vshard, k);
 }
 
 static deferred_cmd *dequeue_first(nd_engine *e, vshard_lock *v)
@@ -250,9 +248,9 @@ static deferred_cmd *dequeue_first(nd_engine *e, vshard_lock *v)
 
 static void resume_waiting_commands(nd_engine *e, deferred_cmd *k)
 {
-    if (k->row->flags & ND_CMD_GROUP_ALL)
-        e->locks->barriers[group_number_of_vshard(e, k->vshard)] = 0;
-    e->locks->resumed = (lock_waits){(uint32_t)k->until, k->vshard};
+    if (k->req.row->flags & ND_CMD_GROUP_ALL)
+        e->locks->barriers[group_number_of_vshard(e, k->req.vshard)] = 0;
+    e->locks->resumed = (lock_waits){(uint32_t)k->until, k->req.vshard};
     txn_progress_end_grace(e, k);
     deferred_resubmit_command(e, k);
     e->locks->resumed = (lock_waits){0};

@@ -85,16 +85,14 @@ uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_
 bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                          const dest *to);
 /* Queues a command until locked_vshard is unlocked, or replies with an error if it cannot be queued. */
-void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                   uint32_t argc, const dest *to);
+void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const vshard_request *req);
 /* Increments the vShard's change counters when its write fence on a mirror changes, so that optimistic reads and cached
  * copies notice the change. */
 void locks_bump_change_counters(nd_engine *e, uint32_t vshard);
 /* Whether a WATCH of this key, or a local transaction that watches it, must wait for the vShard's lock. */
 bool locks_block_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key);
 /* Like locks_enqueue, for a local transaction or script that has waited `waits` times before. */
-void locks_enqueue_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                       const dest *to, uint32_t waits);
+void locks_enqueue_txn(nd_engine *e, const vshard_request *req, uint32_t waits);
 /* Call when a group got an entry that has only local transactions. `stamp` was the group's stamp before. */
 void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp);
 void locks_resume_waiting(nd_engine *e); /* resumes the commands queued on vShards that are now unlocked */

@@ -227,15 +227,14 @@ static bool is_blocked_by_queue(const nd_engine *e, const parked_set *set, const
 
 /* Queues the command and returns true if it needs rows from disk, or if `follows` says that it must wait for an earlier
  * command. `like` is the template for its queue entry. */
-static bool park_command_if_needed(nd_engine *e, const parked *like, bool follows, const nd_cmdrow *row,
-                                   uint32_t vshard, const nd_arg *argv, uint32_t argc)
+static bool park_command_if_needed(nd_engine *e, const parked *like, bool follows, const vshard_request *req)
 {
     parking *all = e->parking;
     fetch_progress progress = {0};
     probe p;
     const bool probed = e->probes && begin_collecting_disk_reads(e, &progress, &p);
     if (probed)
-        probe_command(&p, row, vshard, argv, argc);
+        probe_command(&p, req->row, req->vshard, req->argv, req->argc);
     parked *k = follows || (probed && nd_store_deferred_read_count(e->store)) ? parked_new(like) : NULL;
     if (!(probed && start_collected_disk_reads(&p, k)) && !follows) {
         free(k);
@@ -245,29 +244,29 @@ static bool park_command_if_needed(nd_engine *e, const parked *like, bool follow
     *(all->first ? &all->last->next : &all->first) = k;
     all->last = k;
     if (!k->own)
-        block_vshards(e, &all->held, row, vshard);
+        block_vshards(e, &all->held, req->row, req->vshard);
     increment_parked_metrics(e, true);
-    k->command = deferred_new(e, row, vshard, argv, argc, &k->to); /* NULL if refused for lack of memory */
+    k->command = deferred_new(e, req); /* NULL if refused for lack of memory */
     all->own += k->own;
-    all->frees += k->own && k->command && row == e->free_row;
+    all->frees += k->own && k->command && req->row == e->free_row;
     return true;
 }
 
-bool parking_queue_if_needed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                             const dest *to, parking_resume *resume, const uint8_t *note)
+bool parking_queue_if_needed(nd_engine *e, const vshard_request *req, parking_resume *resume, const uint8_t *note)
 {
-    parked like = {.kind = PARKED_COMMAND, .to = *to, .resume = resume};
+    parked like = {.kind = PARKED_COMMAND, .to = *req->to, .resume = resume};
     if (note)
         memcpy(like.note, note, sizeof like.note);
-    const bool follows = e->parking->first && is_blocked_by_queue(e, &e->parking->held, row, vshard);
-    return park_command_if_needed(e, &like, follows, row, vshard, argv, argc);
+    const bool follows = e->parking->first && is_blocked_by_queue(e, &e->parking->held, req->row, req->vshard);
+    return park_command_if_needed(e, &like, follows, req);
 }
 
 void parking_submit_background(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     const parked like = {.kind = PARKED_COMMAND, .own = true, .to = {.conn = CONN_CALL, .src = SRC_LOCAL}};
-    if (!park_command_if_needed(e, &like, false, row, vshard, argv, argc))
-        submit_write(e, row, vshard, argv, argc, &like.to, NULL);
+    const vshard_request req = {row, vshard, argc, argv, &like.to};
+    if (!park_command_if_needed(e, &like, false, &req))
+        submit_write(e, &req, NULL);
 }
 
 static void reprobe_parked_command(nd_engine *e, parked *k)
@@ -277,8 +276,8 @@ static void reprobe_parked_command(nd_engine *e, parked *k)
     k->progress.waits = false;
     if (!c || deferred_is_past_deadline(e, c) || !begin_collecting_disk_reads(e, &k->progress, &p))
         return;
-    nd_arg *argv = args_decode(c->args, c->argc);
-    probe_command(&p, c->row, c->vshard, argv, c->argc);
+    nd_arg *argv = args_decode(c->req.args, c->req.argc);
+    probe_command(&p, c->req.row, c->req.vshard, argv, c->req.argc);
     start_collected_disk_reads(&p, k);
     free(argv);
 }
@@ -288,13 +287,14 @@ static void resume_command(nd_engine *e, parked *k)
     deferred_cmd *c = k->command;
     e->m->commands_parked_now--;
     e->parking->own -= k->own;
-    e->parking->frees -= k->own && c && c->row == e->free_row;
+    e->parking->frees -= k->own && c && c->req.row == e->free_row;
     if (c && (k->own || k->resume)) {
-        nd_arg *argv = args_decode(c->args, c->argc);
-        if (k->own && may_propose_deletes(e, c->vshard))
-            submit_write(e, c->row, c->vshard, argv, c->argc, &c->to, NULL);
+        vshard_request req;
+        nd_arg *argv = request_load(&c->req, &req);
+        if (k->own && may_propose_deletes(e, c->req.vshard))
+            submit_write(e, &req, NULL);
         else if (!k->own && !deferred_is_past_deadline(e, c))
-            k->resume(e, c->row, c->vshard, argv, c->argc, &c->to, k->note);
+            k->resume(e, &req, k->note);
         free(argv);
         deferred_drop(e, c);
     } else if (c) {
@@ -311,9 +311,9 @@ static void resume_queue(nd_engine *e)
     parked *before = NULL;
     for (parked *k; !e->fatal && (k = before ? before->next : all->first);) {
         const deferred_cmd *c = k->own ? NULL : k->command;
-        if (k->progress.waits || (c && is_blocked_by_queue(e, &held, c->row, c->vshard))) {
+        if (k->progress.waits || (c && is_blocked_by_queue(e, &held, c->req.row, c->req.vshard))) {
             if (c)
-                block_vshards(e, &held, c->row, c->vshard);
+                block_vshards(e, &held, c->req.row, c->req.vshard);
             before = k;
             continue;
         }

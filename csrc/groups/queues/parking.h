@@ -19,6 +19,7 @@
 #define ND_PARKING_H
 #include "groups/queues/apply_pace.h"
 #include "groups/requests/groupset.h"
+#include "groups/requests/request.h"
 #include "groups/rows/probe.h"
 #include "store/fetch.h"
 
@@ -44,8 +45,7 @@ typedef struct parking { /* one per worker */
 } parking;
 
 /* Callback that runs a command after its wait for rows from disk. `note` is the data that the caller queued with it. */
-typedef void parking_resume(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                            const dest *to, const uint8_t *note);
+typedef void parking_resume(nd_engine *e, const vshard_request *req, const uint8_t *note);
 
 int parking_init(nd_engine *e);
 void parking_free(nd_engine *e);
@@ -89,13 +89,11 @@ bool parking_end_disk_probe(const probe *p, const dest *to);
 /* Queues an internal call or a command from another node, and returns true, if it needs rows from disk or must follow a
  * queued command. The command is later passed to `resume`, or to submit() if `resume` is NULL. `note` is NULL or has
  * PARKING_NOTE_BYTES. */
-bool parking_queue_if_needed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                             const dest *to, parking_resume *resume, const uint8_t *note);
-static inline bool parking_delays_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                          uint32_t argc, const dest *to, parking_resume *resume, const uint8_t *note)
+bool parking_queue_if_needed(nd_engine *e, const vshard_request *req, parking_resume *resume, const uint8_t *note);
+static inline bool parking_delays_command(nd_engine *e, const vshard_request *req, parking_resume *resume,
+                                          const uint8_t *note)
 {
-    return __builtin_expect(e->probes || e->parking->first, 0) &&
-           parking_queue_if_needed(e, row, vshard, argv, argc, to, resume, note);
+    return __builtin_expect(e->probes || e->parking->first, 0) && parking_queue_if_needed(e, req, resume, note);
 }
 
 /* Submits a background write, such as the delete of an expired key. If its rows must first be fetched from disk, the

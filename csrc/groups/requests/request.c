@@ -6,6 +6,39 @@
 #include "engine/remotes.h"
 #include "groups/requests/validation.h"
 
+void *request_store(nd_engine *e, const vshard_request *req, size_t offset)
+{
+    const size_t n = args_bytes(req->argv, req->argc);
+    if (backlog_refuses(e, n) && !is_transaction_step(e, req->row, req->to)) {
+        e->m->overload_refusals++;
+        deliver_error(e, req->to, e->texts[ND_TEXT_OVERLOAD]);
+        return NULL;
+    }
+    uint8_t *entry = malloc(offset + sizeof(stored_request) + n);
+    ND_ASSERT(entry);
+    memset(entry, 0, offset);
+    stored_request *stored = (stored_request *)(entry + offset);
+    *stored = (stored_request){.to = *req->to, .row = req->row, .vshard = req->vshard, .argc = req->argc, .n = n};
+    args_put(stored->args, req->argv, req->argc);
+    e->gathered_bytes += n;
+    e->pending++;
+    return entry;
+}
+
+void request_uncount(nd_engine *e, const stored_request *stored)
+{
+    ND_ASSERT(e->gathered_bytes >= stored->n && e->pending > 0);
+    e->gathered_bytes -= stored->n;
+    e->pending--;
+}
+
+nd_arg *request_load(const stored_request *stored, vshard_request *req)
+{
+    nd_arg *argv = args_decode(stored->args, stored->argc);
+    *req = (vshard_request){stored->row, stored->vshard, stored->argc, argv, &stored->to};
+    return argv;
+}
+
 origin *find_client_origin(nd_engine *e, const dest *to)
 {
     origin *from = NULL;

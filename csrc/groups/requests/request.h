@@ -9,6 +9,28 @@ typedef struct command { /* one decoded command */
     const nd_arg *argv;
 } command;
 
+typedef struct vshard_request { /* a command for one vShard, and where its reply goes; it owns nothing */
+    const nd_cmdrow *row;
+    uint32_t vshard, argc;
+    const nd_arg *argv;
+    const dest *to;
+} vshard_request;
+
+typedef struct stored_request { /* a request that waits; it is the last member of its queue's entry */
+    dest to;
+    const nd_cmdrow *row;
+    uint32_t vshard, argc;
+    size_t n;
+    uint8_t args[]; /* argc × {u32 length, bytes} */
+} stored_request;
+
+/* Returns a new entry of a queue: `offset` bytes of zeros, and then the stored request. It counts in the backlog until
+ * request_uncount. If the backlog is full, replies with an overload error and returns NULL. */
+void *request_store(nd_engine *e, const vshard_request *req, size_t offset);
+void request_uncount(nd_engine *e, const stored_request *stored);
+/* Makes *req point into `stored`. Returns its array of arguments, which the caller frees. */
+nd_arg *request_load(const stored_request *stored, vshard_request *req);
+
 /* Returns the record of pending writes for the command's client, or NULL if it has no client or the client is gone. */
 origin *find_client_origin(nd_engine *e, const dest *to);
 /* Whether the command is a distributed transaction request that only the leader of the vShard's group may handle. */

@@ -150,8 +150,8 @@ static void send_read(optimistic_script *o, uint32_t i)
     const nd_arg how = validation_encode(&o->s->validation, flags, r->draw, buffer);
     r->sent = r->awaited = true;
     o->a.awaited++;
-    participants_send_with_reply_dest(e, row, r->vshard,
-                                      (nd_arg[]){command_name_arg(row), how, bytes_view(&r->command)}, 3, &to);
+    participants_send_with_reply_dest(
+        e, &(vshard_request){row, r->vshard, 3, (nd_arg[]){command_name_arg(row), how, bytes_view(&r->command)}, &to});
 }
 
 static void schedule(optimistic_script *o)

@@ -151,8 +151,9 @@ static void request_value(reconnaissance *r, const key_copy *c, bool whole, cons
         log_encode(&reads, borrow->id, c->vshard, (nd_arg[]){command_name_arg(borrow), c->name, {how, 0}}, 3);
     else
         key_cache_encode_fetch(e, c, &reads);
-    participants_send_with_reply_dest(e, row, c->vshard,
-                                      (nd_arg[]){command_name_arg(row), {how, sizeof how}, bytes_view(&reads)}, 3, to);
+    participants_send_with_reply_dest(
+        e, &(vshard_request){row, c->vshard, 3,
+                             (nd_arg[]){command_name_arg(row), {how, sizeof how}, bytes_view(&reads)}, to});
     free(reads.p);
 }
 
@@ -162,7 +163,7 @@ static void request_pages(reconnaissance *r, partial *copy, const dest *to)
     nd_arg argv[PAGES_ARGS];
     bytes buffer = {0};
     partial_build_page_request(&r->cache.workspace.partials, copy, head, &buffer, argv);
-    participants_send_with_reply_dest(r->e, r->e->pages_row, copy->vshard, argv, PAGES_ARGS, to);
+    participants_send_with_reply_dest(r->e, &(vshard_request){r->e->pages_row, copy->vshard, PAGES_ARGS, argv, to});
     free(buffer.p);
 }
 

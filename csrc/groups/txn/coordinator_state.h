@@ -37,8 +37,7 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     uint64_t term; /* Raft term of group 0 while this worker coordinates; 0 otherwise, or if group 0 is unreplicated */
     uint32_t leader_generation; /* counts this worker's resignations as coordinator, to detect stale replies */
     /* Sends a command to another worker of this node (peer.c). */
-    void (*forward)(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                    uint32_t argc, const dest *to);
+    void (*forward)(nd_engine *e, uint32_t worker, const vshard_request *req);
     key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
     workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;

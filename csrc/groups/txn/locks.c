@@ -55,8 +55,9 @@ static void reply_status(nd_engine *e, const dest *to, enum lock_reply status)
 static bool is_lock_request_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
 {
     nd_tx other = {0};
-    return k->row == e->lock_row && k->vshard == vshard &&
-           nd_tx_decode(&(nd_arg){k->args + 4 + get32(k->args) + 4, ND_TX_BYTES}, &other) && nd_tx_cmp(&other, tx) == 0;
+    return k->req.row == e->lock_row && k->req.vshard == vshard &&
+           nd_tx_decode(&(nd_arg){k->req.args + 4 + get32(k->req.args) + 4, ND_TX_BYTES}, &other) &&
+           nd_tx_cmp(&other, tx) == 0;
 }
 
 /* Returns the transaction's lock request for `vshard` if it is in the queue of vShard `at`, else NULL. */
@@ -85,42 +86,42 @@ static uint32_t blocking_vshard(const nd_engine *e, uint32_t vshard, const nd_tx
 
 /* Logs a lock request, or queues it if the vShard is busy. Syntax: nd.claim transaction terms watches reads
  * The terms name the keys to lock (key_sets.h). They end with one more byte if the transaction needs space. */
-static void handle_lock_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+static void handle_lock_request(nd_engine *e, const vshard_request *req)
 {
-    vshard_lock *v = &e->locks->v[vshard];
+    vshard_lock *v = &e->locks->v[req->vshard];
     prefetch_lock_state(v);
-    const char *halted = halted_vshard_error(e, vshard);
+    const char *halted = halted_vshard_error(e, req->vshard);
     nd_tx tx;
-    if (!nd_tx_decode(&argv[1], &tx))
+    if (!nd_tx_decode(&req->argv[1], &tx))
         return;
     /* A request from the lock holder or an earlier transaction goes straight to the log; applying it decides the
      * reply. */
     if (v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, &tx) < 0) {
-        uint32_t at = blocking_vshard(e, vshard, &tx);
+        uint32_t at = blocking_vshard(e, req->vshard, &tx);
         if (at != ND_VSHARD_NONE) {
-            if (find_waiting_lock_request(e, at, vshard, &tx)) /* a duplicate of a queued request */
-                deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
+            if (find_waiting_lock_request(e, at, req->vshard, &tx)) /* a duplicate of a queued request */
+                deliver_error(e, req->to, e->texts[ND_TEXT_TRYAGAIN]);
             else
-                locks_enqueue(e, at, e->lock_row, vshard, argv, argc, to);
+                locks_enqueue(e, at, req);
             return;
         }
-        if (halted || (e->refuse >= 0 && lock_request_needs_storage(&argv[2]))) {
-            deliver_error(e, to, halted ? halted : e->texts[e->refuse]);
+        if (halted || (e->refuse >= 0 && lock_request_needs_storage(&req->argv[2]))) {
+            deliver_error(e, req->to, halted ? halted : e->texts[e->refuse]);
             return;
         }
-        if (postpone_step_for_checkpoint(e, to))
+        if (postpone_step_for_checkpoint(e, req->to))
             return;
         v->tx = tx;
         v->since_us = e->now_us;
-        v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, vshard)->stamp + 1 : 0;
+        v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, req->vshard)->stamp + 1 : 0;
         v->keys = (lock_keys){0};
         if (v->state == STATE_UNLOCKED)
             v->covered = v->keys;
-        set_lock_state(e, vshard, STATE_LOCKING);
+        set_lock_state(e, req->vshard, STATE_LOCKING);
     }
-    lock_keys_add_terms(&v->keys, &argv[2]);
-    lock_keys_add_terms(&v->covered, &argv[2]);
-    submit_write(e, e->lock_row, vshard, argv, argc, to, NULL);
+    lock_keys_add_terms(&v->keys, &req->argv[2]);
+    lock_keys_add_terms(&v->covered, &req->argv[2]);
+    submit_write(e, req, NULL);
 }
 
 /* Whether the transaction still holds the lock in the store, although the next transaction's lock was already submitted
@@ -135,32 +136,32 @@ static bool still_holds_stored_lock(nd_engine *e, uint32_t vshard, const nd_tx *
 
 /* Logs a transaction's commands for this vShard, if the transaction holds the lock. Applying them releases the lock.
  * Syntax: nd.slice transaction commands */
-static void handle_slice_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+static void handle_slice_request(nd_engine *e, const vshard_request *req)
 {
-    vshard_lock *v = &e->locks->v[vshard];
-    group *g = replicated_group_of(e, vshard);
+    vshard_lock *v = &e->locks->v[req->vshard];
+    group *g = replicated_group_of(e, req->vshard);
     nd_tx tx;
-    if (!nd_tx_decode(&argv[1], &tx))
+    if (!nd_tx_decode(&req->argv[1], &tx))
         return;
     const bool its = v->state != STATE_UNLOCKED && nd_tx_cmp(&v->tx, &tx) == 0;
-    if (its || still_holds_stored_lock(e, vshard, &tx)) {
+    if (its || still_holds_stored_lock(e, req->vshard, &tx)) {
         if (its)
-            set_lock_state(e, vshard, STATE_UNLOCKING);
-        submit_write(e, e->slice_row, vshard, argv, argc, to, NULL);
+            set_lock_state(e, req->vshard, STATE_UNLOCKING);
+        submit_write(e, req, NULL);
         return;
     }
-    uint16_t barrier = e->locks->barriers[group_number_of_vshard(e, vshard)];
-    deferred_cmd *waiting = find_waiting_lock_request(e, vshard, vshard, &tx);
+    uint16_t barrier = e->locks->barriers[group_number_of_vshard(e, req->vshard)];
+    deferred_cmd *waiting = find_waiting_lock_request(e, req->vshard, req->vshard, &tx);
     if (!waiting && barrier)
-        waiting = find_waiting_lock_request(e, barrier - 1u, vshard, &tx);
+        waiting = find_waiting_lock_request(e, barrier - 1u, req->vshard, &tx);
     if (waiting && !deferred_is_past_deadline(e, waiting)) { /* cancel the queued lock request by expiring it */
         waiting->start_ms = (uint32_t)(e->now_us / 1000) - INT32_MAX / 2; /* the deadline may yet grow */
-        deliver_error(e, &waiting->to, e->texts[ND_TEXT_TRYAGAIN]);
+        deliver_error(e, &waiting->req.to, e->texts[ND_TEXT_TRYAGAIN]);
     }
     if (g && !holds_leader_lease(g)) /* a newer leader may hold the lock without this worker knowing */
-        forward_enqueue(e, g, e->slice_row, vshard, argv, argc, to);
+        forward_enqueue(e, g, req);
     else
-        reply_status(e, to, LOCK_OVER);
+        reply_status(e, req->to, LOCK_OVER);
 }
 
 /* ---- commands of a transaction on one vShard ---- */
@@ -354,35 +355,36 @@ static void run_optimistic_reads(nd_engine *e, uint32_t vshard, uint8_t how, con
 }
 
 /* Serves an optimistic read or its check: `nd.glance how reads` (validation.h). */
-static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+static void handle_optimistic_read(nd_engine *e, const vshard_request *req)
 {
-    const char *halted = halted_vshard_error(e, vshard);
-    group *g = replicated_group_of(e, vshard);
-    uint32_t at = e->locked_n ? locks_blocking_vshard(e, e->optimistic_read_row, vshard) : ND_VSHARD_NONE;
+    const char *halted = halted_vshard_error(e, req->vshard);
+    group *g = replicated_group_of(e, req->vshard);
+    uint32_t at = e->locked_n ? locks_blocking_vshard(e, e->optimistic_read_row, req->vshard) : ND_VSHARD_NONE;
     if (halted) {
-        deliver_error(e, to, halted);
+        deliver_error(e, req->to, halted);
         return;
     }
     /* Copy the arguments, because `argv` may be e->argv, which is reused below. */
-    const nd_arg asked[3] = {argv[0], argv[1], argv[2]}, reads = argv[2];
-    if (at != ND_VSHARD_NONE && !(asked[1].ptr[0] & HOW_PASSES_LOCKS) && !reads_bypass_lock(e, vshard, &reads)) {
-        locks_enqueue(e, at, e->optimistic_read_row, vshard, asked, argc, to);
+    const nd_arg asked[3] = {req->argv[0], req->argv[1], req->argv[2]}, reads = req->argv[2];
+    const vshard_request again = {e->optimistic_read_row, req->vshard, req->argc, asked, req->to};
+    if (at != ND_VSHARD_NONE && !(asked[1].ptr[0] & HOW_PASSES_LOCKS) && !reads_bypass_lock(e, req->vshard, &reads)) {
+        locks_enqueue(e, at, &again);
         return;
     }
     const bool checks = asked[1].ptr[0] & HOW_CHECKS;
     const entry_time when = time_of_optimistic_read(e, &asked[1]);
-    nd_reply *r = begin_optimistic_reply(e, key_change_count(e, vshard, &reads), g ? g->term : 0, to);
-    e->place = vshard_group(e, vshard)->applied;
-    run_optimistic_reads(e, vshard, asked[1].ptr[0], &reads, &when);
+    nd_reply *r = begin_optimistic_reply(e, key_change_count(e, req->vshard, &reads), g ? g->term : 0, req->to);
+    e->place = vshard_group(e, req->vshard)->applied;
+    run_optimistic_reads(e, req->vshard, asked[1].ptr[0], &reads, &when);
     if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
-        forward_enqueue(e, g, e->optimistic_read_row, vshard, asked, argc, to);
+        forward_enqueue(e, g, &again);
         return;
     }
-    const bool is_quiet = !checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
-                          is_unaffected_by_expiry(e, vshard, &reads, when, r);
+    const bool is_quiet = !checks && !e->shared_n && is_unchanged_since(e, req->vshard, when.seed) &&
+                          is_unaffected_by_expiry(e, req->vshard, &reads, when, r);
     if (!(asked[1].ptr[0] & (HOW_CHECKS | HOW_PASSES_LOCKS)))
-        count_group_command(e, vshard);
-    finish_optimistic_read(e, &asked[1], &reads, is_quiet, to);
+        count_group_command(e, req->vshard);
+    finish_optimistic_read(e, &asked[1], &reads, is_quiet, req->to);
 }
 
 static bool can_read_at_once(const nd_engine *e, const command *c)
@@ -462,22 +464,22 @@ bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
            commands_are_well_formed(e, &argv[4], vshard);
 }
 
-bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to)
+bool locks_handle_request(nd_engine *e, const vshard_request *req)
 {
     const locks *k = e->locks;
-    if (row != e->lock_row && row != e->slice_row && row != e->optimistic_read_row && row != e->worker_read_row)
+    if (req->row != e->lock_row && req->row != e->slice_row && req->row != e->optimistic_read_row &&
+        req->row != e->worker_read_row)
         return false;
     if (!k->known)
         locks_load(e);
-    if (row == e->lock_row)
-        handle_lock_request(e, vshard, argv, argc, to);
-    else if (row == e->slice_row)
-        handle_slice_request(e, vshard, argv, argc, to);
-    else if (row == e->worker_read_row)
-        handle_worker_read(e, argv, to);
+    if (req->row == e->lock_row)
+        handle_lock_request(e, req);
+    else if (req->row == e->slice_row)
+        handle_slice_request(e, req);
+    else if (req->row == e->worker_read_row)
+        handle_worker_read(e, req->argv, req->to);
     else
-        handle_optimistic_read(e, vshard, argv, argc, to);
+        handle_optimistic_read(e, req);
     return true;
 }
 

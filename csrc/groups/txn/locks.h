@@ -15,6 +15,7 @@
  */
 #ifndef ND_GROUPS_TXN_LOCKS_H
 #define ND_GROUPS_TXN_LOCKS_H
+#include "groups/requests/request.h"
 #include "groups/rows/entry_time.h"
 
 /* The status byte of a reply to a lock request (nd.claim) or to a request to apply and unlock (nd.slice). The values
@@ -37,8 +38,7 @@ void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t v
 void locks_tick(nd_engine *e); /* asks the coordinator for the outcome of transactions that hold locks too long */
 /* Handles a distributed transaction's request from any worker: nd.claim (lock a vShard), nd.slice (write to it and
  * unlock) or nd.glance (optimistic read). Returns false for any other command. */
-bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to);
+bool locks_handle_request(nd_engine *e, const vshard_request *req);
 /* Lists the rows that a batch's lock requests and slices will use, before it is applied. */
 void locks_list_rows_for_prefetch(nd_engine *e, const batch *b, nd_prefetch_list *rows);
 #endif

@@ -280,21 +280,20 @@ void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, u
                      .src = SRC_LOCAL,
                      .resp = s ? s->to.resp : 2,
                      .patient = !own};
-    participants_send_with_reply_dest(e, row, vshard, argv, argc, &to);
+    participants_send_with_reply_dest(e, &(vshard_request){row, vshard, argc, argv, &to});
 }
 
-void participants_send_with_reply_dest(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                       uint32_t argc, const dest *to)
+void participants_send_with_reply_dest(nd_engine *e, const vshard_request *req)
 {
-    uint32_t worker = nd_routing_table_lookup(e->page, vshard).here - 1u;
-    if (worker == e->cfg.self && parking_delays_command(e, row, vshard, argv, argc, to, NULL, NULL))
+    uint32_t worker = nd_routing_table_lookup(e->page, req->vshard).here - 1u;
+    if (worker == e->cfg.self && parking_delays_command(e, req, NULL, NULL))
         return;
     if (worker == e->cfg.self)
-        submit(e, row, vshard, argv, argc, to, NULL);
+        submit(e, req, NULL);
     else if (worker < e->cfg.workers)
-        e->coordinator->forward(e, worker, row, vshard, argv, argc, to);
+        e->coordinator->forward(e, worker, req);
     else
-        deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
+        deliver_error(e, req->to, e->texts[ND_TEXT_TRYAGAIN]);
 }
 
 void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx)

@@ -154,8 +154,7 @@ void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s);
 void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
                                uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Like participants_send_request, but the caller chooses where the reply goes. */
-void participants_send_with_reply_dest(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                                       uint32_t argc, const dest *to);
+void participants_send_with_reply_dest(nd_engine *e, const vshard_request *req);
 
 void dist_txn_fail(nd_engine *e, dist_txn *s, const char *error);
 void dist_txn_send_reply(nd_engine *e, dist_txn *s); /* sends s->reply to the client */

@@ -179,14 +179,16 @@ static void send_request(nd_engine *e, const transfer *t)
     bytes_add(&copy, t->body.p, t->body.len);
     const nd_arg body = bytes_view(&copy);
     if (t->freed)
-        participants_send_with_reply_dest(e, e->delete_row, t->vshard,
-                                          (nd_arg[]){command_name_arg(e->delete_row), name}, 2, &to);
+        participants_send_with_reply_dest(
+            e, &(vshard_request){e->delete_row, t->vshard, 2, (nd_arg[]){command_name_arg(e->delete_row), name}, &to});
     else if (t->step == STAGE)
         participants_send_with_reply_dest(
-            e, stage, t->vshard, (nd_arg[]){command_name_arg(stage), name, {(const uint8_t *)&first, 8}, body}, 4, &to);
+            e, &(vshard_request){stage, t->vshard, 4,
+                                 (nd_arg[]){command_name_arg(stage), name, {(const uint8_t *)&first, 8}, body}, &to});
     else
-        participants_send_with_reply_dest(e, export, nd_vshard_of_key(&source),
-                                          (nd_arg[]){command_name_arg(export), source, body}, 3, &to);
+        participants_send_with_reply_dest(e,
+                                          &(vshard_request){export, nd_vshard_of_key(&source), 3,
+                                                            (nd_arg[]){command_name_arg(export), source, body}, &to});
     free(copy.p);
 }
 

@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "commands/txn_records.h"
+#include "engine/entry.h"
 #include "groups/engines/vector_sets.h"
 #include "groups/queues/forward.h"
 #include "groups/requests/request.h"
@@ -80,7 +81,7 @@ static void request_applied_indexes(nd_engine *e, group *g, uint64_t bound_us)
                      .resp = 2,
                      .patient = true};
     const nd_arg name = command_name_arg(all->row);
-    forward_enqueue(e, g, all->row, g->first, &name, 1, &to);
+    forward_enqueue(e, g, &(vshard_request){all->row, g->first, 1, &name, &to});
 }
 
 /* Whether the query that caused this request has another one open, whose reply will wake it. */
@@ -168,34 +169,33 @@ static bool is_vshard_locked(nd_engine *e, uint32_t vshard)
     return found < 0 || lock.open;
 }
 
-bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                         uint32_t argc, const dest *to)
+bool follower_read_serve(nd_engine *e, group *g, const vshard_request *req)
 {
     const uint32_t number = (uint32_t)(g - e->groups);
-    const uint64_t bound_us = to->stale * STALE_UNIT_MS * 1000ull;
-    if (!(row->flags & ND_CMD_READ) || (row->flags & ND_CMD_BLOCKS) || reads_whole_group(row))
+    const uint64_t bound_us = req->to->stale * STALE_UNIT_MS * 1000ull;
+    if (!(req->row->flags & ND_CMD_READ) || (req->row->flags & ND_CMD_BLOCKS) || reads_whole_group(req->row))
         return false;
     request_applied_indexes(e, g, bound_us);
     const nd_closed_mark *mark = nd_closed_timestamp_latest_applied(&e->follower_reads->closed[number], g->applied);
     if (!mark || e->follower_reads->clears[number] || nd_clock_us() - mark->asked_us > bound_us ||
-        is_vshard_locked(e, vshard))
+        is_vshard_locked(e, req->vshard))
         return false;
     const uint64_t asked_us = mark->asked_us;
     const int64_t now_ms = g->now_ms > mark->now_ms ? g->now_ms : mark->now_ms;
-    if (row != e->vsim_row || !vector_sets_query(e, NULL, vshard, argv, argc, now_ms, to)) {
+    if (req->row != e->vsim_row || !vector_sets_query(e, NULL, req, now_ms)) {
         e->reply.len = 0;
-        e->reply.resp = to->resp;
-        run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, random_seed_for_read(e)},
-            &e->reply);
+        e->reply.resp = req->to->resp;
+        run(e, req->row, req->vshard, req->argv, req->argc,
+            &(entry_time){(uint64_t)now_ms << 16, now_ms, random_seed_for_read(e)}, &e->reply);
         /* Leave the read to the leader if this worker stalled beyond the staleness bound, or if the read needs data
          * from object storage, which the leader has to fetch. */
         if (nd_clock_us() - asked_us > bound_us || e->lacks)
             return false;
-        deliver_reply(e, to, e->reply.buf, e->reply.len);
+        deliver_reply(e, req->to, e->reply.buf, e->reply.len);
     }
     e->m->commands_read++;
     e->m->commands_stale++;
-    count_group_command(e, vshard);
+    count_group_command(e, req->vshard);
     return true;
 }
 

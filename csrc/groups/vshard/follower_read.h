@@ -11,6 +11,7 @@
 #include "clients/conn.h"
 #include "engine/group.h"
 #include "engine/remotes.h"
+#include "groups/requests/request.h"
 #include "raft/closed.h"
 
 /* cffi:begin */
@@ -56,8 +57,7 @@ void follower_read_tick(nd_engine *e); /* asks the leaders for their applied ind
 /* Like nd_engine_check_replicas, for one replicated group. It leaves the asking to the caller. */
 int follower_read_check_replica(nd_engine *e, const group *g, uint64_t since_us);
 /* Tries to serve a read from this follower's replica. Returns false if the command must go to the leader. */
-bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                         uint32_t argc, const dest *to);
+bool follower_read_serve(nd_engine *e, group *g, const vshard_request *req);
 /* Replies to a follower's nd.closed request with the applied index of each group that this worker leads. Returns false
  * for any other command. */
 bool follower_read_handle_request(nd_engine *e, const nd_cmdrow *row, const dest *to);

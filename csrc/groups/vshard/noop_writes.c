@@ -12,18 +12,17 @@
 
 /* Runs the command while the store refuses changes. Returns true, with the reply in e->reply, if it finished without
  * attempting one. Otherwise returns false, and the attempt has had no effect. */
-static bool changes_nothing(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                            const dest *to)
+static bool changes_nothing(nd_engine *e, const vshard_request *req)
 {
     const dest *served = e->clients->served;
     const size_t made = e->made;
     e->reply.len = 0;
-    e->reply.resp = to->resp;
-    e->clients->served = to;
+    e->reply.resp = req->to->resp;
+    e->clients->served = req->to;
     (void)nd_store_take_modified_flag(e->store);
     nd_store_hold_writes(e->store, true);
     const entry_time when = time_for_read(e);
-    run(e, row, vshard, argv, argc, &when, &e->reply);
+    run(e, req->row, req->vshard, req->argv, req->argc, &when, &e->reply);
     nd_store_hold_writes(e->store, false);
     e->clients->served = served;
     bool touched = nd_store_take_modified_flag(e->store);
@@ -34,25 +33,23 @@ static bool changes_nothing(nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
     return !touched && !e->fatal && !e->lacks;
 }
 
-bool noop_needs_cold_data(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to)
+bool noop_needs_cold_data(nd_engine *e, const vshard_request *req)
 {
-    (void)changes_nothing(e, row, vshard, argv, argc, to);
+    (void)changes_nothing(e, req);
     return e->lacks == LACKS_PARTS;
 }
 
-bool noop_try_without_logging(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                              const dest *to, const origin *from)
+bool noop_try_without_logging(nd_engine *e, const vshard_request *req, const origin *from)
 {
     const int64_t now_ms = (int64_t)(e->stamp >> 16);
-    const group *g = replicated_group_of(e, vshard);
+    const group *g = replicated_group_of(e, req->vshard);
     const bool tells = e->notify->classes != 0;
-    if ((row->flags & LOGGED_ALWAYS) || (from && from->pending && (from->vshards >> (vshard & 63) & 1)))
+    if ((req->row->flags & LOGGED_ALWAYS) || (from && from->pending && (from->vshards >> (req->vshard & 63) & 1)))
         return false;
     if (tells)
-        notify_before_write(e, row, vshard, argv, argc, now_ms);
-    uint8_t *credit = noop_prediction_counter(e, row, vshard, argc);
-    if (!changes_nothing(e, row, vshard, argv, argc, to)) {
+        notify_before_write(e, req->row, req->vshard, req->argv, req->argc, now_ms);
+    uint8_t *credit = noop_prediction_counter(e, req->row, req->vshard, req->argc);
+    if (!changes_nothing(e, req)) {
         *credit -= *credit > 0;
         return false;
     }
@@ -60,9 +57,9 @@ bool noop_try_without_logging(nd_engine *e, const nd_cmdrow *row, uint32_t vshar
     if (g && !holds_leader_lease(g)) /* as for a read, check the lease after reading the rows */
         return false;
     if (tells)
-        notify_after_write(e, row, vshard, argv, argc, now_ms, e->reply.buf, false);
+        notify_after_write(e, req->row, req->vshard, req->argv, req->argc, now_ms, e->reply.buf, false);
     e->m->commands_noop++;
-    count_group_command(e, vshard);
-    deliver_reply(e, to, e->reply.buf, e->reply.len);
+    count_group_command(e, req->vshard);
+    deliver_reply(e, req->to, e->reply.buf, e->reply.len);
     return true;
 }

@@ -13,6 +13,7 @@
 #ifndef ND_NOOP_WRITES_H
 #define ND_NOOP_WRITES_H
 #include "engine/engine.h"
+#include "groups/requests/request.h"
 
 #define NOOP_BITS 12 /* 2^12 counters predict which writes will change nothing (noop_prediction_counter) */
 #define NOOP_CREDIT_MAX 8
@@ -44,10 +45,8 @@ static inline void noop_record_outcome(nd_engine *e, const nd_cmdrow *row, uint3
 
 /* Whether a trial run of the write needs time series samples that must first be fetched from object storage
  * (cold_fetch.h). */
-bool noop_needs_cold_data(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                          const dest *to);
+bool noop_needs_cold_data(nd_engine *e, const vshard_request *req);
 /* Runs the write with the store read-only. If it changes nothing, sends its reply and returns true: no log entry is
  * needed. Otherwise returns false, and the caller must handle the write as usual. */
-bool noop_try_without_logging(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                              const dest *to, const origin *from);
+bool noop_try_without_logging(nd_engine *e, const vshard_request *req, const origin *from);
 #endif

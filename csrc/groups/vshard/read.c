@@ -18,11 +18,8 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
         deliver_error(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
         return;
     }
-    size_t at = o->offset + 4;
-    uint32_t argc = decode_args(e, b->reads.p, b->reads.len, &at);
-    ND_ASSERT(argc);
-    if (__builtin_expect(e->colds->first != NULL, 0) &&
-        cold_fetch_queue_behind_earlier(e, o->row, o->vshard, e->argv, argc, &o->to))
+    const vshard_request req = batch_request_of(e, b, o);
+    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_queue_behind_earlier(e, &req))
         return;
     e->reply.len = 0;
     e->reply.resp = o->to.resp;
@@ -30,14 +27,13 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
     /* After the writes commit, the read needs no lease check if it arrived before they were proposed (`early`), or if
      * it precedes a pending group split and the leader lease that the split suspended has not expired. */
     const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
-    if (__builtin_expect(o->row == e->vsim_row, 0) &&
-        vector_sets_query(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
+    if (__builtin_expect(o->row == e->vsim_row, 0) && vector_sets_query(e, covered ? NULL : g, &req, read_ms(e)))
         return;
-    const bool leased = run_read_under_lease(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
+    const bool leased = run_read_under_lease(e, covered ? NULL : g, o->row, o->vshard, e->argv, req.argc, &e->reply);
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
+        cold_fetch_enqueue(e, &req);
     else if (leased)
         deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
     else
-        forward_to_new_leader(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+        forward_to_new_leader(e, g, &req);
 }
