@@ -136,7 +136,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
             e->m->keys_evicted += e->reply.len == 4 && e->reply.buf[1] == '1';
         if (__builtin_expect(o->row == e->hexpire_row, 0) && e->reply.len && e->reply.buf[0] == ':')
             e->m->fields_expired += strtoull((const char *)e->reply.buf + 1, NULL, 10);
-        if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
+        if (__builtin_expect(e->lacks == LACKS_PARTS, 0) && !(o->row->flags & ND_CMD_TXN))
             cold_fetch_enqueue(e, &req);
         else
             deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
