@@ -58,26 +58,6 @@ void txn_free(nd_engine *e)
     watch_free(e->watched);
 }
 
-/* ---- watched keys ---- */
-
-/* Starts watching the keys, and appends their current versions (watch.h) to `out`, encoded as txn_request.watches. */
-static void watch_keys(nd_engine *e, const nd_arg *keys, uint32_t n, bytes *out)
-{
-    for (uint32_t i = 0; i < n; i++) {
-        nd_row row;
-        uint32_t vshard = nd_vshard_of_key(&keys[i]);
-        int found = nd_store_get(e->store, vshard, &keys[i], (int64_t)(e->stamp >> 16), false, &row);
-        store_failed(e, found);
-        uint8_t *p = bytes_reserve(out, WATCH_HEADER + keys[i].len);
-        put64(p, watch_current_version(e->watched, vshard, &keys[i]));
-        put16(p + 8, (uint16_t)vshard);
-        put16(p + 10, found == 1);
-        put32(p + 12, keys[i].len);
-        memcpy(p + WATCH_HEADER, keys[i].ptr, keys[i].len);
-        out->len += WATCH_HEADER + keys[i].len;
-    }
-}
-
 /* ---- the queue of transactions that wait to be logged ---- */
 
 static void reply_watch_failed(nd_engine *e, const dest *to)
@@ -609,49 +589,67 @@ void txns_forward_to_new_leader(nd_engine *e, batch *b)
 
 /* ---- requests from other workers, on any node ---- */
 
-/* Returns true if this worker leads the groups of all keys of a WATCH. Otherwise forwards or refuses the request. */
-static bool route_watch_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to)
+/* Starts watching the keys, and appends their current versions (watch.h) to `out`, encoded as txn_request.watches. */
+static void watch_keys(nd_engine *e, const nd_arg *keys, uint32_t n, bytes *out)
 {
-    txn t = {.to = *to, .away = ND_VSHARD_NONE};
-    const char *error = NULL;
-    for (uint32_t i = 1; !error && e->shared_n && i < argc; i++) {
-        nd_arg key[2] = {argv[0], argv[i]};
-        error = txn_find_leader(e, &t,
-                                &(command){.row = row, .vshard = nd_vshard_of_key(&argv[i]), .argc = 2, .argv = key});
+    for (uint32_t i = 0; i < n; i++) {
+        nd_row row;
+        uint32_t vshard = nd_vshard_of_key(&keys[i]);
+        int found = nd_store_get(e->store, vshard, &keys[i], (int64_t)(e->stamp >> 16), false, &row);
+        store_failed(e, found);
+        uint8_t *p = bytes_reserve(out, WATCH_HEADER + keys[i].len);
+        put64(p, watch_current_version(e->watched, vshard, &keys[i]));
+        put16(p + 8, (uint16_t)vshard);
+        put16(p + 10, found == 1);
+        put32(p + 12, keys[i].len);
+        memcpy(p + WATCH_HEADER, keys[i].ptr, keys[i].len);
+        out->len += WATCH_HEADER + keys[i].len;
     }
-    if (error == TXN_DISTRIBUTED)
-        coordinator_run_watch_command(e, argv + 1, argc - 1, to);
-    else if (error)
-        deliver_error(e, to, error);
-    else if (t.away != ND_VSHARD_NONE)
-        forward_enqueue(e, vshard_group(e, t.away), &(vshard_request){row, t.away, argc, argv, to});
-    return !error && t.away == ND_VSHARD_NONE;
 }
 
-/* Returns true if the WATCH can run now, and otherwise queues it. It waits as a read of its keys would: for a lock that
- * may write them, because other vShards may show that transaction already, and for a valid lease. */
-static bool watch_can_run_else_queue(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                                     const dest *to)
+static void reply_with_versions(nd_engine *e, const vshard_request *req)
 {
-    uint32_t vshard = ND_VSHARD_NONE;
+    bytes marks = {0};
+    watch_keys(e, req->argv + 1, req->argc - 1, &marks);
+    e->reply.len = 0;
+    nd_reply_bulk(&e->reply, marks.p, marks.len);
+    free(marks.p);
+    deliver_reply(e, req->to, e->reply.buf, e->reply.len);
+}
+
+/* A WATCH runs at the leader of its keys. It waits as a read of them would: for a lock that may write them, because
+ * other vShards may show that transaction already, and for a valid lease. */
+static void handle_watch_request(nd_engine *e, const vshard_request *req)
+{
+    txn t = {.to = *req->to, .away = ND_VSHARD_NONE};
+    vshard_request queued = *req;
+    const char *error = NULL;
     bool is_locked = false, lacks_lease = false, spans_vshards = false;
-    for (uint32_t i = 1; (e->locked_n || e->shared_n) && i < argc; i++) {
-        const uint32_t previous = vshard;
-        vshard = nd_vshard_of_key(&argv[i]);
+    for (uint32_t i = 1; !error && (e->locked_n || e->shared_n) && i < req->argc; i++) {
+        const uint32_t vshard = nd_vshard_of_key(&req->argv[i]);
         const group *g = replicated_group_of(e, vshard);
-        spans_vshards |= i > 1 && vshard != previous;
-        is_locked |= locks_block_watched_key(e, vshard, &argv[i]);
-        lacks_lease |= g && !holds_leader_lease(g) && txn_may_forward(e, to);
+        if (e->shared_n)
+            error = txn_find_leader(e, &t, &(command){req->row, vshard, 2, (nd_arg[]){req->argv[0], req->argv[i]}});
+        spans_vshards |= i > 1 && vshard != queued.vshard;
+        is_locked |= locks_block_watched_key(e, vshard, &req->argv[i]);
+        lacks_lease |= g && !holds_leader_lease(g) && txn_may_forward(e, req->to);
+        queued.vshard = vshard;
     }
-    if (!is_locked && !lacks_lease)
-        return true;
-    if (spans_vshards) /* each vShard waits by itself, as all may never be free at once */
-        coordinator_run_watch_command(e, argv + 1, argc - 1, to);
-    else if (lacks_lease)
-        forward_enqueue(e, vshard_group(e, vshard), &(vshard_request){row, vshard, argc, argv, to});
+    const bool is_away = t.away != ND_VSHARD_NONE;
+    if (is_away)
+        queued.vshard = t.away;
+    else if (!error && spans_vshards && (is_locked || lacks_lease))
+        error = TXN_DISTRIBUTED; /* each vShard waits by itself, as all may never be free at once */
+    if (error == TXN_DISTRIBUTED)
+        coordinator_run_watch_command(e, req->argv + 1, req->argc - 1, req->to);
+    else if (error)
+        deliver_error(e, req->to, error);
+    else if (is_away || lacks_lease)
+        forward_enqueue(e, vshard_group(e, queued.vshard), &queued);
+    else if (is_locked)
+        locks_enqueue(e, queued.vshard, &queued);
     else
-        locks_enqueue(e, vshard, &(vshard_request){row, vshard, argc, argv, to});
-    return false;
+        reply_with_versions(e, req);
 }
 
 static void handle_script_request(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
@@ -673,15 +671,7 @@ void txn_handle_request(nd_engine *e, const vshard_request *req)
         return;
     }
     if (req->row == e->watch_row) {
-        if (!route_watch_request(e, req->row, req->argv, req->argc, req->to) ||
-            !watch_can_run_else_queue(e, req->row, req->argv, req->argc, req->to))
-            return;
-        bytes marks = {0};
-        watch_keys(e, req->argv + 1, req->argc - 1, &marks);
-        e->reply.len = 0;
-        nd_reply_bulk(&e->reply, marks.p, marks.len);
-        free(marks.p);
-        deliver_reply(e, req->to, e->reply.buf, e->reply.len);
+        handle_watch_request(e, req);
         return;
     }
     const txn_request ask = txn_decode_request(req->argv, req->argc);
