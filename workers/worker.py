@@ -305,6 +305,7 @@ class Worker:
             poll=self._poll_components,
             background=self._background_step,
             slow_step=self._slow_step,
+            lend_log=lambda: self.turns.enable_fast_path(),
             append_age_us=self.log.inflight_us,
             stopping=lambda: self.shutdown.begun,
         )
@@ -514,7 +515,6 @@ class Worker:
         self.on_committed()
         self.turns.reject_halted_group_commands()
         self.link.pace_snapshots()
-        self.turns.enable_fast_path()
         return unfinished or self.log.busy
 
     def _slow_step(self) -> None:
@@ -525,7 +525,6 @@ class Worker:
         self.statistics.publish()
         self.link.log_clock_offset()
         self.link.report_load_if_alone()
-        self.turns.enable_fast_path()
 
     # ---- shared cluster state ----
 

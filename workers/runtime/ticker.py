@@ -45,6 +45,7 @@ class PeriodicWork:
     poll: Callable[[int, bool], None]  # runs on every tick, with the time and whether the tick is late
     background: Callable[[int], bool]  # runs on every CALM_TICKS-th tick while idle; returns whether work is left
     slow_step: Callable[[], None]  # follows `background`, but less often under a lasting load
+    lend_log: Callable[[], object]  # gives C the log again, which either step may have taken
     stopping: Callable[[], bool]
     append_age_us: Callable[[], int]
 
@@ -79,10 +80,12 @@ class PeriodicWork:
         if (not calm or self.place.is_off_own_core) and self.place.move_if_contended(now):
             metrics.core_moves += 1
             self.checkpoint_thread.pin_to_other_cores()
-        if self._calm_ticks % CALM_TICKS == 0:
+        if has_background := self._calm_ticks % CALM_TICKS == 0:
             self._unfinished = self.background(now)
-        if is_slow_step_due(self._calm_ticks, self._busy_ticks):
+        if has_slow_step := is_slow_step_due(self._calm_ticks, self._busy_ticks):
             self.slow_step()
+        if has_background or has_slow_step:
+            self.lend_log()
         self._busy_ticks = 0 if calm else self._busy_ticks + 1
         wait_s = CALM_TICK_S if calm else TICK_S
         self._due_us = now_us() + int(wait_s * 1e6)
