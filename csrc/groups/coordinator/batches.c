@@ -42,6 +42,7 @@ static void free_members(nd_engine *e, batch_member *m)
 
 static void reply_to_member(nd_engine *e, batch_member *m, const uint8_t *p, size_t n)
 {
+    ND_ASSERT(!m->answered && e->pending > 0);
     m->answered = true;
     e->pending--;
     deliver_reply(e, &m->to, p, n);
@@ -315,6 +316,8 @@ static void prepare_command_batch(nd_engine *e, dist_txn *s)
 
 static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
 {
+    ND_ASSERT(taken->n > 0 && taken->n <= MEMBERS_MAX);
+    ND_ASSERT(taken->n == 1 || !taken->first->alone);
     const batch_member *first = taken->first;
     dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, &(dest){0});
     txn_batch *b = s->batch = malloc(sizeof *b);
@@ -330,6 +333,7 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
     b->started_ms = dist_txn_now(e);
     s->began_ms = first->began_ms;
     for (const batch_member *m = first; m; m = m->next) {
+        ND_ASSERT(m->is_script == first->is_script && !m->answered);
         b->judged |= m->is_script || m->is_move || m->ask.watches.len;
         s->needs_space |= m->needs_space;
         s->began_ms = m->began_ms < s->began_ms ? m->began_ms : s->began_ms;
@@ -343,6 +347,7 @@ static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
 
 static void reply_to_element_move(nd_engine *e, const dist_txn *s, batch_member *m)
 {
+    ND_ASSERT(m->n_shares == 2);
     char text[DAMAGE_TEXT_BYTES];
     for (uint32_t i = 0; i < 2; i++) {
         participant peek = s->parts[m->shares[i].part];
@@ -422,6 +427,7 @@ static void wait_for_answered_clients(nd_engine *e, const txn_batch *finished)
 
 void txn_batch_finish(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(dist_txn_batches_commands(s));
     wait_for_answered_clients(e, s->batch);
     reply_to_batch_members(e, s, true);
     free_members(e, detach_list(&s->batch->first));
@@ -431,6 +437,7 @@ void txn_batch_finish(nd_engine *e, dist_txn *s)
 
 void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(dist_txn_batches_commands(s));
     batch_member *rejected, *deferred;
     bool has_commands = false;
     txn_batch_check_conditions(e, s, &rejected, &deferred);

@@ -79,6 +79,7 @@ static void start_coordinating(nd_engine *e)
  * without a submitted commit record are forwarded to it as new requests. */
 static void stop_coordinating(nd_engine *e)
 {
+    ND_ASSERT(e->coordinator->sequencer);
     coordinator *all = e->coordinator;
     list ordered = {0};
     for (uint32_t i = 0; i < all->cap; i++)
@@ -127,6 +128,7 @@ void coordinator_on_leader_change(nd_engine *e)
 /* Resumes a transaction from its stored commit record. Some participants may have applied their part already. */
 static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
 {
+    ND_ASSERT(nd_sequencer_leads(e->coordinator->sequencer));
     uint64_t len;
     uint16_t vshards[ND_VSHARDS];
     int failed;
@@ -190,6 +192,8 @@ static void on_new_epoch_reply(nd_engine *e, uint32_t leader_generation, const u
 
 static void decide_outcome(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->phase != PHASE_APPLYING);
+    ND_ASSERT((s->kind == KIND_SCRIPTS) == (s->scripts != NULL));
     if (e->groups[0].shared && !holds_leader_lease(&e->groups[0]))
         return; /* without a lease, a new leader may have released the locks; retry or forward later */
     if (s->kind == KIND_SCRIPTS && s->conflict == CONFLICT_NONE) {
@@ -214,6 +218,8 @@ static void decide_outcome(nd_engine *e, dist_txn *s)
 
 static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
 {
+    ND_ASSERT(s->writes && s->n > 0);
+    ND_ASSERT(s->phase == PHASE_LOCKING || s->phase == PHASE_LOGGING);
     bytes all = {0};
     for (uint32_t i = 0; i < s->n; i++) {
         const bytes *one = &s->parts[i].commands;
@@ -234,6 +240,8 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
 
 static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg *tx)
 {
+    ND_ASSERT(part < s->n);
+    ND_ASSERT(s->phase != PHASE_APPLYING);
     participant *p = &s->parts[part];
     uint8_t terms[TERMS_BYTES_MAX + 1];
     nd_tx unfinished[ND_UNFINISHED_MAX];

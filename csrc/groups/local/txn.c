@@ -109,6 +109,7 @@ static void defer_or_forward(nd_engine *e, const txn *t, uint32_t vshard)
 
 static void enqueue_txn(nd_engine *e, txn *t)
 {
+    ND_ASSERT(!t->next && (t->writes || t->tried));
     if (e->txns->first)
         e->txns->last->next = t;
     else
@@ -150,6 +151,7 @@ static uint32_t find_group_without_lease(const nd_engine *e, const txn *t)
  * runs, because a PUBLISH cannot be undone. The rows do not change meanwhile, so all reads count as of that moment. */
 static void run_read_only(nd_engine *e, const txn *t)
 {
+    ND_ASSERT(!t->writes && !t->tried);
     const uint32_t vshard = find_group_without_lease(e, t);
     if (vshard == ND_VSHARD_NONE) {
         e->txns->leased = true;
@@ -213,6 +215,7 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 /* Removes the transaction from the queue. `before` is its predecessor, or NULL if it is the first. */
 static void dequeue_txn(nd_engine *e, txn *before, txn *t)
 {
+    ND_ASSERT((before ? before->next : e->txns->first) == t);
     progress_renew(e, &t->to, &t->start_ms, progress_now_ms(e));
     e->gathered_bytes -= t->size; /* once it is logged, the log entry's size counts instead */
     *(before ? &before->next : &e->txns->first) = t->next;
@@ -544,6 +547,7 @@ void txns_on_group_split(nd_engine *e, uint32_t parent, uint32_t child)
 
 void txns_apply(nd_engine *e, batch *b)
 {
+    ND_ASSERT(b->is_part);
     if (!b->txns)
         return; /* transactions that span several entries of a WAL append are run with the first entry */
     for (batch *x = b; x; x = x->beside) {

@@ -98,6 +98,7 @@ void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg 
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
+    ND_ASSERT(!k->sent);
     uint8_t *q = outgoing_reserve(&r->commands, FORWARD_PREFIX_BYTES + 4 + k->req.n);
     put32(q, k->id);
     put32(q + 4, k->req.vshard | g->narrowed << 16);

@@ -240,6 +240,7 @@ void locks_enqueue_txn(nd_engine *e, const vshard_request *req, uint32_t waits)
 
 static deferred_cmd *dequeue_first(nd_engine *e, vshard_lock *v)
 {
+    ND_ASSERT(v->first && e->locked_n > 0);
     deferred_cmd *k = v->first;
     v->first = k->next;
     e->locked_n -= !is_locked_or_has_waiters(v);

@@ -187,6 +187,7 @@ static bool may_lock_by_key(nd_engine *e, const txn_batch *b)
 
 void distributed_begin_script_batch(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->batch && !s->scripts && s->n == 0);
     s->kind = KIND_SCRIPTS;
     bytes_add(&s->reply, (const uint8_t *)"+", 1);
     s->scripts = calloc(1, sizeof *s->scripts);
@@ -469,6 +470,7 @@ static bool awaits_locks(const dist_txn *s)
 
 static void fail_batch(nd_engine *e, dist_txn *s, const char *error)
 {
+    ND_ASSERT(!dist_txn_may_commit(s));
     dist_txn_fail(e, s, error);
     nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, false);
 }
@@ -630,6 +632,8 @@ static void begin_staging(nd_engine *e, dist_txn *s)
 
 static void run_under_locks(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->phase == PHASE_LOCKING && s->tx.count != 0);
+    ND_ASSERT(!s->scripts->reconnaissance && !s->scripts->staging);
     distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
     size_t size = 0;

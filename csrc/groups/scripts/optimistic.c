@@ -135,6 +135,7 @@ static void clear_attempt(attempt *a)
 
 static void send_read(optimistic_script *o, uint32_t i)
 {
+    ND_ASSERT(i < o->a.n && !o->a.reads[i].awaited);
     nd_engine *e = o->e;
     script_read *r = &o->a.reads[i];
     const nd_cmdrow *row = e->optimistic_read_row;
@@ -365,6 +366,7 @@ static void swap_called_commands(optimistic_script *o)
  * latest time, and they are unchanged afterwards, the script takes effect at that read. */
 static void begin_validation(optimistic_script *o)
 {
+    ND_ASSERT(!o->a.awaited && !o->a.validating && !o->needs_locks);
     attempt *a = &o->a;
     const nd_reply *answer = &o->e->script->run.answer;
     o->s->reply.len = 0;
@@ -380,6 +382,7 @@ static void begin_validation(optimistic_script *o)
 
 static void run_once(optimistic_script *o)
 {
+    ND_ASSERT(!o->a.awaited && !o->a.validating);
     nd_engine *e = o->e;
     attempt *a = &o->a;
     const uint64_t busy_ns = e->busy_ns;
@@ -387,6 +390,7 @@ static void run_once(optimistic_script *o)
     o->scripts = o->replies = o->guesses = o->draws = 0;
     o->is_void = o->time_is_stale = false;
     const costs_attempt costs = costs_begin_attempt(e);
+    ND_ASSERT(!nd_store_has_savepoint(e->store)); /* the rows hold no speculative writes */
     e->script->run.called.n = 0;
     script_run_in_mode(e, &(run_setup){.mode = &OPTIMISTIC,
                                        .state = o,
@@ -418,6 +422,7 @@ static void submit_with_locks(optimistic_script *o)
 
 static void reply_to_client(optimistic_script *o)
 {
+    ND_ASSERT(o->a.validating && !o->a.awaited && !o->a.has_conflict);
     record_outcome(o, true);
     swap_called_commands(o);
     speculate_update_commandstats(o->e);

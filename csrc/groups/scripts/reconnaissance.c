@@ -219,6 +219,7 @@ static bool load_value(reconnaissance *r, uint32_t key, const nd_arg *reply)
 /* Loads the replies, and keeps the reads of the copies that want further pages. */
 static void load_replies(reconnaissance *r)
 {
+    ND_ASSERT(r->awaited == 0);
     const uint32_t n = r->reads_n;
     r->reads_n = 0;
     for (uint32_t i = 0; i < n; i++) {
@@ -273,6 +274,7 @@ reconnaissance *reconnaissance_new(nd_engine *e, dist_txn *s)
 /* Runs the fiber until its script has ended, or needs reads. */
 static void run_fiber(reconnaissance *r)
 {
+    ND_ASSERT(r->e->script != &r->script);
     nd_engine *e = r->e;
     script_state *script = e->script;
     const dest *served = e->clients->served;

@@ -20,6 +20,7 @@ batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest 
 
 void txn_batches_add(nd_engine *e, batch_member *m)
 {
+    ND_ASSERT(e->coordinator->sequencer && !m->next && !m->answered);
     batch_queue *q = &e->coordinator->queue;
     *(q->first ? &q->last->next : &q->first) = m;
     q->last = m;
@@ -55,6 +56,7 @@ bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
 
 void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m)
 {
+    ND_ASSERT(!m->is_script);
     command c;
     for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
         log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);

@@ -42,6 +42,7 @@ bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms)
 
 static void run_write(nd_engine *e, const command *c, group *g, nd_reply *reply)
 {
+    ND_ASSERT(g && g->part);
     batch *b = g->part;
     e->command = b->done++;
     const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
@@ -152,6 +153,7 @@ txn_request txn_commands_to_log(const txn *t)
 
 void txn_run_effects(nd_engine *e, txn *t)
 {
+    ND_ASSERT(t->tried);
     command c;
     const txn_request done = txn_commands_to_log(t);
     e->clients->served = &t->to;

@@ -121,6 +121,7 @@ void dist_txn_mark_answered(nd_engine *e, dist_txn *s)
 
 void dist_txn_forget(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(dist_txn_find(e, s->id) == s && e->gathered_bytes >= s->size);
     if (!s->answered)
         dist_txn_mark_answered(e, s);
     e->gathered_bytes -= s->size;
@@ -187,6 +188,7 @@ static void split_commands_by_vshard(nd_engine *e, dist_txn *s, uint16_t *places
 
 void participants_regroup_by_vshard(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->by_worker && !s->writes);
     s->by_worker = false;
     s->n = 0;
     split_commands_by_vshard(e, s, participant_index_table(e, s));
@@ -235,6 +237,7 @@ void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *
 
 size_t participants_assign_commands(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->n == 0 && s->phase == PHASE_UNSEQUENCED);
     uint16_t *places = participant_index_table(e, s);
     bool once = false;
     command c;
@@ -271,6 +274,7 @@ size_t participants_assign_commands(nd_engine *e, dist_txn *s)
 void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
                                uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
+    ND_ASSERT(number <= PART_MASK);
     const coordinator *all = e->coordinator;
     const uint32_t tried = (uint32_t)(s && dist_txn_is_sequenced(s) ? s->tx.count : s ? s->tries : 0);
     const bool own = row == all->commit_row || row == all->settled_row || row == all->epoch_row;
@@ -414,6 +418,7 @@ void dist_txn_reply_applied(nd_engine *e, dist_txn *s)
 
 void participants_merge_replies(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(!e->coordinator->joined && !s->batch);
     bool lost = false;
     for (uint32_t i = 0; i < s->n; i++)
         lost |= s->parts[i].lost;
@@ -470,6 +475,7 @@ static bool rows_unchanged_since_read(const nd_engine *e, const participant *p)
 
 bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->kind == KIND_WORKSPACE && !s->writes);
     const uint16_t *places = participant_index_table(e, s);
     workspace *w = workspace_acquire(e, s->validation.latest_ms > read_ms(e) ? s->validation.latest_ms : read_ms(e));
     const char *error = NULL;
@@ -499,6 +505,7 @@ bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s)
 
 void dist_txn_plan_element_move(nd_engine *e, dist_txn *s)
 {
+    ND_ASSERT(s->kind == KIND_ELEMENT_MOVE && s->n >= 2);
     participant *from = &s->parts[0], *to = &s->parts[1];
     size_t size = 0;
     from->commands.len = to->commands.len = s->reply.len = 0;

@@ -20,6 +20,8 @@ bool reads_may_group_by_worker(nd_engine *e, const txn_request *ask)
 
 void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 {
+    ND_ASSERT(!s->writes && !s->ask.watches.len && !dist_txn_is_sequenced(s));
+    ND_ASSERT(s->left == 0 && s->tries < OPTIMISTIC_TRIES);
     const nd_cmdrow *row = s->by_worker ? e->worker_read_row : e->optimistic_read_row;
     uint8_t buffer[HOW_BYTES];
     const uint32_t id = s->id, n = s->n;
