@@ -305,7 +305,7 @@ class Worker:
             poll=self._poll_components,
             background=self._background_step,
             slow_step=self._slow_step,
-            lend_log=lambda: self.turns.enable_fast_path(),
+            lend_log=self.turns.enable_fast_path,
             append_age_us=self.log.inflight_us,
             stopping=lambda: self.shutdown.begun,
         )

@@ -388,7 +388,7 @@ static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_
         if (needs_locks)
             coordinator_run_watch_command(e, argv + 1, argc - 1, &to);
         else
-            txn_handle_request(e, &(vshard_request){e->watch_row, ND_VSHARD_NONE, argc, argv, &to});
+            txn_handle_request(e, &(vshard_request){e->watch_row, where.vshard, argc, argv, &to});
         return true;
     }
     if (!front_forward(e, c, e->watch_row, where.worker, where.vshard, argv, argc))

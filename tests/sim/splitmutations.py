@@ -3,9 +3,9 @@
 from tests.sim.mutation import Mutation
 
 SPECS = ("splits",)
-LOCKS, SPLIT, FORWARD = "csrc/groups/txn/locks.c", "csrc/groups/split.c", "csrc/groups/queues/forward.c"
+LOCKS, SPLIT, FORWARD = "csrc/groups/queues/lock_table.c", "csrc/groups/split.c", "csrc/groups/queues/forward.c"
 CHILDREN, TABLE, START = (f"nodedb_node.multiraft.{name}" for name in ("children", "splits", "start"))
-TAIL = "csrc/groups/log/log_tail.c"
+REPLICA = "csrc/groups/replica.c"
 SCENARIO = "tests/workers/test_splits.py::test_"
 
 SPLIT_MUTATIONS: dict[str, Mutation] = {
@@ -49,7 +49,7 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
         (),
         (
             (SPLIT, "        g->lease_us = 0;\n", ""),
-            (TAIL, "*(g->splitting ? &g->paused_lease_us : &g->lease_us)", "g->paused_lease_us = g->lease_us"),
+            (REPLICA, "*(g->splitting ? &g->paused_lease_us : &g->lease_us)", "g->paused_lease_us = g->lease_us"),
         ),
         f"{SCENARIO}the_leader_reads_nothing_while_its_split_is_undecided",
     ),

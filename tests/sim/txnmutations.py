@@ -6,7 +6,7 @@ SPECS = ("transactions",)
 ORDER, LOCKS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "csrc/commands/cmd_txn_records.c"
 BATCHES, CONDITIONS = "csrc/groups/coordinator/batches.c", "csrc/groups/txn/batch_conditions.c"
 KEYS, PARTS = "csrc/groups/rows/key_sets.c", "csrc/groups/txn/participants.c"
-SCRIPTS = "csrc/groups/scripts/distributed.c"
+SCRIPTS, TABLE = "csrc/groups/scripts/distributed.c", "csrc/groups/queues/lock_table.c"
 PIPELINE = "csrc/turn/pipeline.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
@@ -42,7 +42,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "steps-wait-for-the-backlog": Mutation(
         "lock requests wait for room in a backlog that their own transactions fill",
         ("overload",),
-        ((LOCKS, "if (postpone_step_for_checkpoint(e, to))", "if (e->gathered_bytes > e->gather_max)"),),
+        ((LOCKS, "if (postpone_step_for_checkpoint(e, req->to))", "if (e->gathered_bytes > e->gather_max)"),),
     ),
     "nobody-asks": Mutation(
         "nobody asks about a lock that stays open",
@@ -52,14 +52,14 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "locks-known-too-early": Mutation(
         "a group's new leader looks for open locks before it has applied what is in its log",
         SPECS,
-        ((LOCKS, "if (g->leads && g->lease_us && *term != g->term)", "if (g->leads && *term != g->term)"),),
+        ((TABLE, "if (g->leads && g->lease_us && *term != g->term)", "if (g->leads && *term != g->term)"),),
     ),
     "writes-pass-locks": Mutation(
         "a write does not wait for an open lock",
         SPECS,
         (
             (
-                LOCKS,
+                TABLE,
                 "return row == e->state_row ||",
                 "return (row->flags & (ND_CMD_WRITE | ND_CMD_TXN)) == ND_CMD_WRITE || row == e->state_row ||",
             ),
@@ -70,7 +70,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         SPECS,
         (
             (
-                LOCKS,
+                TABLE,
                 "return row == e->state_row ||",
                 "return row->flags & ND_CMD_READ || row == e->state_row ||",
             ),
@@ -123,7 +123,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "locks-unknown-to-the-next-leader": Mutation(
         "a group's new leader does not look for open locks",
         SPECS,
-        ((LOCKS, "        load_group_locks(e, g);\n        *term = g->term;", "        *term = g->term;"),),
+        ((TABLE, "        load_group_locks(e, g);\n        *term = g->term;", "        *term = g->term;"),),
     ),
     "watches-ignore-earlier-members": Mutation(
         "a member of a batch commits though an earlier member writes its watched key",
@@ -148,7 +148,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "locks-cover-no-keys": Mutation(
         "a read passes the lock of a transaction that writes its key",
         CONTENTION,
-        ((LOCKS, "    lock_keys_add_terms(&v->keys, &argv[2]);\n", ""),),
+        ((LOCKS, "    lock_keys_add_terms(&v->keys, &req->argv[2]);\n", ""),),
     ),
     "writes-pass-readers": Mutation(
         "a write passes the lock of a transaction that only reads its key",
@@ -177,12 +177,12 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "reloaded-locks-cover-no-keys": Mutation(
         "commands pass a lock that a new leader has loaded",
         SPECS,
-        ((LOCKS, "lock_keys_add_all(&v->keys, true);", ""),),
+        ((TABLE, "lock_keys_add_all(&v->keys, true);", ""),),
     ),
     "commands-pass-their-own-client": Mutation(
         "a read passes a lock for which its client's write waits",
         CONTENTION,
-        ((LOCKS, "return !to || !v->first ||", "return true ||"),),
+        ((TABLE, "return !to || !v->first ||", "return true ||"),),
     ),
     "local-scripts-pass-locks": Mutation(
         "a local script uses a locked key",
@@ -193,7 +193,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         "a local transaction finds the next lock in its way whenever it has waited for one",
         CONTENTION,
         (
-            (LOCKS, "if (e->locks->sealing && ", "if (!e && "),
+            (TABLE, "if (e->locks->sealing && ", "if (!e && "),
             (TXN, "#define LOCK_WAITS_MAX 3", "#define LOCK_WAITS_MAX 9999"),
         ),
     ),
