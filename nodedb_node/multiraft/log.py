@@ -7,8 +7,8 @@ compaction.py, replicas.py, and alone.py for groups without other members.
 
 A group is "shared" if it has members on other nodes. Then, after every event (a frame, a tick, a finished append), the
 worker calls commits() until it returns nothing, and then send(). The engine applies committed entries from its
-in-memory copy of the newest entries (the "tail", csrc/groups/log/log_tail.h), or else from the log files. An entry counts
-as applied only once the engine has it; reads depend on that.
+in-memory copy of the newest entries (the "tail", csrc/groups/log/log_tail.h), or else from the log files. An entry
+counts as applied only once the engine has it; reads depend on that.
 """
 
 import errno

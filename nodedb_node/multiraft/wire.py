@@ -1,9 +1,9 @@
 """Encodes and decodes the frame bodies that carry Raft messages between two workers. Pure.
 
 A body consists of the head's length (u32), the head (the messages in msgpack), and then the entries of each append in
-order. An entry is its length (u32), its kind (u32) and its payload (csrc/groups/log/log_tail.h). C copies the entries once,
-from where the worker keeps them. Invariant: a body that does not decode is the peer's error (BadBytes), never this
-process's.
+order. An entry is its length (u32), its kind (u32) and its payload (csrc/groups/log/log_tail.h). C copies the entries
+once, from where the worker keeps them. Invariant: a body that does not decode is the peer's error (BadBytes), never
+this process's.
 """
 
 import struct

@@ -5,6 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "groups/refusal.h"
+#include "groups/apply.h"
+#include "groups/seal.h"
 #include "turn/turn.h"
 
 #define GROUPS 8u

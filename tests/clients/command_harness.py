@@ -97,7 +97,7 @@ class Harness:
         self._lib.harness_forget(self._handle)
 
     def go_cold(self) -> None:
-        """From now on each command is probed, and has its rows fetched, before it runs (csrc/groups/queues/parking.h)."""
+        """From now on each command is probed, and has its rows fetched first (csrc/groups/queues/parking.h)."""
         assert self._lib.harness_go_cold(self._handle) == 0
 
     def evict(self) -> None:

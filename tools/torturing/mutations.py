@@ -14,7 +14,7 @@ class Mutation(NamedTuple):
 
 
 STORE, PAGES, MULTIKEY = "csrc/store/store.c", "csrc/store/store_pages.c", "csrc/groups/scripts/multikey.c"
-ON_ROWS = "csrc/groups/scripts/on_rows.c"
+ON_ROWS, TXN = "csrc/groups/scripts/on_rows.c", "csrc/groups/local/txn.c"
 
 LEND_TO_FIRST_VSHARD = """        for (uint32_t i = 0; i < keys.n; i++) {
             const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_nth_key_index(row, argv, argc, 0)]);
@@ -70,7 +70,7 @@ MUTATIONS = {
     ),
     "scripts-overtake": Mutation(
         "while a script waits for a lock, later scripts of its pipeline run",
-        (("csrc/groups/local/txn.c", "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
+        ((TXN, "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
     ),
     "group-read-forgotten": Mutation(
         "XREADGROUP counts as changing no key",

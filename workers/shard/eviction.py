@@ -1,4 +1,4 @@
-"""Passes `maxmemory` and its policy to the engine, which enforces them for the whole node (csrc/groups/vshard/evict.h)."""
+"""Passes `maxmemory` and its policy to the engine, which enforces them for the node (csrc/groups/vshard/evict.h)."""
 
 from collections.abc import Iterable
 from typing import Any
