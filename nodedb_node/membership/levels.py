@@ -112,8 +112,6 @@ SCRIPT_SCAN_STEPS = 12  # SCAN in distributed scripts takes the cursors of clien
 DATA_IN_KEYS = 12  # entries of a script's KEYS that are too long for keys: csrc/groups/requests/call_header.h
 
 PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/base/trig.h
-RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/forward.h
-TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/txn/validation.h
 WORD_FORMS = 13  # index processes that score all forms of a word as one: workers/engines/search/plan.py
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
