@@ -6,7 +6,7 @@ payloads stay in C (csrc/groups/log/batch.h).
 
     messages.py   heartbeats between processes, RaftOutput, a group's status
     lanes.py      liveness of peers: one heartbeat per connection counts for many groups
-    core.py       MultiRaft: holds each group's Raft state, and collects their output into Turns
+    core.py       MultiRaft: holds each group's Raft state, and collects their output into a RaftOutput
     service.py    tells the C engine of leaders and leases; commits.py: queues committed entries for it
     wal_records.py  converts between Raft's records and WAL records; recovers raft.Restored
     snapshot/     snapshots of groups, in chunks: transfers.py decides who sends and who receives

@@ -2,7 +2,7 @@
 holds the groups' log records to write, messages to send and commits to apply.
 
 However many groups were active, a RaftOutput sends each peer at most one frame immediately and one when its records are
-durable. The log writes all waiting Turns in one append, and idle groups are not visited.
+durable. The log writes all waiting outputs in one append, and idle groups are not visited.
 
 Invariants: a message that depends on a group's records is sent only in the `after` of the RaftOutput that holds those
 records. Groups are served in the order in which they became busy, at most groups_per_turn at a time, and heartbeats go
