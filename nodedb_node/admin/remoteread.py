@@ -8,7 +8,8 @@ steps, here and in the workers (workers/frontend/handlers/series_pages.py), betw
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from typing import Any
 
@@ -28,7 +29,8 @@ from nodedb_node.partition import VSHARDS
 
 PATH = "/api/v1/read"
 CONTENT_TYPE = "application/x-protobuf"
-AT_ONCE = 4  # requests whose responses are in memory; the others wait
+AT_ONCE = 32  # requests whose responses are in memory; the others wait
+LARGE_AT_ONCE, LARGE_BYTES = 2, 2 << 20  # the same for larger responses, so that small ones do not wait for them
 SECONDS_MAX = 55.0  # Prometheus times out after a minute
 STALLED_S = 10.0  # a client that takes nothing for so long loses its response
 RETRIES, RETRY_S = 50, 0.1
@@ -39,6 +41,7 @@ PAGE_SAMPLES, PAGE_KEYS = 8192, 128
 PIECE_BYTES = 1 << 18
 LONG_REQUEST = f"a request may hold {REQUEST_BYTES_MAX >> 20} MiB"
 LONG_RESPONSE = f"the response would exceed {RESPONSE_BYTES_MAX >> 20} MiB: ask for fewer series or a shorter time"
+THREADS = ThreadPoolExecutor(4)  # for regular expressions, which must not occupy the threads of other work
 
 Series = tuple[bytes, dict[bytes, bytes]]  # a key and its labels
 
@@ -48,7 +51,7 @@ class RemoteRead:
 
     def __init__(self, connect: Connect, only_tls: bool) -> None:
         self._connect, self._only_tls = connect, only_tls
-        self._room = asyncio.Semaphore(AT_ONCE)
+        self._room, self._large_room = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(LARGE_AT_ONCE)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with AsyncExitStack() as until_sent:
@@ -75,8 +78,9 @@ class RemoteRead:
         with closing(await AsyncConnection.from_socket(connected)) as worker:
             body = await users.read_body(request, REQUEST_BYTES_MAX, LONG_REQUEST)
             await until_sent.enter_async_context(self._room)
-            builder = ResponseBuilder(worker, request)
-            for query in await asyncio.to_thread(_decode_body, body):
+            builder = ResponseBuilder(worker, request, lambda: until_sent.enter_async_context(self._large_room))
+            until_sent.callback(builder.free)
+            for query in await asyncio.wrap_future(THREADS.submit(_decode_body, body)):
                 await builder.add_result(query)
         return StreamingResponse(builder.body(), headers={"content-encoding": "snappy"}, media_type=CONTENT_TYPE)
 
@@ -99,9 +103,10 @@ def _select_series(query: wire.Query, listed: list[Any]) -> list[Series]:
 
 
 class ResponseBuilder:
-    """Collects the response to one request."""
+    """Collects the response to one request. It awaits `become_large` once, when it passes LARGE_BYTES."""
 
-    def __init__(self, worker: AsyncConnection, request: Request) -> None:
+    def __init__(self, worker: AsyncConnection, request: Request, become_large: Callable[[], Awaitable[None]]) -> None:
+        self._become_large, self._is_large = become_large, False
         self._worker, self._request = worker, request
         self._results = list[bytearray]()  # an encoded QueryResult for each query
 
@@ -111,7 +116,7 @@ class ResponseBuilder:
         while vshard < VSHARDS and query.first <= query.last:
             *listed, vshard = await self._ask("nd.match", vshard, query.first, "LABELS", *query.required_labels())
             if listed:
-                await self._add_series(query, await asyncio.to_thread(_select_series, query, listed))
+                await self._add_series(query, await asyncio.wrap_future(THREADS.submit(_select_series, query, listed)))
 
     async def _add_series(self, query: wire.Query, series: list[Series]) -> None:
         result, done, resume = self._results[-1], 0, query.first
@@ -131,8 +136,20 @@ class ResponseBuilder:
                 done, begin = done + 1, len(result)
             result += unfinished
             resume = newest + 1 if continues else query.first
-            if sum(map(len, self._results)) > RESPONSE_BYTES_MAX:
-                raise HttpError(413, LONG_RESPONSE)
+            await self._check_size()
+
+    async def _check_size(self) -> None:
+        size = sum(map(len, self._results))
+        if size > RESPONSE_BYTES_MAX:
+            raise HttpError(413, LONG_RESPONSE)
+        if size > LARGE_BYTES and not self._is_large:
+            self._is_large = True
+            await self._become_large()
+
+    def free(self) -> None:
+        """Frees the response now, although the traceback of a failed request may refer to it for long."""
+        for result in self._results:
+            result.clear()
 
     async def _ask(self, *words: str | bytes | int) -> Any:
         """Runs a form of TS.MRANGE. It outlasts a change of leaders, because Prometheus does not repeat a read."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from nodedb_node.native.remotewrite import NAN_BITS, STALE_BITS
@@ -16,6 +16,7 @@ EQUAL, NOT_EQUAL, MATCHES, DOES_NOT_MATCH = range(4)
 PLAIN_SAMPLES = 0  # the response type that every client accepts unless it lists others
 FIELDS_MAX = 128
 MATCHERS_MAX = 100
+REGEX_BYTES = 16 << 20  # the memory for regular expressions, which the matchers of a request share equally
 FIXED_SIZES = {1: 8, 5: 4}  # by wire type
 CONTINUED, FINAL = bytes(n | 0x80 for n in range(256)), bytes(n & 0x7F for n in range(256))  # the bytes of a varint
 
@@ -101,27 +102,29 @@ def decode_request(data: bytes) -> list[Query]:
     if accepted and PLAIN_SAMPLES not in accepted:
         raise Unsupported("the request must accept the response type SAMPLES")
     queries = [*map(Message, request.strings(1))]
-    if sum(len(query.strings(3)) for query in queries) > MATCHERS_MAX:
+    count = sum(len(query.strings(3)) for query in queries)
+    if count > MATCHERS_MAX:
         raise Unsupported(f"a request may have {MATCHERS_MAX} matchers")
-    return [Query(max(0, one.integer(1)), one.integer(2), [*map(_decode_matcher, one.strings(3))]) for one in queries]
+    decode = partial(_decode_matcher, REGEX_BYTES // max(count, 1))
+    return [Query(max(0, one.integer(1)), one.integer(2), [*map(decode, one.strings(3))]) for one in queries]
 
 
-def _decode_matcher(data: bytes) -> Matcher:
+def _decode_matcher(regex_bytes: int, data: bytes) -> Matcher:
     message = Message(data)
     kind, name, value = message.integer(1), message.string(2), message.string(3)
     if kind in (EQUAL, NOT_EQUAL):
         return Matcher(kind, name, value, value.__eq__ if kind == EQUAL else value.__ne__)
     if kind in (MATCHES, DOES_NOT_MATCH):
-        return Matcher(kind, name, value, _compile_regex(value, kind == MATCHES))
+        return Matcher(kind, name, value, _compile_regex(value, kind == MATCHES, regex_bytes))
     raise Unsupported(f"{kind} is not a type of matcher")
 
 
-def _compile_regex(pattern: bytes, must_match: bool) -> Callable[[bytes], bool]:
+def _compile_regex(pattern: bytes, must_match: bool, bytes_max: int) -> Callable[[bytes], bool]:
     """RE2 has the syntax of Prometheus, and takes linear time."""
     import re2  # imported late: most nodes never need it
 
     options = re2.Options()
-    options.log_errors, options.dot_nl, options.never_capture = False, True, True
+    options.log_errors, options.dot_nl, options.never_capture, options.max_mem = False, True, True, bytes_max
     try:
         compiled = re2.compile(pattern, options)
     except re2.error as error:
