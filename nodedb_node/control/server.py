@@ -10,9 +10,11 @@ import asyncio
 import socket
 import ssl
 import time
+from functools import partial
 
 import uvicorn
-from starlette.types import ASGIApp
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from nodedb_node import log
@@ -45,6 +47,23 @@ class HttpConnection(H11Protocol):
         return not self.transport.is_closing() and (self.cycle is None or self.cycle.response_complete)
 
 
+async def _serve_request(application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Answers 503 if the shutdown cancels the request, which uvicorn would report as a defect."""
+    has_begun = False
+
+    async def note_and_send(message: Message) -> None:
+        nonlocal has_begun
+        has_begun = True
+        await send(message)
+
+    try:
+        await application(scope, receive, note_and_send)
+    except asyncio.CancelledError:
+        if not has_begun:
+            text = "the node is stopping; the request may have taken effect\n"
+            await PlainTextResponse(text, 503, {"retry-after": "1"})(scope, receive, send)
+
+
 class AdminServer:
     """Serves one application from start() to stop()."""
 
@@ -54,7 +73,7 @@ class AdminServer:
         self._listening = listening
         self._server = uvicorn.Server(
             uvicorn.Config(
-                application,
+                partial(_serve_request, application),
                 http=HttpConnection,
                 ws="none",
                 lifespan="off",
