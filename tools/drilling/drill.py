@@ -96,6 +96,7 @@ from tools.drilling import queues as queue_drill
 from tools.drilling.array_writers import ArrayWriters
 from tools.drilling.graphs import GraphClients
 from tools.drilling.histories import HistoryClients, NonLinearizableHistory, check_linearizability, now_us
+from tools.drilling.metrics import MetricClients
 from tools.drilling.queries import QueryClients
 from tools.drilling.readers import ReadCheckClients
 from tools.drilling.searches import SearchClients
@@ -522,9 +523,10 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     queries = QueryClients(shared, QUERYING if options.queries else 0, seed)
     arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
     graphs = GraphClients(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
+    metrics = MetricClients([cluster.port(node, 1) for node in cluster.numbers], int(options.fault == "mixed"), seed)
     both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
     sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
-    everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers
+    everyone = clients, transfers, searches, readers, trackers, queries, arrays, graphs, sql_writers, metrics
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -539,7 +541,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         has_violation = any(one.strange for one in everyone)  # later faults could delete the logs that explain it
         return has_violation or time.monotonic() > deadline or 0 < options.queries <= queries.done
 
-    for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, clients):
+    for each in (graphs, sql_writers, transfers, searches, readers, trackers, arrays, metrics, clients):
         each.start()
     try:
         silences = run.run(FAULTS[options.fault], clients, options.times, should_stop)
@@ -550,6 +552,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
         readers.stop()
         trackers.stop()
         arrays.stop()
+        metrics.stop()
         queries.stop()
         graphs.stop()
         sql_writers.stop()
@@ -566,7 +569,7 @@ def run_drill(cluster: LocalCluster, options: argparse.Namespace, seed: int, mir
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
-    answered = searches.done + readers.done + trackers.done + graphs.done + sql_writers.done
+    answered = searches.done + readers.done + trackers.done + graphs.done + sql_writers.done + metrics.done
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
