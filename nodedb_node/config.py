@@ -447,12 +447,12 @@ class IndexSection(Struct, frozen=True):
 
 
 class SqlSection(Struct, frozen=True):
-    """Connections that use the PostgreSQL protocol. Worker 0 serves them."""
+    """Connections that use the PostgreSQL protocol."""
 
     bind: Annotated[str, describe_setting("address", "Address to listen on. Empty: as for [clients].")] = ""
     port: Annotated[Port, describe_setting("port", "Port for PostgreSQL clients, usually 5432. 0: off.")] = 0
     connections_max: Annotated[
-        int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on PostgreSQL connections.")
+        int, Meta(ge=1, le=10_000), describe_setting("connections", "Limit on the node's PostgreSQL connections.")
     ] = 100
     unload_after_s: Annotated[
         int,

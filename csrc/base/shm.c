@@ -227,6 +227,8 @@ uint64_t nd_shm_proc_died(nd_shm *shm, uint32_t process)
 {
     nd_proc_mem *p = nd_shm_process_entry(shm, process);
     __atomic_store_n(&p->state, ND_PROC_DOWN, __ATOMIC_RELAXED);
+    __atomic_store_n(&p->takes_clients, 0, __ATOMIC_RELAXED);
+    __atomic_store_n(&p->shared_port_clients, 0, __ATOMIC_RELAXED);
     /* Release: a reader of the new generation does not see the dead one's state. */
     uint64_t generation = __atomic_add_fetch(&p->generation, 1, __ATOMIC_ACQ_REL);
     bump_process_table_version(shm);

@@ -84,7 +84,8 @@ typedef struct nd_proc_mem {
     uint16_t ports[ND_PORTS];
     uint8_t pad[40];
     nd_memory_report memory;
-    uint8_t pad_memory[40];
+    uint32_t takes_clients, shared_port_clients; /* turn/handoff.h */
+    uint8_t pad_memory[32];
     uint32_t sleeping; /* 0 = awake, else the ticket of this sleep; on its own line, see ringset.c */
     uint8_t pad_sleeping[124];
 } nd_proc_mem;

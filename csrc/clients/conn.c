@@ -51,6 +51,13 @@ void conn_mark_lost(nd_engine *e, conn *c)
     conn_schedule_flush(e, c);
 }
 
+static void count_shared_port_client(nd_engine *e, const conn *c, int change)
+{
+    if (e->node && c->port_kind == ND_PORT_SHARED)
+        __atomic_fetch_add(&nd_shm_process_entry(e->node, e->cfg.self + 1)->shared_port_clients, (uint32_t)change,
+                           __ATOMIC_RELAXED);
+}
+
 conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
 {
     if (e->free_conns.n == 0)
@@ -72,6 +79,7 @@ conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
         tls_begin(e, c);
     e->conns[idx] = c;
     e->conns_open++;
+    count_shared_port_client(e, c, 1);
     e->m->connections_accepted++;
     e->m->connections = e->conns_open;
     update_epoll_events(e, c, EPOLL_CTL_ADD);
@@ -172,7 +180,9 @@ void conn_close(nd_engine *e, conn *c)
     window_on_client_gone(e, c);
     if (c->ssl)
         tls_end(e, c);
-    close(c->fd); /* closing also removes the socket from the epoll set */
+    if (e->cfg.workers > 1) /* the worker that passed the socket here may not have closed its copy yet */
+        (void)epoll_ctl(e->epoll_fd, EPOLL_CTL_DEL, c->fd, NULL);
+    close(c->fd); /* closing the last copy also removes the socket from the epoll set */
     access_release_conn(c);
     e->hooks->ended(e, c);
     nd_resp_free(&c->scan);
@@ -187,6 +197,7 @@ void conn_close(nd_engine *e, conn *c)
     e->conns[c->idx] = NULL;
     list_push(&e->free_conns, c->idx);
     e->conns_open--;
+    count_shared_port_client(e, c, -1);
     e->m->connections = e->conns_open;
     e->m->connections_closed++;
     free(c);

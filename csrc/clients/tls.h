@@ -39,8 +39,8 @@ void nd_engine_advertise_tls(nd_engine *e, uint32_t worker, uint32_t port); /* f
 typedef struct tls_state { /* one per worker */
     struct ssl_ctx_st *ctx;
     uint32_t handshake_ms, handshakes_max;
-    uint32_t open, left; /* handshakes in progress; handshake steps left in this turn */
-    uint32_t paused[4];  /* by listener: its epoll data while it waits for a handshake to end, else 0 */
+    uint32_t open, left;        /* handshakes in progress; handshake steps left in this turn */
+    uint32_t paused[LISTENERS]; /* by listener: its epoll data while it waits for a handshake to end, else 0 */
     uint32_t ports[64];
 } tls_state;
 

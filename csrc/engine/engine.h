@@ -134,6 +134,12 @@ typedef struct call {
     uint32_t start_ms;
 } call;
 
+#define LISTENERS 8
+
+typedef struct client_inbox {
+    int send_fd, receive_fd;
+} client_inbox;
+
 struct nd_engine {
     nd_engine_cfg cfg;
     nd_store *store;
@@ -144,7 +150,7 @@ struct nd_engine {
     nd_routing_table *page;
     int epoll_fd;
     struct turn_events *polled; /* NULL unless a turn/wake.h waits in that set */
-    int listen_fd[4];           /* by port kind, | ND_LISTEN_TLS */
+    int listen_fd[LISTENERS];   /* by port kind, | ND_LISTEN_TLS, | ND_LISTEN_INBOX */
     uint64_t now_us;
     uint64_t stamp;        /* the time for reads, and for clients that wait for a key */
     uint64_t *ends;        /* set by nd_engine_set_replay_limits; NULL = replay all entries */
@@ -257,6 +263,8 @@ struct nd_engine {
     bool all_indexed[ND_VSHARDS]; /* see nd_cmd */
 
     uint16_t group_numbers[ND_VSHARDS]; /* by vShard: the group that takes its commands */
+
+    client_inbox inboxes[2][ND_WORKERS_MAX]; /* plain and TLS, by worker (turn/handoff.h) */
 };
 
 /* Whether transactions may span workers and groups, which all versions in the cluster must support. */

@@ -21,6 +21,9 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
 void nd_engine_free(nd_engine *e);
 int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind); /* takes a listening, non-blocking socket; owned by e */
 void nd_engine_unlisten(nd_engine *e);
+/* Lends the engine a worker's inbox (handoff.h). After all are set, listen to the own one with ND_LISTEN_INBOX. */
+#define ND_LISTEN_INBOX 4
+void nd_engine_set_inbox(nd_engine *e, uint32_t worker, uint32_t tls, int send_fd, int receive_fd);
 /* Adopts a connected, non-blocking socket as a client whose commands are forwarded as on the shared port. Returns 0
  * and owns fd, or -EMFILE if there are too many clients. */
 #define ND_ADOPT_CLIENT 0  /* an ordinary client, which authenticates as usual */

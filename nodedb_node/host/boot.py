@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node.config import Config
+from nodedb_node.host.inboxes import Inbox
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.partition import vshards_of_worker
 
@@ -33,7 +34,7 @@ class NodePorts(Struct, frozen=True):
     tls: int = 0  # the TLS port that all workers share; 0 = no separate one
     tls_workers: list[int] = []  # each worker's own TLS port
     sql_host: str = ""
-    sql: int = 0  # for the PostgreSQL protocol, served by worker 0; 0 = none
+    sql: int = 0  # for the PostgreSQL protocol, served by the SQL processes; 0 = none
     sentinel: int = 0  # for Sentinel's discovery protocol, on clients_host and served by worker 0; 0 = none
 
 
@@ -66,6 +67,8 @@ class BootParams(Struct, frozen=True, kw_only=True):
     background_fd: int = -1  # the shared memory in which background work takes turns on the disk
     journal_fds: list[int] = []  # the journal's shared memory, then an eventfd for each worker; [] = no journal
     door_fds: list[int] = []  # a socket pair: control sends client sockets into the first, workers read the second
+    inboxes: dict[str, list[Inbox]] = {}  # by the name of a shared port in NodePorts, then by worker
+    sql_counts_fd: int = -1  # the memory file in which the SQL processes count their connections
     ledger_fd: int = -1  # the counters of ledger.py
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none
     cluster: Cluster | None = None  # None: this node is alone

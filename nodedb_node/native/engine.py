@@ -5,6 +5,7 @@ A negative return code is fatal for the worker and becomes an OSError.
 """
 
 import locale
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, cast
@@ -246,6 +247,12 @@ class Engine:
     def listen(self, fd: int, port_kind: int) -> None:
         """Takes over a listening, non-blocking socket's descriptor."""
         check(lib.nd_engine_listen(self.handle, fd, port_kind), "listen")
+
+    def share_clients(self, inboxes: Sequence[tuple[int, int]], port_kind: int) -> None:
+        """Balances the clients of a shared port with the other workers, through these inboxes (csrc/turn/handoff.h)."""
+        for worker, ends in enumerate(inboxes):
+            lib.nd_engine_set_inbox(self.handle, worker, bool(port_kind & lib.ND_LISTEN_TLS), *ends)
+        self.listen(os.dup(inboxes[self.config.worker][1]), port_kind | lib.ND_LISTEN_INBOX)
 
     def adopt(self, fd: int, kind: AdoptedKind = AdoptedKind.CLIENT) -> tuple[int, int]:
         """Takes over a connected, non-blocking socket for an internal client, and returns its (conn, gen).

@@ -320,6 +320,8 @@ class Supervisor:
             background_fd=self.shared.background,
             journal_fds=self.shared.open_journal(data.layout_dir, config.wal),
             ledger_fd=self.shared.ledger_fd,
+            inboxes=self.shared.open_inboxes(reservation.ports),
+            sql_counts_fd=self.shared.sql_counts,
             door_fds=self.shared.door,
             status_fd=self.status_write,
             config=config,

@@ -15,7 +15,9 @@ from nodedb_node import log
 from nodedb_node.config import WalSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import reserve, syscalls
+from nodedb_node.host.boot import NodePorts
 from nodedb_node.host.datadir import sync_dir
+from nodedb_node.host.inboxes import Inbox, create_inbox
 from nodedb_node.host.ledger import Ledger, create_ledger
 from nodedb_node.native import background, page
 from nodedb_node.native.shm import SharedMemory, create, wake_all_processes
@@ -28,7 +30,7 @@ JOURNAL_WORKERS_MIN = 3  # fewer have no more writes in flight than the journal 
 
 class SharedResources:
     """The resources that children inherit: the shared memory, each process's eventfd and memory file for lane metrics,
-    and the socket pair through which control hands clients to workers."""
+    and the socket pairs through which they hand clients to each other."""
 
     def __init__(self, processes: int, ring_bytes: int) -> None:
         try:
@@ -45,6 +47,14 @@ class SharedResources:
         self.background = syscalls.memfd_create(background.MEMORY_NAME)
         os.ftruncate(self.background, background.SHARED_BYTES)
         self.journal: list[int] = []
+        self.sql_counts = syscalls.memfd_create("sql-connections")
+        self._inboxes: dict[str, list[Inbox]] = {}
+
+    def open_inboxes(self, ports: NodePorts) -> dict[str, list[Inbox]]:
+        """Returns BootParams.inboxes."""
+        shared = {"clients": ports.clients, "tls": ports.tls, "sql": ports.sql}
+        self._inboxes = {name: [create_inbox() for _ in ports.workers] for name, port in shared.items() if port}
+        return self._inboxes
 
     def open_journal(self, layout_dir: str, settings: WalSection) -> list[int]:
         """Prepares the journal if the node is to have one, and returns BootParams.journal_fds."""
@@ -71,7 +81,9 @@ class SharedResources:
         self.memory.unmap()
         for end in self._door:
             end.close()
-        for descriptor in (self.fd, self.ledger_fd, *self.bells, *self.boards, *self.journal, self.background):
+        inboxes = (fd for of_port in self._inboxes.values() for inbox in of_port for fd in inbox)
+        files = (self.fd, self.ledger_fd, self.background, self.sql_counts)
+        for descriptor in (*files, *self.bells, *self.boards, *self.journal, *inboxes):
             os.close(descriptor)
 
     def publish_routes(self, routes: Sequence[Route]) -> None:
@@ -89,6 +101,9 @@ class SharedResources:
             self._metrics[process].connections = 0
             Ledger(self.ledger_fd).clear(process - 1)
         generation = self.memory.died(process)
+        for of_port in self._inboxes.values() if process else ():
+            for client in of_port[process - 1].receive_all():  # they would wait for a restart that may never succeed
+                client.close()
         wake_all_processes(self.bells)
         return generation
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.process.node import Node
@@ -34,13 +35,14 @@ def key_of_worker(node: Node, worker: int) -> bytes:
 
 
 def shared_connection(node: Node, worker: int, timeout_s: float) -> Connection:
-    """Connects to the shared port repeatedly, until the kernel gives the connection to this worker."""
-    for _ in range(CONNECTS_MAX):
-        link = Connection(node.port, timeout_s)
-        nodes = link.call("CLUSTER", "NODES")
-        assert isinstance(nodes, bytes), nodes
-        mine = next(line for line in nodes.decode().splitlines() if "myself" in line)
-        if f":{node.worker_ports[worker]}@" in mine:
-            return link
-        link.close()
-    raise AssertionError("the kernel never chose that worker")
+    """Opens connections to the shared port until this worker gets one, and closes the others."""
+    with ExitStack() as others:
+        for _ in range(CONNECTS_MAX):
+            link = Connection(node.port, timeout_s)
+            nodes = link.call("CLUSTER", "NODES")
+            assert isinstance(nodes, bytes), nodes
+            mine = next(line for line in nodes.decode().splitlines() if "myself" in line)
+            if f":{node.worker_ports[worker]}@" in mine:
+                return link
+            others.callback(link.close)
+    raise AssertionError("the node never chose that worker")

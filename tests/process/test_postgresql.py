@@ -159,9 +159,11 @@ def test_samples_are_instants_in_every_time_zone(node: Node) -> None:
 
 
 def test_the_port_is_back_after_its_process_has_died(node: Node) -> None:
-    client, worker = connected(node), node.pids()["worker-0"]
-    (process,) = (pid for pid, name in live.children(worker).items() if name == "nodedb-sql-0")
-    os.kill(process, signal.SIGKILL)
+    client = connected(node)
+    for worker in range(node.workers):
+        for pid, name in live.children(node.pids()[f"worker-{worker}"]).items():
+            if name.startswith("nodedb-sql-"):
+                os.kill(pid, signal.SIGKILL)
     with pytest.raises(psycopg.OperationalError):
         client.execute("SELECT 1")
     with connected(node) as client:

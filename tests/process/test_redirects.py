@@ -4,6 +4,7 @@
 
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -41,7 +42,7 @@ def test_a_worker_port_serves_its_own_keys_and_says_where_others_are(two: Node) 
 
 
 def test_the_shared_port_forwards_or_says_moved(two: Node, tmp_path: Path) -> None:
-    """Over many connections, as the kernel gives each to a worker of its choice."""
+    """Over many connections, so that each worker gets some."""
     keys = [key_of_worker(two, worker) for worker in (0, 1)]
     assert answers(two, keys) == {b"OK"}
     with node(tmp_path, {"clients.mode": "moved"}, workers=2) as other:
@@ -59,8 +60,9 @@ def test_an_ipv4_client_is_sent_to_ipv4_addresses_by_a_node_on_all(tmp_path: Pat
 
 def answers(one: Node, keys: list[bytes]) -> set[bytes | str]:
     found: set[bytes | str] = set()
-    for _ in range(30):
-        with Connection(one.port) as link:
+    with ExitStack() as held:
+        for _ in range(30):
+            link = held.enter_context(Connection(one.port))
             for reply in link.pipeline([("SET", key, "1") for key in keys]):
                 assert isinstance(reply, bytes | ErrorReply)
                 found.add(str(reply) if isinstance(reply, ErrorReply) else reply)

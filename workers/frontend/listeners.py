@@ -48,6 +48,9 @@ class Listeners:
         if ports.tls_workers:
             self._open_port(ports.tls, native.PORT_SHARED | tls.LISTEN_TLS)
             self._open_port(ports.tls_workers[own], native.PORT_WORKER | tls.LISTEN_TLS)
+        for name, kind in (("clients", first), ("tls", tls.LISTEN_TLS)):
+            if len(inboxes := self._boot.inboxes.get(name, [])) > 1:
+                self._engine.share_clients(inboxes, native.PORT_SHARED | kind)
 
     def _open_port(self, port: int, kind: int) -> None:
         host = self._boot.ports.clients_host

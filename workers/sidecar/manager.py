@@ -118,6 +118,7 @@ class Sidecar(Generic[D]):
         self.suspended = set[int]()  # the declarations whose rows are not sent until `rescan`
         self._acceptor: Acceptor | None = None
         self.shared = -1  # a shared-memory descriptor that the sidecar process inherits
+        self.more_fds = list[int]()  # further descriptors that it inherits
         self._link: Link | None = None
         self._opened = False  # the process has its declarations; rows sent earlier would be lost
         self._up = asyncio.Event()  # set together with _opened
@@ -302,7 +303,17 @@ class Sidecar(Generic[D]):
         if program.connects_as is not None and self._acceptor is None:
             self._acceptor = Acceptor(self._host.loop, self._host.engine, program.connects_as)
         door = self._acceptor.door if self._acceptor else None
-        new = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door, inherited)
+        new = spawn(
+            self._host,
+            program.module,
+            program.name,
+            bytes_max,
+            program.base_bytes,
+            on_kill,
+            door,
+            inherited,
+            self.more_fds,
+        )
         self.starts += 1
         self._row.pid = new.pid
         return link, new

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Protocol
 
@@ -48,11 +48,13 @@ def spawn(
     on_kill: Callable[[str], None] = lambda why: None,
     door: socket.socket | None = None,
     shared: int = -1,
+    more_fds: Sequence[int] = (),
 ) -> SpawnedProcess:
     """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
-    SidecarMemory.add_sidecar). It inherits `door` and the descriptor `shared`. Raises OSError."""
+    SidecarMemory.add_sidecar). It inherits `door`, `shared` and `more_fds`. Raises OSError."""
     boot, door_fd = parent.boot, door.fileno() if door else -1
-    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable_fds() if fd not in (door_fd, shared, boot.ledger_fd)]
+    inherited = {door_fd, shared, boot.ledger_fd, *more_fds} - {-1}
+    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable_fds() if fd not in inherited]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
@@ -77,12 +79,8 @@ def spawn(
         pool,
     )
     with own, other:
-        other.set_inheritable(True)
-        os.set_inheritable(boot.ledger_fd, True)
-        if door is not None:
-            door.set_inheritable(True)
-        if shared >= 0:
-            os.set_inheritable(shared, True)
+        for fd in (other.fileno(), *inherited):
+            os.set_inheritable(fd, True)
         rest = msgspec.msgpack.encode(begin).hex()
         argv = [sys.executable, "-P", "-m", module, str(other.fileno()), str(os.getpid()), rest]
         pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=closed, setpgroup=0)

@@ -8,10 +8,13 @@ import sys
 import duckdb
 
 from nodedb_node.config import ClientsSection
+from nodedb_node.host.inboxes import create_inbox
+from nodedb_node.host.syscalls import memfd_create
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.parse.duckdb_text import for_duckdb_parser
+from workers.engines.sql.pgwire.balancer import ConnectionCounts
 from workers.engines.sql.pgwire.catalog import CatalogCache
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
@@ -103,9 +106,14 @@ async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, 
             raise SqlError("28P01", f'password authentication failed for user "{user}"')
         return Dispatcher(user, database, Session(db), catalogs)
 
+    async def cancel(key):
+        server.cancel(key)
+
+    counts = ConnectionCounts(memfd_create("counts"), 0, 1)
     listening = socket.create_server(("127.0.0.1", port))
-    server = Server(enter, connections_max, login_s, tls, only_tls)
-    await server.start(listening)
+    server = Server(enter, connections_max, login_s, tls, only_tls, counts, cancel)
+    listening.setblocking(False)
+    server.start(listening, [create_inbox()])
     return server, listening.getsockname()[1]
 
 

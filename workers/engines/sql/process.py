@@ -41,6 +41,7 @@ from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.fences import SchemaFenceCache
 from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
+    CancelStatement,
     CatalogChange,
     Changes,
     Denied,
@@ -113,6 +114,8 @@ class Process:
                 return self._run_sql_command(asked)
             case Disconnect() as wanted:
                 return 0 if self.port is None else self.port.disconnect(wanted)
+            case CancelStatement(key):
+                return 0 if self.port is None else self.port.cancel(key)
             case GetTableStats(table, is_filled):
                 return self.shelf.table_statistics(table, is_filled)
             case Reload(table):
@@ -205,7 +208,9 @@ async def serve(fd: int, begin: Begin) -> None:
     if (port := await process.link.call(GetPortConfig(), PortConfig | None)) is None:
         await process.ended.wait()
         return
-    from workers.engines.sql.pgwire.service import serve_port  # imported late: only one process needs its 4 MiB
+    from workers.engines.sql.pgwire.service import serve_port  # imported late: only the port needs its 4 MiB
 
     async with serve_port(process, process.link, port) as process.port:
+        if port.is_restart:
+            process.locks.register()
         await process.ended.wait()

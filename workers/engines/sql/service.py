@@ -14,6 +14,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us
+from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind
 from nodedb_node.native.feed import ChangeFeed
@@ -35,6 +36,7 @@ from workers.engines.sql.wire import (
     Authenticate,
     AuthResult,
     CallLockTable,
+    CancelStatement,
     CatalogChange,
     Changes,
     ClaimTables,
@@ -101,6 +103,12 @@ def _user_loses_access(before: User, after: User, table: Table) -> bool:
     )
 
 
+def _may_locks_outlive_table(boot: BootParams) -> bool:
+    """Whether sessions may still hold locks that an earlier lock table granted: those of other nodes, or those of
+    other workers after this one's restart."""
+    return bool(boot.others or (boot.ports.sql and boot.workers > 1 and boot.generation > 1))
+
+
 class SqlService:
     """The worker's SQL service, which delegates to its SQL process."""
 
@@ -115,6 +123,9 @@ class SqlService:
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._handle_request, OpenTables)
         self._change_counter = ChangeCounter()
         self.sidecar.shared = self._change_counter.fd
+        if inboxes := host.boot.inboxes.get("sql"):
+            self.sidecar.more_fds = [host.boot.sql_counts_fd, *itertools.chain(*inboxes)]
+        self._accepts_clients = asyncio.Event()
         self.pause = SharedPause(self._change_counter.fd)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # the tables whose rows the process holds
@@ -125,7 +136,7 @@ class SqlService:
         self.claims = Claims()
         self._locks = LockServer(
             lambda: self.sequencer.resume(0)[:TERM_BYTES],
-            lambda: bool(host.boot.others),
+            lambda: _may_locks_outlive_table(host.boot),
             partial(peers.call, 0, 0),
             min(1.0, host.engine.timeouts.optional_ms / 1000),
         )
@@ -202,8 +213,11 @@ class SqlService:
         """Ends connections to this node's SQL port, and returns their number. Any worker may call it."""
         if not self._host.boot.ports.sql:
             return 0
-        request = EndSqlClients(wanted, Share(self._host.boot.node_number, 0, b""))
-        return msgspec.msgpack.decode(await self._ask(0, request), type=int)
+        return sum(await asyncio.gather(*(self._interrupt_clients(n, wanted) for n in range(self._host.boot.workers))))
+
+    async def _interrupt_clients(self, worker: int, wanted: Disconnect | CancelStatement) -> int:
+        request = EndSqlClients(wanted, Share(self._host.boot.node_number, worker, b""))
+        return msgspec.msgpack.decode(await self._ask(worker, request), type=int)
 
     def user_deleted(self, user: bytes) -> None:
         self._change_counter.increase()
@@ -212,12 +226,12 @@ class SqlService:
     def user_changed(self, before: User, after: User) -> None:
         """If the user has lost a right to a table, ends those of its connections that could still use it."""
         self._change_counter.increase()
-        if self._port_config() is not None and any(_user_loses_access(before, after, table) for table in self.declared):
+        if self._host.boot.ports.sql and any(_user_loses_access(before, after, table) for table in self.declared):
             self._disconnect_clients(Disconnect(after.name, only_unfinished=True))
 
     def _disconnect_clients(self, wanted: Disconnect) -> None:
         """Asks the SQL process to close connections. The request precedes any later reply of this worker."""
-        if self._port_config() is not None:
+        if self._host.boot.ports.sql:
             with suppress(Refused):  # without a process there are no connections
                 self.sidecar.spawn(self.sidecar.require_link().call(wanted, int))
 
@@ -310,28 +324,42 @@ class SqlService:
             case Series(vshard, words):
                 worker = worker_of_vshard(vshard, self._host.boot.groups, self._host.boot.workers)
                 return self._call(worker, vshard, [b"nd.series", b"0", b"2", *words])
+            case CancelStatement(key) as wanted:
+                return self._interrupt_clients(key[0] % self._host.boot.workers, wanted)
             case GetPortConfig():
                 return self._port_config()
             case Authenticate() as client:
                 return self._authenticate(client)
 
     def start_postgres_port(self) -> None:
-        """Starts the SQL process if this worker serves the PostgreSQL port."""
-        if self._port_config() is None:
+        """Starts serving the PostgreSQL port. Only worker 0 starts its SQL process for that; the others have one from
+        the first table on."""
+        boot = self._host.boot
+        self._accepts_clients.set()
+        if boot.worker or not boot.ports.sql:
             return
         if why := missing_package_error(always=SQL):
             log.error("PostgreSQL's clients are not served", reason=why.removeprefix("ERR "))
         else:
             self.sidecar.spawn(self.sidecar.ensure_started())
-            if self._host.boot.cluster is not None:
+            if boot.cluster is not None or _may_locks_outlive_table(boot):
                 self._locks.start()
 
-    def _port_config(self) -> PortConfig | None:
+    async def _port_config(self) -> PortConfig | None:
         boot = self._host.boot
-        ports, config = boot.ports, boot.config
-        if boot.worker or not ports.sql:
+        if not boot.ports.sql:
             return None
-        return PortConfig(ports.sql_host, ports.sql, config.sql.connections_max, config.clients)
+        await self._accepts_clients.wait()
+        return PortConfig(
+            host=boot.ports.sql_host,
+            port=boot.ports.sql,
+            connections_max=boot.config.sql.connections_max,
+            clients=boot.config.clients,
+            worker=boot.worker,
+            inboxes=boot.inboxes["sql"],
+            counts_fd=boot.sql_counts_fd,
+            is_restart=boot.generation > 1 or self.sidecar.starts > 1,
+        )
 
     async def _authenticate(self, client: Authenticate) -> AuthResult:
         try:

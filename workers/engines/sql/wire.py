@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nodedb_node.config import ClientsSection
+from nodedb_node.host.inboxes import Inbox
 from nodedb_node.membership import levels
 from workers.engines.sql.locks.leases import LockCall
 from workers.engines.sql.schema.table import Table
@@ -87,7 +88,14 @@ class Disconnect(Struct, frozen=True, tag="disconnect"):
     only_unfinished: bool = False  # only those with unread rows of a cursor, or uncommitted writes
 
 
-ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Unload | Disconnect
+class CancelStatement(Struct, frozen=True, tag="cancel"):
+    """Cancel the statement of the connection with this key, whose first byte is its worker. The process that got the
+    request sends it to its own worker, which passes it on. Reply: the number of such connections."""
+
+    key: bytes
+
+
+ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Unload | Disconnect | CancelStatement
 
 # ---- from the SQL process ----
 
@@ -222,7 +230,7 @@ class PeerReply(Struct, frozen=True, array_like=True):
 
 
 class GetPortConfig(Struct, frozen=True, tag="listen"):
-    """Request the PostgreSQL port's settings. Reply: PortConfig, or null if this worker does not serve the port."""
+    """Request the PostgreSQL port's settings. Reply: PortConfig, or null if the node has no such port."""
 
 
 class PortConfig(Struct, frozen=True):
@@ -232,6 +240,10 @@ class PortConfig(Struct, frozen=True):
     port: int
     connections_max: int
     clients: ClientsSection
+    worker: int
+    inboxes: list[Inbox]  # by worker; the process has inherited these descriptors, and the next
+    counts_fd: int
+    is_restart: bool  # an earlier process of this worker may have left locks
 
 
 class Authenticate(Struct, frozen=True, tag="enter"):
@@ -268,6 +280,7 @@ ToWorker = (
     | PortActivity
     | Gather
     | Series
+    | CancelStatement
     | GetPortConfig
     | Authenticate
 )
@@ -373,9 +386,9 @@ Question = TakeSnapshot | Scan | Fragment | Release | FetchByKey
 
 
 class EndSqlClients(Struct, frozen=True, tag="sql-end"):
-    """Ask this node's worker 0 to close connections of the PostgreSQL port. Reply: their number."""
+    """Ask a worker of this node to close or interrupt connections of the PostgreSQL port. Reply: their number."""
 
-    wanted: Disconnect
+    wanted: Disconnect | CancelStatement
     share: Share
 
 

@@ -55,6 +55,10 @@ class LockClient:
         self._sending: asyncio.Task[None] | None = None
         self._polling: asyncio.Task[None] | None = None
 
+    def register(self) -> None:
+        """Contacts the lock table now, which frees the locks of this process's predecessor."""
+        self._enqueue_operation(next(self.numbers))  # releases a ticket that nobody holds
+
     def acquire(self, wanted: Acquire) -> Request:
         """The caller must release the request, whatever its outcome."""
         request = self._requests[wanted.ticket] = Request(wanted, asyncio.get_running_loop().create_future())

@@ -11,15 +11,17 @@ import secrets
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
 from cryptography import x509
 
 from nodedb_node import log
+from nodedb_node.host.inboxes import Inbox
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire.activity import ActivityMeter
+from workers.engines.sql.pgwire.balancer import Balancer, ConnectionCounts
 from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
@@ -41,6 +43,7 @@ from workers.engines.sql.pgwire.requests import (
 )
 from workers.engines.sql.pgwire.wire import error
 from workers.engines.sql.wire import Disconnect
+from workers.tasks import Tasks
 
 INPUT_BYTES_MAX = 1 << 20  # reading pauses above this much unparsed input
 UNREAD_BYTES = 1 << 20  # sending rows pauses above this much unsent output
@@ -61,7 +64,7 @@ class ClientGone(Exception):
 
 
 class Server:
-    """Accepts and tracks the connections of the PostgreSQL port."""
+    """Accepts and tracks one process's connections of the PostgreSQL port."""
 
     def __init__(
         self,
@@ -70,38 +73,54 @@ class Server:
         login_s: float,
         tls: Callable[[], ssl.SSLContext | None],
         only_tls: bool,
+        counts: ConnectionCounts,
+        route_cancel: Callable[[bytes], Awaitable[None]],
     ) -> None:
         """`enter` authenticates (user, database, password, address, is local). It returns None if a password is needed,
-        or raises SqlError. `tls` returns the current TLS context."""
+        or raises SqlError. `tls` returns the current TLS context. `route_cancel` takes a cancel key to the server of
+        its connection."""
         self.enter, self.login_s, self.tls, self.only_tls = enter, login_s, tls, only_tls
         self._connections_max = connections_max
         self.activity = ActivityMeter()
         self.clients: dict[bytes, Client] = {}
-        self._server: asyncio.Server | None = None
+        self._counts, self.route_cancel = counts, route_cancel
+        self._balancer: Balancer | None = None
+        self._tasks = Tasks()
 
-    async def start(self, listening: socket.socket) -> None:
+    def start(self, listening: socket.socket, inboxes: Sequence[Inbox]) -> None:
         """Starts accepting connections."""
-        self._server = await asyncio.get_running_loop().create_server(lambda: Client(self), sock=listening)
+        self._balancer = Balancer(listening, inboxes, self._counts, self._admit)
 
-    def register_client(self, client: Client) -> bytes:
-        """Registers a connection, and returns its cancel key, or empty bytes if there are too many connections."""
-        if len(self.clients) >= 2 * self._connections_max:
-            return b""
-        key = secrets.token_bytes(8)
-        self.clients[key] = client
-        return key
+    def _admit(self, accepted: socket.socket) -> None:
+        if self._counts.total() >= 2 * self._connections_max:
+            accepted.close()
+            return
+        key = bytes([self._counts.worker]) + secrets.token_bytes(7)
+        self.clients[key] = client = Client(self, key)
+        self._counts.publish(len(self.clients))
+        self._tasks.start(self._connect(accepted, key, client))
+
+    async def _connect(self, accepted: socket.socket, key: bytes, client: Client) -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(lambda: client, accepted)
+        except OSError:
+            accepted.close()
+            self.unregister_client(key)
 
     @property
     def is_over_connection_limit(self) -> bool:
-        return len(self.clients) > self._connections_max
+        return self._counts.total() > self._connections_max
 
     def unregister_client(self, key: bytes) -> None:
         self.clients.pop(key, None)
+        self._counts.publish(len(self.clients))
 
-    def cancel(self, key: bytes) -> None:
-        client = self.clients.get(key)
-        if client is not None:
-            client.cancel()
+    def cancel(self, key: bytes) -> int:
+        """Cancels the statement of the connection with this key, and returns the number of such connections."""
+        if (client := self.clients.get(key)) is None:
+            return 0
+        client.cancel()
+        return 1
 
     def disconnect(self, wanted: Disconnect) -> int:
         """Ends the matching connections, and returns their number."""
@@ -119,8 +138,8 @@ class Server:
 
     def stop(self) -> None:
         """Stops listening, and closes all connections with a shutdown error."""
-        if self._server is not None:
-            self._server.close()
+        if self._balancer is not None:
+            self._balancer.close()
         for client in list(self.clients.values()):
             client.terminate(ENDING)
 
@@ -128,10 +147,10 @@ class Server:
 class Client(asyncio.Protocol):
     """One connection."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, key: bytes) -> None:
         self._server = server
         self._transport: Any = None
-        self._key = b""
+        self._key = key
         self._dispatcher: Dispatcher | None = None
         self._came, self._drained = asyncio.Event(), asyncio.Event()
         self._drained.set()
@@ -146,8 +165,7 @@ class Client(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
-        self._key = self._server.register_client(self)
-        if not self._key:
+        if self._gone or transport.get_extra_info("peername") is None:  # it has ended while it was accepted
             transport.close()
             return
         address = str(transport.get_extra_info("peername")[0])
@@ -183,10 +201,11 @@ class Client(asyncio.Protocol):
 
     def terminate(self, fault: SqlError) -> None:
         """Closes the connection; nothing more is sent or run, even if the client does not read."""
-        if not self._transport.is_closing():
-            self._transport.write(error(fault, fatal=True))
-            self._transport.close()
-        self._protocol.written.clear()
+        if self._task is not None:
+            if not self._transport.is_closing():
+                self._transport.write(error(fault, fatal=True))
+                self._transport.close()
+            self._protocol.written.clear()
         self.connection_lost(None)
 
     def matches_kill_filter(self, wanted: Disconnect) -> bool:
@@ -260,7 +279,8 @@ class Client(asyncio.Protocol):
             case StartTls():
                 await self._start_tls()
             case Cancel(key):
-                self._server.cancel(key)
+                if key:
+                    await self._server.route_cancel(key)
             case Login(user, database, password):
                 if (
                     self._server.is_over_connection_limit
