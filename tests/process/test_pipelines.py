@@ -3,6 +3,7 @@
 import os
 import random
 import signal
+from contextlib import ExitStack
 from itertools import count
 
 import pytest
@@ -39,11 +40,12 @@ def link(node):
 
 def connect(node):
     """Returns a connection to the shared port that worker 0 serves."""
-    for _ in range(100):
-        connection = RawConnection(node.port)
-        if b"nodedb_worker:0" in connection.run(b"INFO", b"server"):
-            return connection
-        connection.close()
+    with ExitStack() as others:
+        for _ in range(100):
+            connection = RawConnection(node.port)
+            if b"nodedb_worker:0" in connection.run(b"INFO", b"server"):
+                return connection
+            others.callback(connection.close)
     raise AssertionError("worker 0 accepts no connection")
 
 
