@@ -62,6 +62,8 @@ class Measurement:
     client_cpu_us: float
     foreign_percent: float
     tries: int
+    busiest_cpu_us: float = 0.0
+    """CPU time of the server's busiest process per command."""
 
 
 def measure_command(
@@ -91,7 +93,8 @@ def measure_once(
     requests = max(1000, int(rate * load.seconds))
     before = proc.sample_cpu(server.pid)
     figures = run_redis_benchmark(server, cell, load, requests)
-    used = proc.cpu_use_between(before, proc.sample_cpu(server.pid))
+    after = proc.sample_cpu(server.pid)
+    used = proc.cpu_use_between(before, after)
     return Measurement(
         server=server.name,
         cell=cell.name,
@@ -104,6 +107,7 @@ def measure_once(
         client_cpu_us=1e6 * used.client / requests,
         foreign_percent=used.foreign_percent,
         tries=attempt,
+        busiest_cpu_us=1e6 * proc.busiest_process_seconds(before, after) / requests,
     )
 
 

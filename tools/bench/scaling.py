@@ -38,10 +38,17 @@ def measure(servers: Sequence[Server], load: LoadSettings, rounds: int) -> Itera
                 yield cells.measure_command(server, cell, load, number, rates)
 
 
+def predicted_gain(own: Sequence[Measurement], first: Sequence[Measurement]) -> str:
+    """Formats the gain on a host with a core for each process, where the busiest one bounds the throughput."""
+    pairs = [(a.busiest_cpu_us, b.busiest_cpu_us) for a, b in zip(own, first, strict=True)]
+    gains = [first_us / own_us for own_us, first_us in pairs if own_us and first_us]  # 0: less than a clock tick
+    return f"{statistics.median(gains):.2f}" if gains else "-"
+
+
 def results_table(found: Sequence[Measurement]) -> Table:
     """Returns the medians of the rounds, and each server's rate against that of the first one."""
     names = list(dict.fromkeys(one.server for one in found))
-    made = Table("command", "workers", "per s", f"against {names[0]}", "CPU µs", "p99 ms", "foreign")
+    made = Table("command", "workers", "per s", f"against {names[0]}", "predicted", "CPU µs", "p99 ms", "foreign")
     for cell in CELLS:
         rounds = {name: [one for one in found if (one.server, one.cell) == (name, cell.name)] for name in names}
         for name, own in rounds.items():
@@ -51,6 +58,7 @@ def results_table(found: Sequence[Measurement]) -> Table:
                 name,
                 f"{statistics.median(one.rate for one in own):,.0f}",
                 f"{ratio:.2f}",
+                predicted_gain(own, rounds[names[0]]),
                 f"{statistics.median(one.server_cpu_us for one in own):.2f}",
                 f"{statistics.median(one.p99_ms for one in own):.2f}",
                 f"≤ {max(one.foreign_percent for one in own):.0f} %",
