@@ -32,7 +32,7 @@ from nodedb_node.multiraft.splits import encode
 from nodedb_node.native.move import copy_vshard, write_group_header
 from nodedb_node.native.salvage import salvage
 from nodedb_node.native.store import DAMAGED, SPLITS_HEADER, GroupCut, GroupHeader, Store
-from nodedb_node.partition import VSHARDS, ranges, worker_of_vshard
+from nodedb_node.partition import VSHARDS, group_of_vshard, ranges, worker_of_vshard
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import initial_configuration
 from nodedb_node.storage.check import describe_lost_data
@@ -88,6 +88,8 @@ def redistribute(boot: BootParams) -> int:
         copies += found
     best = best_copy_per_group(ranges(boot.groups, splits), copies, boot.repairs)
     new = msgspec.structs.replace(boot, workers=boot.to_workers, layout_dir=boot.to_layout_dir)
+    if boot.to_groups not in (0, boot.groups):
+        return _copy_into_new_groups(msgspec.structs.replace(new, groups=boot.to_groups), [*best.values()])
     if missing := new.bound_splits.keys() - splits.keys():
         raise StartError(ExitCode.TEMPORARY, f"the split that makes group {min(missing)} has not reached this node yet")
     with ExitStack() as stack:
@@ -108,6 +110,30 @@ def redistribute(boot: BootParams) -> int:
             target.defer_syncs(False)
         if boot.forsakes_others:
             _complete_vshard_0(new, targets)
+    return rows
+
+
+def _copy_into_new_groups(new: BootParams, copies: Sequence[GroupCopy]) -> int:
+    """Copies a single node's rows into other founding groups, which also replace its splits. Their logs begin beyond
+    all old ones, so that no vShard skips an entry, and an archive or a mirror finds a gap instead of continuing with
+    another group's log."""
+    assert new.cluster is None, "the members of a cluster share their founding groups"
+    last = max(max(copy.reach, copy.header.applied_index) for copy in copies)
+    states = (_state_with_sole_voter(copy.header, new.member, copy.header.applied_term) for copy in copies)
+    state, rows = max(states, key=lambda one: one.term), 0
+    with ExitStack() as stack:
+        targets = [stack.enter_context(open_store(_boot_config_for_worker(new, n), {})) for n in range(new.workers)]
+        target_of = [targets[worker_of_vshard(vshard, new.groups, new.workers)] for vshard in range(VSHARDS)]
+        for target in targets:
+            target.defer_syncs(True)
+        for group, vshards in ranges(new.groups, {}).items():
+            header = begin_history(group, (last, state.term), last + 1, state).header
+            write_group_header(target_of[vshards.start], group, header)
+        for copy in copies:
+            with open_store(copy.source) as store:
+                rows += sum(copy_vshard(store, target_of[v], v, group_of_vshard(v, new.groups)) for v in copy.vshards)
+        for target in targets:
+            target.defer_syncs(False)
     return rows
 
 

@@ -73,6 +73,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     lane_fd: int = -1  # this process's UDP socket, bound; the supervisor keeps it, so it outlives a restart. -1 = none
     cluster: Cluster | None = None  # None: this node is alone
     to_workers: int = 0  # only for workers.redistribute: the new layout's number of workers
+    to_groups: int = 0  # its number of founding groups; 0 = as before
     to_layout_dir: str = ""
     places: list[int] = []  # for workers.redistribute: each vShard's last log index to apply; [] = all
     failed_workers: int = 0  # the number of workers that operators want, if the node could not start with it

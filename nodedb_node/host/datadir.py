@@ -8,6 +8,7 @@ The directory of a node that founded a cluster with others has cluster.json too,
 
 import errno
 import fcntl
+import math
 import os
 import re
 import secrets
@@ -100,8 +101,12 @@ class DataDir:
         return workers_parent_dir(self.path, layout)
 
     def next_layout(self, workers: int) -> tuple[LayoutFile, str]:
-        """Creates an empty layout for another number of workers, removing the remains of an interrupted attempt."""
-        layout = LayoutFile(self.layout.number + 1, workers, self.layout.groups)
+        """Creates an empty layout for another number of workers, removing the remains of an interrupted attempt.
+        A single node gets as many groups as a new directory if that makes the workers' shares more even."""
+        groups = self.layout.groups
+        if self.cluster is None and workers != self.layout.workers:
+            groups = min(groups, initial_group_count(workers), key=lambda count: math.ceil(count / workers) / count)
+        layout = LayoutFile(self.layout.number + 1, workers, groups)
         shutil.rmtree(self._layout_path(layout), ignore_errors=True)
         make_worker_dirs(self.path, layout)
         return layout, self._layout_path(layout)

@@ -141,9 +141,12 @@ class Catalog:
 
     def claim(self, identity: NodeIdentity, generation: int) -> None:
         """Initializes the catalog for `identity` on first use, and verifies it later. Records the start's
-        `generation`."""
+        `generation`, and a number of groups that has grown with a single node's workers."""
         if self.bootstrapped:
             self._verify_identity(identity, generation)
+            if self.identity() != identity:
+                with self._write_transaction(self._node) as change:
+                    change.put(_IDENTITY, msgspec.msgpack.encode(identity))
             self._put_generation(generation)
             return
         with self._write_transaction(self._node) as change:
@@ -241,7 +244,7 @@ class Catalog:
 
     def _verify_identity(self, identity: NodeIdentity, generation: int) -> None:
         known = self.identity()
-        if known != identity:
+        if known is None or msgspec.structs.replace(known, groups=max(known.groups, identity.groups)) != identity:
             raise CatalogError(
                 f"catalog {self._path} belongs to {known}, the data directory to {identity}: "
                 "parts of two directories were mixed; restore all of it from one backup"

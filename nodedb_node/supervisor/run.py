@@ -78,8 +78,6 @@ def _run_until_exit_or_restart(config: Config, started_us: int) -> int | None:
         failed = 0
         if data.cluster is not None:
             plan, failed = _plan_for_member(config, data, data.cluster)
-        elif plan.workers > data.layout.groups:
-            plan = _plan_pinning(cap_worker_count(config.cpu, plan.workers, data))
         with closing(_prepare_ports_and_layout(config, plan, data)) as reservation:
             if plan.allowed:
                 os.sched_setaffinity(0, plan.allowed)  # children inherit it, pinned or not
@@ -153,6 +151,7 @@ def redistribute_rows_to_workers(
         config,
         data,
         to_workers=workers,
+        to_groups=layout.groups,
         to_layout_dir=directory,
         cluster=data.cluster,
         forsakes_others=forsakes_others,
@@ -219,18 +218,6 @@ def spawn(module: str, boot: BootParams, name: str) -> int:
             "limit allows it"
         )
         raise StartError(ExitCode.OS, line) from error
-
-
-def cap_worker_count(cpu: CpuSection, workers: int, data: DataDir) -> CpuSection:
-    """Caps an automatic number of workers at the directory's initial groups, since a worker owns whole groups."""
-    groups = data.layout.groups
-    if cpu.workers != "auto":
-        line = f"data directory {data.path} has {groups} groups, for at most {groups} workers, not {workers}"
-        raise StartError(ExitCode.CONFIG, f"{line}; start with --workers {groups}, or on a new one with --data-dir")
-    log.warning(
-        "using fewer workers than cores, because the data directory has too few groups", groups=groups, cores=workers
-    )
-    return replace(cpu, workers=groups)
 
 
 def refuse_loopback_only_listener(cluster: Cluster, node_id: str, peers_host: str) -> None:

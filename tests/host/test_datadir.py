@@ -6,11 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from nodedb_node.config import CpuSection
 from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.host import datadir
 from nodedb_node.host.datadir import LockHolder, initial_group_count, lock_holder, open_data_dir, replace_file
-from nodedb_node.supervisor.run import cap_worker_count
 
 
 @pytest.mark.parametrize(("workers", "groups"), [(1, 8), (2, 8), (3, 16), (4, 16), (5, 32), (64, 256), (256, 1024)])
@@ -42,13 +40,11 @@ def test_a_power_cut_takes_no_directory_of_a_new_node(tmp_path: Path, monkeypatc
     assert len(made) == 8 and {path.parent for path in made} | {tmp_path} <= synced
 
 
-def test_workers_that_are_chosen_for_the_user_are_no_more_than_the_groups(tmp_path: Path) -> None:
-    data = open_data_dir(str(tmp_path), 2)
+@pytest.mark.parametrize(("before", "after", "groups"), [(1, 3, 8), (1, 7, 32), (1, 11, 64), (1, 16, 64), (5, 3, 32)])
+def test_groups_are_added_for_even_shares(tmp_path: Path, before: int, after: int, groups: int) -> None:
+    data = open_data_dir(str(tmp_path), before)
     data.close()
-    assert cap_worker_count(CpuSection(), 31, data).workers == 8
-    with pytest.raises(StartError, match="at most 8 workers, not 31; start with --workers 8") as caught:
-        cap_worker_count(CpuSection(workers=31), 31, data)
-    assert caught.value.code is ExitCode.CONFIG
+    assert data.next_layout(after)[0].groups == groups
 
 
 @pytest.mark.parametrize("name", ["node.json", "layout"])

@@ -108,7 +108,7 @@ def test_bootstrap_cut_before_the_marker_is_done_again(tmp_path: Path) -> None:
     ("identity", "generation", "message"),
     [
         (NodeIdentity(cluster_id="c1", node_id="other", groups=8), 4, "parts of two directories were mixed"),
-        (NodeIdentity(cluster_id="c1", node_id="n1", groups=16), 4, "parts of two directories were mixed"),
+        (NodeIdentity(cluster_id="c1", node_id="n1", groups=4), 4, "parts of two directories were mixed"),
         (OURS, 2, "rolled back"),
     ],
 )

@@ -99,7 +99,12 @@ def test_a_lone_node_splits_and_keeps_its_groups(tmp_path: Path) -> None:
         one.start()
         load.check(one.client())
         assert ranges(one.data_dir) == before
-        load.count()
+        one.workers = 5  # eight founding groups are too few for even shares
+        for _ in range(2):
+            load.count()
+            one.kill_all()
+            load.check(one.start().client())
+        assert ranges(one.data_dir) == [[first, first + 31] for first in range(0, 1024, 32)]
         load.client.flushall()
         assert load.client.dbsize() == 0
 

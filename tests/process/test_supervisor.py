@@ -289,13 +289,6 @@ def test_an_impossible_core_list(toy: Node) -> None:
 
 
 # Proves: T5
-def test_more_workers_than_groups(toy: Node) -> None:
-    toy.start()
-    assert toy.stop() == 0
-    toy.workers = 9
-    refused(toy, 78, "has 8 groups, for at most 8 workers, not 9; start with --workers 8", "--data-dir")
-
-
 def test_more_workers_than_a_node_can_have(toy: Node) -> None:
     toy.workers = 65
     refused(toy, 78, "[cpu] workers: expected an integer 1..64")
