@@ -98,7 +98,7 @@ class Session(SessionState):
             raise
         finally:
             if self.mode in (CommitMode.AT_ONCE, CommitMode.REFUSED):
-                self.locks.release()
+                await self.locks.release_everywhere()
 
     async def _dispatch_statement(
         self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
