@@ -48,7 +48,7 @@ def predicted_gain(own: Sequence[Measurement], first: Sequence[Measurement]) -> 
 def results_table(found: Sequence[Measurement]) -> Table:
     """Returns the medians of the rounds, and each server's rate against that of the first one."""
     names = list(dict.fromkeys(one.server for one in found))
-    made = Table("command", "workers", "per s", f"against {names[0]}", "predicted", "CPU µs", "p99 ms", "foreign")
+    made = Table("command", "workers", "per s", "gain", "predicted", "CPU µs", "p99 ms", "foreign")
     for cell in CELLS:
         rounds = {name: [one for one in found if (one.server, one.cell) == (name, cell.name)] for name in names}
         for name, own in rounds.items():
