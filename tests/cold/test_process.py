@@ -8,10 +8,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from workers.engines.cold.process import Process
-from workers.engines.cold.wire import Fetch, Open, Put, ToStorage
+from workers.engines.cold.wire import Fetch, ListObjects, Open, Put, ToStorage
 from workers.sidecar.link import Link, Refused
 
 
@@ -38,11 +39,43 @@ def test_an_object_in_a_directory_is_on_disk_before_the_log_names_it(
         fsync(fd)
 
     monkeypatch.setattr(os, "fsync", note)
-    url = f"file://{tmp_path}/new/some%20folder"
-    answers = asyncio.run(ask((Open(url), None), (Put("c/1/a", b"old"), None), (Fetch("c/1/a"), list[bytes])))
+    opening = Open(f"file://{tmp_path}/new/some%20folder", str(tmp_path / "data"))
+    answers = asyncio.run(ask((opening, None), (Put("c/1/a", b"old"), None), (Fetch("c/1/a"), list[bytes])))
     assert answers[-1] == [b"old"]
     new = tmp_path / "new" / "some folder"
     assert {str(path) for path in (new / "c/1/a", new / "c/1", new / "c", new, new.parent, tmp_path)} <= synced
+
+
+@pytest.mark.parametrize("leaves_mount_point", [False, True])
+def test_a_directory_whose_share_has_vanished_is_not_created_again(tmp_path: Path, leaves_mount_point: bool) -> None:
+    folder, share = tmp_path / "old samples", tmp_path / "share"
+
+    async def send(process: Process, request: ToStorage) -> object:
+        return await process._handle_request(msgspec.msgpack.encode(request))
+
+    async def start(node: str) -> Process:
+        await send(process := Process(), Open(folder.as_uri(), str(tmp_path / node)))
+        return process
+
+    async def run() -> None:
+        writer, reader = await start("writer"), await start("reader")
+        await send(writer, Put("c/a", b"old"))
+        await send(reader, Fetch("c/a"))
+        folder.rename(share)
+        if leaves_mount_point:
+            folder.mkdir()
+        processes = writer, reader, await start("writer")
+        for process in processes:
+            for request in (Put("c/b", b"new"), Fetch("c/a"), ListObjects("c")):
+                with pytest.raises(Refused, match=r"TRYAGAIN .* has vanished"):
+                    await send(process, request)
+        assert folder.exists() == leaves_mount_point and not [*folder.glob("*")]
+        share.rename(folder)
+        for process in processes:
+            await send(process, Put("c/b", b"new"))
+            assert await send(process, Fetch("c/a")) == [b"old"]
+
+    asyncio.run(run())
 
 
 class Bucket(BaseHTTPRequestHandler):
@@ -77,7 +110,7 @@ def bucket(monkeypatch: pytest.MonkeyPatch):
     keys = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
     for name, value in (place | keys).items():
         monkeypatch.setenv(name, value)
-    yield Open("s3://bucket/prefix"), None
+    yield Open("s3://bucket/prefix", ""), None
     server.shutdown()
     server.server_close()
 

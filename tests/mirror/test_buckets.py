@@ -65,7 +65,7 @@ def test_an_upload_gets_time_by_its_size(bucket, monkeypatch):
 def test_an_upload_of_old_samples_gets_time_by_its_size(bucket, monkeypatch):
     async def upload():
         process = cold.Process()
-        for request in (Open(URL), Put("one", bytes(1 << 20))):
+        for request in (Open(URL, ""), Put("one", bytes(1 << 20))):
             assert await process._handle_request(msgspec.msgpack.encode(request)) is None
 
     for module in (objects, cold):

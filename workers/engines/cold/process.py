@@ -24,6 +24,7 @@ from nodedb_node.backup.objects import (
     sync_with_parents,
     upload_timeout_s,
 )
+from workers.engines.cold.directory import StoreDirectory
 from workers.engines.cold.wire import GONE, Delete, Fetch, ListObjects, Open, Put, ToStorage
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
@@ -36,7 +37,9 @@ class Process:
 
     def __init__(self) -> None:
         self._store: Any = None
-        self._uploaders: ObjectStoreCache  # the Open request sets this and the store
+        self._url = ""
+        self._directory: StoreDirectory | None = None
+        self._uploaders: ObjectStoreCache  # the Open request sets this
         self.ended = asyncio.Event()
         self.link = Link(self._handle_request, lambda _: None, self.ended.set)
 
@@ -58,9 +61,24 @@ class Process:
             raise Refused(f"TRYAGAIN object storage fails: {summarize_storage_error(error)}") from None
 
     async def _execute(self, asked: ToStorage) -> Any:
+        if isinstance(asked, Open):
+            self._url, self._uploaders = asked.url, ObjectStoreCache(asked.url)
+            if asked.url.startswith("file:"):
+                self._directory = StoreDirectory(asked.url, asked.data_dir)
+            else:
+                self._store = open_object_store(asked.url)
+            return None
+        if self._directory is None:
+            return await self._use_store(asked)
+        await asyncio.to_thread(self._directory.require_mounted, create=isinstance(asked, Put))
+        try:
+            self._store = self._store or open_object_store(self._url)
+            return await self._use_store(asked)
+        finally:  # if the share has vanished meanwhile, the result is about another disk
+            await asyncio.to_thread(self._directory.require_mounted)
+
+    async def _use_store(self, asked: ToStorage) -> Any:
         match asked:
-            case Open(url):
-                self._store, self._uploaders = open_object_store(url), ObjectStoreCache(url)
             case Put(name, data):
                 await obstore.put_async(
                     self._uploaders.store_for_upload_size(len(data)), name, data, use_multipart=False

@@ -47,7 +47,7 @@ class ObjectStoreClient:
         await self._host.loop.create_unix_connection(lambda: link, sock=stream)
         self._host.sidecar_health.watch("storage", lambda: pid, link)
         try:
-            await link.call(Open(self._url), None)
+            await link.call(Open(self._url, self._host.boot.data_dir), None)
         finally:
             self._host.sidecar_health.report("storage", link.why)
         return link

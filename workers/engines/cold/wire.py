@@ -11,6 +11,7 @@ class Open(Struct, frozen=True, tag="open"):
     """Opens the object store at this URL. Answer: null."""
 
     url: str
+    data_dir: str  # where the node records the directories that it has used
 
 
 class Put(Struct, frozen=True, tag="put"):
