@@ -51,7 +51,7 @@ def installed(name: str) -> tuple[list[object], dict[str, Path]]:
     return [installs.go_program(PROGRAMS / f"{name}.go")], {}
 
 
-@pytest.mark.parametrize("name", ["django", "alembic", "sequelize", "gorm", "knex", "typeorm"])
+@pytest.mark.parametrize("name", ["django", "alembic", "langgraph", "sequelize", "gorm", "knex", "typeorm"])
 def test_every_step_has_the_same_result(ports: tuple[int, int], tmp_path: Path, name: str) -> None:
     argv, variables = installed(name)
     outputs = [run(argv, port, tmp_path / str(port), **variables) for port in ports]
