@@ -117,6 +117,7 @@ PROMETHEUS = 13  # remote read, and series of remote write that expire and take 
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
+SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower(): workers/engines/sql/schema/table.py
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
 

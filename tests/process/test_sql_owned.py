@@ -592,8 +592,8 @@ def test_missing_features_are_refused_by_name(client):
         "LISTEN news": "LISTEN",
         "CREATE DOMAIN d AS int": "CREATE DOMAIN",
         "CREATE SEQUENCE s CYCLE": "CYCLE",
-        "CREATE UNIQUE INDEX ON t (a) WHERE a > 0": "WHERE",
-        "CREATE UNIQUE INDEX ON t (lower(a))": "expression",
+        'CREATE TABLE t (a text COLLATE "de_DE")': "COLLATE",
+        "CREATE UNIQUE INDEX ON t (upper(a))": "expression",
         "CREATE TABLE t (a int[][])": "dimensions",
         "CREATE TABLE t (a interval day)": "fields",
     }.items():
@@ -640,3 +640,28 @@ def test_the_json_paths_of_earlier_releases_keep_their_meaning(client):
     client.execute("""CREATE TABLE t (doc jsonb CHECK (doc ->> '$.a' = '1')); INSERT INTO t VALUES ('{"a": 1}')""")
     assert state(client, """INSERT INTO t VALUES ('{"a": 2}')""") == "23514"
     assert rows(client, "SELECT doc ->> '$.a' FROM t") == [("1",)]
+
+
+def test_copy_leaves_out_generated_columns(client):
+    client.execute("CREATE TABLE t (twice int GENERATED ALWAYS AS (n * 2) STORED, n int)")
+    with client.cursor().copy("COPY t FROM STDIN") as copy:
+        copy.write("4\n")
+    with client.cursor().copy("COPY t TO STDOUT") as copy:
+        assert [*copy.rows()] == [("4",)]
+    assert rows(client, "SELECT * FROM t") == [(8, 4)]
+    states(client, {"CREATE UNIQUE INDEX ON t (n) WHERE n + 1 > twice": "0A000"})
+
+
+def test_a_write_in_with_is_described_without_running(node, client):
+    async def run():
+        own = await asyncpg.connect(host="127.0.0.1", port=node.port + 9, user="default")
+        text = "WITH a AS (SELECT $1::int AS n), b AS (INSERT INTO t VALUES ($2) RETURNING *) SELECT n + id FROM a, b"
+        found = await (await own.prepare(text)).fetchval(1, 2)
+        await own.execute("WITH a AS (SELECT 1 AS n) UPDATE t SET id = id + n FROM a WHERE id = $1", 2)
+        await own.close()
+        return found
+
+    client.execute("CREATE TABLE t (id int)")
+    assert asyncio.run(run()) == 3
+    states(client, {"WITH a AS (DELETE FROM t RETURNING id) INSERT INTO t SELECT * FROM a": "0A000"})
+    assert rows(client, "SELECT * FROM t") == [(3,)]

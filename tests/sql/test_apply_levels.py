@@ -24,3 +24,15 @@ def test_further_types_and_recorded_indexes_wait(text):
     service.sidecar.cluster_apply_level = levels.SQL_FURTHER_TYPES - 1
     with pytest.raises(SqlError, match="older nodes"):
         asyncio.run(AuthorizedCatalog(Mock(), service, Mock()).change(Redefine(b"default", draft.tables)))
+
+
+@pytest.mark.parametrize(
+    "text", ["CREATE UNIQUE INDEX ON t (a) WHERE a > 0", "ALTER TABLE t ADD b int GENERATED ALWAYS AS (a) STORED"]
+)
+def test_computed_columns_and_indexes_wait(text):
+    draft, service = SchemaDraft([], orders_indexes=False), Mock()
+    draft.create(parse("CREATE TABLE t (a int)"))
+    draft.alter("t", *parse(text).actions)
+    service.sidecar.cluster_apply_level = levels.SQL_COMPUTED - 1
+    with pytest.raises(SqlError, match="older nodes"):
+        asyncio.run(AuthorizedCatalog(Mock(), service, Mock()).change(Redefine(b"default", draft.tables)))

@@ -73,7 +73,7 @@ def test_reserved_words_and_other_spaces_are_accepted_where_they_are_clear() -> 
         ("DELETE FROM t WHERE CURRENT OF c", "0A000"),
         ("INSERT OR REPLACE INTO t VALUES ([1])", "42601"),
         ("INSERT INTO t BY NAME SELECT 1 AS a", "42601"),
-        ("INSERT INTO t VALUES (1) ON CONFLICT (a) WHERE b DO NOTHING", "0A000"),
+        ("INSERT INTO t VALUES (1) ON CONFLICT (upper(a)) DO NOTHING", "0A000"),
         ("UPDATE t SET a[1] = 2", "0A000"),
     ],
 )

@@ -51,12 +51,14 @@ class SqlTableChecker:
         if not self._created:
             self._created = True
             columns = ["id serial PRIMARY KEY", "code int UNIQUE", "level int"]
+            columns.append("total int GENERATED ALWAYS AS (code + level) STORED")
             columns += [f"{name} {kind} DEFAULT '{given}'" for name, kind, given, _ in CONSTANTS]
             _rows(writer, f"CREATE TABLE IF NOT EXISTS {NAME} ({', '.join(columns)})")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_constants ON {NAME} (wait, tags)")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS only_recorded ON {NAME} (code) WHERE level = 0")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_level ON {NAME} (level)")
             _rows(writer, f"CREATE INDEX IF NOT EXISTS by_both ON {NAME} (level DESC, code) WITH (buckets = 3)")
+            _rows(writer, f"CREATE UNIQUE INDEX IF NOT EXISTS partial ON {NAME} (id) WHERE level = 1")
         self._compare_with_model(reader)
         for _ in range(CHANGES):
             self._rng.choice((self._insert, self._upsert, self._upsert, self._update, self._delete))(writer)
@@ -66,6 +68,7 @@ class SqlTableChecker:
         by_code = f"code IN {tuple(range(CODES))}"
         expected = {"true": [*rows], by_code: [*rows], f"level = {level}": [row for row in rows if row[2] == level]}
         expected[" AND ".join(f"{name} = {stored}" for name, _, _, stored in CONSTANTS)] = [*rows]
+        expected["total = code + level"] = [*rows]
         code, count = self._rng.randrange(CODES), self._rng.randint(1, 4)
         expected[f"code >= {code} ORDER BY code LIMIT {count}"] = sorted(row for row in rows if row[0] >= code)[:count]
         expected[f"id > 0 ORDER BY id DESC LIMIT {count}"] = sorted(rows, key=lambda row: -row[1])[:count]

@@ -175,8 +175,11 @@ class AuthorizedCatalog:
         ):
             message = "older nodes know neither sequences, enums, comments nor the actions of foreign keys"
             raise SqlError("0A000", message, "finish the upgrade")
-        if self._service.sidecar.cluster_apply_level < levels.SQL_FURTHER_TYPES and any(
-            one.needs_further_types for one in asked.tables
+        level = self._service.sidecar.cluster_apply_level
+        if any(
+            (level < levels.SQL_FURTHER_TYPES and one.needs_further_types)
+            or (level < levels.SQL_COMPUTED and one.has_computed_parts)
+            for one in asked.tables
         ):
             raise SqlError("0A000", "older nodes do not know this type of column or index", "finish the upgrade")
         for table in (*asked.tables, *asked.removed):

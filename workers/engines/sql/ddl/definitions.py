@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
+from workers.engines.sql.ddl.computed import check_computed_parts, check_unused_by_expressions, generated_from
 from workers.engines.sql.ddl.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.ddl import COLUMNS_MAX
@@ -214,6 +215,7 @@ class SchemaDraft:
             self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
         for one in sorted(wanted.constraints, key=lambda one: (one.purpose == REFERENCE, one.purpose != PRIMARY)):
             self._add_constraint(self.require_owned_table(wanted.name), one, is_new=True)
+        check_computed_parts(self.require_owned_table(wanted.name))
 
     def drop(self, names: Sequence[str], cascades: bool) -> None:
         """Marks tables as dropped. Their definitions stay until their keys are deleted."""
@@ -285,6 +287,8 @@ class SchemaDraft:
                 self._remove_column(table, action)
             case DropAction():
                 self._remove_constraint(table, action)
+        for _, changed in self.changes:
+            check_computed_parts(changed)
 
     def mark_indexes_built(self, name: str) -> None:
         """Marks the table's indexes as built."""
@@ -301,7 +305,7 @@ class SchemaDraft:
             raise SqlError("42701", f'column "{column.name}" of relation "{table.name}" already exists')
         if len(table.columns) >= COLUMNS_MAX:
             raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
-        _check_expression_length(column.default)
+        _check_expression_length(column.default + column.expression)
         used = {*table.field_paths, *table.retired, PRESENCE}
         paths = itertools.chain([column.name], (f"{column.name}#{number}" for number in itertools.count(2)))
         column = self._with_enum_labels(structs.replace(column, path=next(path for path in paths if path not in used)))
@@ -344,6 +348,10 @@ class SchemaDraft:
         new = self._with_enum_labels(structs.replace(old, **{"enum": "", "labels": (), **action.fields}))
         if new.has_sequence and new.type not in INTEGERS:
             raise SqlError("22023", "a column with a sequence must be smallint, integer or bigint")
+        if generated_from(table, old) or (old.expression and action.using):
+            raise unsupported_error(
+                "changing the type of a column that a generated column uses, or of that one by USING"
+            )
         if expression := conversion_expression(old, new, action):
             self.conversions.setdefault(table.name, {})[old.name] = expression
         table = self._put_column(table, new)
@@ -368,12 +376,19 @@ class SchemaDraft:
                 for key in keys
             ]
 
-        indexes = [structs.replace(one, columns=apply_rename(one.columns, table.name)) for one in table.indexes]
+        def in_text(text: str) -> str:
+            return text and with_column_renamed(text, old, new)
+
+        indexes = [
+            structs.replace(one, columns=apply_rename(one.columns, table.name), condition=in_text(one.condition))
+            for one in table.indexes
+        ]
+        columns = [structs.replace(one, expression=in_text(one.expression)) for one in table.columns]
         checks = [Check(one.name, with_column_renamed(one.expression, old, new)) for one in table.checks]
         recorded = [
             one.with_expressions(partial(with_column_renamed, old=old, new=new)) for one in table.recorded_indexes
         ]
-        self._update_table(table, indexes=indexes, checks=checks, recorded_indexes=recorded)
+        self._update_table(table, columns=columns, indexes=indexes, checks=checks, recorded_indexes=recorded)
         for name in {name for key in (*table.foreign_keys, *table.referrers) for name in (key.child, key.parent)}:
             other = self.require_owned_table(name)
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
@@ -382,10 +397,16 @@ class SchemaDraft:
         if action.if_there and not _find_column(table, action.name):
             return
         column = _require_column(table, action.name)
+        for other in generated_from(table, column):
+            if not action.cascades:
+                raise SqlError("2BP01", f"cannot drop column {column.name} because column {other.name} depends on it")
+            self._remove_column(table, replace(action, name=other.name))
+            table = self.require_owned_table(table.name)
         if len(table.columns) == 1:
             raise unsupported_error("a table without columns")
         for index in table.indexes:
-            if column.name in index.columns and _find_index(self.require_owned_table(table.name), index.name):
+            is_used = column.name in index.columns or column.name.lower() in referenced_columns(index.condition)
+            if is_used and _find_index(self.require_owned_table(table.name), index.name):
                 self._remove_index(self.require_owned_table(table.name), index, action.cascades)
         table = self.require_owned_table(table.name)
         checks = [check for check in table.checks if column.name.lower() not in referenced_columns(check.expression)]
@@ -466,6 +487,7 @@ class SchemaDraft:
         ]:
             default, text = column.default, f"CAST({quote_identifier(column.name)} AS text)"
             if action.how == "RENAME":
+                check_unused_by_expressions(table, enum.name)
                 default = quote_literal(action.new) if string_constant_value(default) == action.other else default
                 expression = (
                     f"CASE WHEN {text} = {quote_literal(action.other)} THEN {quote_literal(action.new)} ELSE {text} END"
@@ -481,11 +503,14 @@ class SchemaDraft:
             checks = [Check(one.name, with_object_renamed(one.expression, old, new)) for one in table.checks]
             rename = partial(with_object_renamed, old=old, new=new)
             recorded = [one.with_expressions(rename) for one in table.recorded_indexes]
-            self._update_table(table, columns=columns, checks=checks, recorded_indexes=recorded)
+            columns = [structs.replace(one, expression=rename(one.expression)) for one in columns]
+            indexes = [structs.replace(one, condition=rename(one.condition)) for one in table.indexes]
+            self._update_table(table, columns=columns, checks=checks, indexes=indexes, recorded_indexes=recorded)
 
     def _remove_object_uses(self, name: str, cascades: bool) -> None:
         """Drops the defaults and checks that use a sequence or an enum, which needs CASCADE."""
         for table in self.tables:
+            check_unused_by_expressions(table, name)
             typed = [one.name for one in table.columns if one.enum == name]
             defaults = [one for one in table.columns if name.lower() in referenced_types_and_sequences(one.default)]
             checks = [one for one in table.checks if name.lower() not in referenced_types_and_sequences(one.expression)]
@@ -539,10 +564,18 @@ class SchemaDraft:
             required = [structs.replace(one, not_null=one.not_null or one in columns) for one in table.columns]
             table = self._update_table(table, columns=required)
         number = 0 if is_new and wanted.purpose == PRIMARY else table.last_index + 1
-        index = Index(
-            self._choose_constraint_name(table, wanted, names), number, names, wanted.purpose, wanted.is_unique, is_new
+        name = self._choose_constraint_name(
+            table, wanted, ["lower" if at in wanted.lowered else one for at, one in enumerate(names)]
         )
-        if self._orders_indexes:
+        index = Index(name, number, names, wanted.purpose, wanted.is_unique, is_new)
+        if wanted.expression or wanted.lowered:
+            _check_expression_length(wanted.expression)
+            for name in referenced_columns(wanted.expression):
+                _require_column(table, name)
+            index = structs.replace(
+                index, condition=wanted.expression, lowered=wanted.lowered, directions=wanted.directions
+            )
+        elif self._orders_indexes:
             index = structs.replace(index, buckets=wanted.buckets, directions=wanted.directions)
         elif wanted.directions or wanted.buckets != BUCKETS:
             self.notice = NOT_ORDERED
@@ -564,7 +597,7 @@ class SchemaDraft:
 
     def _build_foreign_key(self, table: Table, index: Index, wanted: Constraint) -> ForeignKey:
         parent = self.require_definition(wanted.parent, "table")
-        unique = [one for one in parent.indexes if one.is_unique and one.is_ready]
+        unique = [one for one in parent.indexes if one.is_unique and one.is_ready and not one.is_computed]
         named = [_require_column(parent, name).name for name in wanted.parent_columns]
         if not named and not (named := next((one.columns for one in unique if one.purpose == PRIMARY), [])):
             raise SqlError("42704", f'there is no primary key for referenced table "{parent.name}"')

@@ -13,8 +13,9 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
+from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, split_pipelines
-from workers.engines.sql.schema.owned_keys import index_prefix, key_builder
+from workers.engines.sql.schema.owned_keys import index_prefix
 from workers.engines.sql.schema.table import Command, Index, Table
 from workers.engines.sql.values.ordered_keys import Entry, OrderedIndex, entry_commands, row_key_of_member
 

@@ -11,19 +11,18 @@ from functools import partial
 
 from workers.engines.sql.ddl.batches import BatchRunner, retry_transient
 from workers.engines.sql.ddl.definitions import SequenceCounterChange
-from workers.engines.sql.errors import SqlError
-from workers.engines.sql.parse.scanner import quote_identifier
+from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
-from workers.engines.sql.schema.owned_keys import key_builder, staging_prefix
+from workers.engines.sql.schema.owned_keys import staging_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
-from workers.engines.sql.schema.table import ROW_KEY, Table
-from workers.engines.sql.values import storing
+from workers.engines.sql.schema.table import Table
+from workers.engines.sql.values import assignment, storing
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.wire import Dialect
-from workers.engines.sql.write import constraints, per_row
+from workers.engines.sql.write import constraints
 from workers.engines.sql.write.constraints import RowChange, deletions
-from workers.engines.sql.write.owned_writes import GIVEN
-from workers.engines.sql.write.writes import QueryScope, Select
+from workers.engines.sql.write.owned_writes import evaluate_stored
+from workers.engines.sql.write.writes import Select
 
 
 class TableRebuilder:
@@ -50,17 +49,11 @@ class TableRebuilder:
         self, before: Table, after: Table, expressions: Mapping[str, str], rows: dict[str, Texts]
     ) -> list[Texts]:
         new = [[*row, *[None] * (len(after.columns) - len(row))] for row in rows.values()]
-        scope = QueryScope(None, {GIVEN: storing.to_arrow(before, rows)}, without=before.name, is_definition=True)
-        source = f"{quote_identifier(GIVEN)} AS {quote_identifier(before.name)}"
         for place, expression in zip(after.column_positions(expressions), expressions.values(), strict=True):
             column = after.columns[place]
             if expression:
-                found = await per_row.evaluate_per_row(
-                    self._select, "USING", f"({expression})", scope, source, quote_identifier(ROW_KEY)
-                )
-                if found.shape != (len(rows), 1):
-                    raise SqlError("0A000", "the expression must give exactly one value for each row")
-                texts = storing.column_values_as_text(found.column(0))
+                texts = await evaluate_stored(self._select, before, "USING", expression, rows)
+                texts = assignment.round_plain_numerics(texts, column) if column.expression else texts
             else:
                 texts = [
                     *map(

@@ -34,12 +34,12 @@ from workers.engines.sql.parse.owned_ddl import (
 )
 from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.parse.stored_expressions import is_volatile, parse_expression_tree, referenced_sequences
+from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.claims import only_adds
 from workers.engines.sql.schema.owned_keys import (
     bucket_keys,
     index_prefix,
-    key_builder,
     sequence_keys,
     sequences_prefix,
 )
@@ -51,7 +51,7 @@ from workers.engines.sql.values.ordered_keys import OrderedIndex, entry_commands
 from workers.engines.sql.wire import Changes, Dialect, Redefine
 from workers.engines.sql.write import constraints, per_row
 from workers.engines.sql.write.constraints import RowChange
-from workers.engines.sql.write.owned_writes import GIVEN
+from workers.engines.sql.write.owned_writes import GIVEN, evaluate_stored
 from workers.engines.sql.write.writes import QueryScope, Select
 
 
@@ -261,7 +261,7 @@ class SchemaChanger:
             await self._catalog.redefine(Redefine(self._user, [table], is_trial=True))
             await self._settle([after.name for _, after in draft.changes], True)
             if self._in_transaction_block:
-                draft.conversions[table.name] = {action.column.name: action.column.default}
+                draft.conversions[table.name] = {action.column.name: action.column.default or action.column.expression}
                 draft.mark_indexes_built(name)
         if not (draft.conversions or draft.moved or draft.counters):
             await self._apply_definition_changes(
@@ -335,7 +335,7 @@ class SchemaChanger:
         await self._catalog.redefine(Redefine(self._user, [before], is_trial=True))
         await self._settle([before.name], False)
         indexes = [
-            structs.replace(one, buckets=BUCKETS, is_upgrading=True) if one.is_ready and not one.buckets else one
+            structs.replace(one, buckets=BUCKETS, is_upgrading=True) if one.lacks_order else one
             for one in before.indexes
         ]
         (table,) = await self._publish_definitions([structs.replace(before, indexes=indexes)])
@@ -415,6 +415,8 @@ class SchemaChanger:
         for column in table.columns:
             if column.default and (before is None or column not in before.columns):
                 await self._check_default(table, column)
+            if column.expression and before is None:
+                await evaluate_stored(self._select, table, "GENERATED", column.expression, {})
         if checks := [check for check in table.checks if before is None or check not in before.checks]:
             rows = storing.to_arrow(table, {}).drop_columns(table.key_column)
             condition = " AND ".join(f"({check.expression})" for check in checks)
@@ -469,7 +471,7 @@ def _are_additions(changes: Sequence[tuple[Table | None, Table]]) -> bool:
 
 
 def _default_differs_by_row(column: Column) -> bool:
-    return bool(column.generated) or is_volatile(column.default)
+    return bool(column.generated or column.expression) or is_volatile(column.default)
 
 
 def _is_same_definition(stored: Table, wanted: Table) -> bool:

@@ -5,6 +5,7 @@ The query inside such a statement may have duckdb's syntax. So it is taken out, 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -50,8 +51,8 @@ def _without_query(statement: Statement, first: int, end: int) -> tuple[Tree, st
     return parse(apply_edits(statement.text, [edit])).fields, statement.text_between_tokens(first, end)
 
 
-def parse_copy(statement: Statement) -> Copy:
-    """Raises SqlError."""
+def parse_copy(statement: Statement, implied: Sequence[str] = ()) -> Copy:
+    """`implied` has the columns if the statement names none. Raises SqlError."""
     ends = (at for at, one in enumerate(statement.tokens) if at > 1 and not one.depth)
     fields, query = _without_query(statement, 2, next(ends, 0) if statement.keyword_at(1) == "(" else 0)
     if "filename" in fields:
@@ -59,6 +60,7 @@ def parse_copy(statement: Statement) -> Copy:
     if "whereClause" in fields:
         raise SqlError("0A000", "COPY does not support WHERE")
     table, columns = "" if query else table_name(fields["relation"]), column_list(name_parts(fields.get("attlist", ())))
+    columns = columns or [*implied]
     query = query or f"SELECT {', '.join(map(quote_identifier, columns)) or '*'} FROM {quote_identifier(table)}"
     options = dict(_parse_copy_option(one["DefElem"]) for one in fields.get("options", ()))
     return Copy(table, columns, query, "is_from" in fields, options)

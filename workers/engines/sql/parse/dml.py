@@ -17,6 +17,7 @@ from workers.engines.sql.parse.duckdb_writes import inserted_query, mask_express
 from workers.engines.sql.parse.locking import LockMode, split_locking_clauses
 from workers.engines.sql.parse.postgres import Statement, Tree, column_list, table_name
 from workers.engines.sql.parse.scanner import WRITES, cached_by_text, quote_identifier
+from workers.engines.sql.parse.with_writes import Part, split_parts, write_verb
 
 EXCLUDED = "excluded"  # the alias of the proposed rows in ON CONFLICT
 PLAIN_QUERY = {"limitOption", "op"}  # the fields that every SelectStmt has
@@ -76,6 +77,8 @@ class Insert:
     alias: str = ""
     returning: Expression = ABSENT
     query_tree: Tree = field(default_factory=dict)
+    conflict_lowered: list[int] = field(default_factory=list)  # the positions of the conflict's columns in lower()
+    conflict_where: Tree | None = None
 
 
 class ParsedWrite(NamedTuple):
@@ -165,10 +168,15 @@ class _WriteParser:
             return insert
         target = conflict.get("infer", {})
         elements = [one["IndexElem"] for one in target.get("indexElems", ())]
-        _refuse_if("whereClause" in target or not all(map(_is_column, elements)), "ON CONFLICT on more than columns")
-        names, constraint = column_list([one["name"] for one in elements]), target.get("conname", "").lower()
-        update = self._parse_update(conflict)
-        return replace(insert, on_conflict=update, conflict_columns=names, conflict_constraint=constraint)
+        _refuse_if(not all(map(_is_plain, elements)), "ON CONFLICT with an order, a collation or an operator class")
+        return replace(
+            insert,
+            on_conflict=self._parse_update(conflict),
+            conflict_columns=column_list([*map(postgres.indexed_column, elements)]),
+            conflict_constraint=target.get("conname", "").lower(),
+            conflict_lowered=[at for at, one in enumerate(elements) if "expr" in one],
+            conflict_where=target.get("whereClause"),
+        )
 
     def _inserted_rows(self, fields: Tree) -> tuple[list[list[Expression]], str]:
         """The values of INSERT, or its query."""
@@ -201,13 +209,15 @@ class _WriteParser:
         return values, ""
 
 
-def _is_column(element: Tree) -> bool:
+def _is_plain(element: Tree) -> bool:
     plain = {"ordering": "SORTBY_DEFAULT", "nulls_ordering": "SORTBY_NULLS_DEFAULT"}
-    return element == {"name": element.get("name"), **plain}
+    return {name: one for name, one in element.items() if name not in ("name", "expr")} == plain
 
 
 def has_returning(text: str) -> bool:
     """Whether it is a write that gives rows. Raises SqlError."""
+    if write_verb(statement := postgres.parse(text)):
+        return statement.kind == "SelectStmt" or "returningClause" in statement.fields
     return "returning" in text.lower() and postgres.parse(text).verb in WRITES and bool(parse(text).write.returning)
 
 
@@ -215,5 +225,18 @@ def returning_query(text: str) -> str:
     """A query with the columns of a statement's RETURNING, or empty if it has none. Raises SqlError."""
     if not has_returning(text):
         return ""
+    if write_verb(statement := postgres.parse(text)):
+        *entries, (main, _, _) = split_parts(statement)
+        return reading_with_clause(entries) + (returning_query(main.text) or main.text)
     found = parse(text).write
     return f"SELECT {found.returning} FROM {quote_identifier(found.table)} AS {quote_identifier(found.alias)}"
+
+
+def reading_with_clause(entries: list[Part]) -> str:
+    """A WITH clause whose entries have the columns of these, and write nothing. Raises SqlError."""
+    found = list[str]()
+    for one in entries:
+        if query := returning_query(one.statement.text) if one.writes else one.statement.text:
+            columns = f" ({', '.join(map(quote_identifier, one.columns))})" * bool(one.columns)
+            found.append(f"{quote_identifier(one.name)}{columns} AS ({query})")
+    return f"WITH {', '.join(found)} " * bool(found)

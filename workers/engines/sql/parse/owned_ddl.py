@@ -5,6 +5,7 @@ Expressions stay as the client wrote them. Invariant: a clause is either represe
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -15,7 +16,7 @@ from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.ddl import is_built_in_type, plain_type
 from workers.engines.sql.parse.postgres import Tree
 from workers.engines.sql.parse.scanner import strip_quotes, tokens
-from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_volatile, referenced_columns
+from workers.engines.sql.parse.stored_expressions import DefinitionSource, is_immutable, is_volatile, referenced_columns
 from workers.engines.sql.schema.column_types import CHAR, INET, JSON, JSONB, owned_column_type
 from workers.engines.sql.schema.table import (
     ALWAYS,
@@ -26,7 +27,6 @@ from workers.engines.sql.schema.table import (
     ENUM,
     INDEX,
     INTEGERS,
-    NAME_BYTES_MAX,
     PRIMARY,
     REFERENCE,
     SEQUENCE,
@@ -60,8 +60,8 @@ TIMINGS = {  # attributes that follow a column constraint as separate nodes
     "CONSTR_ATTR_IMMEDIATE": {},
 }
 CLAUSES = {  # the names of refused fields of the tree
-    "collClause": "COLLATE", "collation": "COLLATE", "whereClause": "WHERE",
-    "expr": "an expression", "including": "INCLUDE", "indexIncludingParams": "INCLUDE", "inhRelations": "INHERITS",
+    "whereClause": "WHERE",
+    "including": "INCLUDE", "indexIncludingParams": "INCLUDE", "inhRelations": "INHERITS",
     "partspec": "PARTITION BY", "ofTypename": "OF", "skip_validation": "NOT VALID", "indexname": "USING INDEX",
     "fk_del_set_cols": "columns after SET NULL or SET DEFAULT", "tablespacename": "TABLESPACE",
 }  # fmt: skip
@@ -83,6 +83,7 @@ class Constraint:
     recorded: RecordedIndex | None = None  # what to keep of a non-unique index that has no usable `columns`
     directions: list[Direction] = field(default_factory=list)
     buckets: int = BUCKETS
+    lowered: list[int] = field(default_factory=list)  # as in Index, whose condition is `expression`
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,11 +219,8 @@ def parse(text: str) -> Statement | None:
     SqlError."""
     statement = postgres.parse(text)
     start = statement.keyword_at(0), statement.keyword_at(1)
-    if start == ("CREATE", "TABLE") and _has_prefix_option(statement):
+    if start == ("CREATE", "TABLE") and has_prefix_option(statement):
         return None
-    for token in statement.tokens:  # the tree cuts longer names
-        if token.kind in ("word", "quoted") and len(strip_quotes(token.text).encode()) > NAME_BYTES_MAX:
-            raise SqlError("42622", f"a name can have at most {NAME_BYTES_MAX} bytes")
     if start == ("CHECK", "TABLE"):
         alike = postgres.parse(f"REINDEX {statement.text_between_tokens(1, len(statement.tokens))}")
         return NamedObjectsStatement("CHECK TABLE", [_relation_name(alike.fields["relation"])])
@@ -335,7 +333,7 @@ def parse_set_constraints(text: str) -> tuple[list[str], bool]:
     return [_relation_name(one["RangeVar"]) for one in fields.get("constraints", ())], "deferred" in fields
 
 
-def _has_prefix_option(statement: postgres.Statement) -> bool:
+def has_prefix_option(statement: postgres.Statement) -> bool:
     """Whether an option of WITH is that of a table over a prefix. With PATH or UNIT such a statement has no tree."""
     words = [(strip_quotes(token.text).lower(), token.depth) for token in statement.tokens]
     options = words[words.index(("with", 0)) :] if ("with", 0) in words else []
@@ -450,17 +448,32 @@ def _parse_element_type(fields: Tree) -> dict[str, Any]:
     }
 
 
+def _check_collation(name: Any) -> None:
+    """Text is always sorted by its bytes."""
+    if name and (last := _name_parts(name)[-1]) not in ("C", "POSIX", "ucs_basic", "default"):
+        raise unsupported_error(f'COLLATE "{last}"', 'text has the order of COLLATE "C"')
+
+
+def _check_column_collation(definition: Tree, kind: dict[str, Any]) -> None:
+    _check_collation(definition.get("collClause"))
+    if "collClause" in definition and (kind["type"].removesuffix("[]") not in ("VARCHAR", CHAR) or "enum" in kind):
+        raise SqlError("42804", "only text can have a collation")
+
+
 def _parse_column(source: DefinitionSource, definition: Tree) -> AddColumn:
-    _refuse_other_fields(definition, "a column", "colname typeName is_local constraints")
+    _refuse_other_fields(definition, "a column", "colname typeName is_local constraints collClause")
     name, fields, constraints = definition["colname"], _parse_type(definition["typeName"]), list[Tree]()
+    _check_column_collation(definition, fields)
     options = [one["Constraint"] for one in definition.get("constraints", ())]
-    for option, following in zip(options, [*options[1:], {}], strict=False):
+    starts = [one["location"] for one in (*options, definition.get("collClause")) if one]
+    for option in options:
+        following = min((start for start in starts if start > option["location"]), default=None)
         if option["contype"] in TIMINGS and constraints:
             constraints[-1] = constraints[-1] | TIMINGS[option["contype"]]
-        elif (more := _parse_column_option(source, option, following.get("location"))) is None:
+        elif (more := _parse_column_option(source, option, following)) is None:
             constraints.append(option)
         else:
-            has_two_defaults = all(one.keys() & {"default", "generated"} for one in (more, fields))
+            has_two_defaults = all(one.keys() & {"default", "generated", "expression"} for one in (more, fields))
             if has_two_defaults or any(fields.get(key, value) != value for key, value in more.items()):
                 raise SqlError("42601", f'column "{name}" has conflicting declarations')
             fields |= more
@@ -482,7 +495,11 @@ def _parse_column_option(source: DefinitionSource, option: Tree, until: int | No
             options = SequenceOptions(**found.options) if found.options else None
             return {"generated": found.generated, "not_null": True, "sequence": options}
         case "CONSTR_GENERATED":
-            raise unsupported_error("a generated column other than AS IDENTITY")
+            if option.get("generated_kind", "s") != "s":
+                raise unsupported_error("a virtual generated column", "add STORED")
+            if not is_immutable(text := source.expression(option["raw_expr"], source.nesting_depth(option) + 1)):
+                raise SqlError("42P17", "generation expression is not immutable")
+            return {"expression": text}
     return None
 
 
@@ -531,14 +548,14 @@ def _parse_index(source: DefinitionSource, fields: Tree) -> Constraint:
     found = replace(
         found, buckets=_parse_buckets(fields), directions=directions * any(one.clause for one in directions)
     )
-    if not found.is_unique:
-        found = replace(found, recorded=_parse_recorded_index(source, fields))
-    try:
-        return replace(found, columns=_plain_index_columns(fields))
-    except SqlError:
-        if found.is_unique:
-            raise
-        return found
+    if found.is_unique:
+        condition = source.expression(fields["whereClause"]) if "whereClause" in fields else ""
+        lowered = [at for at, one in enumerate(parts) if "expr" in one]
+        return replace(found, columns=_index_columns(fields), lowered=lowered, expression=condition)
+    with suppress(SqlError):
+        if "whereClause" not in fields and all("name" in one for one in parts):
+            found = replace(found, columns=_index_columns(fields))
+    return replace(found, recorded=_parse_recorded_index(source, fields))
 
 
 def sort_direction(ordering: str, nulls: str, null_is_largest: bool = True) -> Direction:
@@ -560,17 +577,18 @@ def _parse_buckets(fields: Tree) -> int:
     return int(count)
 
 
-def _plain_index_columns(fields: Tree) -> list[str]:
-    """Raises SqlError unless the index compares whole columns of all rows by their ordinary equality."""
-    _refuse_other_fields(fields, "a unique index", INDEX_FIELDS)
+def _index_columns(fields: Tree) -> list[str]:
+    """Raises SqlError unless the index compares columns, or their lower(), by their ordinary equality."""
+    _refuse_other_fields(fields, "a unique index", f"{INDEX_FIELDS} whereClause")
     if fields["accessMethod"] not in ("btree", "hash"):
         raise unsupported_error(f"a unique index USING {fields['accessMethod']}")
     parts = [one["IndexElem"] for one in fields["indexParams"]]
     for part in parts:
-        _refuse_other_fields(part, "a unique index", "name opclass ordering nulls_ordering")
+        _refuse_other_fields(part, "a unique index", "name expr collation opclass ordering nulls_ordering")
+        _check_collation(part.get("collation"))
         if "opclass" in part and (name := _name_parts(part["opclass"])[-1]) not in OPERATOR_CLASSES:
             raise unsupported_error(f"the operator class {name}")
-    return [part["name"] for part in parts]
+    return [*map(postgres.indexed_column, parts)]
 
 
 def _parse_recorded_index(source: DefinitionSource, fields: Tree) -> RecordedIndex:
@@ -623,8 +641,9 @@ def _parse_alter_action(source: DefinitionSource, fields: Tree) -> Action:
 
 
 def _parse_type_change(source: DefinitionSource, name: str, definition: Tree) -> ChangeType:
-    _refuse_other_fields(definition, "a column", "typeName raw_default")
+    _refuse_other_fields(definition, "a column", "typeName raw_default collClause")
     kind, using = _parse_type(definition["typeName"]), definition.get("raw_default", {})
+    _check_column_collation(definition, kind)
     if "generated" in kind:
         raise SqlError("42704", "serial is no type", "use ADD GENERATED BY DEFAULT AS IDENTITY")
     if not using or _name_parts(using.get("ColumnRef")) == [name]:

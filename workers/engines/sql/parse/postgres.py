@@ -25,6 +25,7 @@ from postgast.native import lib
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import scanner
 from workers.engines.sql.parse.scanner import REPAIRS_MAX, WRITES, Edit, Token, apply_edits, quote_identifier
+from workers.engines.sql.schema.table import NAME_BYTES_MAX
 
 Tree = dict[str, Any]
 
@@ -169,6 +170,36 @@ def column_list(given: Sequence[str]) -> list[str]:
             raise SqlError("42701", f'column "{name}" specified more than once')
         found[name] = None
     return [*found]
+
+
+def without_text_cast(node: Tree) -> Tree:
+    """The operand of a cast to text, which Django and pg_dump put around a varchar; any other node as it is."""
+    match node:
+        case {"TypeCast": {"arg": inner, "typeName": name}} if name_parts(name["names"]) == ["text"]:
+            return node if "arrayBounds" in name else dict(inner)
+    return node
+
+
+def indexed_column(element: Tree) -> str:
+    """The column of an IndexElem, which may apply lower() to it. Raises SqlError."""
+    match element:
+        case {"name": str(name)}:
+            return name
+        case {"expr": {"FuncCall": {"funcname": function, "args": [argument]}}} if name_parts(function) == ["lower"]:
+            if len(names := name_parts(without_text_cast(argument).get("ColumnRef", {}).get("fields", ()))) == 1:
+                return names[0]
+    raise SqlError("0A000", "a unique index on an expression other than lower(column) is not supported")
+
+
+def with_names_cut(text: str) -> tuple[str, str]:
+    """Cuts long names as PostgreSQL's parser does. Returns the text, and a notice if it has changed."""
+    edits, notices = list[Edit](), dict[str, None]()
+    for token in (one for one in scanner.tokens(text) if one.kind in ("word", "quoted")):
+        if len((name := scanner.strip_quotes(token.text)).encode()) > NAME_BYTES_MAX:
+            short = name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+            edits.append(Edit(token.start, token.end, short if token.kind == "word" else quote_identifier(short)))
+            notices[f'identifier "{name[:128]}" will be truncated to "{short}"'] = None
+    return apply_edits(text, edits), " ".join("; ".join(notices).splitlines())
 
 
 def constant_kind_and_text(fields: Tree) -> tuple[str, str | None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import pairwise, takewhile
 
@@ -20,6 +21,7 @@ from workers.engines.sql.parse.scanner import (
 
 AFTER_DEFAULT = (",", "NOT", "NULL", "CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "DEFAULT", "GENERATED")
 VOLATILE = ("random", "uuid", "clock_timestamp", "nextval")  # substrings of the names of volatile functions
+STABLE = re.compile(r"now|today|timeofday|(statement|transaction)_timestamp|(get_)?current_\w+|(curr|last|set)val")
 SELECT = "SELECT "
 
 
@@ -168,6 +170,15 @@ def is_volatile(expression: str) -> bool:
         for one in _parse_nodes(expression)
     )
     return any(part in name[-1].lower() for name in calls for part in VOLATILE)
+
+
+def is_immutable(expression: str) -> bool:
+    """Whether the expression reads neither the clock, the session nor a random number."""
+    nodes = [*_parse_nodes(expression)]
+    calls = (postgres.name_parts(one["funcname"])[-1] for one in nodes if "funcname" in one)
+    return not (
+        is_volatile(expression) or any("SQLValueFunction" in one for one in nodes) or any(map(STABLE.fullmatch, calls))
+    )
 
 
 def with_object_renamed(expression: str, old: str, new: str) -> str:

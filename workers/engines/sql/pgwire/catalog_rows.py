@@ -93,6 +93,13 @@ def _column_list(names: Sequence[str]) -> str:
     return f"({', '.join(map(_quote_if_needed, names))})"
 
 
+def _enclosed(expression: str) -> str | None:
+    if not expression:
+        return None
+    is_enclosed = expression[0] == "(" and sum(not token.depth for token in tokens(expression)) == 2
+    return expression if is_enclosed else f"({expression})"
+
+
 def _column_numbers(schema: pa.Schema, names: Sequence[str]) -> list[int]:
     known = [name.lower() for name in schema.names]
     return [known.index(name.lower()) + 1 for name in names if name.lower() in known]
@@ -199,6 +206,8 @@ class _Relation:
                 yield from self._sequence_rows(self._oid + SEQUENCE_OIDS + place, column, place)
             if column.generated == SERIAL:
                 default = _nextval_expression(self._qualifier, ColumnSequence(self._table, column).name)
+            if generated := _enclosed(column.expression):
+                default, row["attgenerated"] = generated, "s"
             if default:
                 yield from self._column_default(place, default)
             identity = {ALWAYS: "a", BY_DEFAULT: "d"}.get(column.generated, "")
@@ -248,16 +257,22 @@ class _Relation:
 
     def _index_rows(self, index: Index) -> Iterator[Row]:
         oid, places = next(self._next_oids), _column_numbers(self._schema, index.columns)
+        texts, names = [*map(_quote_if_needed, index.columns)], [*index.columns]
+        for at in index.lowered:
+            names[at] = texts[at] = f"lower({texts[at]})"
+            places[at] = 0
         yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS["btree"])
         row = self._pg_index_row(oid, places, len(places))
         row |= {"indisunique": index.is_unique, "indisprimary": index.purpose == PRIMARY, "indisvalid": index.is_ready}
+        row |= {"indexprs": ", ".join(texts[at] for at in index.lowered) or None, "indpred": _enclosed(index.condition)}
         yield "pg_index", row | {"indoption": [one.descends + 2 * one.nulls_first for one in index.column_directions]}
         create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quote_if_needed(index.name)}"
         create += f" ON public.{_quote_if_needed(self._name)}"
-        parts = zip(index.columns, index.column_directions, strict=True)
-        create += f" USING btree ({', '.join(_quote_if_needed(name) + one.clause for name, one in parts)})"
+        parts = zip(texts, index.column_directions, strict=True)
+        create += f" USING btree ({', '.join(text + one.clause for text, one in parts)})"
         create += f" WITH (buckets='{index.buckets}')" * (index.buckets not in (0, BUCKETS))
-        yield "definitions", {"defined": oid, "texts": [create, *index.columns]}
+        create += f" WHERE {row['indpred']}" * bool(index.condition)
+        yield "definitions", {"defined": oid, "texts": [create, *names]}
         if index.purpose in (PRIMARY, UNIQUE):
             text = f"{index.purpose.upper()} {_column_list(index.columns)}"
             yield from self._constraint_rows(index.name, index.purpose[0], index.columns, text, conindid=oid)
@@ -269,12 +284,11 @@ class _Relation:
             0 if text in computed else _column_numbers(self._schema, [index_part_name(text)])[0] for text in texts
         ]
         yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=INDEX_METHOD_IDS[index.method])
-        is_enclosed = index.condition and sum(not token.depth for token in tokens(index.condition)) == 2
-        condition = index.condition if is_enclosed and index.condition[0] == "(" else f"({index.condition})"
+        condition = _enclosed(index.condition)
         row = self._pg_index_row(oid, places, len(index.parts)) | {"indisvalid": True}
         yield (
             "pg_index",
-            row | {"indexprs": ", ".join(computed) or None, "indpred": condition if index.condition else None},
+            row | {"indexprs": ", ".join(computed) or None, "indpred": condition},
         )
         create = f"CREATE INDEX {_quote_if_needed(index.name)} ON public.{_quote_if_needed(self._name)}"
         create += f" USING {index.method} ({', '.join(' '.join(part).strip() for part in index.parts)})"

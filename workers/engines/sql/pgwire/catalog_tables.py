@@ -184,7 +184,7 @@ info.tables AS SELECT getvariable('database') AS table_catalog, 'public' AS tabl
   user_defined_type_schema, CAST(NULL AS VARCHAR) AS user_defined_type_name, 'NO' AS is_insertable_into, 'NO' AS
   is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
 info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS table_schema, relname AS table_name,
-  attname AS column_name, attnum AS ordinal_position, adbin AS column_default,
+  attname AS column_name, attnum AS ordinal_position, if(attgenerated = '', adbin, NULL) AS column_default,
   if(attnotnull, 'NO', 'YES') AS is_nullable,
   CASE WHEN typelem > 0 THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE title END AS data_type,
   CASE WHEN typcategory = 'S' THEN nullif(atttypmod, -1) - 4 END AS character_maximum_length,
@@ -206,7 +206,8 @@ info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS tab
   CASE attidentity WHEN 'a' THEN 'ALWAYS' WHEN 'd' THEN 'BY DEFAULT' END AS identity_generation,
   seqstart::VARCHAR AS identity_start, seqincrement::VARCHAR AS identity_increment,
   seqmax::VARCHAR AS identity_maximum, seqmin::VARCHAR AS identity_minimum, 'NO' AS identity_cycle,
-  'NEVER' AS is_generated, NULL::VARCHAR AS generation_expression,
+  if(attgenerated = '', 'NEVER', 'ALWAYS') AS is_generated,
+  if(attgenerated = '', NULL, adbin) AS generation_expression,
   if(contains(reloptions, 'type=series'), 'NO', 'YES') AS is_updatable
   FROM pg.pg_attribute JOIN pg.pg_class c ON attrelid = c.oid JOIN pg.pg_type t ON t.oid = atttypid
   JOIN pg.titles ON titled = atttypid LEFT JOIN pg.pg_attrdef ON adrelid = attrelid AND adnum = attnum

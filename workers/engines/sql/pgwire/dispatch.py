@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 import pyarrow as pa
+from msgspec import msgpack
 
 from workers.engines.sql.locks.advisory import AdvisoryQuery
 from workers.engines.sql.parse.postgres import Statement, parse
@@ -19,9 +20,11 @@ from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catal
 from workers.engines.sql.pgwire.parameter_types import infer_types
 from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
+from workers.engines.sql.schema.table import Table
 from workers.engines.sql.session.session import Session
 from workers.engines.sql.session.state import CommitMode, StatementResult
 from workers.engines.sql.txn.transaction import Isolation
+from workers.engines.sql.values.result_types import DEFINITION
 
 AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
 
@@ -90,6 +93,13 @@ class Dispatcher:
         # A catalog query is cheap enough to run.
         answer = await self._query_catalog(question, tables, [None] * PARAMETERS_MAX, 0)
         return None if answer.table is None else answer.table.schema
+
+    async def copied_columns(self, table: str) -> list[str]:
+        """The table's other columns, if it has generated ones."""
+        tables = await self.session.tables(frozenset([table])) or await self.session.tables()
+        stored = ((schema.metadata or {}).get(DEFINITION) for name, schema in tables.items() if name.lower() == table)
+        columns = [column for data in stored if data for column in msgpack.decode(data, type=Table).columns]
+        return [one.name.lower() for one in columns if not one.expression] * any(one.expression for one in columns)
 
     async def infer_parameter_types(self, text: str, count: int) -> list[int]:
         """The types that the parameters should have."""

@@ -16,6 +16,7 @@ from workers.engines.sql.parse.around_queries import parse_declare
 from workers.engines.sql.parse.dml import Expression
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, name_parts, parse
 from workers.engines.sql.parse.scanner import WRITES, quote_identifier
+from workers.engines.sql.parse.with_writes import split_parts, write_verb
 from workers.engines.sql.rewrite.statement import expected_parameter_types
 from workers.engines.sql.values.types import TEXT, type_named
 
@@ -46,6 +47,11 @@ def _oid(name: str, is_array: bool) -> int:
 
 def _equivalent_queries(statement: Statement, tables: dict[str, pa.Schema]) -> Iterator[str]:
     """Queries in which the parameters have the same contexts. An assignment becomes a comparison."""
+    if write_verb(statement):
+        for at, part in enumerate(parts := split_parts(statement)):
+            clause = dml.reading_with_clause(parts[:at])
+            yield from (f"{clause}SELECT * FROM ({one}) AS part" for one in _equivalent_queries(part.statement, tables))
+        return
     if statement.verb not in WRITES:
         yield parse_declare(statement).query if statement.verb == "DECLARE" else statement.text
         return

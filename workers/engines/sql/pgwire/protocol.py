@@ -31,6 +31,7 @@ from workers.engines.sql.pgwire.requests import (
     CommitEarly,
     Describe,
     InferTypes,
+    ListCopiedColumns,
     LoadRows,
     Login,
     Request,
@@ -606,6 +607,8 @@ class Protocol:
 
     def _run_copy_statement(self, text: str) -> Talk[Portal]:
         copy = parse_copy(postgres.parse(text))
+        if copy.table and not copy.columns and (implied := (yield ListCopiedColumns(copy.table))):
+            copy = parse_copy(postgres.parse(text), implied)
         form = CopyFormat(copy.options)
         if copy.incoming:
             self.settings.mark_query_started()

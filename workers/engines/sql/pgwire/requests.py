@@ -94,6 +94,13 @@ class Unlock:
 
 
 @dataclass(frozen=True, slots=True)
+class ListCopiedColumns:
+    """List the columns of a COPY that names none. Reply: their names, or nothing for all. Raises SqlError."""
+
+    table: str
+
+
+@dataclass(frozen=True, slots=True)
 class Describe:
     """Describe a statement without running it. Reply: the schema of its rows, or None. Raises SqlError."""
 
@@ -122,5 +129,6 @@ Request = (
     | Rewind
     | Unlock
     | Describe
+    | ListCopiedColumns
     | InferTypes
 )

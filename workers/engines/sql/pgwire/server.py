@@ -32,6 +32,7 @@ from workers.engines.sql.pgwire.requests import (
     CommitEarly,
     Describe,
     InferTypes,
+    ListCopiedColumns,
     LoadRows,
     Login,
     Request,
@@ -338,6 +339,8 @@ class Client(asyncio.Protocol):
                 await (locks.release_all_advisory() if kept is None else locks.release_everywhere(kept))
             case Describe(text):
                 return await self._require_dispatcher.describe(text)
+            case ListCopiedColumns(table):
+                return await self._require_dispatcher.copied_columns(table)
             case InferTypes(text, count):
                 return await self._require_dispatcher.infer_parameter_types(text, count)
         return None

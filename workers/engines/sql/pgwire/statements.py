@@ -7,6 +7,7 @@ from collections.abc import Callable
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
 from workers.engines.sql.parse.scanner import QUERY_STARTS, WRITES, Edit, apply_edits, tokens
+from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.pgwire.parameter_types import oid_of_name
 
 PARAMETERS_MAX = 65_535
@@ -25,8 +26,9 @@ def split_statements(text: str) -> list[str]:
 
 
 def first_word(text: str) -> str:
-    """The first token in lower case, or empty."""
-    return postgres.parse(text).verb.lower()
+    """The first token in lower case, or empty. For WITH, it is that of a write in the statement."""
+    statement = postgres.parse(text)
+    return (write_verb(statement) or statement.verb).lower()
 
 
 def replace_parameters(text: str, parameter: Callable[[int], str]) -> str:

@@ -25,7 +25,7 @@ from workers.engines.sql.plan.expressions import (
 from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL, TIME_OF_DAY
 from workers.engines.sql.schema.table import INTEGERS, Column
 from workers.engines.sql.schema.times import parse_interval
-from workers.engines.sql.values.ordered_keys import ENCODERS, value_encoder
+from workers.engines.sql.values.ordered_keys import ENCODERS, INVALID_TEXT, value_encoder
 from workers.engines.sql.values.scalars import (
     DECIMAL,
     DOUBLE,
@@ -48,7 +48,7 @@ STORED_ALIKE = (*FLOATS, CHAR, BYTEA, TIME_OF_DAY, INTERVAL, INET)
 def _encoded(encode: Callable[[Any], bytes], value: Any) -> bytes | None:
     try:
         return None if value is None else encode(value)
-    except (SqlError, ValueError, ArithmeticError):
+    except INVALID_TEXT:
         raise UnsupportedByPlan from None
 
 
@@ -101,6 +101,8 @@ def _compile_time(node: Tree, compiler: Compiler) -> TypedExpression:
 def _compile_operand(node: Tree, column: Column, compiler: Compiler) -> tuple[Compute, Callable[[Any], bytes]]:
     """A function for the operand's value, and one that encodes it."""
     kind, encode, dialect = base_type_name(column), value_encoder(column), compiler.dialect
+    if column.is_array:
+        raise UnsupportedByPlan
     if "ColumnRef" in node:
         other, stored = compiler.stored_text(node)
         if (base_type_name(other), other.enum) == (kind, column.enum):

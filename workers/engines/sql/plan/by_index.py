@@ -112,12 +112,16 @@ def selected_values(query: Tree, columns: list[Column], compiler: Compiler) -> l
 
 
 def inherited_name(node: Tree) -> str:
-    """The column or function after which PostgreSQL names an expression of a plan."""
+    """The column or function after which PostgreSQL names an expression."""
     match node:
-        case {"TypeCast": {"arg": inner}} | {"CaseExpr": {"defresult": inner}}:
+        case {"TypeCast": {"arg": inner}} | {"CaseExpr": {"defresult": inner}} | {"CollateClause": {"arg": inner}}:
             return inherited_name(inner)
         case {"ColumnRef": {"fields": parts}} | {"FuncCall": {"funcname": parts}}:
             return name_parts(parts)[-1]
+        case {"A_Indirection": {"arg": inner, "indirection": parts}}:
+            return name_parts(parts)[-1] or inherited_name(inner)
+        case {"SubLink": {"subselect": {"SelectStmt": {"targetList": [{"ResTarget": target}]}}}}:
+            return str(target.get("name") or inherited_name(target["val"]))
     return ""
 
 
@@ -161,7 +165,11 @@ class OutputList:
 
     def plain_schema(self) -> pa.Schema:
         columns = [self._column_at(item) for item in self.items if isinstance(item, int)]
-        if len(columns) < len(self.items) or any(self.aliases) or any(one.type not in PLAIN_TYPES for one in columns):
+        if (
+            len(columns) < len(self.items)
+            or any(self.aliases)
+            or any(one.type not in PLAIN_TYPES or one.labels for one in columns)
+        ):
             raise UnsupportedByPlan
         return pa.schema([(one.name, arrow_type(one.type)) for one in columns])
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from workers.engines.sql.parse.postgres import Tree, name_parts
+from workers.engines.sql.parse.postgres import Tree, without_text_cast
 from workers.engines.sql.plan.bounds import compile_bound, compile_bounds
 from workers.engines.sql.plan.expressions import Compiler, Compute, EvaluationInputs, row_comparison
 from workers.engines.sql.values.ordered_keys import ENCODERS, encode_text, has_encoded_order
@@ -39,6 +39,15 @@ def equality_conditions(condition: Tree | None) -> Iterator[tuple[Tree, Tree, Tr
                     yield from ((term, left, {"List": {"items": [right]}}), (term, right, {"List": {"items": [left]}}))
 
 
+def tested_column(node: Tree, compiler: Compiler, kind: str = "") -> int:
+    """The position of a column, which must have the type if one is given. Raises UnsupportedByPlan."""
+    inner = without_text_cast(node)
+    place, kind = compiler.column_position(inner), kind or TEXT * (inner is not node)
+    if place is None or (kind and (compiler.column_at(place).type != kind or compiler.column_at(place).labels)):
+        raise UnsupportedByPlan
+    return place
+
+
 class Equality(NamedTuple):
     """A condition that lists a column's values."""
 
@@ -63,34 +72,21 @@ class IndexConditions:
         self.equalities, self.bounds = dict[int, Equality](), list[Bound]()
         for term, node, others in equality_conditions(where):
             with suppress(UnsupportedByPlan):
-                place = self._place(node)
+                place = tested_column(node, self._compiler)
                 self.equalities[place] = Equality(compile_bounds(others, compiler.column_at(place), outer), term)
         for term in conjuncts(where):
             with suppress(UnsupportedByPlan):
                 self._add_condition(term)
 
-    def _place(self, node: Tree, kind: str = "") -> int:
-        """The position of a column, which must have the type if one is given. Django casts text to text."""
-        match node:
-            case {"TypeCast": {"arg": inner, "typeName": name}} if name_parts(name["names"]) == ["text"]:
-                if self._compiler.compile(node).kind == TEXT:
-                    node, kind = inner, kind or TEXT
-        if (place := self._compiler.column_position(node)) is None:
-            raise UnsupportedByPlan
-        column = self._compiler.column_at(place)
-        if column.is_array or (kind and (column.type != kind or column.labels)):
-            raise UnsupportedByPlan
-        return place
-
     def _add_condition(self, term: Tree) -> None:
         match term:
             case {"NullTest": {"arg": node, "nulltesttype": "IS_NULL"}}:
-                self.equalities[self._place(node)] = Equality(lambda _: [None], term)
+                self.equalities[tested_column(node, self._compiler)] = Equality(lambda _: [None], term)
             case {"NullTest": {"arg": node}}:
-                self.bounds.append(Bound(NOT_NULL, [self._place(node)], [], term))
+                self.bounds.append(Bound(NOT_NULL, [tested_column(node, self._compiler)], [], term))
             case ({"ColumnRef": _} as node) | {"BoolExpr": {"boolop": "NOT_EXPR", "args": [node]}}:
                 truth = ENCODERS[BOOLEAN](format_value(node is term))
-                self.equalities[self._place(node, BOOLEAN)] = Equality(lambda _: [truth], term)
+                self.equalities[tested_column(node, self._compiler, BOOLEAN)] = Equality(lambda _: [truth], term)
             case {"A_Expr": {"lexpr": {"RowExpr": _}}} if self._compiler.dialect.postgres:
                 sign, pairs = row_comparison(term)
                 self.bounds.append(self._compile_bound(sign[0] + "=", pairs, None))
@@ -103,7 +99,7 @@ class IndexConditions:
             return [self._compile_bound(">=", [(left, low)], term), self._compile_bound("<=", [(left, high)], term)]
         if (form, sign) == ("AEXPR_LIKE", "~~"):
             prefix = partial(_encoded_prefix, self._outer.compile_pattern(right))
-            return [Bound(BEGINS_WITH, [self._place(left, TEXT)], [prefix])]
+            return [Bound(BEGINS_WITH, [tested_column(left, self._compiler, TEXT)], [prefix])]
         if form != "AEXPR_OP" or sign not in MIRRORED:
             return []
         with suppress(UnsupportedByPlan):
@@ -113,7 +109,7 @@ class IndexConditions:
     def _compile_bound(self, sign: str, pairs: list[tuple[Tree, Tree]], term: Tree | None) -> Bound:
         found = Bound(sign, [], [], term)
         for node, value in pairs:
-            found.places.append(place := self._place(node))
+            found.places.append(place := tested_column(node, self._compiler))
             if not has_encoded_order(column := self._compiler.column_at(place), self._compiler.dialect.postgres):
                 raise UnsupportedByPlan
             found.values.append(compile_bound(value, column, self._outer))

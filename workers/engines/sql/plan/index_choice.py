@@ -25,8 +25,8 @@ from workers.engines.sql.parse.syntax_tree import (
     parse_query,
 )
 from workers.engines.sql.plan.expressions import KEY_COLUMN, KEY_PLACE
+from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.schema.column_types import CHAR, INET
-from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.table import INTEGERS, Column, Table
 from workers.engines.sql.values.ordered_keys import KeyRange, OrderedIndex, value_encoder
 from workers.engines.sql.values.scalars import UnsupportedByPlan, base_type_name, format_value, parser_for_column
@@ -42,7 +42,11 @@ class IndexChoice:
 
     def __init__(self, table: Table, fixed: Collection[int]) -> None:
         """Raises UnsupportedByPlan if the table must be scanned."""
-        usable = (one for one in table.indexes if one.is_ready and {*table.column_positions(one.columns)} <= {*fixed})
+        usable = (
+            one
+            for one in table.indexes
+            if one.is_ready and not one.is_computed and {*table.column_positions(one.columns)} <= {*fixed}
+        )
         index = min(usable, key=lambda one: (one.number > 0, not one.is_unique, -len(one.columns)), default=None)
         if index is None and KEY_PLACE not in fixed:
             raise UnsupportedByPlan

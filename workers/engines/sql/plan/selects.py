@@ -26,7 +26,7 @@ from workers.engines.sql.plan.finders import (
     sources_of,
 )
 from workers.engines.sql.schema.table import Direction, Table
-from workers.engines.sql.values.ordered_keys import has_encoded_order, value_encoder
+from workers.engines.sql.values.ordered_keys import INVALID_TEXT, has_encoded_order, value_encoder
 from workers.engines.sql.values.scalars import UnsupportedByPlan, parser_for_column
 from workers.engines.sql.values.storing import Texts
 
@@ -92,7 +92,10 @@ class PlannedSelect:
             text = row[0] if place == KEY_PLACE else row[1][place]
             return (null_is_largest, 0) if text is None else (not null_is_largest, read(text))
 
-        rows.sort(key=row_sort_key, reverse=direction.descends)
+        try:
+            rows.sort(key=row_sort_key, reverse=direction.descends)
+        except INVALID_TEXT:
+            raise UnsupportedByPlan from None
 
     def sorted_rows(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> list[Row]:
         rows = [*found.items()]

@@ -12,6 +12,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any
 
+from workers.engines.sql.database import TRANSIENT
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.plan.by_index import FEW_ROWS, evaluate_rows
 from workers.engines.sql.plan.expressions import PLANNED_KEYS_MAX, EvaluationInputs
 from workers.engines.sql.plan.finders import Lookup, RowFinder
@@ -238,7 +240,10 @@ class PlannedQueryRunner:
         """The definition is confirmed after the read, since another node may have dropped the index."""
         fence = fence_key_in_same_vshard(table, search.layout.buckets[0].decode()).encode()
         command = read_command(table, spans, RANGE_ROWS_MAX, limit, search.backwards)
-        replies, mark = await self._keys.read_and_watch(command, fence)
+        try:
+            replies, mark = await self._keys.read_and_watch(command, fence)
+        except SqlError as error:  # beside writers the script takes locks, which a full disk or a mirror may refuse
+            raise error if error.code in TRANSIENT else NeedsSnapshot() from None
         if replies is None:
             raise NeedsSnapshot
         await self._fences.verify_definition_current(table, fence, mark)

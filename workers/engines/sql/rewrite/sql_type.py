@@ -133,6 +133,10 @@ class SqlType(Struct, frozen=True, order=True, array_like=True, gc=False):
         precision, scale = map(int, self.modifiers[1:-1].split(","))
         return precision, scale
 
+    @property
+    def labels(self) -> list[str]:
+        return [one.text[1:-1].replace("''", "'") for one in tokens(self.modifiers) if one.kind == "string"]
+
     def has_label(self, label: str) -> bool:
         return quote_literal(label) in (one.text for one in tokens(self.modifiers))
 

@@ -6,6 +6,7 @@ share. A parameter becomes a constant in the syntax tree, so its value is never 
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
@@ -41,7 +42,7 @@ from workers.engines.sql.rewrite.sql_type import (
     JSONB,
     SqlType,
 )
-from workers.engines.sql.values.result_types import DECLARED, VARCHARS, with_declared_types
+from workers.engines.sql.values.result_types import DECLARED, LABELS, VARCHARS, with_declared_types
 from workers.engines.sql.wire import Dialect
 
 # Table functions that run a string as SQL, change the database, or show other clients' statements. A read-only
@@ -84,9 +85,10 @@ class PreparedQuery(NamedTuple):
             names[len(names) - len(self.last_names) :] = self.last_names
         if not self.explain and len(self.types) == len(names):
             result = with_declared_types(result, [*map(_declared_type, self.types, result.schema.types)])
-            for place in (place for place, kind in enumerate(self.types) if str(kind) == VARCHARS):
-                field = result.field(place).with_metadata({DECLARED: VARCHARS})
-                result = result.set_column(place, field, result.column(place))
+            for place, kind in enumerate(self.types):
+                if kind.is_enum or str(kind) == VARCHARS:
+                    notes = {LABELS: json.dumps(kind.labels)} if kind.is_enum else {DECLARED: VARCHARS}
+                    result = result.set_column(place, result.field(place).with_metadata(notes), result.column(place))
         return result.rename_columns([new or old for new, old in zip(names, result.column_names, strict=True)])
 
 

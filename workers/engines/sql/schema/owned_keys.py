@@ -17,7 +17,7 @@ import hashlib
 from collections.abc import Sequence
 
 from workers.engines.sql.schema.column_types import INTERVAL
-from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Index, Table
+from workers.engines.sql.schema.table import ENTRIES_PREFIX, ROWS_PREFIX, Column, Table
 from workers.engines.sql.schema.times import parse_interval
 
 Values = Sequence[str | None]
@@ -68,10 +68,6 @@ class IndexKeyBuilder:
         """Formats the key's columns and values as PostgreSQL's errors do."""
         values = ", ".join(str(row[place])[:64] for place in self._places)
         return f"Key ({', '.join(column.name for column in self.columns)})=({values})"
-
-
-def key_builder(table: Table, index: Index) -> IndexKeyBuilder:
-    return IndexKeyBuilder(table, index.columns, index_prefix(table.name, index.number))
 
 
 def buckets_prefix(table: Table) -> str:

@@ -74,6 +74,7 @@ class Column(Struct, frozen=True, array_like=True):
     comment: str = ""
     is_varchar: bool = False  # declared as varchar without a length, which only the catalog shows
     precision: int | None = None  # the declared digits of fractional seconds
+    expression: str = ""  # of GENERATED ALWAYS AS (…) STORED
 
     @property
     def is_array(self) -> bool:
@@ -113,6 +114,17 @@ class Index(Struct, frozen=True, omit_defaults=True):
     buckets: int = 0  # the sorted sets of its ordered entries; 0 for an index of an earlier release
     directions: list[Direction] = []  # empty: all columns ascend
     is_upgrading: bool = False  # REINDEX is giving the older rows their ordered entries
+    condition: str = ""  # the WHERE of a unique index
+    lowered: list[int] = []  # the positions among `columns` of those that a unique index compares by lower()
+
+    @property
+    def is_computed(self) -> bool:
+        """Such an index only enforces uniqueness: neither a query nor a foreign key uses it."""
+        return bool(self.condition or self.lowered)
+
+    @property
+    def lacks_order(self) -> bool:
+        return self.is_ready and not (self.is_ordered or self.is_computed)
 
     @property
     def is_ordered(self) -> bool:
@@ -227,6 +239,11 @@ class Table(Struct, frozen=True, omit_defaults=True, dict=True):
             one.is_array or one.type in ("TIME", "INTERVAL", "INET") or one.precision not in (None, 6)
             for one in self.columns
         )
+
+    @property
+    def has_computed_parts(self) -> bool:
+        """Whether it has anything that nodes before levels.SQL_COMPUTED would not maintain."""
+        return any(one.expression for one in self.columns) or any(one.is_computed for one in self.indexes)
 
     @property
     def with_key_column(self) -> Table:

@@ -58,7 +58,7 @@ class Definitions:
             if problems is not None:
                 return StatementResult(f"SELECT {problems.num_rows}", problems)
             table = await self.require_table_access(statement.names[0].lower(), ["UPDATE"])
-            if all(one.is_ordered for one in table.indexes if one.is_ready):
+            if not any(one.lacks_order for one in table.indexes):
                 return StatementResult(statement.tag, None)
             return await self.change_definitions(statement.tag, lambda changer: changer.order_indexes(table.name))
         if (

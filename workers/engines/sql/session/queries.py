@@ -57,6 +57,7 @@ class Queries:
     def __init__(self, state: SessionState) -> None:
         self._state = state
         self.views = Views()  # the views of the running statement's locking clauses
+        self.common = dict[str, pa.Table]()  # the results of its WITH entries, if it writes
         self._query: Query | None = None
         self._loading_s = 0.0  # how long its queries have waited for tables to be loaded
         self._unindexed = ""  # the running statement, if its plan has found that it needs a snapshot
@@ -197,6 +198,8 @@ class Queries:
         names = (identifiers_in_text(text) - {scope.without.lower()}) | (
             {scope.target.name.lower()} if scope.target else set()
         )
+        if common := {name: rows for name, rows in self.common.items() if name in names and not scope.is_definition}:
+            scope = scope._replace(local={**common, **scope.local})
         views = {name: view for name, view in self.views.items() if name in names}
         names |= {view.table for view in views.values()}
         while True:

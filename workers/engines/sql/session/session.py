@@ -21,6 +21,7 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse import dml, owned_ddl, postgres
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.scanner import WRITES, identifiers_in_text
+from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.plan.subqueries import locking_subquery
 from workers.engines.sql.read.lock_statement import lock_tables
 from workers.engines.sql.read.locking_reads import RowLocker, Views
@@ -29,6 +30,7 @@ from workers.engines.sql.session.known_settings import WITHOUT_EFFECT
 from workers.engines.sql.session.large_writes import LargeWrites
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionBackend, SessionState, StatementResult
+from workers.engines.sql.session.with_writes import WithWrites
 from workers.engines.sql.session.writes import Writes
 from workers.engines.sql.txn.transaction import Isolation, StatementStep
 from workers.engines.sql.values.conversion import arrow_schema_for_table
@@ -47,6 +49,7 @@ TRANSACTIONS = {  # command tags; the caller tracks the transaction and sets the
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
 DEFINING = ("CREATE", "DROP", "ALTER", "REINDEX", "COMMENT", "DO")
 CHANGING = (*WRITES, *DEFINING, "TRUNCATE")
+UNKNOWN_NAME = ("42703", "42P01", "42704")
 PAUSE_POLL_S = 0.05
 OWN_SESSION = "each SQL command has its own session: use the PostgreSQL port"
 MODIFIERS = ("OR", "REPLACE", "TEMP", "TEMPORARY", "RECURSIVE", "MATERIALIZED", "CONSTRAINT", "EVENT")
@@ -70,14 +73,15 @@ class Session(SessionState):
     async def run_statement(self, text: str, parameters: Sequence[str | None] = ()) -> StatementResult:
         """Runs one statement, with values for $1, $2 and so on. Raises SqlError."""
         steps = len(self.transaction.steps)
-        answer = await self._run_as_statement(partial(self._dispatch_statement, postgres.parse(text), parameters))
+        answer = await self._run_as_statement(partial(self._dispatch_with_cut_names, postgres.parse(text), parameters))
         return replace(answer, deferred=added) if (added := len(self.transaction.steps) - steps) else answer
 
     async def wait_while_paused(self, text: str, holds_reads: bool = True) -> None:
         """Returns when CLIENT PAUSE lets the statement begin. The node's deadline does not apply. Raises SqlError."""
         if self.node.pause_mode() == PAUSE_NONE:
             return
-        self.cancelled, writes = False, postgres.parse(text).verb in CHANGING
+        statement = postgres.parse(text)
+        self.cancelled, writes = False, (write_verb(statement) or statement.verb) in CHANGING
         holding = (PAUSE_WRITES, PAUSE_ALL) if writes else (PAUSE_ALL,) if holds_reads else ()
         try:
             async with asyncio.timeout(self.timeout_ms / 1000 or None):
@@ -100,6 +104,23 @@ class Session(SessionState):
             if self.mode in (CommitMode.AT_ONCE, CommitMode.REFUSED):
                 await self.locks.release_everywhere()
 
+    async def _dispatch_with_cut_names(
+        self, statement: postgres.Statement, parameters: Sequence[str | None]
+    ) -> StatementResult:
+        """Only a definition is searched for long names at once, and any other statement when it misses a name."""
+        if statement.verb not in DEFINING:
+            try:
+                return await self._dispatch_statement(statement, parameters)
+            except SqlError as error:
+                if error.code not in UNKNOWN_NAME or not postgres.with_names_cut(statement.text)[1]:
+                    raise
+        elif owned_ddl.has_prefix_option(statement):  # a cut column would read another field
+            return await self._dispatch_statement(statement, parameters)
+        text, notice = postgres.with_names_cut(statement.text)
+        found = await self._dispatch_statement(postgres.parse(text), parameters)
+        is_told = notice and (self.dialect.postgres or statement.verb in DEFINING)
+        return replace(found, notice="; ".join(filter(None, [notice, found.notice]))) if is_told else found
+
     async def _dispatch_statement(
         self, statement: postgres.Statement, parameters: Sequence[str | None], is_locked: bool = False
     ) -> StatementResult:
@@ -120,6 +141,13 @@ class Session(SessionState):
             return StatementResult(TRANSACTIONS[word], None)
         if word in ("SET", "RESET"):
             return await self._run_set_statement(statement)
+        if self.dialect.postgres and write_verb(statement):
+            runner = WithWrites(
+                self,
+                self._queries,
+                lambda part: self._dispatch_statement(part, parameters, not has_locking_clause(part)),
+            )
+            return await runner.run(statement, self._writes)
         if word in (*WRITES, *READS) and not is_locked and has_locking_clause(statement):
             return await self._with_row_locks(statement, parameters)
         if word in WRITES:
@@ -150,14 +178,19 @@ class Session(SessionState):
             return RESULT
         if statement.verb == "SHOW":
             return (await self._run_show_statement(statement)).schema
-        if statement.verb not in READS:
+        if statement.verb not in READS or write_verb(statement):
             return None
         self.locks.begin_statement(self.timeout_ms)
         await self.block.raise_if_aborted()
         visible = await self._definitions.retry_after_concurrent_ddl(
             partial(self.visible_tables, identifiers_in_text(text))
         )
-        return await self._queries.describe_query(visible, text, [None] * 0xFFFF)
+        try:
+            return await self._queries.describe_query(visible, text, [None] * 0xFFFF)
+        except SqlError as error:
+            if error.code not in UNKNOWN_NAME or (short := postgres.with_names_cut(text)[0]) == text:
+                raise
+        return await self.describe(short)
 
     def cancel(self) -> None:
         """Cancels the running statement with SQLSTATE 57014."""

@@ -17,6 +17,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import NamedTuple
 
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL, TIME_OF_DAY, UUID, bytea_value
 from workers.engines.sql.schema.owned_keys import Values, bucket_keys
@@ -32,6 +33,7 @@ SORT_KEY_BYTES = 512  # a member has at most so much of its sort key
 NULL_FIRST, VALUE, NULL_LAST, END = b"\0", b"\1", b"\2", b"\xff"
 INVERTED = bytes(range(255, -1, -1))
 LOCAL_EPOCH = EPOCH.replace(tzinfo=None)
+INVALID_TEXT = (SqlError, ValueError, ArithmeticError, LookupError)  # what an encoder raises for another type
 MEMBERS_MAX = 1_000  # in one command
 
 
@@ -146,11 +148,16 @@ class OrderedIndex:
         self._columns, self._prefix = [*zip(self.places, encoders, self.directions, strict=True)], table.prefix
 
     def parts(self, row: Values) -> list[bytes]:
-        """The row's sort key, by column."""
-        return [
-            directed(None if (text := row[place]) is None else encode(text), direction)
-            for place, encode, direction in self._columns
-        ]
+        """The row's sort key, by column. Raises SqlError if the row was read while a column's type changed."""
+        try:
+            return [
+                directed(None if (text := row[place]) is None else encode(text), direction)
+                for place, encode, direction in self._columns
+            ]
+        except INVALID_TEXT:
+            raise SqlError(
+                "40001", "a stored value does not fit its column", "nothing was written: try again"
+            ) from None
 
     def _bucket(self, first: bytes) -> bytes:
         return self.buckets[zlib.crc32(first) % len(self.buckets)]

@@ -90,6 +90,17 @@ def with_declared_types(rows: pa.Table, kinds: Sequence[pa.DataType | None]) -> 
     return rows
 
 
+def as_input_table(rows: pa.Table, names: Sequence[str]) -> pa.Table:
+    """A result in the form of a table's rows, which another query can read with the same types."""
+    fields, columns = list[pa.Field](), list[pa.Array]()
+    for name, field, column in zip(names, rows.schema, rows.columns, strict=True):
+        if declared := extension_type_name(field.type):
+            column = as_extension_type(column, pa.json_()) if declared in (JSON, JSONB) else column.cast(pa.string())
+        fields.append(pa.field(name, column.type, metadata={DECLARED: declared} if declared else field.metadata))
+        columns.append(column)
+    return pa.Table.from_arrays(columns, schema=pa.schema(fields))
+
+
 def extension_types(relation: Any) -> list[pa.DataType | None]:
     """Returns the extension type, or None, for each column of a duckdb relation."""
     return [OF_DUCKDB.get(str(kind)) for kind in relation.types]

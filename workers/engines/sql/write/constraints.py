@@ -12,8 +12,9 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
-from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix, key_builder
+from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
 from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
 from workers.engines.sql.values.ordered_keys import Entry, OrderedIndex, entry_commands

@@ -30,11 +30,11 @@ from workers.engines.sql.plan.by_index import (
     selected_values,
 )
 from workers.engines.sql.plan.expressions import Compiler, Compute
+from workers.engines.sql.plan.index_keys import implies_condition, key_builder
 from workers.engines.sql.plan.plans import BoundPlan
 from workers.engines.sql.plan.searches import Clause, RangeSearch, plan_searches
 from workers.engines.sql.read.owned_reads import CachingRowReader, stored_rows
 from workers.engines.sql.run.execute import TARGET
-from workers.engines.sql.schema.owned_keys import key_builder
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Column, Index, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache
@@ -146,6 +146,25 @@ class OwnedTableWriter:
             output.schema = found.schema
         return found
 
+    async def _compute_generated_columns(self, rows: list[Texts]) -> None:
+        for place, column in enumerate(self.table.columns):
+            if column.expression and rows:
+                for row, text in zip(
+                    rows, self._normalize_values(place, await self._generate(column, rows)), strict=True
+                ):
+                    row[place] = text
+
+    async def _generate(self, column: Column, rows: list[Texts]) -> Texts:
+        table, keyed = self.table, {str(at): row for at, row in enumerate(rows)}
+        with suppress(UnsupportedByPlan):
+            compute = self._bound.compiled_clause(
+                table, ("GENERATED", column.name), partial(_compile_generated, column), table.name.lower()
+            )
+            return evaluate_rows(compute, self._bound.frame, [*keyed.items()], len(table.columns))
+        return assignment.round_plain_numerics(
+            await evaluate_stored(self._select, table, "GENERATED", column.expression, keyed), column
+        )
+
     async def _check_row_constraints(self, rows: list[Texts]) -> None:
         """Enforces NOT NULL and CHECK constraints."""
         table = self.table
@@ -209,6 +228,8 @@ class OwnedTableWriter:
             _check_value_count(len(insert.values[0]), len(places), bool(insert.columns))
             count, cells = len(insert.values), await self._evaluate_values(places, insert.values, step)
         for column in (self.table.columns[place] for place in (*cells, *queried)):
+            if column.expression:
+                raise SqlError("428C9", f'cannot insert a non-DEFAULT value into generated column "{column.name}"')
             if column.generated == ALWAYS and not insert.overrides:
                 message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
                 raise SqlError("428C9", message, "it is GENERATED ALWAYS: use OVERRIDING SYSTEM VALUE")
@@ -232,6 +253,8 @@ class OwnedTableWriter:
     def rows_to_copy(self, names: list[str], values: list[Texts]) -> PendingRows:
         by_column = zip(self._column_positions(names or self._names), values, strict=False)
         cells = {place: dict(enumerate(texts)) for place, texts in by_column}
+        for column in (self.table.columns[place] for place in cells if self.table.columns[place].expression):
+            raise SqlError("42P10", f'column "{column.name}" is a generated column', "COPY cannot write it")
 
         async def changes(_: CachingRowReader, part: range) -> list[RowChange]:
             return [RowChange("", None, row) for row in await self._build_new_rows(cells, part)]
@@ -277,6 +300,7 @@ class OwnedTableWriter:
             defaults = iter(await self.default_values(column, missing) if missing else ())
             columns.append(self._normalize_values(place, [given[at] if at in given else next(defaults) for at in part]))
         rows = [list(row) for row in zip(*columns, strict=True)]
+        await self._compute_generated_columns(rows)
         await self._check_row_constraints(rows)
         return rows
 
@@ -295,8 +319,16 @@ class OwnedTableWriter:
             if insert.on_conflict.assignments:
                 raise SqlError("42601", "ON CONFLICT DO UPDATE requires columns or the name of a constraint")
             return unique
-        wanted = {*self._column_positions(insert.conflict_columns)}
-        if found := [one for one in unique if {*self.table.column_positions(one.columns)} == wanted]:
+
+        def parts(names: list[str], lowered: list[int]) -> set[tuple[int, bool]]:
+            return {(place, at in lowered) for at, place in enumerate(self._column_positions([*map(str.lower, names)]))}
+
+        wanted = parts(insert.conflict_columns, insert.conflict_lowered)
+        if found := [
+            one
+            for one in unique
+            if parts(one.columns, one.lowered) == wanted and implies_condition(insert.conflict_where, one)
+        ]:
             return found
         raise SqlError("42P10", "there is no unique constraint matching the ON CONFLICT specification")
 
@@ -321,20 +353,25 @@ class OwnedTableWriter:
                 met[holder] = number
         if met:
             updates = await self._update_conflicting_rows(
-                reader, update, arbiters[0], {key: rows[at] for key, at in met.items()}
+                reader, update, arbiters, {key: rows[at] for key, at in met.items()}
             )
             changes |= {met[change.key]: change for change in updates}
         return [changes[number] for number in sorted(changes)]
 
     async def _update_conflicting_rows(
-        self, reader: CachingRowReader, update: Update, index: Index, proposed: dict[str, Texts]
+        self, reader: CachingRowReader, update: Update, arbiters: list[Index], proposed: dict[str, Texts]
     ) -> list[RowChange]:
         await reader.load_rows_and_entries(rows=proposed)
-        entry_of = key_builder(self.table, index).key
-        old = {key: row for key in proposed if (row := reader.row(key)) and entry_of(row) == entry_of(proposed[key])}
+        builders = [key_builder(self.table, index) for index in arbiters]
+        old = {
+            key: row
+            for key in proposed
+            if (row := reader.row(key))
+            and any((entry := one.key(row)) and entry == one.key(proposed[key]) for one in builders)
+        }
         if len(old) < len(proposed):
             await reader.check_stale_reads()
-            raise SqlError("XX002", f'index "{index.name}" does not match its table', "run REINDEX TABLE")
+            raise SqlError("XX002", f'index "{arbiters[0].name}" does not match its table', "run REINDEX TABLE")
         with suppress(UnsupportedByPlan):
             changed, values = self._compile_set_clause(update, True).apply(self._bound.frame, old, proposed)
             return await self._apply_assignments(update, changed, values)
@@ -480,7 +517,7 @@ class OwnedTableWriter:
             column = self.table.columns[place]
             if update.assignments[name] is DEFAULT:
                 given = await self.default_values(column, len(old))
-            elif column.generated == ALWAYS:
+            elif column.generated == ALWAYS or column.expression:
                 raise SqlError("428C9", f'column "{column.name}" can only be updated to DEFAULT')
             by_place[place] = given
         return await self.assign_values(old, by_place)
@@ -491,6 +528,7 @@ class OwnedTableWriter:
         for place, given in values.items():
             for row, text in zip(new, self._normalize_values(place, given), strict=True):
                 row[place] = text
+        await self._compute_generated_columns(new)
         await self._check_row_constraints(new)
         return [RowChange(key, before, row) for (key, before), row in zip(old.items(), new, strict=True)]
 
@@ -505,6 +543,20 @@ def _has_bare_star(returning: Expression) -> bool:
 
 def _compile_default(column: Column, compiler: Compiler) -> Compute:
     return compiler.compile_assignment(Expression.of_text(column.default or "NULL").node, column)
+
+
+def _compile_generated(column: Column, compiler: Compiler) -> Compute:
+    return compiler.compile_assignment(Expression.of_text(column.expression).node, column)
+
+
+async def evaluate_stored(select: Select, table: Table, clause: str, expression: str, rows: dict[str, Texts]) -> Texts:
+    """Has duckdb compute an expression of a definition for each row. Raises SqlError."""
+    scope = QueryScope(None, {GIVEN: storing.to_arrow(table, rows)}, without=table.name, is_definition=True)
+    source = f"{quote_identifier(GIVEN)} AS {quote_identifier(table.name)}"
+    found = await per_row.evaluate_per_row(select, clause, f"({expression})", scope, source, quote_identifier(ROW_KEY))
+    if found.shape != (len(rows), 1):
+        raise SqlError("0A000", "the expression must give exactly one value for each row")
+    return storing.column_values_as_text(found.column(0))
 
 
 def _columns_equal(seen: pa.ChunkedArray, stored: pa.ChunkedArray) -> bool:

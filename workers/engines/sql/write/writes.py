@@ -82,7 +82,7 @@ class PrefixTableWriter:
 
     async def insert(self, insert: Insert, step: StatementStep) -> None:
         _refuse_returning(insert)
-        if insert.conflict_constraint or insert.conflict_columns not in ([], [KEY]):
+        if insert.conflict_constraint or insert.conflict_lowered or insert.conflict_columns not in ([], [KEY]):
             raise SqlError("42P10", "only the column key is unique", "write ON CONFLICT (key)")
         await self.insert_values(insert.columns, await self._inserted_values(insert, step), insert.on_conflict, step)
 
