@@ -127,11 +127,11 @@ def test_reads_beside_a_writer_show_one_instant(node, client):
         ("UPDATE t SET n = n + 1 WHERE id = 39", True),
     ],
 )
-@pytest.mark.parametrize("last", ["COMMIT", "SELECT n FROM t WHERE id = 0"])
-def test_only_a_change_within_a_read_range_is_a_conflict(node, client, meanwhile, conflicts, last):
+@pytest.mark.parametrize(("last", "count"), [("COMMIT", 1), ("COMMIT", 201), ("SELECT n FROM t WHERE id = 0", 1)])
+def test_only_a_change_within_a_read_range_is_a_conflict(node, client, meanwhile, conflicts, last, count):
     client.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
     assert column(client, "SELECT id FROM t WHERE tenant = 3 ORDER BY day DESC LIMIT 1") == [39]
-    client.execute("INSERT INTO t VALUES (4000, 3, 60)")
+    client.execute(f"INSERT INTO t SELECT 4000 + i, 3, 60 FROM range({count}) r(i)")
     node.client().execute_command("SQL", meanwhile)
     assert (outcome(client, last) == "40001") == conflicts
     client.execute("COMMIT")

@@ -9,7 +9,6 @@ import pytest
 
 from nodedb_node.native.timeouts import derive_timeouts
 from workers.engines.sql import service as service_module
-from workers.engines.sql.idle_tables import IdleTables
 from workers.engines.sql.run import isolation
 from workers.engines.sql.run.isolation import PauseLength, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.service import SqlService
@@ -132,7 +131,7 @@ def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() 
     host.engine.timeouts = derive_timeouts(4_000)
     service = SqlService(host, Mock(), Mock())
     service.sidecar = BusySidecar()
-    service._idle, service.sidecar.suspended = IdleTables(0), set()
+    service.sidecar.suspended = set()
     unsent = asyncio.run(service.answer(AskTables([1], b"", SHARES[0])))
     assert msgspec.msgpack.decode(unsent) == 0
 

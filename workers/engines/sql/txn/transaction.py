@@ -39,6 +39,7 @@ ROWS_MAX = 50_000  # fewer than the keys that a worker can watch
 BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own framing
 FRAME_BYTES = 16  # the overhead for each argument of a command
 COMMITS_MAX = 500  # attempts while other columns of parent rows keep changing
+GUARDED_COMMANDS = 200  # a commit with more commands is large
 NEVER_HOLDS = b""  # the mark of a key that was seen in two states
 TOO_LARGE = (
     "54000",
@@ -532,11 +533,25 @@ class Transaction:
                 if any(marks.get(name, mark) != mark for name, mark in self._read.items()):
                     raise SqlError(*CONFLICT)
                 marks = marks | self._read
-                if self._ranges:
-                    commands.insert(0, compare_command([*self._ranges], is_guard=True))
-            await self._commit(marks | await self._watch_for_lock_loss() if commands else marks, commands)
+            marks = marks | await self._watch_for_lock_loss() if commands else marks
+            checks_ranges = self.isolation is Isolation.SERIALIZABLE and commands and self._ranges
+            await (self._commit_with_ranges if checks_ranges else self._commit)(marks, commands)
         finally:
             self.roll_back()
+
+    async def _commit_with_ranges(self, marks: Marks, commands: list[Command]) -> None:
+        """A script makes its transaction copy all keys to one worker. So a large commit first tries the buckets' marks,
+        which hold unless others write the table meanwhile."""
+        if len(commands) > GUARDED_COMMANDS:
+            buckets = await self.keys.watch_key_versions({key for one in self._ranges for key in one.span.buckets})
+            if await self.keys.changed_ranges(self._ranges):
+                raise SqlError(*CONFLICT)
+            try:
+                return await self._commit(buckets | marks, commands)
+            except SqlError as error:
+                if error.message != CONFLICT[1]:
+                    raise
+        return await self._commit(marks, [compare_command([*self._ranges], is_guard=True), *commands])
 
     async def _watch_for_lock_loss(self) -> Marks:
         """Watches LOSS_KEY if a row is locked but unchanged. Otherwise two holders of a lost lock could both commit."""
