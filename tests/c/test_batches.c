@@ -2,6 +2,7 @@
  * on other keys pass their locks. */
 #include "rounds_kit.h"
 
+#include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator_state.h"
 
 #define CLIENTS 8u
@@ -245,6 +246,74 @@ static void a_stalled_worker_delays_only_those_that_need_it(bool after_commit)
     end();
 }
 
+/* Sends a script that increments two keys of its own, in `near` and `far` if `first_pair`, else in the other two. */
+static void send_script(uint32_t i, bool first_pair, const char *before)
+{
+    SEND(&cs[i], "eval \"%s redis.call('incr',KEYS[1]) return redis.call('incr',KEYS[2])\" 2 {%s}%u {%s}%u\n", before,
+         first_pair ? near : near2, i, first_pair ? far : far2, i);
+}
+
+/* Runs `before` in a script, beside an unrelated one that came earlier. Returns whether they began as one batch. */
+static bool shares_batch_with_unrelated_script(const char *before, const char *reply)
+{
+    const coordinator *all = ws[0].engine->coordinator;
+    bool shares = false;
+    block();
+    send_script(0, true, "");
+    send_script(1, false, before);
+    for (uint32_t rounds = 0; !shares && cs[0].in_len == 0 && rounds < 100; rounds++) {
+        one_round(ws);
+        client_io(&cs[0]);
+        for (uint32_t i = 0; i < all->cap; i++)
+            shares |= all->v[i] && all->v[i]->batch && all->v[i]->batch->has_unrelated;
+    }
+    finish(&cs[0], ":1\r\n");
+    expect(ws, &cs[1], reply);
+    SEND(blocker, "del {%s}0 {%s}0 {%s}1 {%s}1\n", near, far, near2, far2);
+    rounds_to_finish(ws);
+    return shares;
+}
+
+static void unrelated_scripts_share_a_batch_until_one_delays_it(void)
+{
+    const char *disruptive[] = {"redis.call('get','undeclared')", "redis.call('publish','news','x')",
+                                "for i=1,3e6 do end"};
+    start();
+    ND_ASSERT(shares_batch_with_unrelated_script("if redis.call('incr',KEYS[1]) then return {err='NO way'} end",
+                                                 "-NO way\r\n"));
+    end();
+    for (uint32_t i = 0; i < sizeof disruptive / sizeof *disruptive; i++) {
+        start();
+        ND_ASSERT(shares_batch_with_unrelated_script(disruptive[i], ":1\r\n"));
+        ND_ASSERT(!shares_batch_with_unrelated_script(disruptive[i], ":1\r\n"));
+        end();
+    }
+}
+
+/* Worker 1 does not commit its slice. The second script shares the batch, but has only keys of worker 0. */
+static void a_committed_script_waits_only_for_its_own_slices(void)
+{
+    start();
+    ws[0].has_members = true; /* so that a script over two of its groups takes locks */
+    SEND(blocker, "del {%s}0 {%s}0 {%s}0\n", near, near2, far);
+    send_script(0, true, "");
+    SEND(&cs[1], "eval \"redis.call('incr',KEYS[1]) return redis.call('incr',KEYS[2])\" 2 %s %s\n", near2, keys[0][3]);
+    while (!key_exists(ws, near2)) {
+        commit_once(ws, 1);
+        settle_both(ws);
+        for (uint32_t i = 0; i < 3; i++) { /* the locks, the commit record and the slices */
+            commit_once(ws, 0);
+            settle_both(ws);
+        }
+    }
+    tick();
+    expect(ws, &cs[1], ":1\r\n");
+    client_io(&cs[0]);
+    ND_ASSERT(cs[0].in_len == 0);
+    finish(&cs[0], ":1\r\n");
+    end();
+}
+
 static void the_limit_on_replies_counts_for_each_member(void)
 {
     const uint32_t size = 7000000;
@@ -362,6 +431,8 @@ int main(void)
     a_full_disk_fails_only_those_that_need_it();
     a_stalled_worker_delays_only_those_that_need_it(false);
     a_stalled_worker_delays_only_those_that_need_it(true);
+    unrelated_scripts_share_a_batch_until_one_delays_it();
+    a_committed_script_waits_only_for_its_own_slices();
     the_limit_on_replies_counts_for_each_member();
     reads_of_other_keys_pass_a_lock();
     locks_cover_keys_that_are_read_or_watched();

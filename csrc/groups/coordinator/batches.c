@@ -205,15 +205,23 @@ static bool needs_unresponsive_group(const nd_engine *e, const batch_member *m)
     return vshards_intersect(&e->coordinator->queue.troubled, &m->vshards);
 }
 
-/* Whether `m` may join a batch that has members. The results of a slice have one RESP version. Unrelated scripts stay
- * apart, because a whole batch runs again when one of them needs another key. */
+/* Whether the script is expected to be quick, and to need nothing but its declared keys. */
+static bool may_join_unrelated_scripts(const batch_member *m)
+{
+    const script_history *h = m->history;
+    return m->mixes_left && !h->undeclared && !h->unpredicted && !h->disruptive;
+}
+
+/* Whether `m` may join a batch that has members. The results of a slice have one RESP version. */
 static bool fits_in_batch(const nd_engine *e, const txn_batch *b, const batch_member *m)
 {
     const batch_member *first = b->first;
     if (b->n == MEMBERS_MAX || first->alone || m->alone || first->is_script != m->is_script ||
         needs_unresponsive_group(e, first) != needs_unresponsive_group(e, m))
         return false;
-    return m->is_script ? conflicts_with(&b->uses, m) : first->to.resp == m->to.resp;
+    if (!m->is_script)
+        return first->to.resp == m->to.resp;
+    return (b->mixes && m->mixes) || (!b->has_unrelated && conflicts_with(&b->uses, m));
 }
 
 /* Whether the member waits for its own transfers or for something `slow`. If so, its pipeline becomes slow too. */
@@ -259,6 +267,7 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
     size_t total = 0;
     for (batch_member **link = &q->first, *m; (m = *link);) {
         m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
+        m->mixes = may_join_unrelated_scripts(m);
         if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
             q->last = m;
             link = &m->next;
@@ -274,6 +283,8 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
             link = &m->next;
             continue;
         }
+        b->has_unrelated |= b->first && m->is_script && !conflicts_with(&b->uses, m);
+        b->mixes = m->mixes && (b->mixes || !b->first);
         *link = m->next;
         m->next = NULL;
         *end = m;
@@ -492,11 +503,47 @@ static void requeue_unrun_scripts(nd_engine *e, txn_batch *b)
     requeue_at_front(e, unrun);
 }
 
+/* Whether the participant has applied its slice, and is not known to have refused a write. */
+static bool has_applied_without_errors(const participant *p)
+{
+    for (participant peek = {.results = p->results}; p->applied && peek.at < peek.results.len;) {
+        const nd_arg result = next_result(&peek);
+        if (result_is_refusal(&result))
+            return false;
+    }
+    return p->applied || p->lost;
+}
+
+/* Answers the committed scripts that need nothing more from the rest of their batch. Messages are published only at its
+ * end, in the scripts' order. */
+static void reply_to_finished_scripts(nd_engine *e, dist_txn *s)
+{
+    vshard_bits unfinished = {0};
+    requeue_unrun_scripts(e, s->batch);
+    for (const participant *p = s->parts; p < s->parts + s->n; p++)
+        if (!has_applied_without_errors(p))
+            bit_set(unfinished.bits, p->vshard);
+    for (batch_member *m = s->batch->first; m; m = m->next)
+        if (!m->answered && !m->publishes && !vshards_intersect(&unfinished, &m->vshards))
+            reply_to_member(e, m, m->reply.p, m->reply.len);
+}
+
+/* Answers the members of a committed batch whose own participants have applied their slices. */
+static void reply_to_finished_members(nd_engine *e, dist_txn *s)
+{
+    if (s->scripts)
+        reply_to_finished_scripts(e, s);
+    else
+        reply_to_batch_members(e, s, false);
+}
+
 void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
 {
     txn_batch *b = s->batch;
     const bool failed = n == 0 || result[0] != '+';
     requeue_unrun_scripts(e, b);
+    if (failed && s->phase == PHASE_APPLYING && b->has_unrelated)
+        reply_to_finished_scripts(e, s);
     batch_member *first = detach_list(&b->first);
     if (failed && b->n > 1 && s->phase != PHASE_APPLYING) { /* nothing was committed */
         for (batch_member *m = first; m; m = m->next)
@@ -505,7 +552,8 @@ void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
         return;
     }
     for (batch_member *m = first; m; m = m->next)
-        reply_to_member(e, m, failed ? result : m->reply.p, failed ? n : m->reply.len);
+        if (!m->answered)
+            reply_to_member(e, m, failed ? result : m->reply.p, failed ? n : m->reply.len);
     free_members(e, first);
     if (!failed)
         distributed_publish_messages(e, s->scripts);
@@ -515,8 +563,8 @@ void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)
 {
     batch_member *again = NULL, **end = &again;
     requeue_unrun_scripts(e, s->batch);
-    if (s->phase == PHASE_APPLYING && !s->scripts)
-        reply_to_batch_members(e, s, false);
+    if (s->phase == PHASE_APPLYING && !s->answered)
+        reply_to_finished_members(e, s);
     for (batch_member *m = detach_list(&s->batch->first), *next; m; m = next) {
         next = m->next;
         m->next = NULL;
@@ -616,8 +664,8 @@ static void check_stalled_batches(nd_engine *e)
         end_grace_period_if_stalled(e, s->batch);
         if (s->phase != PHASE_APPLYING)
             dissolve_batch_if_partly_blocked(e, s);
-        else if (!s->scripts)
-            reply_to_batch_members(e, s, false);
+        else
+            reply_to_finished_members(e, s);
     }
     free(batches.v);
     requeue_uncommitted_members(e, detach_list(&all->queue.first));

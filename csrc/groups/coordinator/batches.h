@@ -12,11 +12,13 @@
  *
  * Scripts wait in the same queue, but form batches of their own, because they run at the coordinator
  * (scripts/distributed.h). A script never overtakes one that shares a vShard or its connection. Scripts with
- * undeclared keys may share any vShard, so they all count as conflicting, and form common batches.
+ * undeclared keys may share any vShard, so they all count as conflicting, and form common batches. Unrelated scripts
+ * share a batch only if their histories (scripts/history.h) promise that none will delay the others.
  *
  * A member's failure is its own:
  * - If a lock is refused, as by a full disk, the members start again, each in a batch of its own.
  * - If a group does not answer, the batch is dissolved, and the members that need that group are kept apart.
+ * - If one of several unrelated scripts needs further keys or pages, their batch is dissolved, and it is kept apart.
  * - A member that needs a vShard which is known to be away takes no locks, and holds back only its own connection.
  * - After the commit, a member is answered within a tick once its own vShards have applied their slices.
  * - Deadlines and output_bytes_max count for each member.

@@ -21,8 +21,10 @@
 #include "groups/txn/batch_members.h"
 #include "groups/txn/coordinator_state.h"
 
-#define HISTORY_CALLS 64 /* for so many calls, a script is expected to repeat what script_history records */
-#define LOCK_ALL_ROUND 4 /* after so many runs that lack keys, a batch locks all vShards */
+#define HISTORY_CALLS 64    /* for so many calls, a script is expected to repeat what script_history records */
+#define SLOW_NS 1000000     /* a script that takes more CPU time is disruptive */
+#define MIXED_BATCHES_MAX 2 /* a call whose batch was dissolved so often no longer joins unrelated ones */
+#define LOCK_ALL_ROUND 4    /* after so many runs that lack keys, a batch locks all vShards */
 #define KEY_ROUNDS_MAX 64
 #define OLD_KEY_ROUNDS_MAX 1024 /* below ND_LEVEL_RECONNAISSANCE, where a round may find only one key */
 #define MANY_KEYS 1024          /* a void run that finds so many keys is faster than reading them one by one */
@@ -115,6 +117,7 @@ void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, 
         const nd_arg *found = &argv[argc - 1];
         bytes_add(&job->found, found->ptr, found->len);
     }
+    job->mixes_left = job->found.p ? 0 : MIXED_BATCHES_MAX;
     if (call_header_of(argv).client)
         job->pipeline = nd_mix64((uint64_t)to->src << 32 | call_header_of(argv).client);
     enqueue_job(e, job);
@@ -154,6 +157,7 @@ static void predict_keys(nd_engine *e, distributed_batch *j)
         if (job->history) {
             job->history->undeclared -= job->history->undeclared > 0;
             job->history->unpredicted -= job->history->unpredicted > 0;
+            job->history->disruptive -= job->history->disruptive > 0;
         }
     }
     const costs_attempt attempt = costs_begin_attempt(e);
@@ -328,6 +332,21 @@ static bool passes_watches(const key_cache *cs, batch_member *job)
     return !job->watch_failed && !job->deferred;
 }
 
+static void mark_as_disruptive(const batch_member *job)
+{
+    if (job->history)
+        job->history->disruptive = HISTORY_CALLS;
+}
+
+static bool has_message(nd_engine *e, const txn_request *effects)
+{
+    command c;
+    for (size_t at = 0; next_command(e, effects, &at, &c);)
+        if (c.vshard == ND_VSHARD_NONE)
+            return true;
+    return false;
+}
+
 static void run_job(nd_engine *e, distributed_batch *j, batch_member *job)
 {
     const script_run *t = &e->script->run;
@@ -339,8 +358,11 @@ static void run_job(nd_engine *e, distributed_batch *j, batch_member *job)
     distributed_record_job(job, cs);
     if (!j->missed && cs->workspace.partials.missed)
         j->missed = job;
-    const bool unpredicted = (j->keys.n > known && !cs->dry_run) ||
-                             (ran && !use_only_named_keys(e, &(txn_request){.commands = bytes_view(&t->effects)}));
+    const txn_request effects = {.commands = bytes_view(&t->effects)};
+    const bool unpredicted = (j->keys.n > known && !cs->dry_run) || (ran && !use_only_named_keys(e, &effects));
+    job->publishes = ran && has_message(e, &effects);
+    if (job->publishes || j->missed == job)
+        mark_as_disruptive(job);
     j->used_unknown_keys |= unpredicted;
     if (job->history && j->keys.n > known)
         job->history->undeclared = HISTORY_CALLS;
@@ -363,11 +385,19 @@ static void run_jobs(nd_engine *e, distributed_batch *j)
     j->missed = NULL;
     j->batch->left = NULL;
     e->script->run.called.n = 0;
-    for (batch_member *job = j->batch->first; job && !e->fatal && !j->batch->left; job = job->next)
-        if (job != j->batch->first && (job == j->end || nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS))
+    uint64_t now_ns = began_ns;
+    for (batch_member *job = j->batch->first; job && !e->fatal; job = job->next) {
+        if (job != j->batch->first && (job == j->end || now_ns - began_ns > RUN_NS)) {
             j->end = j->batch->left = job; /* a later run that went further would lack keys */
-        else if (passes_watches(&e->coordinator->key_cache, job))
+            return;
+        }
+        const uint64_t before_ns = now_ns;
+        if (passes_watches(&e->coordinator->key_cache, job))
             run_job(e, j, job);
+        now_ns = nd_clock_ns(CLOCK_THREAD_CPUTIME_ID);
+        if (now_ns - before_ns > SLOW_NS)
+            mark_as_disruptive(job);
+    }
 }
 
 /* Appends either the scripts' recorded keyspace events or their other effects to the participants' commands. */
@@ -471,8 +501,19 @@ static bool awaits_locks(const dist_txn *s)
 static void fail_batch(nd_engine *e, dist_txn *s, const char *error)
 {
     ND_ASSERT(!dist_txn_may_commit(s));
+    if (s->batch->n == 1 && s->batch->first)
+        mark_as_disruptive(s->batch->first);
     dist_txn_fail(e, s, error);
     nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, false);
+}
+
+/* Queues the scripts again, so that those which lack nothing need not wait for the keys or pages of the others. */
+static void dissolve_batch(nd_engine *e, dist_txn *s)
+{
+    for (batch_member *job = s->batch->first; job; job = job->next)
+        job->mixes_left--;
+    s->batch->dissolved = true;
+    fail_batch(e, s, e->texts[ND_TEXT_TRYAGAIN]);
 }
 
 /* ---- fetching pages of large collections ---- */
@@ -656,7 +697,9 @@ static void run_under_locks(nd_engine *e, dist_txn *s)
     key_cache_end_script_run(e, cs, !is_void && !error);
     if (is_void) {
         s->error[0] = 0;
-        if (!plan_page_fetch(e, s))
+        if (s->batch->has_unrelated)
+            dissolve_batch(e, s);
+        else if (!plan_page_fetch(e, s))
             find_more_keys(e, s);
     } else if (error) {
         fail_batch(e, s, error);

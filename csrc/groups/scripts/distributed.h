@@ -3,8 +3,8 @@
  * Those that only read need no locks (optimistic.h).
  *
  * The others run at the transaction coordinator, on cached copies of their keys' values (key_cache.h), while the
- * vShards of all these keys are locked (coordinator/coordinator.h). They wait in the queue of coordinator/batches.h. Scripts that
- * share vShards form a batch, which runs in sequence as one transaction.
+ * vShards of all these keys are locked (coordinator/coordinator.h). They wait in the queue of coordinator/batches.h. The
+ * scripts of a batch run in sequence, as one transaction.
  *
  * A run that touches a key without its lock is void, and only serves to discover keys. Undeclared keys are found in up
  * to four steps, each of which is taken only if those before it fall short:

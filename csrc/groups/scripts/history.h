@@ -16,6 +16,7 @@ typedef struct script_history {
     /* For how many more calls it is expected to do again what it recently did: */
     uint8_t undeclared;  /* it used a key that it had not declared (distributed.h) */
     uint8_t unpredicted; /* it used a key that the dry run had not found */
+    uint8_t disruptive;  /* it was slow, fetched pages, published or failed, and so would delay unrelated scripts */
     uint8_t reading;     /* it read keys of other workers or nodes without locks (optimistic.h) */
     uint8_t locking;     /* it needed locks */
     uint8_t failures;    /* the number of optimistic attempts in a row that ended so; each doubles `locking` */

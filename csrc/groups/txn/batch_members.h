@@ -32,6 +32,9 @@ typedef struct batch_member { /* a client's transaction or script */
     bytes found;                    /* an undeclared key that the script is known to need */
     struct script_history *history; /* of its first script, or NULL */
     bool finds_keys;                /* it is batched with all other scripts that use undeclared keys */
+    bool mixes;                     /* it may share a batch with unrelated scripts, as of the last look at the queue */
+    uint8_t mixes_left;             /* how many more such batches it may join */
+    bool publishes;                 /* its run has published a message */
     bool watch_failed;              /* the locks of its batch of scripts have found a watched key changed */
     bool deferred; /* it is left to the next batch, because an earlier script may write a key that it watches */
     uint32_t operations_max;     /* where a run of this merged pipeline has stopped, or 0 */
@@ -55,6 +58,8 @@ typedef struct txn_batch {
     uint64_t started_ms;
     uint64_t slow_until_ms; /* until then it counts as slow, but making progress (txn_batch_renew_deadline) */
     bool judged;            /* some member watches keys, moves an element or is a script */
+    bool mixes;             /* so do all its members */
+    bool has_unrelated;     /* a script has joined it that conflicts with no earlier one */
     bool checks_each_watch; /* its lock requests have TERMS_EACH_WATCH */
     bool dissolved;         /* the batch was aborted, though no member is at fault */
     bool troubled;          /* all its members wait for a group that does not answer, so dissolving it would not help */
