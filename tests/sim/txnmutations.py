@@ -138,7 +138,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "slices-have-their-own-times": Mutation(
         "each slice of a transaction judges expiry by the time of its own lock",
         CONTENTION,
-        ((BATCHES, "s->lacks_time = !b->judged;", ""),),
+        ((SPREAD, "if (slice.len && s->lacks_time) {", "if (false) {"),),
     ),
     "lock-times-are-lost": Mutation(
         "a new coordinator gives a batch an earlier time, because its latest lock was replaced",

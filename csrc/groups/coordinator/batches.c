@@ -6,12 +6,13 @@
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/coordinator/intake.h"
+#include "groups/rows/run.h"
 #include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/history.h"
 #include "groups/scripts/large_results.h"
+#include "groups/txn/commit_record.h"
 #include "groups/txn/coordinator_state.h"
-#include "groups/txn/execute.h"
 
 #define MEMBERS_MAX 512
 #define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
@@ -28,6 +29,7 @@ static void free_member(nd_engine *e, batch_member *m)
     large_results_free(e, m->large);
     free(m->found.p);
     free(m->shares);
+    free(m->encoded_shares.p);
     free(m->reply.p);
     free(m);
 }
@@ -70,47 +72,34 @@ static void end_grace_period_if_stalled(nd_engine *e, txn_batch *b)
         }
 }
 
-/* Returns the member's share of the vShard, and adds one if there is none. `index` is valid for m->vshards only. */
-static member_share *find_or_add_vshard_share(batch_member *m, uint16_t index[ND_VSHARDS], uint32_t vshard)
+/* Gives a move its two shares, whose commands are known only under the locks. Returns false for any other member. */
+static bool try_divide_element_move(nd_engine *e, batch_member *m)
 {
-    if (bit_is_set(m->vshards.bits, vshard))
-        return &m->shares[index[vshard]];
-    if (m->n_shares % 16 == 0) {
-        m->shares = realloc(m->shares, (m->n_shares + 16) * sizeof *m->shares);
-        ND_ASSERT(m->shares);
-    }
-    bit_set(m->vshards.bits, vshard);
-    m->size += PART_HEADER + TIME_COMMAND_BYTES;
-    index[vshard] = (uint16_t)m->n_shares;
-    m->shares[m->n_shares] = (member_share){.vshard = (uint16_t)vshard};
-    return &m->shares[m->n_shares++];
+    command c;
+    if (!m->ask.single || !next_command(e, &m->ask, &(size_t){0}, &c) || !needs_workspace(&c))
+        return false;
+    m->is_move = element_move_parse(&c, &m->move);
+    m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;
+    m->size = m->ask.commands.len;
+    m->n_shares = 2;
+    m->shares = calloc(m->n_shares, sizeof *m->shares);
+    ND_ASSERT(m->is_move && m->shares);
+    m->shares[0].vshard = (uint16_t)nd_vshard_of_key(&m->move.from);
+    m->shares[1].vshard = (uint16_t)nd_vshard_of_key(&m->move.to);
+    return true;
 }
 
-/* Finds the member's vShards and size. */
-static void find_member_vshards_and_size(nd_engine *e, batch_member *m)
+static void divide_member(nd_engine *e, batch_member *m)
 {
-    uint16_t index[ND_VSHARDS];
-    size_t first = 0;
-    command c;
-    if (next_command(e, &m->ask, &first, &c) && needs_workspace(&c)) {
-        m->is_move = element_move_parse(&c, &m->move);
-        m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;
-        m->size = m->ask.commands.len;
-        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.from));
-        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.to));
+    if (try_divide_element_move(e, m))
+        return;
+    if (!shares_divide(e, &m->ask, TXN_BYTES_MAX, &m->encoded_shares)) {
+        m->size = TXN_BYTES_MAX + 1;
+        return;
     }
-    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);) {
-        find_or_add_vshard_share(m, index, c.vshard)->commands++;
-        m->size += logged_command_size(c.argv, c.argc);
-        m->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
-    }
-    for (size_t at = 0; at < m->ask.watches.len;) {
-        uint64_t mark;
-        uint32_t vshard;
-        int existed;
-        next_watch(&m->ask, &at, &mark, &vshard, &existed);
-        find_or_add_vshard_share(m, index, vshard);
-    }
+    const nd_arg encoded = bytes_view(&m->encoded_shares);
+    m->shares = shares_decode(&encoded, &m->n_shares);
+    m->needs_space = shares_need_space(&encoded);
 }
 
 static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
@@ -119,7 +108,13 @@ static batch_member *batch_member_from_commands(nd_engine *e, const txn_request 
     batch_member *m = batch_member_new(e, ask, to);
     m->writes = writes;
     m->began_ms = began_ms;
-    find_member_vshards_and_size(e, m);
+    divide_member(e, m);
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
+        bit_set(m->vshards.bits, h->vshard);
+        m->size += h->encoded.len;
+    }
+    batch_member_add_watched_vshards(m);
+    m->size += vshards_count(&m->vshards) * (size_t)(PART_HEADER + TIME_COMMAND_BYTES);
     return m;
 }
 
@@ -142,7 +137,7 @@ static bool conflicts_with(const batch_uses *u, const batch_member *m)
 void txn_batches_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
 {
     batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
-    ND_ASSERT(e->level >= ND_LEVEL_BATCHES && m->n_shares > 0);
+    ND_ASSERT(e->level >= ND_LEVEL_BATCHES && m->size > 0);
     if (m->size <= TXN_BYTES_MAX) {
         txn_batches_add(e, m);
         return;
@@ -295,16 +290,13 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
     }
 }
 
-/* Adds the member's vShards to the batch's participants, and its keys to their locks. */
-static void add_member_keys_to_locks(nd_engine *e, dist_txn *s, uint16_t *places, batch_member *m)
+/* Tells the member's shares their participants, and adds their keys to the locks. */
+static void assign_shares(dist_txn *s, const uint16_t places[ND_VSHARDS], batch_member *m)
 {
-    command c;
     for (member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
-        participant_of(s, places, h->vshard);
-        h->part = places[h->vshard] - 1u;
+        h->part = places[h->vshard];
+        share_add_keys_to_lock(h, &s->parts[h->part].keys);
     }
-    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
-        lock_keys_add_command(&s->parts[places[c.vshard] - 1u].keys, c.row, c.argv, c.argc);
     if (m->is_move) {
         lock_keys_add(&s->parts[m->shares[0].part].keys, &m->move.from, true);
         lock_keys_add(&s->parts[m->shares[1].part].keys, &m->move.to, true);
@@ -314,15 +306,20 @@ static void add_member_keys_to_locks(nd_engine *e, dist_txn *s, uint16_t *places
 static void prepare_command_batch(nd_engine *e, dist_txn *s)
 {
     const txn_batch *b = s->batch;
-    uint16_t *places = participant_index_table(e, s);
+    uint16_t places[ND_VSHARDS];
+    participants_reserve(e, s, vshards_count(&b->uses.vshards));
+    for (uint32_t v = 0; vshards_find_next(&b->uses.vshards, &v); v++) {
+        places[v] = (uint16_t)s->n;
+        participant_new(s, v);
+    }
     for (batch_member *m = b->first; m; m = m->next)
-        add_member_keys_to_locks(e, s, places, m);
-    if (b->judged)
-        txn_batch_request_conditions(e, s);
-    for (const batch_member *m = b->first; m && !b->judged; m = m->next)
-        txn_batch_add_commands(e, s, places, m);
+        assign_shares(s, places, m);
     s->lacks_time = !b->judged;
     s->by_key = true;
+    if (b->judged)
+        txn_batch_request_conditions(e, s);
+    else
+        commit_record_from_shares(e, s);
 }
 
 static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
@@ -374,31 +371,44 @@ static void reply_to_element_move(nd_engine *e, const dist_txn *s, batch_member 
     reply_to_member(e, m, m->reply.p, m->reply.len);
 }
 
-/* Answers a member from the results at the participants' cursors, and leaves the cursors where they were. */
+/* Moves the participants' cursors past the member's results. Appends these to `out`, unless that is NULL. */
+static void deal_results(const nd_engine *e, dist_txn *s, const batch_member *m, bytes *out)
+{
+    static const char left_out[] = "-" TXN_LEFT_OUT "\r\n";
+    const size_t most = max_reply_size(e);
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
+        for (uint32_t k = 0; k < h->commands && s->parts[h->part].applied; k++) {
+            nd_arg result = next_result(&s->parts[h->part]);
+            if (!out)
+                continue;
+            if (out->len + result.len > most && result.len >= sizeof left_out)
+                result = text_arg(left_out);
+            args_put(bytes_reserve(out, 4 + result.len), &result, 1);
+            out->len += 4 + result.len;
+        }
+}
+
+/* Answers a member from the results at the participants' cursors, and moves the cursors past them. */
 static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
 {
-    size_t cursors[ND_VSHARDS];
-    const uint32_t n = m->n_shares;
+    bytes *results = &e->coordinator->scratch;
     bool lost = false;
-    for (uint32_t i = 0; i < n; i++) {
-        const member_share *h = &m->shares[i];
-        lost |= h->commands && !s->parts[h->part].applied;
-        cursors[i] = s->parts[h->part].at;
-        e->coordinator->place[h->vshard] = h->part + 1u;
-    }
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
+        lost |= !s->parts[h->part].applied;
+    results->len = 0;
+    bytes_add(results, &(uint8_t){SHARE_RESULTS}, 1);
+    deal_results(e, s, m, lost ? NULL : results);
     if (lost && m->writes) {
         fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
     } else if (lost) {
         m->answered = true; /* its copy takes its place in e->pending */
         requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to, m->began_ms));
     } else {
-        e->coordinator->joined = s;
-        txn_run_commands(e, &m->ask, &m->to);
-        e->coordinator->joined = NULL;
+        const nd_arg dealt = bytes_view(results);
+        shares_merge_results(e, &m->ask, &dealt, &m->to);
         reply_to_member(e, m, e->reply.buf, e->reply.len);
     }
-    for (uint32_t i = 0; i < n; i++)
-        s->parts[m->shares[i].part].at = cursors[i];
+    coordinator_trim_scratch(e->coordinator);
 }
 
 /* Answers all members or, unless `all` is set, those whose participants have applied their slices. */
@@ -407,17 +417,16 @@ static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
     for (uint32_t i = 0; i < s->n; i++)
         s->parts[i].at = 0;
     for (batch_member *m = s->batch->first; m && !e->fatal; m = m->next) {
-        const member_share *end = m->shares + m->n_shares;
         bool ready = !m->answered;
-        for (const member_share *h = m->shares; h < end && !all; h++)
+        for (const member_share *h = m->shares; h < m->shares + m->n_shares && !all; h++)
             ready &= s->parts[h->part].applied;
-        if (ready && m->is_move)
-            reply_to_element_move(e, s, m);
-        else if (ready)
+        if (ready && !m->is_move) {
             answer_from_results(e, s, m);
-        for (const member_share *h = m->shares; h < end; h++)
-            for (uint32_t k = 0; k < h->commands && s->parts[h->part].applied; k++)
-                next_result(&s->parts[h->part]);
+            continue;
+        }
+        if (ready)
+            reply_to_element_move(e, s, m);
+        deal_results(e, s, m, NULL);
     }
 }
 
@@ -450,17 +459,12 @@ void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
 {
     ND_ASSERT(dist_txn_batches_commands(s));
     batch_member *rejected, *deferred;
-    bool has_commands = false;
     txn_batch_check_conditions(e, s, &rejected, &deferred);
     requeue_at_front(e, deferred);
     for (batch_member *m = rejected; m; m = m->next)
         reply_to_member(e, m, m->reply.p, m->reply.len);
     free_members(e, rejected);
-    for (uint32_t i = 0; i < s->n; i++)
-        has_commands |= s->parts[i].commands.len != 0;
-    if (has_commands)
-        participants_set_time(e, s);
-    else
+    if (!commit_record_from_shares(e, s))
         txn_batch_finish(e, s);
 }
 

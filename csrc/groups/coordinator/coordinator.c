@@ -1,6 +1,7 @@
 /* coordinator.c: see coordinator.h. The code that concerns a single transaction is in participants.c. */
 #include "groups/coordinator/coordinator.h"
 
+#include "base/num.h"
 #include "clients/progress.h"
 #include "commands/cmd_staging.h"
 #include "engine/entry.h"
@@ -13,6 +14,7 @@
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
+#include "groups/txn/commit_record.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
@@ -52,6 +54,7 @@ void coordinator_free(nd_engine *e)
             forget_txn(e, all->v[i]);
     dist_txns_free(e);
     free(all->timed.v);
+    free(all->scratch.p);
     free(all->due_scripts.v);
     txn_batches_free(e);
     transfers_free(e);
@@ -141,16 +144,10 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
     dist_txn_mark_answered(e, s);
     s->phase = PHASE_LOCKING;
     s->tx = *tx;
-    const uint32_t flags = len ? get16(all + 2) : 0;
+    const uint32_t flags = commit_record_adopt(s, all, len);
     s->lacks_time = flags & RECORD_LACKS_TIME;
-    for (size_t at = 0; at < len;) {
-        participant *p = participant_new(s, get16(all + at));
-        uint32_t n = get32(all + at + 4);
-        vshards[s->n - 1] = p->vshard;
-        bytes_add(&p->commands, all + at + PART_HEADER, n);
-        at += PART_HEADER + n;
-    }
-    free(all);
+    for (uint32_t i = 0; i < s->n; i++)
+        vshards[i] = s->parts[i].vshard;
     if (s->lacks_time)
         lock_times_retain_for_txn(e, s);
     nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
@@ -220,22 +217,10 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
 {
     ND_ASSERT(s->writes && s->n > 0);
     ND_ASSERT(s->phase == PHASE_LOCKING || s->phase == PHASE_LOGGING);
-    bytes all = {0};
-    for (uint32_t i = 0; i < s->n; i++) {
-        const bytes *one = &s->parts[i].commands;
-        uint8_t *p = bytes_reserve(&all, PART_HEADER + one->len);
-        put16(p, s->parts[i].vshard);
-        put16(p + 2, (writes_unconditionally(s) ? RECORD_EARLY : 0) | (s->lacks_time ? RECORD_LACKS_TIME : 0));
-        put32(p + 4, (uint32_t)one->len);
-        if (one->len)
-            memcpy(p + PART_HEADER, one->p, one->len);
-        all.len += PART_HEADER + one->len;
-    }
     const nd_cmdrow *row = e->coordinator->commit_row;
     s->phase = PHASE_LOGGING;
     participants_send_request(e, s, ND_DUE_COMMIT, 0, row, ND_COORDINATOR_VSHARD,
-                              (nd_arg[]){command_name_arg(row), *tx, bytes_view(&all)}, 3);
-    free(all.p);
+                              (nd_arg[]){command_name_arg(row), *tx, bytes_view(&s->record)}, 3);
 }
 
 static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg *tx)
@@ -260,14 +245,43 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg 
     participants_send_request(e, s, ND_DUE_LOCK, part, e->lock_row, p->vshard, argv, 5);
 }
 
+static void begin_applying(nd_engine *e, dist_txn *s)
+{
+    s->phase = PHASE_APPLYING;
+    s->time_ms = participants_latest_lock_time(s);
+    e->coordinator->due = true;
+    if (s->lacks_time && s->batch)
+        lock_times_retain_for_txn(e, s);
+}
+
+/* Sends the participant its slice, or only releases its lock. */
+static void send_slice(nd_engine *e, dist_txn *s, const nd_due_step *step, const nd_arg *tx)
+{
+    const participant *p = &s->parts[step->part];
+    nd_arg slice = step->what == ND_DUE_SLICE ? p->slice : text_arg("");
+    bytes *timed = &e->coordinator->scratch;
+    if (slice.len && s->lacks_time) {
+        char text[ND_I64_CHARS];
+        const nd_arg time = {(const uint8_t *)text, (uint32_t)nd_print_i64(text, s->time_ms)};
+        timed->len = 0;
+        uint8_t *counts = slice_append_time(e, timed, p->vshard, &time, p->counts.len);
+        if (p->counts.len)
+            memcpy(counts, p->counts.ptr, p->counts.len);
+        bytes_add(timed, slice.ptr, slice.len);
+        slice = bytes_view(timed);
+    }
+    participants_send_request(e, s, step->what, step->part, e->slice_row, p->vshard,
+                              (nd_arg[]){command_name_arg(e->slice_row), *tx, slice}, 3);
+    coordinator_trim_scratch(e->coordinator);
+}
+
 static void run_sequencer_step(void *ctx, const nd_due_step *step)
 {
     nd_engine *e = ctx;
     dist_txn *s = dist_txn_find(e, step->id);
     ND_ASSERT(s && dist_txn_is_sequenced(s));
-    const nd_arg tx = {(const uint8_t *)&step->tx, ND_TX_BYTES}, none = {(const uint8_t *)"", 0};
-    const participant *p = s->n ? &s->parts[step->part] : NULL;
-    const nd_cmdrow *slice = e->slice_row, *settled = e->coordinator->settled_row;
+    const nd_arg tx = {(const uint8_t *)&step->tx, ND_TX_BYTES};
+    const nd_cmdrow *settled = e->coordinator->settled_row;
     if (nd_tx_cmp(&s->tx, &step->tx) != 0) { /* a new transaction number means a new attempt */
         ND_ASSERT(s->phase != PHASE_APPLYING);
         s->failed_attempts += s->tx.count != 0;
@@ -276,6 +290,8 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     }
     s->tx = step->tx;
     e->m->orders_steps += step->what != ND_DUE_JUDGE;
+    if (step->what == ND_DUE_COMMIT && !s->record.len)
+        commit_record_from_participants(s);
     txn_progress_begin_step(e, s, step);
     switch (step->what) {
     case ND_DUE_LOCK:
@@ -289,17 +305,9 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
         break;
     case ND_DUE_SLICE:
     case ND_DUE_FREE:
-        if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING) {
-            s->phase = PHASE_APPLYING;
-            e->coordinator->due = true;
-            if (s->lacks_time && s->batch)
-                lock_times_retain_for_txn(e, s);
-            if (s->lacks_time)
-                participants_set_time(e, s);
-        }
-        participants_send_request(
-            e, s, step->what, step->part, slice, p->vshard,
-            (nd_arg[]){command_name_arg(slice), tx, step->what == ND_DUE_SLICE ? bytes_view(&p->commands) : none}, 3);
+        if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING)
+            begin_applying(e, s);
+        send_slice(e, s, step, &tx);
         break;
     case ND_DUE_RESULT:
         if (!s->answered)

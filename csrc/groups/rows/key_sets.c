@@ -21,6 +21,14 @@ void vshards_join(vshard_bits *to, const vshard_bits *from)
         to->bits[i] |= from->bits[i];
 }
 
+uint32_t vshards_count(const vshard_bits *set)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < ND_VSHARDS / 64; i++)
+        n += (uint32_t)__builtin_popcountll(set->bits[i]);
+    return n;
+}
+
 bool touches_only_named_keys(const nd_cmdrow *row)
 {
     const uint32_t reach_further =
@@ -73,7 +81,7 @@ static bool filter_is_full(const key_filter *f)
     return common == UINT64_MAX;
 }
 
-static void add_key_hash_to_filters(lock_keys *k, uint32_t hash, bool writes)
+void lock_keys_add_hash(lock_keys *k, uint32_t hash, bool writes)
 {
     key_filter_add(&k->used, hash);
     if (writes)
@@ -92,7 +100,7 @@ void lock_keys_add(lock_keys *k, const nd_arg *key, bool writes)
     if (watch_is_prefix(key))
         lock_keys_add_all(k, writes);
     else
-        add_key_hash_to_filters(k, key_hash(key), writes);
+        lock_keys_add_hash(k, key_hash(key), writes);
 }
 
 void lock_keys_add_command(lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
@@ -140,5 +148,5 @@ void lock_keys_add_terms(lock_keys *k, const nd_arg *terms)
     if (flags & (TERMS_WRITES_ALL | TERMS_USES_ALL))
         lock_keys_add_all(k, flags & TERMS_WRITES_ALL);
     for (uint32_t at = 2 + nd_lock_request_unfinished_txns(terms).len; at + 2 <= terms->len; at += 2)
-        add_key_hash_to_filters(k, get16(terms->ptr + at), !(get16(terms->ptr + at) & TERMS_ONLY_READ));
+        lock_keys_add_hash(k, get16(terms->ptr + at), !(get16(terms->ptr + at) & TERMS_ONLY_READ));
 }

@@ -21,6 +21,20 @@ typedef struct vshard_bits {
 
 bool vshards_intersect(const vshard_bits *a, const vshard_bits *b);
 void vshards_join(vshard_bits *to, const vshard_bits *from);
+uint32_t vshards_count(const vshard_bits *set);
+
+/* Advances *vshard to the set's first vShard from there on. Returns false if there is none. */
+static inline bool vshards_find_next(const vshard_bits *set, uint32_t *vshard)
+{
+    for (; *vshard < ND_VSHARDS; *vshard = (*vshard | 63) + 1) {
+        const uint64_t rest = set->bits[*vshard / 64] >> *vshard % 64;
+        if (rest) {
+            *vshard += (uint32_t)__builtin_ctzll(rest);
+            return true;
+        }
+    }
+    return false;
+}
 
 /* Whether the command reads and writes only the keys that its arguments name. Any other command may touch every key of
  * its vShard. */
@@ -59,6 +73,7 @@ typedef struct lock_keys { /* the keys that a transaction locks in one vShard */
 } lock_keys;
 
 void lock_keys_add(lock_keys *k, const nd_arg *key, bool writes); /* `key` may be a watched prefix */
+void lock_keys_add_hash(lock_keys *k, uint32_t hash, bool writes);
 void lock_keys_add_all(lock_keys *k, bool writes);
 void lock_keys_add_command(lock_keys *k, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 /* Whether another client's command must wait for the lock. */

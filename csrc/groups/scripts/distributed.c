@@ -82,13 +82,7 @@ static void enqueue_job(nd_engine *e, batch_member *job)
         job->renewed_ms = dist_txn_now(e);
     }
     for_each_job_key(e, job, add_key_vshard_to_set, job->vshards.bits);
-    for (size_t at = 0; at < job->ask.watches.len;) {
-        uint32_t vshard;
-        uint64_t mark;
-        int existed;
-        next_watch(&job->ask, &at, &mark, &vshard, &existed);
-        bit_set(job->vshards.bits, vshard);
-    }
+    batch_member_add_watched_vshards(job);
     job->history = find_history(e, job);
     txn_batches_add(e, job);
 }
@@ -193,6 +187,7 @@ void distributed_begin_script_batch(nd_engine *e, dist_txn *s)
 {
     ND_ASSERT(s->batch && !s->scripts && s->n == 0);
     s->kind = KIND_SCRIPTS;
+    participants_reserve(e, s, vshards_count(&s->batch->uses.vshards));
     bytes_add(&s->reply, (const uint8_t *)"+", 1);
     s->scripts = calloc(1, sizeof *s->scripts);
     ND_ASSERT(s->scripts);

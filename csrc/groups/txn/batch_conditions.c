@@ -102,16 +102,12 @@ static enum verdict check_watches(nd_engine *e, dist_txn *s, const judgement *j,
     return REJECTED;
 }
 
-static void add_member_commands(nd_engine *e, dist_txn *s, judgement *j, const batch_member *m)
+static void record_member_writes(judgement *j, const batch_member *m)
 {
-    command c;
-    txn_batch_add_commands(e, s, e->coordinator->place, m);
     j->size += m->size;
-    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);) {
-        if (!(c.row->flags & ND_CMD_WRITE))
-            continue;
-        write_set_add(&j->by_all, c.row, c.vshard, c.argv, c.argc);
-        write_set_add(&j->by_other, c.row, c.vshard, c.argv, c.argc);
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
+        share_add_written_keys(h, &j->by_all);
+        share_add_written_keys(h, &j->by_other);
     }
 }
 
@@ -180,7 +176,7 @@ static const nd_arg *next_element(const judgement *j, const move_reads *r, bool 
     return &r->found;
 }
 
-/* Decides a move, and appends its writes to the slices. Leaves its reply in e->reply, unless it is deferred. */
+/* Decides a move, and puts its writes into its shares. Leaves its reply in e->reply, unless it is deferred. */
 static enum verdict add_element_move_writes(nd_engine *e, dist_txn *s, judgement *j, move_reads *r, batch_member *m)
 {
     static const nd_arg none = {(const uint8_t *)"+none\r\n", 7};
@@ -209,17 +205,19 @@ static enum verdict add_element_move_writes(nd_engine *e, dist_txn *s, judgement
         e->reply.len = 0;
         nd_reply_error(&e->reply, error);
     }
+    m->encoded_shares.len = 0;
+    bytes_add(&m->encoded_shares, take.p, take.len);
+    bytes_add(&m->encoded_shares, give.p, give.len);
     for (uint32_t i = 0; i < 2; i++) {
         member_share *h = &m->shares[i];
-        bytes *write = i ? &give : &take;
         h->commands = r->writes;
-        if (r->writes) {
-            bytes_add(&s->parts[h->part].commands, write->p, write->len);
-            bytes_add(&s->parts[h->part].counts, (const uint8_t *)&h->commands, 4);
+        h->encoded =
+            (nd_arg){m->encoded_shares.p + (i ? take.len : 0), r->writes ? (uint32_t)(i ? give : take).len : 0};
+        if (r->writes)
             write_set_add_key(&j->by_all, h->vshard, i ? &m->move.to : &m->move.from);
-        }
-        free(write->p);
     }
+    free(take.p);
+    free(give.p);
     j->size += r->writes ? size : 0;
     /* A move from a set that earlier moves have emptied would not fail. */
     return !m->move.of_list && source_taken && e->reply.buf[0] == '-' ? DEFERRED : COMMITS;
@@ -243,7 +241,7 @@ void txn_batch_check_conditions(nd_engine *e, dist_txn *s, batch_member **reject
         m->reply.len = 0;
         bytes_add(&m->reply, e->reply.buf, e->reply.len);
         if (verdict == COMMITS && !m->is_move)
-            add_member_commands(e, s, &j, m);
+            record_member_writes(&j, m);
         *ends[verdict] = m;
         ends[verdict] = &m->next;
     }

@@ -18,6 +18,15 @@ batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest 
     return m;
 }
 
+void batch_member_add_watched_vshards(batch_member *m)
+{
+    for (size_t at = 0; at < m->ask.watches.len;) {
+        uint32_t vshard;
+        next_watch(&m->ask, &at, &(uint64_t){0}, &vshard, &(int){0});
+        bit_set(m->vshards.bits, vshard);
+    }
+}
+
 void txn_batches_add(nd_engine *e, batch_member *m)
 {
     ND_ASSERT(e->coordinator->sequencer && !m->next && !m->answered);
@@ -52,15 +61,4 @@ void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
 bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
 {
     return s->batch->slow_until_ms && dist_txn_now(e) < dist_txn_deadline(e, s->began_ms);
-}
-
-void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m)
-{
-    ND_ASSERT(!m->is_script);
-    command c;
-    for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
-        log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
-    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
-        if (h->commands)
-            bytes_add(&s->parts[h->part].counts, (const uint8_t *)&h->commands, 4);
 }

@@ -3,14 +3,9 @@
 #define ND_GROUPS_TXN_BATCH_MEMBERS_H
 #include "engine/engine.h"
 #include "groups/txn/participants.h"
+#include "groups/txn/shares.h"
 
 #define SLOW_STEP_MS 30000 /* after progress with large values, the coordinator extends a deadline by this time */
-
-typedef struct member_share { /* a member's part of one participant */
-    uint16_t vshard;
-    uint16_t part;     /* index of the participant in the member's current batch */
-    uint32_t commands; /* how many of the slice's commands are the member's */
-} member_share;
 
 typedef struct batch_member { /* a client's transaction or script */
     struct batch_member *next;
@@ -24,8 +19,9 @@ typedef struct batch_member { /* a client's transaction or script */
     bool answered; /* its client has the reply, or waits for another attempt */
     bool is_move;  /* the transaction is the one command in `move` */
     vshard_bits vshards;
-    member_share *shares; /* one for each of `vshards`; a move has its source first */
+    member_share *shares; /* for the vShards with commands, in ascending order; a move has its source first */
     uint32_t n_shares;
+    bytes encoded_shares; /* what they point into; for a move, its two writes */
     element_move move;
     bool is_script;                 /* it is `call`, or a transaction that runs like a script; it has no shares */
     struct script_call *call;       /* NULL if the member is the transaction in `ask` */
@@ -68,6 +64,7 @@ typedef struct txn_batch {
 
 /* Creates a member with a copy of `ask`. Set its vShards before queueing it. */
 batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const dest *to);
+void batch_member_add_watched_vshards(batch_member *m);
 void txn_batches_add(nd_engine *e, batch_member *m); /* queues a member */
 /* Reports that a batch is making progress with large values. Its deadline restarts, as does that of the members that
  * wait for it, and these do not hold back others. A batch that has only just begun is left alone, unless
@@ -75,8 +72,6 @@ void txn_batches_add(nd_engine *e, batch_member *m); /* queues a member */
 void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once);
 /* Whether the batch has reported progress, and the deadline that this gave it has not passed. */
 bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s);
-/* Appends the member's commands to the slices. `places` is the table of participant_index_table. */
-void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m);
 /* Restarts the member's deadline, here and at its client's worker. Returns false if that is not due yet. */
 bool batch_member_renew_deadline(nd_engine *e, batch_member *m, bool at_once);
 
@@ -88,7 +83,8 @@ bool batch_member_watch_failed(const nd_engine *e, dist_txn *s, const batch_memb
 bool batch_member_watches_any(const batch_member *m, const write_set *written);
 /* Adds the watched keys, and the reads that the moves need, to the lock requests. */
 void txn_batch_request_conditions(nd_engine *e, dist_txn *s);
-/* Fills the slices from the replies to the lock requests. Takes out of the batch the members that are `rejected`, whose
- * reply it sets, and those that are `deferred` to a later batch, as they depend on an earlier member's writes. */
+/* Judges the members by the replies to the lock requests, and gives the moves their writes. Takes out of the batch the
+ * members that are `rejected`, whose reply it sets, and those that are `deferred` to a later batch, as they depend on an
+ * earlier member's writes. */
 void txn_batch_check_conditions(nd_engine *e, dist_txn *s, batch_member **rejected, batch_member **deferred);
 #endif

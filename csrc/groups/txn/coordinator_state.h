@@ -12,6 +12,7 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
 /* cffi:end */
 
 #define SPARE_ARRAYS 8
+#define SCRATCH_BYTES_KEPT 1048576
 
 struct dist_txn;
 
@@ -25,6 +26,18 @@ typedef struct batch_queue { /* the transactions that wait for a batch (batches.
     uint64_t renewed_ms;  /* when the deadlines were last renewed */
     gathering gathering;
 } batch_queue;
+
+typedef struct spare_arrays { /* the participants of finished transactions, whose buffers are used again */
+    struct spare_array {
+        struct participant *parts;
+        uint32_t cap;
+    } v[SPARE_ARRAYS];
+    uint32_t n;
+} spare_arrays;
+
+typedef struct share_results {       /* the results of a transaction's shares (shares.h) */
+    const uint8_t *next[ND_VSHARDS]; /* by vShard: the result of its next command, after its u32 length */
+} share_results;
 
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */
     struct dist_txn **v;     /* hash table of transactions, indexed by the low bits of their ids */
@@ -41,15 +54,12 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
     workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
-    /* The participants of finished transactions, whose buffers are used again. */
-    struct spare_array {
-        struct participant *parts;
-        uint32_t cap;
-    } spares[SPARE_ARRAYS];
-    uint32_t spares_n;
+    spare_arrays spares[2];  /* with room for few participants, and for many */
     list due_scripts;        /* ids of the optimistic scripts that can go on */
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
+    share_results *merged;   /* likewise, for a member of a batch of commands */
+    bytes scratch;           /* a member's results or a slice, until they are sent */
     uint16_t
         place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
     const nd_cmdrow *commit_row, *settled_row, *epoch_row;
@@ -61,4 +71,12 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     uint32_t stage_bytes;       /* larger results are staged (scripts/large_results.h) */
     const nd_cmdrow *install_row;
 } coordinator;
+
+static inline void coordinator_trim_scratch(coordinator *all)
+{
+    if (all->scratch.cap <= SCRATCH_BYTES_KEPT)
+        return;
+    free(all->scratch.p);
+    all->scratch = (bytes){0};
+}
 #endif

@@ -6,6 +6,7 @@
 #include "channels/pubsub.h"
 #include "clients/clients.h"
 #include "clients/costs.h"
+#include "engine/entry.h"
 #include "groups/log/batch.h"
 #include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
@@ -58,6 +59,12 @@ static void run_single_command(nd_engine *e, const command *c, nd_reply *reply)
     group *g = c->vshard == ND_VSHARD_NONE ? NULL : vshard_group(e, c->vshard);
     if (e->coordinator->joined && coordinator_reply(e, c, reply))
         return;
+    if (e->coordinator->merged && g) {
+        const uint8_t **result = &e->coordinator->merged->next[c->vshard];
+        nd_reply_raw(reply, *result + 4, get32(*result));
+        *result += 4 + get32(*result);
+        return;
+    }
     *(c->row->flags & ND_CMD_WRITE ? &e->m->commands_write : &e->m->commands_read) += 1;
     if (g)
         count_group_command(e, c->vshard);

@@ -15,8 +15,9 @@
 #include "groups/txn/execute.h"
 #include "groups/upcalls.h"
 
-#define SPARE_PARTICIPANTS_MAX 64
-#define SPARE_BYTES_MAX 4096 /* of the buffers that a spare participant keeps */
+#define FEW_PARTICIPANTS 64
+#define SPARE_BYTES_FEW 4096 /* of the buffers that a spare participant keeps, in an array for few */
+#define SPARE_BYTES_MANY 1536
 
 static const char WITH_ONCE[] =
     "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys span vShards: send them separately";
@@ -28,7 +29,6 @@ static void free_buffers(participant *p)
     free(p->watches.p);
     free(p->reads.p);
     free(p->commands.p);
-    free(p->counts.p);
     free(p->results.p);
     *p = (participant){0};
 }
@@ -40,16 +40,30 @@ static void free_array(participant *parts, uint32_t cap)
     free(parts);
 }
 
+/* Keeps the transaction's array of participants for a later one, or frees it. */
 static void recycle_array(coordinator *all, dist_txn *s)
 {
-    if (!s->cap || s->cap > SPARE_PARTICIPANTS_MAX || all->spares_n == SPARE_ARRAYS) {
+    const bool has_many = s->cap > FEW_PARTICIPANTS;
+    spare_arrays *spares = &all->spares[has_many];
+    if (!s->cap || spares->n == (has_many ? SPARE_ARRAYS / 2 : SPARE_ARRAYS)) {
         free_array(s->parts, s->cap);
-        return;
+    } else {
+        for (participant *p = s->parts; p < s->parts + s->n; p++)
+            if (p->watches.cap + p->reads.cap + p->commands.cap + p->results.cap >
+                (has_many ? SPARE_BYTES_MANY : SPARE_BYTES_FEW))
+                free_buffers(p);
+        spares->v[spares->n++] = (struct spare_array){s->parts, s->cap};
     }
-    for (participant *p = s->parts; p < s->parts + s->n; p++)
-        if (p->watches.cap + p->reads.cap + p->commands.cap + p->counts.cap + p->results.cap > SPARE_BYTES_MAX)
-            free_buffers(p);
-    all->spares[all->spares_n++] = (struct spare_array){s->parts, s->cap};
+    s->parts = NULL;
+    s->cap = 0;
+}
+
+static void take_spare_array(spare_arrays *spares, dist_txn *s)
+{
+    if (!spares->n)
+        return;
+    s->parts = spares->v[--spares->n].parts;
+    s->cap = spares->v[spares->n].cap;
 }
 
 static void free_participants(nd_engine *e, dist_txn *s)
@@ -58,14 +72,16 @@ static void free_participants(nd_engine *e, dist_txn *s)
     recycle_array(e->coordinator, s);
     free(s->keys.v);
     free(s->reply.p);
+    free(s->record.p);
 }
 
 void dist_txns_free(nd_engine *e)
 {
     coordinator *all = e->coordinator;
     ND_ASSERT(all->n == 0);
-    for (uint32_t i = 0; i < all->spares_n; i++)
-        free_array(all->spares[i].parts, all->spares[i].cap);
+    for (const spare_arrays *spares = all->spares; spares < all->spares + 2; spares++)
+        for (uint32_t i = 0; i < spares->n; i++)
+            free_array(spares->v[i].parts, spares->v[i].cap);
     free(all->v);
 }
 
@@ -101,10 +117,7 @@ dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, cons
     *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_now(e)};
     s->ask = txn_request_copy(ask, dist_txn_buffers(s));
     s->size = ask->commands.len + ask->watches.len;
-    if (all->spares_n) {
-        s->parts = all->spares[--all->spares_n].parts;
-        s->cap = all->spares[all->spares_n].cap;
-    }
+    take_spare_array(&all->spares[false], s);
     all->v[s->id & (all->cap - 1)] = s;
     all->n++;
     e->gathered_bytes += s->size;
@@ -135,6 +148,15 @@ void dist_txn_forget(nd_engine *e, dist_txn *s)
 
 static bytes emptied(const bytes *b) { return (bytes){b->p, 0, b->cap}; }
 
+void participants_reserve(nd_engine *e, dist_txn *s, uint32_t n)
+{
+    ND_ASSERT(s->n == 0);
+    if (n <= FEW_PARTICIPANTS || !e->coordinator->spares[true].n)
+        return;
+    recycle_array(e->coordinator, s);
+    take_spare_array(&e->coordinator->spares[true], s);
+}
+
 participant *participant_new(dist_txn *s, uint32_t vshard)
 {
     if (s->n == s->cap) {
@@ -145,7 +167,6 @@ participant *participant_new(dist_txn *s, uint32_t vshard)
     }
     participant *p = &s->parts[s->n++];
     *p = (participant){.vshard = (uint16_t)vshard,
-                       .counts = emptied(&p->counts),
                        .watches = emptied(&p->watches),
                        .reads = emptied(&p->reads),
                        .commands = emptied(&p->commands),
@@ -200,25 +221,6 @@ int64_t participants_latest_lock_time(const dist_txn *s)
     for (uint32_t i = 0; i < s->n; i++)
         latest = s->parts[i].now_ms > latest ? s->parts[i].now_ms : latest;
     return latest;
-}
-
-void participants_set_time(const nd_engine *e, dist_txn *s)
-{
-    char text[24];
-    const size_t n = nd_print_i64(text, participants_latest_lock_time(s));
-    for (participant *p = s->parts; p < s->parts + s->n; p++) {
-        if (!p->commands.len)
-            continue;
-        const nd_arg argv[3] = {
-            command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}, bytes_view(&p->counts)};
-        const size_t size = logged_command_size(argv, 3), len = p->commands.len;
-        bytes_reserve(&p->commands, size);
-        memmove(p->commands.p + size, p->commands.p, len);
-        p->commands.len = 0;
-        log_append_command(&p->commands, e->time_row->id, p->vshard, argv, 3, size);
-        p->commands.len += len;
-    }
-    s->lacks_time = false;
 }
 
 void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask)
@@ -386,7 +388,7 @@ static uint32_t count_refused_writes(nd_engine *e, dist_txn *s, bool logs, nd_ar
 {
     uint32_t n = 0;
     for (participant *p = s->parts; p < s->parts + s->n; p++) {
-        const txn_request slice = {.commands = bytes_view(&p->commands)};
+        const txn_request slice = {.commands = p->slice};
         command c;
         p->at = 0;
         for (size_t at = 0; p->applied && p->at < p->results.len && next_command(e, &slice, &at, &c);) {
@@ -452,7 +454,8 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
 void participant_results(participant *p, const uint8_t *from, size_t n)
 {
     p->results.len = p->at = 0;
-    bytes_add(&p->results, from, n);
+    if (n)
+        bytes_add(&p->results, from, n);
 }
 
 nd_arg next_result(participant *p)

@@ -15,30 +15,28 @@
 #include "groups/txn/workspace.h"
 
 #define DIST_TXN_TOO_LARGE "ERR this is more than 17 MiB of writes at once: send it in several parts"
-/* Size of each participant's header in a commit record: u16 vShard, u16 flags, u32 length. The commands follow, encoded as in a log entry. */
-#define PART_HEADER 8
-#define RECORD_EARLY 1      /* the record was logged before all locks were held */
-#define RECORD_LACKS_TIME 2 /* an early record whose slices must be sent with the latest time of the locks */
+#define PART_HEADER 8 /* size of each participant's header in a commit record (commit_record.h) */
 #define DAMAGE_TEXT_BYTES (2 * WORKSPACE_ERROR_BYTES)
 
-typedef struct participant { /* one vShard's share of a transaction */
+typedef struct participant { /* one vShard of a transaction; the fields that a batch of commands uses come first */
     uint16_t vshard;
-    bool awaited; /* a request to this vShard has not been answered yet */
-    bool applied; /* the vShard has applied its commands, and their results have arrived */
-    bool lost;    /* the vShard has applied its commands, but their results were lost */
-    read_mark seen;
-    uint32_t changes;     /* this worker's count of the vShard's writes when the optimistic read began */
+    bool awaited;         /* a request to this vShard has not been answered yet */
+    bool applied;         /* the vShard has applied its commands, and their results have arrived */
+    bool lost;            /* the vShard has applied its commands, but their results were lost */
     int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
     uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
     uint64_t heard_ms;    /* when it last granted or released a lock, applied a slice or sent a progress notice */
     uint64_t owed_ms;     /* since when it has been silent about a request, or 0 */
-    lock_keys keys;       /* the keys to lock, if the transaction locks by key */
-    bytes counts;         /* in a batch: how many of `commands` each member has, as u32 values */
     uint64_t version;     /* version of the vShard's rows, to validate cached copies (txn/key_cache.h) */
-    bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
-    bytes commands;       /* this vShard's commands (its "slice"), applied after the commit */
-    bytes results;        /* replies to `reads` or to `commands` */
+    nd_arg slice;         /* its commands in the commit record, which it applies after the commit */
+    nd_arg counts;        /* in a batch: how many of those commands each member has, as u32 values */
+    bytes results;        /* replies to `reads` or to `slice` */
     size_t at;            /* offset of the next unread reply in `results` */
+    bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
+    lock_keys keys;       /* the keys to lock, if the transaction locks by key */
+    bytes commands;       /* collects its slice, unless the transaction is a batch of commands */
+    read_mark seen;
+    uint32_t changes; /* this worker's count of the vShard's writes when the optimistic read began */
 } participant;
 
 typedef struct distributed_batch distributed_batch;
@@ -79,7 +77,7 @@ typedef struct dist_txn {
     bool needs_space; /* has a command that is refused when memory or disk is full */
     bool fenced;      /* a participant is a read-only mirror, so the coordinator must refuse writes that it computes */
     bool answered;    /* the client was sent its reply, which may happen in any phase */
-    bool lacks_time;  /* the slices have yet to get their common time (participants_set_time) */
+    bool lacks_time;  /* the commit record does not have the slices' common time, so they are sent with `time_ms` */
     /* The locks cover only the participants' `keys`, not their whole vShards. These keys must not grow within an attempt,
      * because a mirror applies a slice ahead of the writes that have passed its lock. */
     bool by_key;
@@ -93,10 +91,12 @@ typedef struct dist_txn {
     uint32_t failing_writes;
     uint64_t began_ms;           /* start of its deadline */
     uint64_t heard_ms, moved_ms; /* its latest answer or notice, and its latest progress (txn_progress.h) */
+    int64_t time_ms;             /* the latest time of the locks, once the slices are due */
     validation validation;       /* of its optimistic reads */
     size_t size;
     char error[WORKSPACE_ERROR_BYTES]; /* why the transaction must fail, or "" */
     participant *parts;
+    bytes record; /* the commit record, once it is built (commit_record.h) */
     borrowed_keys keys;
     element_move move;
     bytes reply;                          /* the client's reply, if the commands ran at the coordinator */
@@ -125,6 +125,8 @@ void dist_txn_mark_answered(nd_engine *e, dist_txn *s);   /* records that the cl
 void dist_txn_forget(nd_engine *e, dist_txn *s);
 void dist_txns_free(nd_engine *e); /* frees the table, once all transactions are forgotten */
 
+/* Gives a transaction that will have n participants, and has none yet, the array of an earlier one of its size. */
+void participants_reserve(nd_engine *e, dist_txn *s, uint32_t n);
 participant *participant_new(dist_txn *s, uint32_t vshard);
 /* Returns a table that maps each vShard to its participant's index + 1, or 0. Valid until the next call. */
 uint16_t *participant_index_table(nd_engine *e, const dist_txn *s);
@@ -138,8 +140,6 @@ nd_arg next_result(participant *p);
 bool is_left_out_of_txn_error(const nd_arg *result);      /* whether the result was dropped for its size */
 bool result_is_refusal(const nd_arg *result);             /* whether the result is any other error */
 int64_t participants_latest_lock_time(const dist_txn *s); /* returns the latest time of the locks */
-/* Makes every slice that has commands run at the latest time of the locks. */
-void participants_set_time(const nd_engine *e, dist_txn *s);
 void log_refused_write(nd_engine *e, uint32_t vshard, const nd_arg *key);
 /* Counts a transaction of which a participant has refused a write, and returns the client's error, in `text`. */
 const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_TEXT_BYTES]);

@@ -65,9 +65,9 @@ void txn_progress_begin_step(nd_engine *e, dist_txn *s, const nd_due_step *step)
         s->failed_attempts = 0;
     if (is_participants_step(step) && !s->parts[step->part].owed_ms)
         s->parts[step->part].owed_ms = dist_txn_now(e);
-    size_t size = step->what == ND_DUE_SLICE ? s->parts[step->part].commands.len : 0;
-    for (uint32_t i = 0; step->what == ND_DUE_COMMIT && i < s->n; i++)
-        size += s->parts[i].commands.len;
+    const size_t size = step->what == ND_DUE_SLICE    ? s->parts[step->part].slice.len
+                        : step->what == ND_DUE_COMMIT ? s->record.len
+                                                      : 0;
     if (size >= STEP_BYTES_PER_MS * ND_LATER_MS)
         nd_sequencer_delay_resend(e->coordinator->sequencer, step, dist_txn_now(e) + size / STEP_BYTES_PER_MS);
 }
