@@ -60,7 +60,7 @@ class RangeScript:
         return f"INSERT INTO r VALUES {', '.join(rows)}"
 
     def _equality(self, name: str) -> str:
-        tests = [f"= {self._operand(name)}", "IS NULL", f"IN ({', '.join(self._value(name) for _ in range(4))})"]
+        tests = [f"= {self._operand(name)}", "IS NULL", f"IN ({', '.join(self._operand(name) for _ in range(4))})"]
         return f"r.{name} {self._rng.choice(tests)}"
 
     def _range(self, names: list[str]) -> str:

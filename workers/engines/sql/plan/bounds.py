@@ -98,7 +98,9 @@ def _compile_time(node: Tree, compiler: Compiler) -> TypedExpression:
     return TypedExpression(time.kind, compute)
 
 
-def _compile_operand(node: Tree, column: Column, compiler: Compiler) -> tuple[Compute, Callable[[Any], bytes]]:
+def _compile_operand(
+    node: Tree, column: Column, compiler: Compiler, is_among_others: bool
+) -> tuple[Compute, Callable[[Any], bytes]]:
     """A function for the operand's value, and one that encodes it."""
     kind, encode, dialect = base_type_name(column), value_encoder(column), compiler.dialect
     if column.is_array:
@@ -112,7 +114,11 @@ def _compile_operand(node: Tree, column: Column, compiler: Compiler) -> tuple[Co
     if is_own_type and ("ParamRef" in inner or inner.get("A_Const", {}).keys() & {"sval", "isnull"}):
         return compiler.compile(inner).compute, partial(_encode_string, column, dialect)
     given = _compile_time(node, compiler) if kind in TIMES else compiler.compile(node)
-    if kind in FLOATS and dialect.postgres:  # PostgreSQL compares a real with a number as double precision
+    if kind == "FLOAT" and dialect.postgres and is_among_others:  # the list is real, unless a value is double precision
+        if not given.is_literal or given.kind not in (*INTEGERS, DECIMAL):
+            raise UnsupportedByPlan
+        value = given.compute
+    elif kind in FLOATS and dialect.postgres:  # PostgreSQL compares a real with one number as double precision
         value, encode = compiler.compile_conversion(given, DOUBLE), ENCODERS[DOUBLE]
     elif kind in TIMES[1:] and given.kind in TIMES and dialect.zone == "UTC":
         value = given.compute
@@ -123,9 +129,9 @@ def _compile_operand(node: Tree, column: Column, compiler: Compiler) -> tuple[Co
     return value, lambda found: encode(format_value(found))
 
 
-def compile_bound(node: Tree, column: Column, compiler: Compiler) -> Compute:
-    """The result gives the encoded value, or None for NULL."""
-    value, encode = _compile_operand(node, column, compiler)
+def compile_bound(node: Tree, column: Column, compiler: Compiler, is_among_others: bool = False) -> Compute:
+    """The result gives the encoded value, or None for NULL. is_among_others: it is one of several values of IN."""
+    value, encode = _compile_operand(node, column, compiler, is_among_others)
     return lambda frame: _encoded(encode, value(frame))
 
 
@@ -133,7 +139,7 @@ def compile_bounds(array: Tree, column: Column, compiler: Compiler) -> Compute:
     """The result gives the encoded values of a list of IN, or of an array of ANY, without NULL."""
     match array:
         case {"List": {"items": items}} if len(items) <= PLANNED_KEYS_MAX:
-            bounds = [compile_bound(one, column, compiler) for one in items]
+            bounds = [compile_bound(one, column, compiler, len(items) > 1) for one in items]
             return lambda frame: [value for bound in bounds if (value := bound(frame)) is not None]
     kind = f"enum {column.enum}" if column.labels else base_type_name(column)
     values, encode = compiler.compile_elements(array, kind, column), value_encoder(column)

@@ -52,11 +52,13 @@ def _without_implied_cast(node: Tree, column: Column) -> Tree:
     return node
 
 
-def _comparison(sign: str, place: int, node: Tree, compiler: Compiler) -> Test:
+def _comparison(sign: str, place: int, node: Tree, compiler: Compiler, is_among_others: bool = False) -> Test:
     column = compiler.column_at(place)
     if sign not in (COMPARISONS if has_encoded_order(column, True) else ("=", "<>")):
         raise UnsupportedByPlan
-    bound = compile_bound(_without_implied_cast(node, column), column, compiler.without_row())(NO_INPUTS)
+    bound = compile_bound(_without_implied_cast(node, column), column, compiler.without_row(), is_among_others)(
+        NO_INPUTS
+    )
     encode, compare = value_encoder(column), COMPARISONS[sign]
     return lambda row: None if (text := row[place]) is None or bound is None else compare(encode(text), bound)
 
@@ -86,7 +88,8 @@ def _compile_test(node: Tree, compiler: Compiler) -> Test:
                     {"A_ArrayExpr": {"elements": items}},
                 ):
                     is_any = sign == "=" if form == "AEXPR_IN" else form == "AEXPR_OP_ANY"
-                    return _combined(is_any, [_comparison(sign, place, one, compiler) for one in items])
+                    is_list = form == "AEXPR_IN" and len(items) > 1
+                    return _combined(is_any, [_comparison(sign, place, one, compiler, is_list) for one in items])
     raise UnsupportedByPlan
 
 
