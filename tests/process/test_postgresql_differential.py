@@ -12,6 +12,7 @@ from typing import Any
 import asyncpg
 import psycopg
 import pytest
+from psycopg.types.numeric import Float4
 
 from tests.process.node import ROOT, Node
 from tests.process.postgresql import postgresql
@@ -177,7 +178,7 @@ def outcome(client: psycopg.Connection[Any], text: str, exactly: bool = False) -
 
     def value(row: int, column: int) -> Any:
         raw = result.get_value(row, column)
-        if raw is None or result.ftype(column) not in NUMBERS:
+        if raw in (None, b"NaN") or result.ftype(column) not in NUMBERS:
             return raw
         return Decimal(raw.decode()) if exactly or ("::numeric" in text and "/" not in text) else f"{float(raw):.14g}"
 
@@ -365,6 +366,9 @@ def test_parameters_keep_their_values(servers: list[str]) -> None:
         ("SELECT key FROM a WHERE z < %s", "2026-01-16 +01"),
         ("SELECT key FROM a WHERE s LIKE %s", "my\\_table"),
         ("SELECT n / %s FROM a WHERE n = 7", 2),
+        ("SELECT 0.1::real = %t", Float4(0.1)),
+        ("SELECT 0.1::real = ANY(%t)", [Float4(0.1)]),
+        ("SELECT %b", Float4(0.1)),
     ]
     with psycopg.connect(servers[0]) as real, psycopg.connect(servers[1], max_protocol_version="3.2") as node:
         for text, value in asked:

@@ -123,10 +123,10 @@ def oid_of_field(field: pa.Field) -> int:
 
 def duckdb_cast_type(oid: int) -> str:
     """Returns the duckdb type to which a parameter is cast, or an empty string if it needs no cast."""
-    if oid in BY_ARRAY:
-        return f"{BY_ARRAY[oid].duck}[]"
-    found = BY_OID.get(oid)
-    return "" if found is None or found.duck == "VARCHAR" else found.duck
+    found, brackets = (BY_ARRAY[oid], "[]") if oid in BY_ARRAY else (BY_OID.get(oid), "")
+    if found is None or (found.duck == "VARCHAR" and not brackets):
+        return ""
+    return ("REAL" if found is FLOAT4 else found.duck) + brackets  # PostgreSQL's FLOAT is double precision
 
 
 @functools.lru_cache(256)
