@@ -7,6 +7,7 @@ WITH c AS (UPDATE carts SET n = 0 RETURNING id, n) INSERT INTO items SELECT * FR
 WITH c (k) AS (SELECT id FROM carts ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) UPDATE carts SET n = -n FROM c WHERE id = k RETURNING n
 WITH c AS (UPDATE carts SET doc = '{"b": 1.50, "a": [1]}', code = 'a', ip = (8 + id || '.0.0.1')::inet, u = md5('a')::uuid, price = 1.5 RETURNING *) SELECT *, doc -> 'b', doc @> '{"a": [1]}', code = 'a ', ip < '10.0.0.0', price * 2 FROM c ORDER BY state
 WITH c AS (UPDATE carts SET n = 5 WHERE id = 9 RETURNING id) INSERT INTO carts (id, n) SELECT 9, 5 WHERE NOT EXISTS (SELECT 1 FROM c)
+WITH c AS (INSERT INTO carts (id, n) VALUES (20, 1)) INSERT INTO items VALUES (20, 1)
 BEGIN
 SAVEPOINT s
 WITH gone AS (DELETE FROM items RETURNING cart), parents AS (DELETE FROM carts WHERE id IN (SELECT cart FROM gone)) SELECT count(*) FROM items
