@@ -7,7 +7,7 @@ both its tables, with an index on either side. A column of an enum has its curre
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -46,6 +46,7 @@ from workers.engines.sql.parse.stored_expressions import (
     string_constant_value,
     with_column_renamed,
     with_object_renamed,
+    without_table_names,
 )
 from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
 from workers.engines.sql.schema.table import (
@@ -244,9 +245,8 @@ class SchemaDraft:
 
         self._check_name_unused(name, table.kind)
         columns = [_with_sequence_name(table, column) for column in table.columns]
-        self._update_table(
-            structs.replace(table, name=name), prefix=ROWS_PREFIX.format(name), columns=columns, version=1
-        )
+        renamed = _with_expressions(structs.replace(table, name=name, columns=columns), without_table_names)
+        self._update_table(renamed, prefix=ROWS_PREFIX.format(name), version=1)
         self._update_table(table, is_dropped=True, foreign_keys=[], referrers=[])
         for other in self.tables:
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
@@ -376,19 +376,11 @@ class SchemaDraft:
                 for key in keys
             ]
 
-        def in_text(text: str) -> str:
-            return text and with_column_renamed(text, old, new)
-
-        indexes = [
-            structs.replace(one, columns=apply_rename(one.columns, table.name), condition=in_text(one.condition))
-            for one in table.indexes
-        ]
-        columns = [structs.replace(one, expression=in_text(one.expression)) for one in table.columns]
-        checks = [Check(one.name, with_column_renamed(one.expression, old, new)) for one in table.checks]
-        recorded = [
-            one.with_expressions(partial(with_column_renamed, old=old, new=new)) for one in table.recorded_indexes
-        ]
-        self._update_table(table, columns=columns, indexes=indexes, checks=checks, recorded_indexes=recorded)
+        indexes = [structs.replace(one, columns=apply_rename(one.columns, table.name)) for one in table.indexes]
+        renamed = _with_expressions(
+            structs.replace(table, indexes=indexes), partial(with_column_renamed, old=old, new=new)
+        )
+        self._update_table(renamed)
         for name in {name for key in (*table.foreign_keys, *table.referrers) for name in (key.child, key.parent)}:
             other = self.require_owned_table(name)
             self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
@@ -500,12 +492,8 @@ class SchemaDraft:
         for table in self.tables if old != new else ():
             columns = [structs.replace(one, enum=new) if one.enum == old else one for one in table.columns]
             columns = [structs.replace(one, default=with_object_renamed(one.default, old, new)) for one in columns]
-            checks = [Check(one.name, with_object_renamed(one.expression, old, new)) for one in table.checks]
             rename = partial(with_object_renamed, old=old, new=new)
-            recorded = [one.with_expressions(rename) for one in table.recorded_indexes]
-            columns = [structs.replace(one, expression=rename(one.expression)) for one in columns]
-            indexes = [structs.replace(one, condition=rename(one.condition)) for one in table.indexes]
-            self._update_table(table, columns=columns, checks=checks, indexes=indexes, recorded_indexes=recorded)
+            self._update_table(_with_expressions(structs.replace(table, columns=columns), rename))
 
     def _remove_object_uses(self, name: str, cascades: bool) -> None:
         """Drops the defaults and checks that use a sequence or an enum, which needs CASCADE."""
@@ -679,6 +667,17 @@ class SchemaDraft:
         child = self.require_owned_table(key.child)
         indexes = [index for index in child.indexes if index.name != key.name]
         self._update_table(child, foreign_keys=[one for one in child.foreign_keys if one != key], indexes=indexes)
+
+
+def _with_expressions(table: Table, change: Callable[[str], str]) -> Table:
+    """Rewrites all expressions that can name the table's columns."""
+    return structs.replace(
+        table,
+        columns=[structs.replace(one, expression=one.expression and change(one.expression)) for one in table.columns],
+        indexes=[structs.replace(one, condition=one.condition and change(one.condition)) for one in table.indexes],
+        checks=[Check(one.name, change(one.expression)) for one in table.checks],
+        recorded_indexes=[one.with_expressions(change) for one in table.recorded_indexes],
+    )
 
 
 def _with_sequence_name(table: Table, column: Column) -> Column:

@@ -98,6 +98,17 @@ def with_column_renamed(expression: str, old: str, new: str) -> str:
     ).removeprefix(SELECT)
 
 
+def without_table_names(expression: str) -> str:
+    """Turns each `table.column` into `column`, so that the table can be renamed."""
+    statement, edits = postgres.parse(SELECT + expression), list[Edit]()
+    for reference in postgres.find_nodes(statement.tree, "ColumnRef"):
+        *qualifiers, name = postgres.name_parts(reference["fields"])
+        if qualifiers and name:
+            last = statement.tokens[statement.token_index_at(reference["location"]) + 2 * len(qualifiers)]
+            edits.append(Edit(reference["location"], last.end, quote_identifier(name)))
+    return apply_edits(statement.text, edits).removeprefix(SELECT) if edits else expression
+
+
 def relation_name(text: str) -> str:
     """The name in a text such as 'public."Users"'. Raises SqlError."""
     words = [strip_quotes(one.text) if one.kind == "quoted" else one.text.lower() for one in tokens(text)]
