@@ -816,12 +816,15 @@ class MultiRaft:
         raft = self._rafts.get(group)
         if raft is None or not (member := self.names.member(group, peer)):
             return
-        if now_us < self._silenced_until_us:
-            # After a disk stall, campaign just after the other nodes. Wait no longer: their disks may have stalled too.
-            config = self.config.group
-            rank += (config.election_max_us - config.election_min_us) // max(1, config.rank_us)
-        raft.lane_lost(now_us, member, rank)
+        raft.lane_lost(now_us, member, rank + self._first_rank(now_us))
         self._mark_busy(group)
+
+    def _first_rank(self, now_us: Micros) -> int:
+        """After a disk stall, this process campaigns just after the other nodes' second PreVote. It waits no longer,
+        because their disks may have stalled too."""
+        config = self.config.group
+        wait_us = 2 * (config.spread_us + config.pre_vote_us) if now_us < self._silenced_until_us else 0
+        return wait_us // max(1, config.rank_us)
 
     # ---- status ----
 

@@ -3,6 +3,9 @@
 Invariant: a replica grants no vote, not even to itself, while it has a promise to a leader, unless that leader asked
 for the election. Promises come from heartbeats, from appends, and from before a restart (the boot fence). PreVote
 changes neither the voter nor the candidate's term (thesis, 9.6), so a replica that rejoins does not disrupt the group.
+
+Clients wait from the loss of a leader to the next election. So its followers campaign as soon as their promises end,
+and repeat a PreVote quickly, since the promises end at slightly different times. Later rounds wait for a whole timeout.
 """
 
 from nodedb_node.ids import NodeNumber
@@ -30,7 +33,6 @@ from nodedb_node.raft.state import NEVER, State
 def on_election_timeout(state: State, now_us: Micros) -> None:
     """Starts a PreVote round, unless there is a live leader or this replica may not campaign yet."""
     assert state.role is not LEADER
-    config = state.config
     if state.removed:
         state.election_us = NEVER
         return
@@ -47,10 +49,20 @@ def on_election_timeout(state: State, now_us: Micros) -> None:
     free_us = promised_until_us(state)
     if now_us < free_us:
         mark("raft-campaign-waits-for-promise")
-        spread_us = config.election_max_us - config.election_min_us
-        state.election_us = free_us + state.rng.randrange(0, spread_us)
+        _campaign_promptly(state, free_us)
         return
     begin_pre_election(state, now_us)
+
+
+def _campaign_promptly(state: State, free_us: Micros) -> None:
+    """Sets the election timer to just after `free_us`, when this replica's promise ends."""
+    state.election_us = free_us + state.rng.randrange(0, state.config.spread_us)
+    state.hurry_until_us = free_us + state.config.election_min_us
+
+
+def _repeat_soon_if_hurried(state: State, now_us: Micros) -> None:
+    if now_us < state.hurry_until_us:
+        state.election_us = now_us + state.rng.randrange(state.config.pre_vote_us, 2 * state.config.pre_vote_us)
 
 
 def _ask_whether_removed(state: State, now_us: Micros) -> None:
@@ -89,6 +101,7 @@ def promised_until_us(state: State) -> Micros:
 
 def begin_pre_election(state: State, now_us: Micros) -> None:
     roles.become_pre_candidate(state, now_us)
+    _repeat_soon_if_hurried(state, now_us)
     send_request_votes(state, pre=True, transfer=False)
     count_votes(state, now_us)
 
@@ -149,12 +162,7 @@ def on_request_vote(state: State, now_us: Micros, message: RequestVote) -> None:
     elif message.term < state.term or membership.is_observer(state) or _may_have_leader(state, now_us, message):
         send_vote_response(state, message, False)
     elif message.pre:
-        granted = _would_grant_vote(state, message)
-        if granted and state.role is PRE_CANDIDATE:
-            granted = _sender_has_priority(state, message)
-            if granted:
-                roles.become_follower(state, now_us, state.term, NOBODY)
-        send_vote_response(state, message, granted)
+        _on_pre_vote(state, now_us, message)
     else:
         if message.term > state.term:
             roles.become_follower(state, now_us, message.term, NOBODY)
@@ -164,6 +172,20 @@ def on_request_vote(state: State, now_us: Micros, message: RequestVote) -> None:
             state.save_hard_state()
             roles.arm_election_timer(state, now_us)
         send_vote_response(state, message, granted)
+
+
+def _on_pre_vote(state: State, now_us: Micros, message: RequestVote) -> None:
+    """Answers a PreVote that no promise forbids."""
+    is_rival = state.role is PRE_CANDIDATE
+    granted = _would_grant_vote(state, message) and (not is_rival or _sender_has_priority(state, message))
+    send_vote_response(state, message, granted)
+    if granted and is_rival:
+        roles.become_follower(state, now_us, state.term, NOBODY)
+    elif granted and now_us < state.hurry_until_us:  # a second candidate could split the vote
+        state.election_us = max(state.election_us, now_us + state.config.pre_vote_us)
+    elif is_rival and state.votes.get(message.sender) is False:
+        mark("raft-pre-vote-again")  # the sender campaigns, so the promise for which it refused has ended
+        begin_pre_election(state, now_us)
 
 
 def _may_have_leader(state: State, now_us: Micros, message: RequestVote) -> bool:
@@ -253,7 +275,10 @@ def count_votes(state: State, now_us: Micros) -> None:
     voters = [member.node for member in current.voters]
     result = tally_joint(voters, [member.node for member in current.outgoing], state.votes)
     if result == VoteResult.LOST:
+        was_pre_vote = state.role is PRE_CANDIDATE
         roles.become_follower(state, now_us, state.term, NOBODY)
+        if was_pre_vote:
+            _repeat_soon_if_hurried(state, now_us)
     elif result == VoteResult.WON and state.role is PRE_CANDIDATE:
         begin_election(state, now_us, transfer=False)
     elif result == VoteResult.WON and (state.vote_number <= state.saved or len(state.members) == 1):
@@ -316,6 +341,5 @@ def on_lane_lost(state: State, now_us: Micros, peer: NodeNumber, rank: int) -> N
             contact_us = max(reads.last_quorum_contact_us(state, now_us), state.voters_since_us)
             state.quorum_us = min(state.quorum_us, contact_us + config.election_max_us)
     elif state.leader == peer and state.election_us == NEVER:  # otherwise the timer is already running
-        heard_us = state.contacts.heard_us(peer)
-        deadline_us = heard_us + state.rng.randrange(config.election_min_us, config.election_max_us)
-        state.election_us = max(now_us, deadline_us) + rank * config.rank_us
+        free_us = max(now_us, state.contacts.heard_us(peer) + config.election_min_us)
+        _campaign_promptly(state, free_us + rank * config.rank_us)

@@ -471,6 +471,16 @@ class GroupConfig(msgspec.Struct, frozen=True, gc=False):
         assert self.inflight_messages_max > 0 and self.rank_us >= 0
         assert self.node > 0 and self.replica >= 0
 
+    @property
+    def spread_us(self) -> int:
+        """A follower that has lost its leader campaigns within this time after its promise has ended."""
+        return self.election_min_us // 20
+
+    @property
+    def pre_vote_us(self) -> int:
+        """Just after the loss of a leader, a PreVote round that has not won is repeated after once to twice this."""
+        return self.election_min_us // 10
+
 
 class Restored(msgspec.Struct, frozen=True, gc=False):
     """A replica's durable state at start-up. The defaults describe a new, empty replica.

@@ -73,6 +73,7 @@ class State:
         "free",
         "group",
         "halted",
+        "hurry_until_us",
         "leader",
         "lease_dropped",
         "log",
@@ -192,6 +193,7 @@ class State:
         # No vote is granted before this time, because a lease may rely on a promise from before the restart.
         self.fence_us: Micros = now_us + self.config.fence_us if restored.promised else 0
         self.promise_us: Micros = 0
+        self.hurry_until_us: Micros = 0  # a leader was just lost, so PreVote rounds follow each other quickly
         # Changed by quarantine.py.
         self.quarantine = self.rng.randrange(1, 1 << 32) if restored.quarantined else 0
         # Deadlines, which are NEVER while they do not apply.
