@@ -224,6 +224,7 @@ class ControlProcess:
             self._balancer = self._create_balancer(self._reports, self._liveness)
             self._safety = self._create_safety_checks(self._reports)
             self._lane.join(self._reports)
+            self._report_reaped_workers()
         assert self._balancer is not None and self._liveness is not None
         self._balancer.on_members_changed()
         self._reports.on_members_changed(cluster)
@@ -269,6 +270,18 @@ class ControlProcess:
         self._joining.fetch_records = lambda: found.call_all(Message(Type.JOINS, b""))
         self._lane.later[Type.RELAYED_REPORT] = found.relay_report_request
         return found
+
+    def _report_reaped_workers(self) -> None:
+        from nodedb_node.control.reaped import ReapedWorkerReporter
+
+        reporter = ReapedWorkerReporter(self._boot, asyncio.get_running_loop())
+
+        def report(process: int, generation: int) -> None:
+            cluster, endpoint = self._membership.cluster, self._lane.endpoint
+            if cluster is not None and endpoint is not None and not self._stop.is_set():
+                reporter.report(endpoint.hub, cluster, Process(process), generation)
+
+        self._users.on_reaped = report
 
     def _create_failure_detector(self, cluster: Cluster, found: PeerStatusCollector) -> LivenessMonitor:
         from nodedb_node.control.liveness import LivenessMonitor

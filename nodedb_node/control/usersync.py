@@ -63,6 +63,7 @@ class UserSync:
         self.cluster = boot.cluster
         # Moves the leadership of groups to this node; calls back with the error, or "".
         self.lead: Callable[[documents.LeadGroupsRequest, Callable[[str], None]], None]
+        self.on_reaped: Callable[[int, int], None] = lambda process, generation: None
         self._alive: set[int] = set()
         # Pending requests of the mirror process, by id: (process that was asked, callback).
         self._mirror_requests: dict[int, tuple[int, Callable[[bytes | None], None]]] = {}
@@ -81,7 +82,9 @@ class UserSync:
         self._rings.wake(True)
         while True:
             while event := self._rings.event():
-                self._on_worker_state(event.peer, event.state, event.generation != event.generation_before)
+                if was_reaped := event.generation != event.generation_before:
+                    self.on_reaped(event.peer, event.generation - 1)
+                self._on_worker_state(event.peer, event.state, was_reaped)
             arrived = list(islice(iter(self._rings.next, None), MESSAGES_PER_TURN))
             # `ACL LOG` goes last, because an earlier refusal may have come through another worker's ring.
             for message in sorted(arrived, key=lambda one: one.type == messages.READ_LOG):

@@ -6,6 +6,8 @@ that no two processes of a node read configuration, ports or layout differently.
 BootParams with the next generation. Nothing secret is on the command line. Reading the descriptor is child.py's part.
 """
 
+import hashlib
+import os
 from typing import Literal
 
 import msgspec
@@ -51,6 +53,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     node_id: str  # 40 hex digits
     cluster_id: str  # 32 hex digits
     node_generation: int  # number of starts of this data directory
+    node_nonce: bytes = msgspec.field(default_factory=lambda: os.urandom(16))  # differs between copies of a directory
     groups: int
     data_dir: str  # absolute, as all paths here
     layout_dir: str
@@ -97,6 +100,11 @@ class BootParams(Struct, frozen=True, kw_only=True):
         or the node."""
         assert 0 < self.generation < 1 << LIVES_BITS and self.node_generation < 1 << STARTS_BITS
         return (self.node_generation << LIVES_BITS) + self.generation
+
+    @property
+    def nonce(self) -> bytes:
+        """The nonce in this process's greetings. Control can compute those of the workers."""
+        return hashlib.blake2b(f"{self.process} {self.life}".encode(), digest_size=16, key=self.node_nonce).digest()
 
     @property
     def is_first_start_of_member(self) -> bool:

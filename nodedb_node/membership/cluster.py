@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
-from nodedb_node.partition import bounds, ranges, worker_of_vshard
+from nodedb_node.partition import bounds, ranges, vshards_of_worker, worker_of_vshard
 
 WORKERS_MAX = 64  # the most workers of a node
 REPLACE_AFTER_S = 600
@@ -163,6 +163,12 @@ class Cluster(Struct, frozen=True):
     def splits_at_bounds(self, workers: int) -> dict[int, int]:
         """The splits that a node with more workers than founding groups depends on: first vShards by group number."""
         return {child: first for child, first in self.children.items() if first in bounds(self.groups, workers)}
+
+    def workers_sharing(self, node: Node, vshards: range) -> dict[int, range]:
+        """Returns the node's workers that own some of these vShards, each with all of its own."""
+        workers = self.workers_of(node)
+        runs = {worker: vshards_of_worker(worker, self.groups, workers) for worker in range(workers)}
+        return {worker: run for worker, run in runs.items() if run.start < vshards.stop and vshards.start < run.stop}
 
     def bounds(self, node: Node) -> tuple[int, ...]:
         """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""

@@ -115,6 +115,7 @@ PORTABLE_DISTANCES = 13  # geospatial writes compute alike on every host: csrc/b
 WORD_FORMS = 13  # index processes that score all forms of a word as one: workers/engines/search/plan.py
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
+REAPED_WORKERS = 13  # peers are told of a worker that has crashed: nodedb_node/control/reaped.py
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
 SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower(): workers/engines/sql/schema/table.py

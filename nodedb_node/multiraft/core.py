@@ -504,6 +504,17 @@ class MultiRaft:
         if lane is not None and not lane.lost:
             self._on_peer_connection_lost(now_us, lane)
 
+    def peer_reaped(self, now_us: Micros, peer: NodeNumber, generation: int) -> None:
+        """Notes that the peer's supervisor has reaped this generation of its process. Its leases have ended with it,
+        so the groups that it led elect new leaders at once."""
+        lane = self._in.get(peer)
+        if lane is None or lane.generation != generation:
+            return
+        for rank, (group, term) in enumerate(lane.release_promises().items(), self._first_rank(now_us)):
+            if (raft := self._rafts.get(group)) is not None:
+                raft.leader_exited(now_us, term, rank)
+                self._mark_busy(group)
+
     def lanes_moved(self, now_us: Micros, nodes: Container[int]) -> None:
         """Notes that these nodes have reassigned their groups to other worker processes, which are reached over other
         connections. The caller has already updated the member-to-worker mapping (`names`)."""

@@ -3,7 +3,7 @@ at the receiver (the "set").
 
 Invariant: a heartbeat counts as contact for a group only if the group was in its set, at the group's term, and the
 acknowledgement reported no LeaderDoubtReason (a reason not to confirm the leader) about it. A promise not to vote in a
-group is never shortened, whatever happens to the set later.
+group is never shortened, whatever happens to the set later, unless the peer's process was reaped.
 
 Each version of the set has an epoch number, and heartbeats carry only the changes. Their cost depends on the changes
 and doubts, never on the number of groups. core.py knows the groups' members; this file sees only numbers.
@@ -18,6 +18,7 @@ from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LeaderDoubtRe
 from nodedb_node.raft.messages import Micros, Term
 
 FORGET_PROMISES = 4  # an unacknowledged heartbeat is forgotten after this many lease periods (promise_us)
+LAST_NUMBER = 1 << 62  # after it, all heartbeats of that process generation are stale
 
 Judge = Callable[[GroupId, Term], tuple[LeaderDoubtReason, Term] | None]
 
@@ -210,6 +211,14 @@ class InboundHeartbeats:
         for group in left:
             self._remove_group(group)
         return left
+
+    def release_promises(self) -> dict[GroupId, Term]:
+        """Ends all promises to the peer, whose process was reaped. Returns the groups that it led, with their terms."""
+        led = dict(sorted(self.set.items()))
+        self.forget()
+        self.lost, self._promise_us, self._promised = True, 0, {}
+        self._number = LAST_NUMBER
+        return led
 
     def recheck_leader(self, group: GroupId, judge: Judge) -> None:
         """Re-evaluates whether heartbeat acknowledgements may confirm the peer as the group's leader. Call it when the

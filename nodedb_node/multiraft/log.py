@@ -519,6 +519,11 @@ class RaftLog:
         self._multi.lane_down(self._now_us(), member)
         self._process_raft_output(self._now_us(), None)
 
+    def peer_reaped(self, member: NodeNumber, generation: int) -> None:
+        self.take_log_from_fast_path()
+        self._multi.peer_reaped(self._now_us(), member, generation)
+        self._process_raft_output(self._now_us(), None)
+
     def next_deadline_us(self) -> int | None:
         """Returns when tick must next be called, or None. It is always None if no group has members on other nodes."""
         due_us = self._multi.next_deadline_us() if self._exchange.shared else None

@@ -218,6 +218,12 @@ class Raft(State):
         if not self.halted:
             election.on_lane_lost(self, now_us, peer, rank)
 
+    def leader_exited(self, now_us: Micros, term: Term, rank: int = 0) -> None:
+        """Reports that the process which led this term was reaped. A lost connection is no proof of that."""
+        self.now_us = now_us
+        if not self.halted:
+            election.on_leader_exited(self, now_us, term, rank)
+
     def lane_exception(self, now_us: Micros, peer: NodeNumber, term: Term) -> None:
         """Reports that a peer acknowledged a heartbeat except for this group, which it does not host (term 0), has at
         another term, or has in quarantine. A higher term deposes the leader. Otherwise the peer has missed appends, and

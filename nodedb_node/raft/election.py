@@ -21,6 +21,7 @@ from nodedb_node.raft.messages import (
     NotReady,
     Refusal,
     RequestVote,
+    Term,
     TimeoutNow,
     VoteResponse,
 )
@@ -343,3 +344,12 @@ def on_lane_lost(state: State, now_us: Micros, peer: NodeNumber, rank: int) -> N
     elif state.leader == peer and state.election_us == NEVER:  # otherwise the timer is already running
         free_us = max(now_us, state.contacts.heard_us(peer) + config.election_min_us)
         _campaign_promptly(state, free_us + rank * config.rank_us)
+
+
+def on_leader_exited(state: State, now_us: Micros, term: Term, rank: int) -> None:
+    """Drops the promise and campaigns, because the process that led `term` has certainly exited. The leases of earlier
+    terms ended before its election. The boot fence stays, since it may cover a term that the restart has undone."""
+    if term == state.term and state.role is not LEADER and not state.removed:
+        mark("raft-leader-exited")
+        state.promise_us = 0
+        _campaign_promptly(state, now_us + rank * state.config.rank_us)

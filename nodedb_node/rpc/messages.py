@@ -11,6 +11,7 @@ from enum import IntEnum
 
 from msgspec import Struct
 
+from nodedb_node.ids import Process
 from nodedb_node.rpc.hello import Hello
 
 
@@ -56,6 +57,15 @@ class Type(IntEnum):
     JOINS = 55  # asks a control process for its audit records of joins: JoinRecord of rpc/orders.py
     HASH_REPORT = 56  # the hashes of the sender's replicas: Report of workers/shard/replica_comparison.py
     LEAVING = 57  # the sender shuts down; answered once the receiver has no more commands under way to it
+    REAPED = 58  # from a control process to a worker: a `ReapedWorker`
+
+
+class ReapedWorker(Struct, frozen=True, array_like=True):
+    """Says that a worker of the sender's node has exited. The fields are those of that worker's greeting."""
+
+    lane: Process
+    generation: int
+    nonce: bytes
 
 
 # The types that the lane_bulk_bytes metrics count.

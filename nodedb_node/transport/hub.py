@@ -23,6 +23,7 @@ from nodedb_node.transport.lane import FlushSchedule, LaneStatus, PeerProcessTab
 from nodedb_node.transport.links import ConnectionSet
 from nodedb_node.transport.queues import CALLS_MAX, FULL_RETRY_MS, PendingCall, PendingCalls, QueuedFrame
 from nodedb_node.transport.receiver import FrameReceiver
+from nodedb_node.transport.registry import PeerProcessKey, ProcessStart
 from nodedb_node.transport.sessions import SessionManager
 from nodedb_node.transport.writer import FrameWriter
 
@@ -92,6 +93,9 @@ class PeerTransport:
             self.sessions.end_call(call.number, call.status_without_reply("the peer was removed"))
         for key in [key for key in self._lanes if key[0] == peer]:
             del self._lanes[key]
+
+    def close_exited(self, peer: NodeId, lane: Process, generation: int, nonce: bytes) -> bool:
+        return self.sessions.close_sessions_of_process(PeerProcessKey(peer, lane), ProcessStart(generation, nonce))
 
     def reject(self, arrival: ReceivedMessage, claimed: str) -> None:
         if session := self.sessions.by_link.get(arrival.session):

@@ -126,6 +126,10 @@ class Transport(Protocol):
     def forget(self, peer: NodeId) -> None:
         """End the sessions with a peer and refuse to send to it."""
 
+    def close_exited(self, peer: NodeId, lane: Process, generation: int, nonce: bytes) -> bool:
+        """Ends the sessions with a peer's process that has exited. Returns False, and does nothing, unless the lane's
+        latest greeting had this generation and nonce."""
+
     def reject(self, arrival: ReceivedMessage, claimed: str) -> None:
         """Ends the session of a message whose body claims another origin."""
 

@@ -179,7 +179,7 @@ class ProcessTransport:
             cluster_id=ClusterId(boot.cluster_id),
             node_id=NodeId(boot.node_id),
             generation=boot.life,
-            nonce=secrets.token_bytes(16),
+            nonce=boot.nonce,
             lane=Process(boot.process),
             cluster_epoch=boot.cluster.lane_epoch if boot.cluster else FIRST_EPOCH,
             software=__version__,

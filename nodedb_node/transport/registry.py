@@ -78,6 +78,9 @@ class ConnectionRegistry:
             return None
         return self.active(key)
 
+    def is_latest(self, key: PeerProcessKey, start: ProcessStart) -> bool:
+        return self._starts.get(key) == start
+
     def record_rival(self, key: PeerProcessKey, start: ProcessStart, holder: int, now_us: int) -> bool:
         """Notes that `start` wants the holder's lane. Returns true once the holder has proved to be alive."""
         if self._rivals.get(key, ())[:2] != (start, holder):

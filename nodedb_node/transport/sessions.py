@@ -19,7 +19,7 @@ from nodedb_node.transport.interface import Answer, PeerDown, PeerUp, TransportH
 from nodedb_node.transport.lane import FlushSchedule, PeerProcess, PeerProcessTable, TransportStats
 from nodedb_node.transport.links import ConnectionSet
 from nodedb_node.transport.queues import PendingCall, PendingCalls, QueuedFrame
-from nodedb_node.transport.registry import GREETING_US, ConnectionRegistry, PeerProcessKey
+from nodedb_node.transport.registry import GREETING_US, ConnectionRegistry, PeerProcessKey, ProcessStart
 from nodedb_node.transport.session import DRAIN_US, Session, SessionEvent, SessionState
 from nodedb_node.transport.writer import FrameWriter
 
@@ -181,6 +181,14 @@ class SessionManager:
         for session in [one for one in self.by_link.values() if one.key is not None and one.key.peer == peer]:
             self.close(session, CloseReason.REMOVED, "this node was removed", now)
         self._registry.forget(peer)
+
+    def close_sessions_of_process(self, key: PeerProcessKey, start: ProcessStart) -> bool:
+        """Closes the sessions of a process that has exited. Returns False if its lane belongs to another process."""
+        if not self._registry.is_latest(key, start):
+            return False
+        for session in [one for one in self.by_link.values() if one.key == key]:
+            self.close(session, CloseReason.GOODBYE, "its process has exited", self._now_us())
+        return True
 
     def close_overdue(self, now: int) -> None:
         """Closes the connections whose greeting or drain has taken too long."""

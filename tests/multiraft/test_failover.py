@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.raft.election import promised_until_us
 from nodedb_node.raft.messages import RequestVote
 from tests.multiraft.cluster import Cluster
 
@@ -14,12 +15,16 @@ PROMISE_US = 1_000_000
 
 def led_by_node_1(nodes: int, **options: Any) -> Cluster:
     cluster = Cluster(nodes, GROUPS, **options)
+    give_all_to_node_1(cluster)
+    return cluster
+
+
+def give_all_to_node_1(cluster: Cluster) -> None:
     cluster.until(cluster.led)
     for group in range(GROUPS):
         cluster.processes[cluster.leader(group)].multi.transfer(cluster.now_us, GroupId(group), NodeNumber(1))
     cluster.run(3_000_000)
     assert {cluster.leader(group) for group in range(GROUPS)} == {1}
-    return cluster
 
 
 def is_replaced(cluster: Cluster) -> bool:
@@ -51,3 +56,56 @@ def test_a_minority_soon_stops_asking_often() -> None:
     cluster.run(5_000_000)
     asked = [one for _, to, frame in cluster.sent for one in frame if to == 3 and isinstance(one, RequestVote)]
     assert 2 * GROUPS <= len(asked) <= 5 * GROUPS
+
+
+def reap(cluster: Cluster, told: list[int], generation: int = 1) -> None:
+    for node in told:
+        cluster.processes[node].multi.peer_reaped(cluster.now_us, NodeNumber(1), generation)
+
+
+def promises_us(cluster: Cluster, node: int) -> list[int]:
+    return [promised_until_us(cluster.processes[node].multi.raft(GroupId(group))) for group in range(GROUPS)]
+
+
+# Proves: R35
+@pytest.mark.parametrize("late_us", [0, 70_000])
+@pytest.mark.parametrize("first", [2, 3])
+def test_a_reaped_leader_is_replaced_at_once(first: int, late_us: int) -> None:
+    cluster = led_by_node_1(3)
+    cluster.propose(0, b"x")
+    cluster.step()
+    cluster.isolate(1)
+    reap(cluster, [first])
+    cluster.run(late_us)
+    reap(cluster, [5 - first])
+    cluster.until(lambda: is_replaced(cluster), us=80_000)
+
+
+def test_a_voter_that_is_not_told_keeps_its_promise() -> None:
+    cluster = led_by_node_1(3)
+    cluster.isolate(1)
+    reap(cluster, [2])
+    cluster.run(800_000)
+    assert {cluster.leader(group) for group in range(GROUPS)} == {1}
+    cluster.until(lambda: is_replaced(cluster), us=400_000)
+
+
+def test_a_late_notice_leaves_the_promises_to_the_next_process() -> None:
+    cluster = led_by_node_1(3)
+    cluster.restart(1)
+    give_all_to_node_1(cluster)
+    before = promises_us(cluster, 2)
+    reap(cluster, [2])
+    assert promises_us(cluster, 2) == before and min(before) > cluster.now_us
+
+
+def test_a_late_notice_leaves_the_promises_to_the_next_leader() -> None:
+    cluster = led_by_node_1(3)
+    cluster.isolate(1)
+    cluster.until(lambda: is_replaced(cluster))
+    cluster.run(250_000)
+    cluster.propose(0, b"x")
+    cluster.step()
+    follower = cluster.processes[5 - cluster.leader(0)].multi.raft(GroupId(0))
+    reap(cluster, [2, 3])
+    assert follower.promise_us == cluster.now_us + PROMISE_US

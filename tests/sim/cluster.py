@@ -200,12 +200,16 @@ class Cluster:
             one.arrive(one.lane_up, other.node, other.generation)
 
     def parted(self, process: Process) -> None:
-        """Peers notice the end of a process after a while, some only when the next one greets."""
+        """Peers notice the end of a process after a while, some only when the next one greets. Some are told that it
+        was reaped: at once, or when its successor already leads."""
         for node in self.nodes:
             peer = self.process(node, process.worker)
             if peer is not process and peer.alive and self.world.chance(0.6):
                 delay = self.world.between(100, 400_000)
                 self.world.after(delay, self._lane_down, peer, peer.life, process.node, process.generation)
+            if peer is not process and peer.alive and self.world.chance(0.5):
+                delay = self.world.between(100, self.world.rng.choice([30_000, 30_000, 6_000_000]))
+                self.world.after(delay, peer.arrive, peer.peer_reaped, process.node, process.generation)
 
     def _lane_down(self, process: Process, life: int, node: int, generation: int) -> None:
         if process.life == life:

@@ -260,6 +260,23 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
         ("leases",),
         ((STATE, "now_us + self.config.fence_us if restored.promised else 0", "0"),),
     ),
+    "lost-lane-ends-lease": Mutation(
+        "a lost connection counts as proof that its process has exited",
+        ("leases",),
+        ((MULTI, "        lane.lost = True\n", "        self.peer_reaped(now_us, lane.peer, lane.generation)\n"),),
+    ),
+    "successor-reaped": Mutation(
+        "a late notice of a reaped process ends the promises to its successor",
+        (),
+        ((MULTI, "if lane is None or lane.generation != generation:", "if lane is None:"),),
+        "tests/multiraft/test_failover.py",
+    ),
+    "reaped-in-other-term": Mutation(
+        "a late notice of a reaped process ends the promise to a later leader",
+        (),
+        ((ELECTION, "if term == state.term and state.role is not LEADER and", "if state.role is not LEADER and"),),
+        "tests/multiraft/test_failover.py",
+    ),
     "lease-after-transfer": Mutation(
         "a leader believes its lease after it has sent TimeoutNow",
         ("leases",),

@@ -429,6 +429,10 @@ class Process:
         self.machine.lane_down(now, node, generation)
         self.stirred = True
 
+    def peer_reaped(self, now: int, node: int, generation: int) -> None:
+        self.lane_down(now, node, generation)
+        self.machine.multi.peer_reaped(now, node, generation)  # type: ignore[arg-type]
+
     def _learn_commit(self, known: dict[int, int], append: AppendEntries) -> None:
         core = self.machine.groups.get(append.group)
         if core is not None:

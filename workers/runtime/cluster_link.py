@@ -176,6 +176,7 @@ class ClusterLink:
         )
         lane.answers[Type.STATE_HASHES] = self._state_hashes
         lane.answers[Type.CLOCK] = members.witnesses.clock_reply
+        lane.answers[Type.REAPED] = members.on_worker_reaped
         lane.later[Type.INDEX] = self.sessions.relay.on_remote_request
         lane.later[Type.LEAVING] = members.on_member_leaving
         lane.transfers = members.transfers

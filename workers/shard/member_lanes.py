@@ -18,7 +18,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.cluster import LATE_MS
-from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
+from nodedb_node.ids import CONTROL, GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, worker_number_of_lane
 from nodedb_node.multiraft import splits, wire
@@ -28,9 +28,8 @@ from nodedb_node.multiraft.snapshot.carrier import SnapshotCarrier
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.wake import UnhandledMessage
-from nodedb_node.partition import vshards_of_worker
 from nodedb_node.rpc.frame import BadBytes, Kind
-from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.messages import ReapedWorker, Type
 from nodedb_node.rpc.status import AnyStatus
 from nodedb_node.transport.interface import (
     Accepted,
@@ -70,7 +69,10 @@ _decode_by_group = msgspec.msgpack.Decoder(list[tuple[GroupId, int]]).decode
 _decode_wanted = msgspec.msgpack.Decoder(tuple[int, int]).decode
 _decode_memory = msgspec.msgpack.Decoder(tuple[int, int, int, int]).decode
 _decode_versions = msgspec.msgpack.Decoder(list[int]).decode
+_decode_reaped = msgspec.msgpack.Decoder(ReapedWorker).decode
 _decode = msgspec.msgpack.Decoder(list[snapshot.Message]).decode
+
+PeerEvent = ReceivedMessage | PeerUp | PeerDown | ReapedWorker
 
 
 class ClusterSettings(Protocol):
@@ -125,7 +127,7 @@ class MemberLanes:
         self._engine = engine
         self._took = self._wrote = False  # the engine has input from other nodes; that input includes writes
         self._unsent: deque[tuple[NodeNumber, Type, bytes]] = deque()  # commands and replies under backpressure
-        self._inbox: list[tuple[NodeNumber, ReceivedMessage | PeerUp | PeerDown]] = []
+        self._inbox: list[tuple[NodeNumber, PeerEvent]] = []
         self._rejected: dict[NodeNumber, int] = {}  # the last session that forged an origin; the inbox may have more
         self._changed = False  # the inbox has a lane up or down event, so later frames must queue after it
         self._notifications = notifications
@@ -188,10 +190,8 @@ class MemberLanes:
 
     def _overlapping_workers(self, node: Node) -> Iterator[tuple[NodeNumber, range]]:
         """The lanes to the node, each with the vShards of its worker."""
-        workers = 0 if node.number == self._own else self._cluster.workers_of(node)
-        for worker in range(workers):
-            run = vshards_of_worker(worker, self._cluster.groups, workers)
-            if run.start < self._vshards.stop and self._vshards.start < run.stop:
+        if node.number != self._own:
+            for worker, run in self._cluster.workers_sharing(node, self._vshards).items():
                 yield lane_number(node.number, worker), run
 
     def opened(self, transport: Transport, defer: Callable[[Callable[[], None]], object]) -> None:
@@ -370,7 +370,16 @@ class MemberLanes:
         self._changed = True
         self._enqueue_received_frame(event.peer, event.lane, event)
 
-    def _enqueue_received_frame(self, peer: NodeId, lane: Process, what: ReceivedMessage | PeerUp | PeerDown) -> None:
+    def on_worker_reaped(self, arrival: ReceivedMessage) -> bytes:
+        """Handles a control process's notice that a worker of its node has exited. The nonce keeps a copy of that node
+        from ending the leases of the original."""
+        worker = _decode_reaped(arrival.body)
+        assert self._transport is not None, "the request came by it"
+        if arrival.lane == CONTROL and self._transport.close_exited(arrival.peer, *msgspec.structs.astuple(worker)):
+            self._enqueue_received_frame(arrival.peer, worker.lane, worker)
+        return b""
+
+    def _enqueue_received_frame(self, peer: NodeId, lane: Process, what: PeerEvent) -> None:
         member = self._numbers.get((peer, lane))
         if member is None:
             return  # a process of the cluster that shares no group with this one
@@ -397,6 +406,10 @@ class MemberLanes:
                 self._announce_document_versions(member)
             elif isinstance(what, PeerDown):
                 self._on_lane_down(member)
+            elif isinstance(what, ReapedWorker):
+                self._log.peer_reaped(member, what.generation)
+                self._next_tick.cancel()
+                self._schedule_tick()
             else:
                 if what.session != self._rejected.get(member):
                     self._dispatch_frame(member, what)
@@ -585,4 +598,4 @@ class MemberLanes:
     def _schedule_tick(self) -> None:
         due_us = self._log.next_deadline_us()
         wait_us = TICK_US_MAX if due_us is None else min(TICK_US_MAX, max(TICK_US_MIN, due_us - self._now_us()))
-        self._loop.call_later(wait_us / 1e6, self._tick)
+        self._next_tick: asyncio.Handle = self._loop.call_later(wait_us / 1e6, self._tick)
