@@ -574,6 +574,11 @@ class PlacementSection(Struct, frozen=True):
         Meta(ge=0, le=60_000),
         describe_setting("ms", "Like slow_disk_ms, for the nearest peer's round trip. 0 = never."),
     ] = 250
+    flapping_wait_ms: Annotated[
+        int,
+        Meta(ge=0, le=3_600_000),
+        describe_setting("ms", "A node that fails twice in ten minutes waits this long before it leads. 0 = no wait."),
+    ] = 30_000
     copy_bytes_per_s: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),

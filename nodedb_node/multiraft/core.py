@@ -25,6 +25,7 @@ from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
 from nodedb_node.multiraft.disks import DiskLatencies
 from nodedb_node.multiraft.fast_path import FastPath, RaftStates, Turns
+from nodedb_node.multiraft.flapping import FlapDetector
 from nodedb_node.multiraft.lanes import InboundHeartbeats, OutboundHeartbeats
 from nodedb_node.multiraft.messages import (
     GroupRecord,
@@ -79,6 +80,7 @@ class MultiConfig(msgspec.Struct, frozen=True, gc=False):
     silence_us: Micros = 500_000  # a peer connection counts as lost after this long without a heartbeat
     groups_per_turn: int = 256
     snapshots: SnapshotLimits = SnapshotLimits()
+    flapping_wait_us: Micros = 0  # how long a peer that has failed twice gets no leadership (flapping.py)
 
     def __post_init__(self) -> None:
         assert self.generation > 0 and self.groups_per_turn > 0
@@ -137,6 +139,7 @@ class MultiRaft:
         self.declines = False  # this process asks not to be given any leadership
         self.bundles = True  # every peer understands the C fast path's multi-group messages (bundle.py)
         self.declining: set[NodeNumber] = set()  # peers that asked not to be given any leadership
+        self.flapping = FlapDetector(config.flapping_wait_us, config.group.election_min_us)
         self._rng = rng
         self.fast_path = FastPath(config.group, self.names)  # replicates steady-state groups in C
         self._rafts = RaftStates(self.fast_path, self._on_fast_path_release)
@@ -320,6 +323,10 @@ class MultiRaft:
         """Whether the member has asked, in its last heartbeat acknowledgement, not to be made a leader."""
         return self.names.lane(group, member) in self.declining
 
+    def is_flapping(self, now_us: Micros, group: GroupId, member: NodeNumber) -> bool:
+        """Whether the member has failed repeatedly, and should not be made a leader yet."""
+        return self.flapping.must_wait(now_us, self.names.lane(group, member))
+
     @property
     def is_idle(self) -> bool:
         """Whether no work is pending in Python. The C fast path may still have some."""
@@ -467,8 +474,10 @@ class MultiRaft:
             raft = self._rafts[group]
             willing = self._up.keys() - self.declining
             fit = [peer for peer in raft.voter_peers if self.names.lane(group, peer.node) in willing]
+            steady = [peer for peer in fit if not (peer.quarantine or self.is_flapping(now_us, group, peer.node))]
             if fit:
-                self.transfer(now_us, group, max(fit, key=lambda peer: (not peer.quarantine, peer.match)).node)
+                heir = max(steady or fit, key=lambda peer: (not peer.quarantine, peer.match))
+                self.transfer(now_us, group, heir.node)
 
     def lane_up(self, now_us: Micros, peer: NodeNumber, generation: int) -> None:
         """Notes that the connection to `peer` is up; `generation` is the peer's process generation."""
@@ -477,6 +486,8 @@ class MultiRaft:
         lane = self._outbound_heartbeats_for_peer(peer)
         restarted = lane.peer_generation not in (0, generation)
         lane.peer_generation = max(lane.peer_generation, generation)
+        if not lane.set:
+            lane.waits_us = 0  # no heartbeat is due, so none would end the wait that lane_down began
         if restarted:
             self._peer_restarted(now_us, peer)
         self.transfers.peer_up(now_us, peer)
@@ -507,6 +518,8 @@ class MultiRaft:
     def peer_reaped(self, now_us: Micros, peer: NodeNumber, generation: int) -> None:
         """Notes that the peer's supervisor has reaped this generation of its process. Its leases have ended with it,
         so the groups that it led elect new leaders at once."""
+        if peer in self._out and self._out[peer].peer_generation == generation:
+            self.flapping.on_failure(now_us, peer)
         lane = self._in.get(peer)
         if lane is None or lane.generation != generation:
             return
@@ -577,6 +590,7 @@ class MultiRaft:
                 mark("multi-lane-unanswered")
                 out.silent = True
                 self._out_of_contact(now_us, peer)
+        self.flapping.update(now_us, {peer: self._silence_us(now_us, out) for peer, out in self._out.items()})
         self.transfers.tick(now_us)
         for group in self.fast_path.tick(now_us):
             self._rafts[group].tick(now_us)
@@ -587,6 +601,16 @@ class MultiRaft:
             self._rafts[group].tick(now_us)
             self._mark_busy(group)
             self._drop_stale_deadlines()
+
+    def _silence_us(self, now_us: Micros, out: OutboundHeartbeats) -> Micros:
+        """Returns for how long the peer has been disconnected, or has owed a heartbeat or an acknowledgement."""
+        if out.peer not in self._up and not out.waits_us:
+            return NEVER  # it has never connected
+        since_us = out.waits_us if out.waits_us and (out.set or out.peer not in self._up) else now_us
+        lane = self._in.get(out.peer)
+        if lane is not None and lane.set and lane.generation == out.peer_generation:
+            since_us = min(since_us, lane.heard_us)
+        return now_us - since_us
 
     def _resign_all_leaderships(self, now_us: Micros) -> None:
         self._stalled, self._resign_us = False, NEVER
@@ -806,6 +830,7 @@ class MultiRaft:
 
     def _peer_restarted(self, now_us: Micros, peer: NodeNumber) -> None:
         mark("multi-peer-restarted")
+        self.flapping.on_restart(peer)
         for group, member in self._groups_replicating_to(peer):
             self._rafts[group].peer_restarted(now_us, member)
             self._mark_busy(group)

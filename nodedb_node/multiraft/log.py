@@ -81,6 +81,7 @@ class RaftLog:
         self._multi, self._groups = parts.multi, parts.groups
         self.clock = parts.multi.clock  # cluster time, which takes the members' clocks into account
         self.reaches, self.declines = parts.multi.is_member_connected, parts.multi.is_declining
+        self.is_flapping, self.on_member_leaving = parts.multi.is_flapping, parts.multi.flapping.on_leaving
         self._apply, self._now_us = apply, now_us
         self._commits = CommitQueue(parts.multi)
         # For each single-member group: [first, last] index of the uncommitted entries whose payloads are in the C
@@ -569,6 +570,9 @@ class RaftLog:
         if inflight_us > SLOW_APPEND_US and not self._slow_told:
             log.warning("append to the log is slow", ms=inflight_us // 1000, path=self._source.path)
         self._slow_told = inflight_us > SLOW_APPEND_US
+        for peer, wait_us in self._multi.flapping.take_new_waits().items():
+            line = "a node has failed again, so it will wait before it leads"
+            log.warning(line, node=self._multi.names.node(peer), wait_ms=wait_us // 1000)
 
     def _advance_replicas(self) -> None:
         for member, message in self.replicas.take_deferred():

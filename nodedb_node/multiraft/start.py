@@ -78,6 +78,7 @@ class LogConfig(NamedTuple):
     began_us: int = 0
     names: MemberMap | None = None  # maps Raft members to worker processes; None: this replica is `node` in every group
     window_bytes: int = 64 * MIB  # what all groups together may send to one member before it acknowledges any
+    flapping_wait_us: int = 0  # see MultiConfig
 
     def member(self, group: int) -> NodeNumber:
         """Returns this process's member number in the group."""
@@ -452,4 +453,4 @@ def _multiraft_config(config: LogConfig, groups: int) -> MultiConfig:
         batch_bytes_max=min(window, MIB),
         inflight_bytes_max=window,
     )
-    return MultiConfig(group, config.generation)
+    return MultiConfig(group, config.generation, flapping_wait_us=config.flapping_wait_us)

@@ -1,10 +1,11 @@
-"""How long groups stay without a leader after a failure."""
+"""How long groups stay without a leader after a failure, and when the failed node may lead again."""
 
 from typing import Any
 
 import pytest
 
 from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.multiraft.flapping import RELAPSE_US, FlapDetector
 from nodedb_node.raft.election import promised_until_us
 from nodedb_node.raft.messages import RequestVote
 from tests.multiraft.cluster import Cluster
@@ -109,3 +110,82 @@ def test_a_late_notice_leaves_the_promises_to_the_next_leader() -> None:
     follower = cluster.processes[5 - cluster.leader(0)].multi.raft(GroupId(0))
     reap(cluster, [2, 3])
     assert follower.promise_us == cluster.now_us + PROMISE_US
+
+
+WAIT_US = 4_000_000
+
+
+def silence(cluster: Cluster, node: int, us: int = 1_500_000) -> None:
+    cluster.isolate(node)
+    cluster.run(us)
+    cluster.heal()
+    cluster.run(300_000)
+
+
+def flapping(cluster: Cluster) -> set[int]:
+    """Returns the nodes that some leader would not transfer a group to."""
+    leaders = {cluster.leader(group) for group in range(GROUPS)}
+    multis = [cluster.processes[leader].multi for leader in leaders]
+    return {node for node in cluster.processes for one in multis if one.is_flapping(cluster.now_us, GroupId(0), node)}
+
+
+def measure_wait_s(cluster: Cluster) -> int:
+    began_us = cluster.now_us
+    cluster.until(lambda: not flapping(cluster))
+    return round((cluster.now_us - began_us) / 1e6)
+
+
+# Proves: R36
+def test_the_wait_begins_with_the_second_failure_and_doubles() -> None:
+    cluster = led_by_node_1(3, flapping_wait_us=WAIT_US)
+    waits_s = []
+    for us in (1_500_000, 6_000_000, 1_500_000):
+        silence(cluster, 1, us)
+        waits_s.append(measure_wait_s(cluster))
+    assert waits_s == [0, 4, 8]
+
+
+def test_short_silences_and_orderly_restarts_are_no_failures() -> None:
+    cluster = led_by_node_1(3, flapping_wait_us=WAIT_US)
+    for _ in range(3):
+        silence(cluster, 2, 700_000)
+        cluster.processes[1].multi.flapping.on_leaving(NodeNumber(3))
+        silence(cluster, 3)
+        cluster.restart(3)
+        cluster.run(500_000)
+    assert not flapping(cluster)
+    silence(cluster, 3)
+    silence(cluster, 3)
+    assert flapping(cluster) == {3}
+
+
+def test_a_node_that_was_cut_off_blames_no_other() -> None:
+    cluster = led_by_node_1(3, flapping_wait_us=WAIT_US)
+    for _ in range(3):
+        silence(cluster, 1)
+        give_all_to_node_1(cluster)
+    assert not flapping(cluster)
+
+
+def test_crashes_count_however_fast_the_restart() -> None:
+    cluster = led_by_node_1(3, flapping_wait_us=WAIT_US)
+    for generation in (1, 2):
+        cluster.processes[1].multi.peer_reaped(cluster.now_us, NodeNumber(2), generation)
+        cluster.restart(2)
+        cluster.run(300_000)
+    assert flapping(cluster) == {2}
+    cluster.processes[1].multi.hand_over(cluster.now_us)
+    cluster.run(100_000)
+    assert {cluster.leader(group) for group in range(GROUPS)} == {3}
+
+
+def test_the_wait_is_bounded_and_old_failures_are_forgotten() -> None:
+    detector, peer, other = FlapDetector(WAIT_US, PROMISE_US), NodeNumber(1), NodeNumber(2)
+
+    def fail(now_us: int) -> int:
+        for silence_us in (0, PROMISE_US, 0):
+            detector.update(now_us, {peer: silence_us, other: 0})
+        return detector.take_new_waits().get(peer, 0) // WAIT_US
+
+    assert [fail(0) for _ in range(7)] == [0, 1, 2, 4, 8, 16, 16]
+    assert fail(16 * WAIT_US + RELAPSE_US) == 0

@@ -30,6 +30,8 @@ READY_S = 60.0
 REPLY_S = 90.0  # by default, redis-py sends a command again after 5 s
 VERB_S = 600.0
 PROGRAM = ("-P", "-m", "nodedb_node")
+# Tests and drills kill a node many times, and then wait until it leads again.
+FAILS_ON_PURPOSE = {"NODEDB_PLACEMENT_FLAPPING_WAIT_MS": "0"}
 T = TypeVar("T")
 
 
@@ -106,7 +108,7 @@ class Node:
 
     def environment(self) -> dict[str, str]:
         env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
-        env |= self.defaults
+        env |= FAILS_ON_PURPOSE | dict(self.defaults)
         env |= {
             f"NODEDB_{key.replace('.', '_').upper()}": _format_setting(value) for key, value in self.settings.items()
         }

@@ -351,6 +351,7 @@ class MemberLanes:
 
         if member is not None:
             self._engine.set_remote_leaving(member)
+            self._log.on_member_leaving(member)
         reply_when_answered()
 
     # ---- incoming frames ----

@@ -115,7 +115,7 @@ class PlacementReconciler:
             behind=frozenset(
                 node_of(peer.node) for peer in raft.peers.values() if not self._is_voter_or_ready_learner(raft, peer)
             ),
-            declining=frozenset(node for node, member in numbers.items() if self._log.declines(group, member)),
+            declining=frozenset(node for node, member in numbers.items() if self._should_not_lead(group, member)),
             damaged=frozenset(node for node, member in numbers.items() if self._is_replica_damaged(raft, member)),
         )
         healing = placement.next_replica_repair_step(view)
@@ -147,6 +147,9 @@ class PlacementReconciler:
             log.debug("group waits for a change of its members", group=group, why=refusal, **_log_fields(wanted))
         return True
 
+    def _should_not_lead(self, group: GroupId, member: NodeNumber) -> bool:
+        return self._log.declines(group, member) or self._log.is_flapping(self._now_us(), group, member)
+
     def _is_replica_damaged(self, raft: Raft, member: NodeNumber) -> bool:
         if member == raft.node:
             return self._log.replicas.state(raft.group) in HANDS_OVER
@@ -171,10 +174,10 @@ class PlacementReconciler:
 
     def _transfer_leadership(self, group: GroupId, to: NodeNumber, at_once: bool, asked: bool) -> bool:
         """Transfers leadership to `to`. Transfers that only balance leaders are rate-limited, since clients notice
-        them, and skip a node that declines to lead."""
+        them, and skip a node that declines to lead or is flapping. An operator may choose a flapping one."""
         now = self._loop.time()
         calm = now >= self._handover_at and now - self._led[group] >= LED_S
-        if at_once or ((calm or asked) and not self._log.declines(group, to)):
+        if at_once or (not self._log.declines(group, to) if asked else calm and not self._should_not_lead(group, to)):
             self._handover_at = now + HANDOVER_S
             if group != 0:
                 self._log.transfer(group, to)

@@ -236,6 +236,7 @@ def open_log(
         segment_bytes=log_segment_bytes(wal.segment_bytes, disk.f_blocks * disk.f_frsize, boot.workers),
         floor_bytes=wal.floor_bytes,
         window_bytes=2 * worker_memory_budget(boot).gather,
+        flapping_wait_us=boot.config.placement.flapping_wait_ms * 1000,
         generation=boot.life,
         node=NodeNumber(boot.member),
         members=() if boot.cluster else (NodeNumber(boot.member),),
