@@ -119,6 +119,7 @@ REAPED_WORKERS = 13  # peers are told of a worker that has crashed: nodedb_node/
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
 SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower(): workers/engines/sql/schema/table.py
+SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: workers/engines/sql/locks/placement.py
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
 

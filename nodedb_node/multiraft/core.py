@@ -319,6 +319,11 @@ class MultiRaft:
         lane = self.names.lane(group, member)
         return lane == self.node or lane in self._up
 
+    def silent_lanes(self) -> set[NodeNumber]:
+        """The peers that lead or follow a group here, and whose heartbeats or acknowledgements have stopped."""
+        leaders = {peer for peer, lane in self._in.items() if lane.lost and lane.set}
+        return leaders | {peer for peer, out in self._out.items() if out.silent and out.set}
+
     def is_declining(self, group: GroupId, member: NodeNumber) -> bool:
         """Whether the member has asked, in its last heartbeat acknowledgement, not to be made a leader."""
         return self.names.lane(group, member) in self.declining
@@ -870,6 +875,11 @@ class MultiRaft:
         lag = {peer: max(0, last - progress.match) for peer, progress in raft.peers.items()}
         position = (raft.role, raft.term, raft.leader, raft.commit, raft.applied, last)
         return GroupStatus(group, *position, lag, self._stall_reason(raft), self._voters_beyond_majority(raft))
+
+    def leading_terms(self, group: GroupId) -> tuple[Term, Term] | None:
+        """Returns the term in which this replica leads, and that of the entry before its first (0 if unknown)."""
+        raft = self._rafts.read_current_state(group)
+        return (raft.term, max(0, raft.log.term(raft.noop_index - 1))) if raft.role is Role.LEADER else None
 
     def guaranteed_follower_copies(self) -> int:
         """Returns how many followers are sure to have each committed entry: the minimum over all groups."""

@@ -82,6 +82,7 @@ class RaftLog:
         self.clock = parts.multi.clock  # cluster time, which takes the members' clocks into account
         self.reaches, self.declines = parts.multi.is_member_connected, parts.multi.is_declining
         self.is_flapping, self.on_member_leaving = parts.multi.is_flapping, parts.multi.flapping.on_leaving
+        self.leading_terms, self.silent_lanes = parts.multi.leading_terms, parts.multi.silent_lanes
         self._apply, self._now_us = apply, now_us
         self._commits = CommitQueue(parts.multi)
         # For each single-member group: [first, last] index of the uncommitted entries whose payloads are in the C

@@ -1,6 +1,7 @@
 """Transaction blocks at a running node: their locks, and the rollback of their definitions."""
 
 import asyncio
+import itertools
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,8 @@ import asyncpg
 import psycopg
 import pytest
 
+from nodedb_node.cli.ask import AdminClient
+from nodedb_node.rpc.orders import SuccessReply, TransferLeadership
 from tests.process import test_sql_owned as owned
 from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
@@ -18,6 +21,7 @@ from tests.process.test_postgresql import again, connected
 from tests.process.test_sql_owned import PARENT, rows, state
 from tools.support import live
 from tools.support.cluster import SQL_PORT_OFFSET
+from tools.support.wire import Connection
 
 pytestmark = pytest.mark.process
 node, keys, client, other = owned.node, owned.keys, owned.client, owned.other
@@ -424,6 +428,69 @@ def test_a_pause_holds_a_declaration_by_the_sql_command(node, client, other, key
 # ---- three nodes ----
 
 
+OPEN_BLOCKS = [  # none writes what another has read
+    "BEGIN; UPDATE t SET n = 1 WHERE id = 1",
+    "BEGIN; SELECT * FROM t WHERE id = 2 FOR UPDATE; INSERT INTO t VALUES (20, 1)",
+    "BEGIN; SELECT * FROM t WHERE id BETWEEN 3 AND 4 LIMIT 1 FOR UPDATE SKIP LOCKED; DELETE FROM t WHERE id = 3",
+    "BEGIN; INSERT INTO c (p, n) VALUES (2, 1); UPDATE p SET code = 'z' WHERE id = 3",
+    "BEGIN; UPDATE hashes SET n = n + 1 WHERE n = 0; INSERT INTO hashes VALUES ('h:2', 1)",
+    "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM t WHERE id = 5",
+    "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT * FROM t WHERE id BETWEEN 6 AND 7; UPDATE t SET n = 1 WHERE id = 6",
+    "BEGIN; CREATE TABLE fresh (id int); INSERT INTO fresh VALUES (1); UPDATE t SET n = 1 WHERE id = 8",
+]
+
+
+def check_blocks_survive(connect, end_marks):
+    """Runs a further statement in each block, and commits it, each time after all marks have ended."""
+    client, sessions = connect(), [connect() for _ in OPEN_BLOCKS]
+    client.execute(f"{FAMILY}; {NUMBERS.format(10)}; CREATE TABLE hashes (n int) WITH (prefix = 'h:')")
+    client.execute("INSERT INTO hashes VALUES ('h:1', 0)")
+    for session, text in zip(sessions, OPEN_BLOCKS, strict=True):
+        session.execute(text)
+    end_marks()
+    assert state(client, "SELECT * FROM t WHERE id = 2 FOR UPDATE NOWAIT") == "55P03"
+    for number, session in enumerate(sessions):
+        session.execute(f"SELECT * FROM t WHERE id = 10; INSERT INTO t VALUES ({30 + number}, 1)")
+    end_marks()
+    assert [session.execute("COMMIT").statusmessage for session in sessions] == ["COMMIT"] * len(sessions)
+    assert rows(client, "SELECT count(*), sum(n) FROM t") == [(10 + len(sessions), 4 + len(sessions))]
+    assert rows(client, "SELECT sum(n), (SELECT count(*) FROM c), (SELECT count(*) FROM fresh) FROM hashes") == [
+        (2, 2, 1)
+    ]
+    assert rows(client, "CHECK TABLE t") == rows(client, "CHECK TABLE p") == []
+    client.execute("DELETE FROM hashes")
+    client.execute("DROP TABLE hashes, fresh")
+
+
+def overflow_watch_table(node):
+    """The node has two workers, each of which forgets all marks when it has 65,536."""
+    with Connection(node.port, 60) as link:
+        for tag in "a", "b":
+            for at in range(0, 66_000, 1000):
+                watch = ("WATCH", *(f"{{{tag}}}{number}" for number in range(at, at + 1000)))
+                assert link.pipeline([watch, ("UNWATCH",)]) == [link.call("UNWATCH")] * 2
+
+
+def test_blocks_survive_the_end_of_their_marks(node, client):
+    with ExitStack() as stack:
+        check_blocks_survive(lambda: stack.enter_context(connected(node)), lambda: overflow_watch_table(node))
+
+
+def test_a_mark_is_not_renewed_after_a_change(node, keys, client, other):
+    client.execute("CREATE TABLE hashes (n int) WITH (prefix = 'h:')")
+    for field in "n", "no column":
+        keys.hset("h:1", "n", 1)
+        client.execute("BEGIN; DELETE FROM hashes WHERE key = 'h:1'")
+        keys.hset("h:1", field, 2)
+        assert state(client, "COMMIT") == "40001"
+    client.execute("BEGIN; SELECT * FROM hashes WHERE key = 'h:1' FOR UPDATE")
+    keys.hset("h:1", "n", 5)
+    client.execute("UPDATE hashes SET n = n + 1 WHERE key = 'h:1'")
+    keys.hset("h:1", "n", 1)  # as the first statement has seen it, but not the second
+    assert state(client, "COMMIT") == "40001"
+    client.execute("DELETE FROM hashes; DROP TABLE hashes")
+
+
 def session_at(nodes, number):
     address = f"host=127.0.0.1 port={nodes.port(number, SQL_PORT_OFFSET)} user=default options=--lock_timeout=90s"
     return closing(again(lambda: psycopg.connect(address, autocommit=True)))
@@ -462,11 +529,30 @@ def test_locks_and_blocks_when_the_node_with_the_lock_table_dies(tmp_path, pool)
         waiting = pool.submit(third.execute, "SELECT pg_advisory_lock(1)")
         nodes.signal(leader, signal.SIGKILL)
         waiting.result()
-        ((is_free,),) = rows(third, "SELECT pg_try_advisory_lock(2)")  # only if the election outlasted the lease
-        assert state(second, "COMMIT") == "40001" or second.closed
-        assert second.closed or not is_free
-        assert again(lambda: contents(third)) == before
-        assert again(lambda: third.execute("DELETE FROM hot")).rowcount == 2
+        ((is_free,),) = rows(third, "SELECT pg_try_advisory_lock(2)")
+        assert not is_free and second.execute("COMMIT").statusmessage == "COMMIT"
+        assert again(lambda: third.execute("DELETE FROM hot WHERE id = 3")).rowcount == 1
+        assert contents(third) == before
+        assert third.execute("DELETE FROM hot").rowcount == 2
+
+
+@pytest.mark.cluster
+def test_blocks_and_locks_survive_new_leaders(tmp_path):
+    with three_nodes(tmp_path, SQL_PORT="1", CLIENTS_DEADLINE_MS="30000") as nodes, ExitStack() as stack:
+        admin, numbers = AdminClient(data_dir=str(nodes.data_dir(1))), itertools.cycle(nodes.numbers)
+        node_with_the_lock_table(nodes)
+
+        def leaders():
+            document = nodes.document(1)
+            return {one.group: nodes.places(document).get(one.leader) for one in document.replicas}
+
+        def move_leaders():
+            wanted = {group: leader % 3 + 1 for group, leader in leaders().items()}
+            for group, leader in wanted.items():
+                admin.send_request(TransferLeadership(group, leader), SuccessReply)
+            wait_for(lambda: leaders() == wanted, "the leaders to move", 60)
+
+        check_blocks_survive(lambda: stack.enter_context(session_at(nodes, next(numbers))), move_leaders)
 
 
 @pytest.mark.cluster

@@ -6,6 +6,7 @@ import random
 import selectors
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -14,7 +15,7 @@ from msgspec import Struct, msgpack
 from nodedb_node.native.kernels import slot_of_key
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
-from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, LockReply
+from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership, LockReply
 from workers.engines.sql.locks.server import LockServer
 from workers.engines.sql.locks.session_locks import SessionLocks
 from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
@@ -99,15 +100,25 @@ def simulate(work):
 
 class Network:
     def __init__(self, seed):
-        self.rng, self.term, self.cut, self.run = random.Random(seed), b"first", set(), AsyncMock(return_value=b"+OK")
-        self.server = LockServer(lambda: self.term, lambda: True, self.run, 1.0)
+        self.rng, self.term, self.cut, self.run = random.Random(seed), 1, set(), AsyncMock(return_value=b"+OK")
+        self.clients, self.is_upgraded, self.is_calm = {}, True, False
+        self.server = LockServer(lambda: Leadership(self.term, self.term - 1), self.reclaims, self.run, 1.0, 2.0)
 
     def client(self, node):
-        return LockClient((node, 0), self.send)
+        self.clients[node] = LockClient((node, 0), self.send)
+        return self.clients[node]
+
+    def reclaims(self, term):
+        return [partial(self.announce, node, term) for node in self.clients] if self.is_upgraded else None
+
+    async def announce(self, node, term):
+        if node in self.cut:
+            raise Refused("TRYAGAIN")
+        await self.clients[node].reclaim_locks(term)
 
     async def hop(self, call):
-        await asyncio.sleep(self.rng.choices((0.001, 0.1, 2.5), (90, 9, 1))[0])
-        if call.place[0] in self.cut or self.rng.random() < 0.05:
+        await asyncio.sleep(0.001 if self.is_calm else self.rng.choices((0.001, 0.1, 2.5), (90, 9, 1))[0])
+        if call.place[0] in self.cut or (not self.is_calm and self.rng.random() < 0.05):
             raise Refused("TRYAGAIN")
 
     async def deliver(self, call):
@@ -146,7 +157,7 @@ def test_an_advisory_lock_has_one_holder_through_partitions_and_new_leaders(seed
         while not sessions.done():
             await asyncio.sleep(network.rng.uniform(0, 3 * LEASE_S))
             network.cut = {network.rng.randrange(4)}
-            network.term = network.rng.choice((network.term, network.rng.randbytes(8)))
+            network.term += network.rng.randrange(2)
         await sessions
 
     simulate(main())
@@ -170,6 +181,52 @@ def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
 
     simulate(main())
     assert slot_of_key(LOSS_KEY) == 0
+
+
+@pytest.mark.parametrize(
+    ("is_upgraded", "cut", "tables", "is_kept", "has_grace"),
+    [
+        (True, set(), 1, True, False),
+        (True, set(), 3, True, False),
+        (True, {3}, 1, True, True),
+        (True, {1}, 1, False, True),
+        (True, {1}, 2, False, True),
+        (False, set(), 1, False, True),
+    ],
+)
+def test_a_new_table_keeps_the_locks_of_the_reachable_processes(is_upgraded, cut, tables, is_kept, has_grace):
+    async def main():
+        network, now = Network(1), asyncio.get_running_loop().time
+        network.is_upgraded, network.is_calm = is_upgraded, True
+        holder, other, _ = (SessionLocks(network.client(node), 30) for node in (1, 2, 3))
+        await holder.acquire({"row": UPDATE}, 0)
+        network.cut = cut
+        for _ in range(tables):
+            network.term, began_s = network.term + 1, now()
+            assert await other.are_free({"row": UPDATE}) != is_kept
+        await other.acquire({"free": UPDATE}, 0)
+        assert now() - began_s < 1
+        network.cut = cut - {1}
+        assert await holder.are_still_held() == is_kept
+        network.cut = cut
+        await other.acquire_advisory("a", UPDATE, None, False)
+        assert (now() - began_s > LEASE_S / 2) == has_grace
+
+    simulate(main())
+
+
+def test_a_lock_from_before_the_preceding_table_counts_as_interrupted():
+    async def main():
+        network = Network(1)
+        network.is_calm = True
+        holder, other = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        await holder.acquire({"row": UPDATE}, 0)
+        network.cut, network.term = {1}, 2
+        assert await other.are_free({"row": UPDATE})
+        network.cut, network.term = set(), 3
+        assert not await other.are_free({"row": UPDATE}) and not await holder.are_still_held()
+
+    simulate(main())
 
 
 @pytest.mark.parametrize(("restarts", "hold_s", "all_finish"), [(True, 1, True), (True, 30, False), (False, 1, False)])

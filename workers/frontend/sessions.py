@@ -21,7 +21,7 @@ from nodedb_node import log
 from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind, NodeError
 from nodedb_node.host.boot import BootParams
-from nodedb_node.ids import Worker, process_of_worker
+from nodedb_node.ids import GroupId, Worker, process_of_worker
 from nodedb_node.membership import documents
 from nodedb_node.membership.mirrors import SourceLink
 from nodedb_node.multiraft.log import RaftLog
@@ -452,6 +452,8 @@ class CommandDispatcher:
         host.access.on_deleted.append(self.sql.user_deleted)
         host.access.on_changed.append(self.sql.user_changed)
         self.sql.sequencer = SequencerEngine(host.engine, self.flush)
+        self.sql.locks.terms = partial(host.log.leading_terms, GroupId(0))
+        self.sql.locks.silent_lanes = host.log.silent_lanes
         self.sql.enter = partial(authenticate, host.access, clients.protected_mode)
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, asyncio.Future[bytes]] = {}

@@ -55,6 +55,7 @@ from workers.engines.sql.wire import (
     OpenTables,
     PeerRequest,
     PortConfig,
+    ReclaimLocks,
     Reload,
     RunCommand,
     ToSql,
@@ -116,6 +117,8 @@ class Process:
                 return 0 if self.port is None else self.port.disconnect(wanted)
             case CancelStatement(key):
                 return 0 if self.port is None else self.port.cancel(key)
+            case ReclaimLocks(term):
+                return self.locks.reclaim_locks(term)
             case GetTableStats(table, is_filled):
                 return self.shelf.table_statistics(table, is_filled)
             case Reload(table):

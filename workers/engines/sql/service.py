@@ -7,14 +7,13 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, get_args
 
 import msgspec
 
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.clocks.system import now_us
-from nodedb_node.host.boot import BootParams
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import AdoptedKind
 from nodedb_node.native.feed import ChangeFeed
@@ -25,12 +24,13 @@ from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.idle_tables import IdleTables
 from workers.engines.sql.locks.leases import LockCall
-from workers.engines.sql.locks.server import LockServer
+from workers.engines.sql.locks.placement import LockPlacement, may_locks_outlive_table
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
 from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.wire import (
+    AnnounceLockTable,
     AnswerQuery,
     AskTables,
     Authenticate,
@@ -81,6 +81,8 @@ UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment
 LOST = "UNKNOWN the SQL process has ended: the statement was applied completely or not at all"
 TERM_BYTES = 24  # the part of the sequencer's position that identifies its term
 
+WorkerRequest = AnnounceLockTable | AnswerQuery | AskTables | CallLockTable | EndSqlClients | PauseTransactions
+
 TABLES = SidecarSpec(
     "workers.engines.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20, connects_as=AdoptedKind.TABLES
 )
@@ -103,17 +105,11 @@ def _user_loses_access(before: User, after: User, table: Table) -> bool:
     )
 
 
-def _may_locks_outlive_table(boot: BootParams) -> bool:
-    """Whether sessions may still hold locks that an earlier lock table granted: those of other nodes, or those of
-    other workers after this one's restart."""
-    return bool(boot.others or (boot.ports.sql and boot.workers > 1 and boot.generation > 1))
-
-
 class SqlService:
     """The worker's SQL service, which delegates to its SQL process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SQL
-    REQUESTS: ClassVar[tuple[type, ...]] = (AnswerQuery, AskTables, CallLockTable, EndSqlClients, PauseTransactions)
+    REQUESTS: ClassVar[tuple[type, ...]] = get_args(WorkerRequest)
 
     def __init__(self, host: OwningWorker, feed: ChangeFeed, peers: ClusterClient) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
@@ -134,12 +130,7 @@ class SqlService:
         self.sequencer: Sequencer
         self._pause_length = PauseLength()
         self.claims = Claims()
-        self._locks = LockServer(
-            lambda: self.sequencer.resume(0)[:TERM_BYTES],
-            lambda: _may_locks_outlive_table(host.boot),
-            partial(peers.call, 0, 0),
-            min(1.0, host.engine.timeouts.optional_ms / 1000),
-        )
+        self.locks = LockPlacement(host, peers, self.sidecar, lambda: self.sequencer.resume(0)[:TERM_BYTES])
         self.is_mirror: Callable[[], bool]
         # Returns the tables that a user may read.
         self.visible: Callable[[bytes, frozenset[str] | None, int], Awaitable[Visible]]
@@ -235,12 +226,14 @@ class SqlService:
             with suppress(Refused):  # without a process there are no connections
                 self.sidecar.spawn(self.sidecar.require_link().call(wanted, int))
 
-    async def answer(self, request: AnswerQuery | AskTables | CallLockTable | EndSqlClients | PauseTransactions) -> Any:
+    async def answer(self, request: WorkerRequest) -> Any:
         """The reply to another worker's request; raises Refused."""
         if isinstance(request, AnswerQuery):
             return checked_reply(await self._query_unless_stalled(request.command))
         if isinstance(request, CallLockTable):
-            return await self._locks.handle_request(request.call)
+            return await self.locks.server.handle_request(request.call)
+        if isinstance(request, AnnounceLockTable):
+            return await self.locks.follow(request)
         if isinstance(request, PauseTransactions):
             return await handle_sequencer_pause(self.sequencer, request, self._host.engine.timeouts.command_ms)
         if isinstance(request, EndSqlClients):
@@ -342,8 +335,8 @@ class SqlService:
             log.error("PostgreSQL's clients are not served", reason=why.removeprefix("ERR "))
         else:
             self.sidecar.spawn(self.sidecar.ensure_started())
-            if boot.cluster is not None or _may_locks_outlive_table(boot):
-                self._locks.start()
+            if boot.cluster is not None or may_locks_outlive_table(boot):
+                self.locks.server.start()
 
     async def _port_config(self) -> PortConfig | None:
         boot = self._host.boot
@@ -370,10 +363,7 @@ class SqlService:
     async def _call_lock_table(self, call: LockCall) -> Any:
         if self.sidecar.cluster_apply_level < levels.SQL_LOCKS or self.is_mirror():
             return None
-        (share,), boot = self._peers.group_vshards_by_leader([0]), self._host.boot
-        if (share.node, share.worker) == (boot.node_number, boot.worker):
-            return await self._locks.handle_request(call)
-        return msgspec.Raw(await self._ask(share.worker, CallLockTable(call, share)))
+        return await self.locks.call(call)
 
     async def _newest_tables(self, names: frozenset[str] | None, block: int | None) -> list[Table]:
         await self.catch_up()

@@ -95,7 +95,23 @@ class CancelStatement(Struct, frozen=True, tag="cancel"):
     key: bytes
 
 
-ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Unload | Disconnect | CancelStatement
+class ReclaimLocks(Struct, frozen=True, tag="reclaim"):
+    """Reclaim all locks at the lock table of this term. Reply: null, when that is done."""
+
+    term: int
+
+
+ToSql = (
+    OpenTables
+    | RunCommand
+    | PeerRequest
+    | GetTableStats
+    | Reload
+    | Unload
+    | Disconnect
+    | CancelStatement
+    | ReclaimLocks
+)
 
 # ---- from the SQL process ----
 
@@ -404,6 +420,14 @@ class CallLockTable(Struct, frozen=True, tag="sql-locks"):
     """Forward a lock call to vShard 0's leader (apply level 10). Reply: LockReply."""
 
     call: LockCall
+    share: Share
+
+
+class AnnounceLockTable(Struct, frozen=True, tag="sql-lock-table"):
+    """Have a worker's SQL process reclaim its locks (apply level 13). Reply: the numbers of the nodes that it knows."""
+
+    term: int
+    leader: tuple[int, int]  # the new table's node and worker
     share: Share
 
 

@@ -157,6 +157,11 @@ class DdlTransactionBlock:
         if not (names := wanted - (self._exclusive if allows_reads else self._exclusive - self._readable)):
             return False
         await self._locks.acquire(dict.fromkeys(map(table_lock_name, names), Strength.UPDATE), WHOLE_TRANSACTION)
+        if fenced := [name for name in self._transaction.fenced if name.lower() in names]:
+            # The claim gives the tables new versions, after which the marks of their fences cannot be renewed.
+            await self._transaction.check_prefixes(
+                [*map(fences_prefix, await self._owned_tables({*map(str.lower, fenced)}))]
+            )
         await self._change_catalog(ClaimTables(self.transaction_id, sorted(names), allows_reads))
         tables = await self._owned_tables(names)
         await self._transaction.unwatch_prefixes([*map(fences_prefix, tables)])

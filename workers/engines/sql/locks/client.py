@@ -25,6 +25,8 @@ from workers.sidecar.link import Refused
 LOCKS_MAX = 1_000  # locks per request, and roughly per call, so that the worker's turns stay short
 TRUSTED_S = 0.8 * LEASE_S  # how long the client trusts its lease after sending a successful call
 CALL_S, RETRY_S = 2.0, 0.05
+RECLAIMED_S = 0.005  # how often it looks whether all locks are reclaimed
+UNRECLAIMED = "TRYAGAIN the SQL process has not reclaimed its locks yet: try again in a moment"
 
 
 @dataclass(eq=False, slots=True)
@@ -36,6 +38,7 @@ class Request:
     is_probe: bool = False  # it is released in the call that acquires it
     on_loss: Callable[[], None] | None = None
     is_interrupted: bool = False  # another session may have had its locks since they were granted
+    term: int = 0  # of the table that last granted it
     moved_s: float = 0.0  # when its wait last made progress
 
 
@@ -47,7 +50,8 @@ class LockClient:
         self._number, self._place, self._send = secrets.randbits(62), place, send
         self.numbers = itertools.count(1)  # for sessions and tickets
         self.answered_s = 0.0  # the time of the last reply
-        self._registration = self._received = self._serial = 0
+        self._registration = self._received = self._serial = self._term = 0
+        self._calls = set[asyncio.Timeout]()  # the time limits of the calls under way
         self._requests = dict[int, Request]()  # by ticket
         self._unsent = deque[Acquire | int]()
         self._reclaiming = set[int]()  # tickets that only an earlier registration has granted
@@ -59,12 +63,23 @@ class LockClient:
         """Contacts the lock table now, which frees the locks of this process's predecessor."""
         self._enqueue_operation(next(self.numbers))  # releases a ticket that nobody holds
 
+    async def reclaim_locks(self, term: int) -> None:
+        """Returns when the process has no locks except from this term's table. Raises Refused."""
+        now = asyncio.get_running_loop().time
+        until_s = now() + TRUSTED_S
+        for call in self._calls if term != self._term else ():
+            if not call.expired():
+                call.reschedule(0)  # the former leader may never answer
+        while self._requests and (term != self._term or self._reclaiming):
+            if now() > until_s:
+                raise Refused(UNRECLAIMED)
+            await asyncio.sleep(RECLAIMED_S)
+
     def acquire(self, wanted: Acquire) -> Request:
         """The caller must release the request, whatever its outcome."""
         request = self._requests[wanted.ticket] = Request(wanted, asyncio.get_running_loop().create_future())
         self._enqueue_operation(wanted)
-        if self._polling is None or self._polling.done():
-            self._polling = asyncio.create_task(self._poll_outcomes())
+        self._start_polling()
         return request
 
     def probe(self, wanted: Acquire) -> Request:
@@ -98,6 +113,12 @@ class LockClient:
             self._serial += 1
             while registration == self._registration and not await self._call_lock_table(self._serial, operations):
                 await asyncio.sleep(RETRY_S)
+        if self._requests:  # a closed table answers even a probe later
+            self._start_polling()
+
+    def _start_polling(self) -> None:
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.create_task(self._poll_outcomes())
 
     async def _poll_outcomes(self) -> None:
         while self._requests:
@@ -110,11 +131,17 @@ class LockClient:
         begun_s = asyncio.get_running_loop().time()
         left_s = self._trusted_until_s - begun_s
         with suppress(Refused, TimeoutError):
-            async with asyncio.timeout(left_s if 0 < left_s < CALL_S else CALL_S):
-                reply = await self._send(call)
+            async with asyncio.timeout(left_s if 0 < left_s < CALL_S else CALL_S) as limit:
+                self._calls.add(limit)
+                try:
+                    reply = await self._send(call)
+                finally:
+                    self._calls.remove(limit)
             self._check_lease()
             self.answered_s = asyncio.get_running_loop().time()
             if reply is None:
+                for ticket in self._reclaiming:
+                    self._requests[ticket].is_interrupted = True
                 self._apply_outcomes([(one.ticket, None) for one in operations if isinstance(one, Acquire)])
             elif call.registration == self._registration:
                 self._handle_reply(reply, begun_s)
@@ -124,10 +151,17 @@ class LockClient:
 
     def _handle_reply(self, reply: LockReply, begun_s: float) -> None:
         if reply.registration != self._registration:
+            self._term = reply.term
             self._register_with_server(reply.registration)
             return
         new = reply.outcomes[self._received - reply.first :]
         self._received += len(new)
+        for ticket, outcome in new:
+            if request := self._requests.get(ticket):
+                if ticket in self._reclaiming:
+                    is_continued = 0 < request.term == reply.continues_term and self.answered_s < self._trusted_until_s
+                    request.is_interrupted |= outcome is not Outcome.GRANTED or not is_continued
+                request.term = reply.term
         self._apply_outcomes([*new])
         for ticket in self._requests.keys() & reply.moving:
             self._requests[ticket].moved_s = self.answered_s
@@ -152,8 +186,7 @@ class LockClient:
         self._unsent.clear()
         for request in sorted(self._requests.values(), key=lambda one: not one.outcome.done()):
             if request.outcome.done():
-                request.is_interrupted = True
-                request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False)
+                request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False, is_reclaim=True)
                 self._reclaiming.add(request.wanted.ticket)
             self._enqueue_request(request)
 

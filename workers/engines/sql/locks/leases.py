@@ -2,11 +2,15 @@
 
 Invariant: a client's operations are applied once and in order. Its locks last as long as its registration, which ends
 when it has been silent for LEASE_S, or when another process has taken its place.
+
+A new table is closed at first: it grants only the locks that clients reclaim. Nobody else can have had such a lock
+meanwhile, if it comes from the directly preceding table and its lease there has not expired.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -33,7 +37,16 @@ class LockReply(Struct, frozen=True, array_like=True):
     registration: int
     first: int  # the number of earlier outcomes
     outcomes: list[tuple[int, Outcome]]  # with their tickets
-    moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore it
+    moving: list[int] = []  # the tickets whose waits have made progress; older nodes omit and ignore the rest
+    term: int = 0  # the table's
+    continues_term: int = 0  # the preceding table's term, while this one is closed
+
+
+class Leadership(NamedTuple):
+    """The Raft term of vShard 0's leader, which names its lock table."""
+
+    term: int
+    preceding_term: int  # of the log's entry before the term's first; 0: unknown. A table logs before it grants.
 
 
 @dataclass
@@ -50,10 +63,12 @@ class _Client:
 class LeasedLockTable:
     """The lock table of one term of vShard 0's leader."""
 
-    def __init__(self, first_registration: int, grace_ends_s: float) -> None:
+    def __init__(self, leadership: Leadership, first_registration: int, grace_ends_s: float, is_closed: bool) -> None:
         """first_registration: random. grace_ends_s: when the leases of earlier terms have expired."""
         self._table, self._clients = LockTable(), dict[int, _Client]()
-        self._registration, self._grace_ends_s = first_registration, grace_ends_s
+        self.leadership, self._registration, self._grace_ends_s = leadership, first_registration, grace_ends_s
+        self._is_closed = is_closed
+        self._held_back = list[tuple[int, Acquire | int]]()  # the operations that wait for the opening, with clients
         # Requests that wait for the grace period, by client and ticket.
         self._postponed = dict[tuple[int, int], Acquire]()
         self.losses = 1  # how often locks were taken from their holders, as by the start of this term
@@ -82,7 +97,17 @@ class LeasedLockTable:
         if (client := self._clients.get(number)) is None:
             return None
         moving, client.moving = [*client.moving], set()
-        return LockReply(client.registration, client.first, [*client.outcomes], moving)
+        term, continued = self.leadership.term, self.leadership.preceding_term if self._is_closed else 0
+        return LockReply(client.registration, client.first, [*client.outcomes], moving, term, continued)
+
+    def open(self, ends_grace: bool, now_s: float) -> None:
+        """Ends the wait for reclaims. ends_grace: no client has locks of earlier tables that it has not reclaimed."""
+        held_back, self._held_back, self._is_closed = self._held_back, [], False
+        if ends_grace:
+            self._grace_ends_s = now_s
+        for client, operation in held_back:
+            self._apply_operation(client, operation, now_s)
+        self.tick(now_s)
 
     def tick(self, now_s: float) -> None:
         for number in [number for number, client in self._clients.items() if client.expires_s < now_s]:
@@ -105,7 +130,9 @@ class LeasedLockTable:
         return client
 
     def _apply_operation(self, client: int, operation: Acquire | int, now_s: float) -> None:
-        if isinstance(operation, int):
+        if self._is_closed and (isinstance(operation, int) or (operation.locks and not operation.is_reclaim)):
+            self._held_back.append((client, operation))
+        elif isinstance(operation, int):
             self._postponed.pop((client, operation), None)
             self._table.release(client, operation)
         elif operation.needs_grace and now_s < self._grace_ends_s:
@@ -115,6 +142,7 @@ class LeasedLockTable:
 
     def _evict_client(self, client: int) -> None:
         del self._clients[client]
+        self._held_back = [one for one in self._held_back if one[0] != client]
         self._postponed = {key: wanted for key, wanted in self._postponed.items() if key[0] != client}
         for ticket in self._table.waiting_tickets(client):
             self._table.release(client, ticket)

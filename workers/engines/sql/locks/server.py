@@ -11,11 +11,16 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, LeasedLockTable, LockCall, LockReply
+from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY, Leadership, LeasedLockTable, LockCall, LockReply
+from workers.resp import ReplyError
 from workers.sidecar.link import Refused
+from workers.tasks import Tasks
 
-TICK_S = 0.5
+TICK_S = 0.2
 NOT_HERE = "TRYAGAIN the lock table is moving to another node: try again in a moment"
+
+# Returns when one worker's SQL process has reclaimed all its locks at the new table. Raises ReplyError.
+Reclaim = Callable[[], Awaitable[None]]
 
 
 class LockServer:
@@ -23,17 +28,21 @@ class LockServer:
 
     def __init__(
         self,
-        term: Callable[[], bytes],
-        has_peers: Callable[[], bool],
+        leadership: Callable[[], Leadership | None],
+        reclaims: Callable[[int], list[Reclaim] | None],
         run: Callable[[list[bytes]], Awaitable[bytes]],
         poll_s: float,
+        reclaim_s: float,
     ) -> None:
-        """term: names the worker's leadership, and is empty without one. run: runs a command in vShard 0."""
-        self._current_term, self._has_peers, self._run, self._poll_s = term, has_peers, run, poll_s
-        self._term, self._leases = b"", LeasedLockTable(0, 0)
-        self._announced, self._announcing = (self._term, 0), asyncio.Lock()  # the last loss, with its term
+        """reclaims: for a term, one for each worker that may have earlier locks; None if they cannot be asked. run:
+        runs a command in vShard 0. reclaim_s: how long a new table waits for a worker."""
+        self._leadership, self._reclaims, self._run = leadership, reclaims, run
+        self._poll_s, self._reclaim_s = poll_s, reclaim_s
+        self._leases = LeasedLockTable(Leadership(0, 0), 0, 0, is_closed=False)
+        self._announced, self._announcing = (0, 0), asyncio.Lock()  # the last loss, with its term
         self._polls = dict[int, asyncio.Event]()  # by client
         self._timer: asyncio.TimerHandle | None = None
+        self._tasks = Tasks()
 
     def start(self) -> None:
         """Follows the leadership from now on, so that a new term's grace does not wait for the first call."""
@@ -48,12 +57,34 @@ class LockServer:
             self._wake_pollers()
 
     def _current_leases(self) -> LeasedLockTable:
-        if not (term := self._current_term()):
+        if (leadership := self._leadership()) is None:
             raise Refused(NOT_HERE)
-        if term != self._term:
-            grace_ends_s = asyncio.get_running_loop().time() + LEASE_S * self._has_peers()
-            self._term, self._leases = term, LeasedLockTable(secrets.randbits(62), grace_ends_s)
+        if leadership.term != self._leases.leadership.term:
+            reclaims = self._reclaims(leadership.term)
+            grace_ends_s = asyncio.get_running_loop().time() + LEASE_S * (reclaims != [])
+            self._leases = LeasedLockTable(leadership, secrets.randbits(62), grace_ends_s, is_closed=bool(reclaims))
+            if reclaims:
+                self._tasks.start(self._open_after_reclaims(self._leases, reclaims, grace_ends_s))
         return self._leases
+
+    async def _open_after_reclaims(self, leases: LeasedLockTable, missing: list[Reclaim], until_s: float) -> None:
+        """Opens the table when each worker has answered or failed, and ends the grace when all have answered."""
+        now = asyncio.get_running_loop().time
+        while leases is self._leases:
+            answers = await asyncio.gather(*map(self._has_reclaimed, missing))
+            missing = [one for one, has_answered in zip(missing, answers, strict=True) if not has_answered]
+            leases.open(not missing, now())
+            self._wake_pollers()
+            if not missing or now() >= until_s:
+                return
+            await asyncio.sleep(TICK_S)
+
+    async def _has_reclaimed(self, reclaim: Reclaim) -> bool:
+        try:
+            await asyncio.wait_for(reclaim(), self._reclaim_s)
+        except (ReplyError, TimeoutError):
+            return False
+        return True
 
     def _wake_pollers(self) -> None:
         while self._leases.notified:
@@ -69,9 +100,9 @@ class LockServer:
         self._wake_pollers()
         if not call.operations and not leases.has_news(call):
             await self._wait_for_outcomes(call.client)
-        while self._announced != (self._term, self._leases.losses):
+        while self._announced != self._last_loss:
             await self._announce_lost_locks()
-        if leases is not self._leases or (reply := leases.build_reply(call.client)) is None:
+        if leases is not self._current_leases() or (reply := leases.build_reply(call.client)) is None:
             raise Refused(NOT_HERE)
         return reply
 
@@ -82,9 +113,13 @@ class LockServer:
         if self._polls.get(client) is poll:
             del self._polls[client]
 
+    @property
+    def _last_loss(self) -> tuple[int, int]:
+        return self._leases.leadership.term, self._leases.losses
+
     async def _announce_lost_locks(self) -> None:
         async with self._announcing:
-            if (loss := (self._term, self._leases.losses)) != self._announced:
+            if (loss := self._last_loss) != self._announced:
                 replies = await asyncio.gather(self._run([b"nd.sql.set", LOSS_KEY, b""]), self._run([b"del", LOSS_KEY]))
                 if failed := [one for one in replies if one.startswith(b"-")]:
                     raise Refused(failed[0][1:-2].decode())

@@ -43,7 +43,7 @@ class SessionLocks:
 
     def __init__(self, client: LockClient, patience_s: float) -> None:
         """patience_s: how long the lock table may be silent."""
-        self._client, self._session, self._patience_s = client, next(client.numbers), max(patience_s, CALL_S)
+        self._client, self._session, self.patience_s = client, next(client.numbers), max(patience_s, CALL_S)
         self.timeout_ms = 0  # lock_timeout
         self.progress_restarts_timeout = False
         self.waited_s = 0.0  # the running statement's time in lock waits; every grant increases it
@@ -188,7 +188,7 @@ class SessionLocks:
                 ends_s, error = min(
                     (self._statement_ends_s, STATEMENT_TIMEOUT),
                     (since_s + timeout_s, LOCK_TIMEOUT),
-                    (max(begun_s, self._client.answered_s) + self._patience_s, UNREACHABLE),
+                    (max(begun_s, self._client.answered_s) + self.patience_s, UNREACHABLE),
                 )
                 if cancelled.done() or ends_s <= loop.time():
                     raise SqlError(*CANCELLED if cancelled.done() else error)

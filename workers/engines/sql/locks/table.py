@@ -44,6 +44,7 @@ class Acquire(Struct, frozen=True, array_like=True):
     locks: list[tuple[str, Strength]]
     waits: bool = True
     needs_grace: bool = False  # wait until the previous leader's leases have expired or been reclaimed
+    is_reclaim: bool = False  # an earlier registration has granted it; older nodes omit and ignore this
 
 
 @dataclass(eq=False, slots=True)

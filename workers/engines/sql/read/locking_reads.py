@@ -32,8 +32,8 @@ from workers.engines.sql.plan.by_index import Row
 from workers.engines.sql.read.selections import mark_unchanged_rows
 from workers.engines.sql.run.execute import LockedView
 from workers.engines.sql.schema.table import Table
-from workers.engines.sql.txn.marks import Marks
-from workers.engines.sql.txn.transaction import NEVER_HOLDS, READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
+from workers.engines.sql.txn.marks import NEVER_HOLDS, Marks
+from workers.engines.sql.txn.transaction import READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
 
 Views = dict[str, LockedView]

@@ -177,7 +177,7 @@ class CachingRowReader:
         fence = fence_key_in_same_vshard(step.table, near or keys[0])
         replies = await transaction.read(step, [fence, *keys], commands)
         await self._fences.verify_definition_current(step.table, fence.encode(), step.taken[fence.encode()])
-        transaction.fenced.add(step.table.name)
+        transaction.rely_on_definitions([step.table])
         self.lock(fence)
         self._is_fenced = True
         return replies

@@ -29,9 +29,9 @@ from workers.engines.sql.read.owned_reads import (
 from workers.engines.sql.read.pages import Page, build_page, covered_span
 from workers.engines.sql.schema.table import Command, Table
 from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
-from workers.engines.sql.txn.marks import KeyClient, Marks, watch_names_for_prefix
+from workers.engines.sql.txn.marks import NEVER_HOLDS, KeyClient, Marks, watch_names_for_prefix
 from workers.engines.sql.txn.ranges import SeenRange, read_command
-from workers.engines.sql.txn.transaction import NEVER_HOLDS, StaleRead, StatementStep, Transaction
+from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
 from workers.engines.sql.values.ordered_keys import KeyRange, row_key_of_member
 from workers.engines.sql.values.scalars import UnsupportedByPlan
 from workers.engines.sql.values.storing import Texts
@@ -142,7 +142,7 @@ class PlannedQueryRunner:
         if transaction.is_isolated:
             verifies = transaction.has_read or not (is_atomic and is_last)
             await transaction.add_reads(self.marks, self._ranges, verifies)
-            transaction.fenced.update(table.name for table, _, _ in self.reads)
+            transaction.rely_on_definitions(table for table, _, _ in self.reads)
             return found
         is_verified = is_atomic or not (listed or any(isinstance(search, RangeSearch) for _, search, _ in self.reads))
         if not is_verified and (
@@ -241,13 +241,13 @@ class PlannedQueryRunner:
         fence = fence_key_in_same_vshard(table, search.layout.buckets[0].decode()).encode()
         command = read_command(table, spans, RANGE_ROWS_MAX, limit, search.backwards)
         try:
-            replies, mark = await self._keys.read_and_watch(command, fence)
+            (replies,), marks = await self._keys.read_then_watch([command], [fence])
         except SqlError as error:  # beside writers the script takes locks, which a full disk or a mirror may refuse
             raise error if error.code in TRANSIENT else NeedsSnapshot() from None
         if replies is None:
             raise NeedsSnapshot
-        await self._fences.verify_definition_current(table, fence, mark)
-        self.marks.setdefault(fence, mark)
+        await self._fences.verify_definition_current(table, fence, marks[fence])
+        self.marks.setdefault(fence, marks[fence])
         return list(replies)
 
 

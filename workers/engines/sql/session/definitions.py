@@ -203,13 +203,7 @@ class Definitions:
         lost = transaction.late_rollback_error()
         self._state.locks.begin_statement(0)
         try:
-            if log.block:
-                transaction.add_step(
-                    StatementStep(
-                        locked=await log.watch_for_rollback(transaction.keys), commands=log.build_commit_commands
-                    )
-                )
-            await transaction.commit()
+            await transaction.commit(log if log.block else None)
         except SqlError as error:
             if lost is None or error.code == UNKNOWN[0]:
                 raise

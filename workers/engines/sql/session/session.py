@@ -93,6 +93,9 @@ class Session(SessionState):
 
     async def _run_as_statement(self, work: Callable[[], Awaitable[T]]) -> T:
         self.cancelled = False
+        self.transaction.outlasts_statement |= self.mode is CommitMode.DEFERRED or (
+            self.mode is CommitMode.READ_ONLY and self.transaction.is_isolated
+        )
         self.locks.begin_statement(self.timeout_ms)
         try:
             return await self._definitions.retry_after_concurrent_ddl(work)
@@ -268,9 +271,23 @@ class Session(SessionState):
             self.take = take
             return await self._dispatch_statement(postgres.parse(plain), parameters, is_locked=True)
 
+        async def attempt_in_block() -> StatementResult:
+            first_step = len(self.transaction.steps)
+            try:
+                found = await attempt()
+                await self.transaction.verify_locked_rows(first_step)
+            except SqlError:
+                self.transaction.roll_back_to_step(first_step)
+                raise
+            return found
+
         self.mode, at_once = CommitMode.DEFERRED, mode is CommitMode.AT_ONCE and not take
         try:
-            return await (self._writes.retry_conflicts(attempt, True) if at_once else attempt())
+            if at_once:
+                return await self._writes.retry_conflicts(attempt, True)
+            if self.transaction.outlasts_statement and not take:
+                return await self._writes.retry_conflicts(attempt_in_block, False)
+            return await attempt()
         finally:
             self.mode, self.take, self._queries.views = mode, take, {}
 

@@ -95,7 +95,7 @@ class SessionState:
         self.take: Take | None = None  # receives a cursor's rows as they are computed
         self.check_result: CheckResult | None = None  # validates the rows of RETURNING before the write is committed
         self.locks = SessionLocks(node.locks, node.timeout_ms / 1000)
-        self.transaction = Transaction(node.connections, self.locks)
+        self.transaction = Transaction(node.connections, self.locks, node.latest_definitions)
         self.block = DdlTransactionBlock(node, self.transaction, self.locks)
         self.transaction.check_references = self._check_foreign_keys
         self.sequences = SequenceFunctions(

@@ -19,12 +19,14 @@ from workers.engines.sql.schema.table import UNDO_LOGS, Table
 from workers.engines.sql.session.queries import Queries
 from workers.engines.sql.session.state import CommitMode, SessionState
 from workers.engines.sql.txn.fences import TableRedefined
+from workers.engines.sql.txn.marks import CONFLICT
 from workers.engines.sql.txn.transaction import StaleRead, StatementStep, Transaction
 from workers.engines.sql.values.storing import Texts
 from workers.engines.sql.write.owned_writes import OwnedTableWriter
 from workers.engines.sql.write.writes import PrefixTableWriter, Select
 
 CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
+ATTEMPTS_MIN = 3  # after conflicts, however long they took
 NO_STATEMENT = postgres.Statement("")  # for writes that have no plan to keep
 OWNED_KEY = re.compile("sql:(?:table|index):([^:]+):")  # as in csrc/clients/owned_keys.h
 T = TypeVar("T")
@@ -114,8 +116,8 @@ class Writes:
                 transaction.is_one_statement = False
             await self._refuse_owned_table_keys(steps[0].table, steps[0].rows)
             self._state.check_cancelled()
-            if await transaction.lock(steps) and not at_once:
-                await transaction.verify_reads_after_locking(steps)
+            if (await transaction.lock(steps) and not at_once) or transaction.outlasts_statement:
+                await transaction.verify_steps(steps)
             transaction.add_steps(steps)
             return steps
 
@@ -123,11 +125,12 @@ class Writes:
 
     async def retry_conflicts(self, attempt: Callable[[], Awaitable[T]], commits: bool) -> T:
         """Retries after conflicts. An attempt keeps the locks of the earlier ones. Waits for locks do not count towards
-        the time limit."""
+        the time limit, and a change of leader that has used it up is followed by another attempt."""
         loop, locks = asyncio.get_running_loop(), self._state.locks
         until, pause_s = loop.time() + self._state.timeout_s * RETRY_SHARE - locks.waited_s, CONFLICT_S
+        attempts = 0
         while True:
-            waited_s = locks.waited_s
+            waited_s, attempts = locks.waited_s, attempts + 1
             try:
                 found = await attempt()
                 if commits:
@@ -137,9 +140,10 @@ class Writes:
                 is_passing = (
                     error.code in (*TRANSIENT, DEADLOCK[0])
                     if commits
-                    else isinstance(error, StaleRead | TableRedefined)
+                    else isinstance(error, StaleRead | TableRedefined) or _is_refusal(error)
                 )
-                if not is_passing or loop.time() - locks.waited_s > until:
+                is_owed = attempts < ATTEMPTS_MIN and error.message == CONFLICT[1] and not self._state.timeout_ms
+                if not is_passing or (loop.time() - locks.waited_s > until and not is_owed):
                     raise
                 if error.code == DEADLOCK[0]:
                     locks.release()
@@ -164,6 +168,11 @@ class Writes:
                 )
             if owners := names & {*(one.name for one in visible.tables if one.is_owned), *visible.hidden, UNDO_LOGS}:
                 raise _owned_key_error(owners)
+
+
+def _is_refusal(error: SqlError) -> bool:
+    """Whether the cluster could not serve a command for the moment."""
+    return type(error) is SqlError and error.code in TRANSIENT and error.message != CONFLICT[1]
 
 
 def required_verbs(statement: dml.Insert | dml.Update) -> list[str]:

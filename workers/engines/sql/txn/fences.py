@@ -10,6 +10,7 @@ Invariant: once `bump_schema_fences` has returned, no write can commit that was 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 
 from workers.engines.sql.errors import SqlError
@@ -19,6 +20,7 @@ from workers.engines.sql.txn.marks import KeyClient, Marks, hash_tag_of_same_vsh
 
 # Fetches definitions by lower-case name, or all for None.
 Newest = Callable[[frozenset[str] | None], Awaitable[list[Table]]]
+FENCE = re.compile(rb"sql:index:([^:]+):fence:\{[0-9]+\}")
 TABLES_MAX = 128  # the most tables whose marks are remembered
 
 
@@ -31,6 +33,11 @@ class TableRedefined(SqlError):
 
 def fence_key_in_same_vshard(table: Table, key: str) -> str:
     return fence_key(table, hash_tag_of_same_vshard(key))
+
+
+def fenced_table_name(name: bytes) -> str | None:
+    """The name of the table, if the key is one of its fences."""
+    return found[1].decode() if (found := FENCE.fullmatch(name)) else None
 
 
 async def bump_schema_fences(keys: KeyClient, table: Table, set_command: bytes = b"SET") -> None:

@@ -27,6 +27,7 @@ Marks = dict[bytes, bytes]  # WATCH versions, by key or by the name of a prefix 
 
 WATCH_KEYS = 1_024  # keys per WATCH command
 MARK = struct.Struct("<12sI")  # csrc/groups/local/txn.h: the mark with whether the key exists, and the key's length
+NEVER_HOLDS = b""  # the mark of a key that was seen in two states
 IDLE_MAX = 32  # the most idle connections to keep
 PREFIX_NAME, PREFIX_BYTES = b"\0once\0A\0{%d}%s", 63  # as in csrc/groups/rows/watch.h
 WRONG_TYPE = b"-WRONGTYPE", b"-ERR Existing key has wrong Redis type"  # JSON commands give the second error
@@ -53,6 +54,15 @@ def watch_names_for_prefix(prefix: str) -> list[bytes]:
     """The names whose marks together cover all keys under the prefix, including those that do not exist yet."""
     start = prefix.encode()[:PREFIX_BYTES]
     return [PREFIX_NAME % (tag, start) for tag in hash_tags().values()]
+
+
+def is_prefix_name(name: bytes) -> bool:
+    return name.startswith(PREFIX_NAME.partition(b"{")[0])
+
+
+def key_exists(mark: bytes) -> bool:
+    """Whether the key existed when it got this mark."""
+    return mark[-2:] == b"\1\0"
 
 
 class ConnectionPool:
@@ -131,12 +141,13 @@ class KeyClient:
         self._watched = dict(found)
         return found, replies[len(watches) :]
 
-    async def read_and_watch(self, read: Command, name: bytes) -> tuple[Any, bytes]:
-        """Runs a read, and then watches a key. Returns the reply and the key's version."""
+    async def read_then_watch(self, reads: Sequence[Command], names: Iterable[bytes]) -> tuple[list[Any], Marks]:
+        """Runs reads, and then watches keys. Returns the replies and the keys' versions."""
         self._watched = {}
-        _, reply, version = await self.call([(b"UNWATCH",), read, (b"WATCH", name)])
-        self._watched = _parse_key_versions([version])
-        return reply, self._watched[name]
+        _, *replies = await self.call([(b"UNWATCH",), *reads, *_build_watch_commands(names)])
+        found = _parse_key_versions(replies[len(reads) :])
+        self._watched = dict(found)
+        return replies[: len(reads)], found
 
     async def read_if_unchanged(
         self, earlier: Marks, names: Sequence[bytes], reads: Sequence[Command]

@@ -2,7 +2,8 @@
 
 Each written key has a mark (marks.py) from a time at which it was as the statement saw it, and all writes go into one
 MULTI. So a commit applies all of them to unchanged keys, or none. Locks (locks/) keep other sessions from ending these
-marks, so only Redis commands, new definitions and lost locks make a commit fail at READ COMMITTED.
+marks, and those that end with a leadership are renewed (renewal.py). So only Redis commands, new definitions and lost
+locks make a commit fail at READ COMMITTED.
 
 Above READ COMMITTED, each snapshot is taken between two equal marks of all that the transaction has read, so its
 statements see one state. A SERIALIZABLE commit also checks these marks, so that state still holds when it writes.
@@ -11,6 +12,7 @@ The ranges that it has read of ordered indexes (ranges.py) are compared in the s
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,6 +22,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from nodedb_node.membership import levels
+from workers.engines.sql.database import TRANSIENT
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.leases import LOSS_KEY
 from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
@@ -27,11 +30,20 @@ from workers.engines.sql.locks.table import Strength
 from workers.engines.sql.parse.locking import LockMode
 from workers.engines.sql.run.execute import TableRead, UncommittedRows
 from workers.engines.sql.run.peers import SnapshotSizes
-from workers.engines.sql.schema.owned_keys import index_prefix
+from workers.engines.sql.schema.owned_keys import fences_prefix, index_prefix
 from workers.engines.sql.schema.sequences import ColumnSequence
 from workers.engines.sql.schema.table import Command, ForeignKey, Table
-from workers.engines.sql.txn.marks import CONFLICT, ConnectionPool, KeyClient, Marks, watch_names_for_prefix
+from workers.engines.sql.txn.fences import Newest
+from workers.engines.sql.txn.marks import (
+    CONFLICT,
+    NEVER_HOLDS,
+    ConnectionPool,
+    KeyClient,
+    Marks,
+    watch_names_for_prefix,
+)
 from workers.engines.sql.txn.ranges import PendingMembers, SeenRange, compare_command
+from workers.engines.sql.txn.renewal import MarkedKey, MarkRenewal, has_value
 from workers.engines.sql.txn.undo_log import UndoLog
 from workers.engines.sql.values.storing import Texts, to_arrow
 
@@ -40,7 +52,8 @@ BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own fra
 FRAME_BYTES = 16  # the overhead for each argument of a command
 COMMITS_MAX = 500  # attempts while other columns of parent rows keep changing
 GUARDED_COMMANDS = 200  # a commit with more commands is large
-NEVER_HOLDS = b""  # the mark of a key that was seen in two states
+RENEWALS_MAX = 10  # attempts while marks keep ending
+REFUSED_S = 0.05  # the pause after the cluster has refused a commit for the moment
 TOO_LARGE = (
     "54000",
     f"a transaction can write at most {ROWS_MAX} rows and {BYTES_MAX >> 20} MiB",
@@ -132,9 +145,11 @@ class StatementStep:
 class Transaction:
     """The transaction of one session. Methods raise SqlError."""
 
-    def __init__(self, connections: ConnectionPool, locks: SessionLocks | None = None) -> None:
+    def __init__(
+        self, connections: ConnectionPool, locks: SessionLocks | None = None, newest: Newest | None = None
+    ) -> None:
         """The caller releases `locks`."""
-        self.keys, self._locks = KeyClient(connections), locks
+        self.keys, self._locks, self._newest = KeyClient(connections), locks, newest
         self.isolation = Isolation.READ_COMMITTED
         self.is_one_statement = False  # the commit follows at once, so no constraint needs to be deferred
         self.last_values: dict[str, int] = {}  # for currval, by the sequence's identity; "" is for lastval
@@ -148,13 +163,15 @@ class Transaction:
         self._ranges: set[SeenRange] = set()
         self._read_unmarked = False  # a table was scanned beside older nodes
         self._row_counts: dict[int, int] = {}  # the sizes of scanned tables, by their numbers
-        self.fenced: set[str] = set()  # the names of the owned tables on whose definitions it depends
+        self.outlasts_statement = False  # it cannot be run again after a conflict, so its marks must be renewable
+        self._renewal = MarkRenewal(self.keys, self._newest)
         self._is_doomed = False  # `commit_early` has failed and dropped steps, which no savepoint brings back
         self._committed_steps = 0  # the number of steps that `commit_early` has made permanent
 
     def _forget_steps(self) -> None:
         self._steps: list[StatementStep] = []
         self._checked: Marks = {}
+        self._checked_again: set[MarkedKey] = set()  # other marks that later steps have of the keys in `_checked`
         self._referenced: set[bytes] = set()  # referenced keys that are not in `_checked`
         self._rows: dict[int, dict[str, Texts | None]] = {}  # by table number
         self._tables: dict[int, Table] = {}
@@ -186,6 +203,15 @@ class Transaction:
     def steps(self) -> Sequence[StatementStep]:
         return self._steps
 
+    @property
+    def fenced(self) -> set[str]:
+        """The names of the owned tables on whose definitions it depends."""
+        return {*self._renewal.definitions}
+
+    def rely_on_definitions(self, tables: Iterable[Table]) -> None:
+        for table in tables:
+            self._renewal.definitions.setdefault(table.name, table)
+
     # ---- reads ----
 
     async def watch_and_read(
@@ -210,11 +236,10 @@ class Transaction:
             raise SqlError(*OLDER_NODES)
         if len(marks.keys() | self._read.keys()) + len(self._ranges) + len(ranges) > ROWS_MAX:
             raise SqlError(*READS_TOO_MUCH)
-        if verifies:
-            if moved := await self.keys.changed_ranges(self._ranges.union(ranges)):
-                raise StaleRead if moved.isdisjoint(self._ranges) else ReadsInvalidated
-            if changed := await self.keys.changed_keys(marks | self._read):
-                raise StaleRead if changed.isdisjoint(self._read) else ReadsInvalidated
+        if not verifies:
+            await self._note_digests(marks)
+        elif await self._changed_reads(marks, ranges):
+            raise StaleRead
         self._read = marks | self._read
         self._ranges.update(ranges)
 
@@ -233,21 +258,22 @@ class Transaction:
             reads = [
                 one for one in reads if one.table == step.table and one.keys is not None and not one.table.is_owned
             ]
-        self.fenced.update(one.table.name for one in reads if one.entries)
+        self.rely_on_definitions(one.table for one in reads if one.entries)
         unmarked = level < levels.SQL_PREFIX_MARKS and any(one.keys is None for one in reads)
         too_old = self.is_isolated and level < levels.SQL_PAUSES
         if too_old or (unmarked and step.locks) or (verifies and (unmarked or self._read_unmarked)):
             raise SqlError(*OLDER_NODES)
         names = {name for one in reads if one.keys is not None or not unmarked for name in _names_to_watch(one)}
-        earlier = step.taken | self._read
         if len(names | self._read.keys()) > ROWS_MAX:
             raise SqlError(*READS_TOO_MUCH)
-        marks = earlier | await self.keys.watch_key_versions(names - earlier.keys())
+        marks = step.taken | await self.keys.watch_key_versions(names - step.taken.keys())
         held = await hold()
         marks = {name: marks[name] for name in names}
-        if verifies:
-            await self._verify_key_versions(marks, earlier)
+        if verifies and (changed := await self._changed_reads(marks)):
+            raise SqlError(*CONFLICT) if changed.isdisjoint(step.taken) else ReadsInvalidated()
         if self.is_isolated:
+            if not verifies:
+                await self._note_digests(marks)
             self._verify_row_counts(reads, held)
             self._read, self._read_unmarked = self._read | marks, unmarked
         step.taken |= marks
@@ -255,17 +281,32 @@ class Transaction:
             step.locked |= marks
         return held
 
-    async def _verify_key_versions(self, marks: Marks, earlier: Marks) -> None:
-        if await self.keys.changed_ranges(self._ranges):
-            raise ReadsInvalidated
-        if changed := await self.keys.changed_keys(self._read | marks):
-            raise SqlError(*CONFLICT) if changed.isdisjoint(earlier) else ReadsInvalidated()
+    async def _changed_reads(self, marks: Marks, ranges: Collection[SeenRange] = ()) -> set[bytes | SeenRange]:
+        """Returns those of a query's keys or ranges that have changed. Raises ReadsInvalidated if the earlier reads do
+        not hold at the same instant."""
+        for _ in range(RENEWALS_MAX):
+            if moved := await self.keys.changed_ranges(self._ranges.union(ranges)):
+                if moved.isdisjoint(self._ranges):
+                    return {*moved}
+                break
+            current = await self._note_digests(marks, self._read)
+            if (has_renewed := await self._renewal.renew(self._read.items(), current)) is None:
+                break
+            if not has_renewed:
+                return {name for name, mark in marks.items() if current[name] != mark}
+        raise ReadsInvalidated
+
+    async def _note_digests(self, marks: Marks, others: Iterable[bytes] = ()) -> Marks:
+        """Makes the marks of finished reads renewable, if that is needed. Returns the current marks of all keys."""
+        if self.outlasts_statement:
+            return await self._renewal.note_digests(marks, others)
+        return await self.keys.watch_key_versions([*marks, *others])
 
     async def verify_reads(self) -> None:
         """Checks the earlier reads again after a query on time series, whose samples are outside its snapshot."""
         if self._read_unmarked:
             raise SqlError(*OLDER_NODES)
-        await self._verify_key_versions({}, self._read)
+        await self._changed_reads({})
 
     def _verify_row_counts(self, reads: list[TableRead], held: SnapshotSizes) -> None:
         """Raises ReadsInvalidated if a scanned table's row count has changed. WATCH misses an expired row until its
@@ -291,21 +332,38 @@ class Transaction:
         wanted = dict.fromkeys(sorted(tables), Strength.SHARE) | {key_lock_name(key): keys[key] for key in sorted(keys)}
         return bool(locks.not_yet_held(wanted)) and await locks.acquire(wanted, len(self._steps))
 
-    async def verify_reads_after_locking(self, steps: Sequence[StatementStep]) -> None:
+    async def verify_steps(self, steps: Sequence[StatementStep]) -> None:
         """Raises StaleRead if what the steps depend on has changed before they had their locks."""
         marks = {name: mark for step in steps for name, mark in step.versions_to_check.items()}
-        await self._recheck_parent_rows(marks, self._parent_row_versions(steps).keys() - marks.keys())
+        await self._recheck_parent_rows(self._parent_row_versions(steps).keys() - marks.keys())
+        await self._verify_marks(marks)
+
+    async def verify_locked_rows(self, first_step: int) -> None:
+        """Raises StaleRead if a row has changed that a locking clause has read in this step or a later one."""
+        steps = [step for step in self._steps[first_step:] if step.table is None]
+        await self._verify_marks(
+            {name: mark for step in steps for name, mark in step.locked.items() if has_value(name)}
+        )
+
+    async def _verify_marks(self, marks: Marks) -> None:
+        if marks and await self._note_digests(marks) != marks:
+            raise StaleRead
 
     def _parent_row_versions(self, steps: Sequence[StatementStep]) -> Marks:
         return {name: mark for step in steps for name, mark in step.parents.items() if name not in self._checked}
 
-    async def _recheck_parent_rows(self, marks: Marks, parents: Collection[bytes]) -> Marks:
-        """Returns the parents' current versions. Raises StaleRead if a parent is gone, or another watched key has
-        changed."""
-        current, found = await self.keys.watch_keys_and_read([*marks, *parents], [(b"EXISTS", one) for one in parents])
-        if not all(found) or any(current[name] != mark for name, mark in marks.items()):
+    async def _recheck_parent_rows(self, parents: Collection[bytes]) -> Marks:
+        """Returns the parents' current versions. Raises StaleRead if one is gone."""
+        current, found = await self.keys.watch_keys_and_read(parents, [(b"EXISTS", one) for one in parents])
+        if not all(found):
             raise StaleRead
-        return {name: current[name] for name in parents}
+        return current
+
+    async def _renew_marks(self, marked: Collection[MarkedKey]) -> None:
+        """Raises StaleRead if a key has changed."""
+        current = await self.keys.watch_key_versions({name for name, _ in marked})
+        if await self._renewal.renew(marked, current) is None:
+            raise StaleRead
 
     def add_steps(self, steps: Sequence[StatementStep]) -> None:
         """Adds all steps of a statement, or none."""
@@ -318,13 +376,15 @@ class Transaction:
             raise
 
     def add_step(self, step: StatementStep) -> None:
-        new = {name: mark for name, mark in step.versions_to_check.items() if name not in self._checked}
+        marks = step.versions_to_check
+        new = {name: mark for name, mark in marks.items() if name not in self._checked}
         parents = {name for name in step.parents if name not in self._referenced and name not in self._checked}
         count = len(self._checked) + len(self._referenced) + len(parents | new.keys())
         if self._size + (size := step.size) > BYTES_MAX or count > ROWS_MAX:
             raise SqlError(*TOO_LARGE)
         self._steps.append(step)
         self._checked |= new
+        self._checked_again.update(marks.items() - new.items())
         self._referenced |= parents
         self._referenced.difference_update(new)
         self._size += size
@@ -413,8 +473,8 @@ class Transaction:
         while references := self._foreign_key_changes:
             with suppress(StaleRead):
                 await self.check_references(last := StatementStep(), references)
-                if await self.lock([last]):
-                    await self.verify_reads_after_locking([last])
+                await self.lock([last])
+                await self.verify_steps([last])
                 self.add_step(last)
                 return
 
@@ -427,26 +487,27 @@ class Transaction:
         names = {table.name for table in tables} | {name for key in keys for name in (key.child, key.parent)}
         return {name.lower() for name in names}
 
+    async def check_prefixes(self, prefixes: list[str]) -> None:
+        """Raises StaleRead if a watched key under these prefixes has changed."""
+        is_covered = _prefix_filter(prefixes)
+        marked = (*self._checked.items(), *self._checked_again, *self._read.items())
+        await self._renew_marks([one for one in marked if is_covered(one[0])])
+
     async def unwatch_prefixes(self, prefixes: list[str]) -> None:
         """Checks the watched keys under prefixes that are now locked, and stops watching them."""
-        starts = tuple(prefix.encode() for prefix in prefixes)
-        scans = {name for prefix in prefixes for name in watch_names_for_prefix(prefix)}
-
-        def filter_key_versions(marks: Marks) -> Marks:
-            return {name: mark for name, mark in marks.items() if name.startswith(starts) or name in scans}
-
-        await self._recheck_parent_rows(
-            filter_key_versions(self._checked), filter_key_versions(self._parent_row_versions(self._steps))
-        )
-        await self._recheck_parent_rows(filter_key_versions(self._read), ())
+        starts, is_covered = tuple(prefix.encode() for prefix in prefixes), _prefix_filter(prefixes)
+        await self._recheck_parent_rows([*filter(is_covered, self._parent_row_versions(self._steps))])
+        await self.check_prefixes(prefixes)
         if await self.keys.changed_ranges(
             locked := {one for one in self._ranges if one.span.buckets[0].startswith(starts)}
         ):
             raise StaleRead
         self._ranges -= locked
         for marks in (self._read, *(one for step in self._steps for one in (step.taken, step.locked, step.parents))):
-            for name in filter_key_versions(marks):
+            for name in [*filter(is_covered, marks)]:
                 del marks[name]
+        for table in [one for one in self._renewal.definitions.values() if is_covered(fences_prefix(one).encode())]:
+            del self._renewal.definitions[table.name]
         self.replace_steps(self._steps)
 
     def forget_row_counts(self, tables: Iterable[Table]) -> None:
@@ -486,7 +547,7 @@ class Transaction:
         if self.is_isolated:
             raise SqlError("25001", "this statement would end the isolation of the transaction", "commit first")
         emptied = [StatementStep(timing=step.timing) for step in self._steps]
-        timing, committed = self._timing, self._committed_steps
+        timing, committed, outlasts = self._timing, self._committed_steps, self.outlasts_statement
         last = max((at for at, step in enumerate(self._steps, 1) if step.commands), default=committed)
         try:
             await self.commit()
@@ -496,6 +557,7 @@ class Transaction:
             raise
         finally:
             self._steps, self._timing, self._committed_steps = emptied, timing, committed
+            self.outlasts_statement = outlasts
 
     def roll_back_to_step(self, steps: int) -> None:
         """Keeps only the first steps. The reads stay, since the client has seen their results."""
@@ -503,7 +565,8 @@ class Transaction:
         for step in dropped if self.isolation is Isolation.SERIALIZABLE else []:
             # The client has learnt that the key is unused.
             for key in step.taken.keys() & map(str.encode, step.inserted):
-                if self._read.setdefault(key, step.taken[key]) != step.taken[key]:
+                both = (key, self._read.setdefault(key, step.taken[key])), (key, step.taken[key])
+                if self._renewal.latest_marks(both)[key] == NEVER_HOLDS:
                     self._read[key] = NEVER_HOLDS
         self.replace_steps(kept)
 
@@ -522,24 +585,22 @@ class Transaction:
         self.add_step(StatementStep(locked=await log.record(self.keys, self._build_commit_commands(self._steps))))
         await self.commit()
 
-    async def commit(self) -> None:
-        """Commits the writes. The transaction ends even on failure, and after 40001 nothing was written."""
+    async def commit(self, log: UndoLog | None = None) -> None:
+        """Commits the writes, and with them the log's changes of definitions. The transaction ends even on failure, and
+        after 40001 nothing was written."""
         try:
             if self._is_doomed:
                 raise SqlError(*CONFLICT)
             await self._check_deferred_constraints()
-            marks, commands = self._checked, self._build_commit_commands(self._steps)
-            if self.isolation is Isolation.SERIALIZABLE and commands:
-                if any(marks.get(name, mark) != mark for name, mark in self._read.items()):
-                    raise SqlError(*CONFLICT)
-                marks = marks | self._read
-            marks = marks | await self._watch_for_lock_loss() if commands else marks
-            checks_ranges = self.isolation is Isolation.SERIALIZABLE and commands and self._ranges
-            await (self._commit_with_ranges if checks_ranges else self._commit)(marks, commands)
+            marked, commands = [*self._checked.items(), *self._checked_again], self._build_commit_commands(self._steps)
+            commands += log.build_commit_commands if log else []
+            checks_reads = self.isolation is Isolation.SERIALIZABLE and commands
+            marked += self._read.items() if checks_reads else ()
+            await (self._commit_with_ranges if checks_reads and self._ranges else self._commit)(marked, commands, log)
         finally:
             self.roll_back()
 
-    async def _commit_with_ranges(self, marks: Marks, commands: list[Command]) -> None:
+    async def _commit_with_ranges(self, marked: list[MarkedKey], commands: list[Command], log: UndoLog | None) -> None:
         """A script makes its transaction copy all keys to one worker. So a large commit first tries the buckets' marks,
         which hold unless others write the table meanwhile."""
         if len(commands) > GUARDED_COMMANDS:
@@ -547,38 +608,64 @@ class Transaction:
             if await self.keys.changed_ranges(self._ranges):
                 raise SqlError(*CONFLICT)
             try:
-                return await self._commit(buckets | marks, commands)
+                return await self._commit([*buckets.items(), *marked], commands, log)
             except SqlError as error:
                 if error.message != CONFLICT[1]:
                     raise
-        return await self._commit(marks, [compare_command([*self._ranges], is_guard=True), *commands])
+        return await self._commit(marked, [compare_command([*self._ranges], is_guard=True), *commands], log)
 
-    async def _watch_for_lock_loss(self) -> Marks:
-        """Watches LOSS_KEY if a row is locked but unchanged. Otherwise two holders of a lost lock could both commit."""
+    async def _watch_for_lock_loss(self, log: UndoLog | None) -> Marks:
+        """Watches LOSS_KEY if a row is locked but unchanged, or if a renewed mark may hide a change that was undone.
+        Otherwise two holders of a lost lock could both commit."""
         steps = self._steps
-        if self._locks is None or len(steps) == 1:
+        if self._locks is None or (len(steps) == 1 and not log):
             return {}
         changed = {key for step in steps for key in step.rows.keys() - step.maybe_unchanged}
-        if not any(step.locks or step.maybe_unchanged - changed for step in steps):
+        if not (self._renewal.has_renewed or any(step.locks or step.maybe_unchanged - changed for step in steps)):
             return {}
         marks = await self.keys.watch_key_versions([LOSS_KEY])
         if not await self._locks.are_still_held():
-            raise SqlError(*CONFLICT)
+            raise ReadsInvalidated
         return marks
 
-    async def _commit(self, marks: Marks, commands: list[Command]) -> None:
-        """Commits, and retries while the only conflicts are updates of parent rows that still exist."""
-        parents = self._parent_row_versions(self._steps)
-        for _ in range(COMMITS_MAX):
+    async def _commit(self, marked: list[MarkedKey], commands: list[Command], log: UndoLog | None) -> None:
+        """Commits, and retries while marks can be renewed, or the conflicts are updates of parent rows that still
+        exist. A transaction that cannot be run again also waits out a change of leader."""
+        parents, now = self._parent_row_versions(self._steps), asyncio.get_running_loop().time
+        persists, is_retry = self.outlasts_statement or log is not None, False
+        conflicts_left = COMMITS_MAX if parents else RENEWALS_MAX * persists
+        until_s = now() + (self._locks.patience_s if self._locks and persists else 0)
+        while True:
             try:
-                return await self.keys.commit(parents | marks, commands)
+                if is_retry:
+                    parents = await self._prepare_commit_retry(marked, parents)
+                marks = parents | self._renewal.latest_marks(marked)
+                marks |= await log.watch_for_rollback(self.keys) if log else {}
+                marks |= await self._watch_for_lock_loss(log) if commands else {}
+                return await self.keys.commit(marks, commands)
             except SqlError as error:
-                if not parents or error.message != CONFLICT[1]:
+                if type(error) is not SqlError or error.code not in TRANSIENT:  # the subclasses are final
                     raise
-                if self.isolation is Isolation.SERIALIZABLE and await self.keys.changed_ranges(self._ranges):
+                is_conflict, is_retry = error.message == CONFLICT[1], True
+                conflicts_left -= is_conflict
+                if conflicts_left < 0 if is_conflict else now() >= until_s:
                     raise
-            parents = await self._recheck_parent_rows(marks, parents)
-        raise SqlError(*CONFLICT)
+            if not is_conflict:
+                await asyncio.sleep(REFUSED_S)
+
+    async def _prepare_commit_retry(self, marked: list[MarkedKey], parents: Marks) -> Marks:
+        """Renews the marks, and returns those of the parents. Raises StaleRead if a retry cannot succeed."""
+        if self.isolation is Isolation.SERIALIZABLE and await self.keys.changed_ranges(self._ranges):
+            raise StaleRead
+        await self._renew_marks(marked)
+        return await self._recheck_parent_rows(parents)
+
+
+def _prefix_filter(prefixes: list[str]) -> Callable[[bytes], bool]:
+    """Tells whether a watched name is a key under one of the prefixes, or stands for all of those."""
+    starts = tuple(prefix.encode() for prefix in prefixes)
+    scans = {name for prefix in prefixes for name in watch_names_for_prefix(prefix)}
+    return lambda name: name.startswith(starts) or name in scans
 
 
 def _written_keys(step: StatementStep, table: Table) -> dict[str, Strength]:
