@@ -66,6 +66,8 @@ static bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
         return argc > 1;
     if (row == e->call_row)
         return call_is_well_formed(argv, argc);
+    if (row != e->read_row && row != e->exec_row && row != e->spread_row) /* the others never leave a node */
+        return false;
     return argc == 4 && argv[1].len == TXN_HEAD_BYTES && watches_are_well_formed(&argv[2]) &&
            commands_are_well_formed(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);
 }

@@ -254,6 +254,7 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->coordinator->commit_row = find_command_by_name(tab, "nd.order");
     e->coordinator->settled_row = find_command_by_name(tab, "nd.settled");
     e->coordinator->epoch_row = find_command_by_name(tab, "nd.epoch");
+    e->coordinator->bundle_row = find_command_by_name(tab, "nd.steps");
     e->read_row = find_command_by_name(tab, "nd.read");
     e->exec_row = find_command_by_name(tab, "nd.exec");
     e->watch_row = find_command_by_name(tab, "nd.watch");

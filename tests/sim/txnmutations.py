@@ -7,7 +7,7 @@ ORDER, LOCKS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "
 BATCHES, CONDITIONS = "csrc/groups/coordinator/batches.c", "csrc/groups/txn/batch_conditions.c"
 KEYS, PARTS = "csrc/groups/rows/key_sets.c", "csrc/groups/txn/participants.c"
 SCRIPTS, TABLE = "csrc/groups/scripts/distributed.c", "csrc/groups/queues/lock_table.c"
-PIPELINE = "csrc/turn/pipeline.c"
+PIPELINE, BUNDLES = "csrc/turn/pipeline.c", "csrc/groups/coordinator/bundles.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
 
@@ -138,7 +138,30 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "slices-have-their-own-times": Mutation(
         "each slice of a transaction judges expiry by the time of its own lock",
         CONTENTION,
-        ((SPREAD, "if (slice.len && s->lacks_time) {", "if (false) {"),),
+        ((BUNDLES, "head.lacks_time && argv[3].len ?", "false ?"),),
+    ),
+    "bundles-mix-transactions": Mutation(
+        "the steps of two transactions share a bundle",
+        SPECS,
+        ((BUNDLES, " || nd_tx_cmp(&out->head.tx, &s->tx) != 0", ""),),
+    ),
+    "one-vshard-answers-for-its-bundle": Mutation(
+        "the first lock of a bundle counts for all",
+        SPECS,
+        (
+            (
+                SPREAD,
+                "on_step_reply(e, s, what, number, p, n);",
+                "for (uint32_t i = 0; i < s->n; i++)\n"
+                "    if (i == number || (what == ND_DUE_LOCK && writes_unconditionally(s)))\n"
+                "        on_step_reply(e, s, what, i, p, n);",
+            ),
+        ),
+    ),
+    "releases-carry-slices": Mutation(
+        "the release of a lock applies the slice of a revoked commit record",
+        SPECS,
+        ((BUNDLES, "step->what == ND_DUE_SLICE ? p->slice : none", "p->slice.len ? p->slice : none"),),
     ),
     "lock-times-are-lost": Mutation(
         "a new coordinator gives a batch an earlier time, because its latest lock was replaced",

@@ -81,6 +81,8 @@ ROWS = (
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
     row("nd.readkeys", 982, 3, "readonly", "1.0.0", "As nd.glance, for any keys of one worker of a single node.",
         more_flags=Flag.INTERNAL | Flag.TXN, level=12),
+    row("nd.steps", 983, 2, "write", "1.0.0", "The locks or slices of a transaction for one worker of this node.",
+        more_flags=Flag.INTERNAL | Flag.TXN, level=13),
     row("nd.closed", 770, 1, "readonly", "1.0.0", "Asks a leader how far its groups are.",
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
     row("nd.place", 771, 2, "readonly", "1.0.0", "Where the log stands at the moment of a transaction.",

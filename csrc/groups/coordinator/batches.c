@@ -391,11 +391,10 @@ static void deal_results(const nd_engine *e, dist_txn *s, const batch_member *m,
 /* Answers a member from the results at the participants' cursors, and moves the cursors past them. */
 static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
 {
-    bytes *results = &e->coordinator->scratch;
+    bytes *results = &e->coordinator->results;
     bool lost = false;
     for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
         lost |= !s->parts[h->part].applied;
-    results->len = 0;
     bytes_add(results, &(uint8_t){SHARE_RESULTS}, 1);
     deal_results(e, s, m, lost ? NULL : results);
     if (lost && m->writes) {
@@ -408,7 +407,7 @@ static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
         shares_merge_results(e, &m->ask, &dealt, &m->to);
         reply_to_member(e, m, e->reply.buf, e->reply.len);
     }
-    coordinator_trim_scratch(e->coordinator);
+    scratch_clear(results);
 }
 
 /* Answers all members or, unless `all` is set, those whose participants have applied their slices. */

@@ -1,11 +1,11 @@
 /* coordinator.c: see coordinator.h. The code that concerns a single transaction is in participants.c. */
 #include "groups/coordinator/coordinator.h"
 
-#include "base/num.h"
 #include "clients/progress.h"
 #include "commands/cmd_staging.h"
 #include "engine/entry.h"
 #include "groups/coordinator/batches.h"
+#include "groups/coordinator/bundles.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/log/batch.h"
@@ -54,7 +54,8 @@ void coordinator_free(nd_engine *e)
             forget_txn(e, all->v[i]);
     dist_txns_free(e);
     free(all->timed.v);
-    free(all->scratch.p);
+    free(all->results.p);
+    bundles_free(e);
     free(all->due_scripts.v);
     txn_batches_free(e);
     transfers_free(e);
@@ -223,7 +224,7 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
                               (nd_arg[]){command_name_arg(row), *tx, bytes_view(&s->record)}, 3);
 }
 
-static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg *tx)
+static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
 {
     ND_ASSERT(part < s->n);
     ND_ASSERT(s->phase != PHASE_APPLYING);
@@ -237,12 +238,7 @@ static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg 
     const uint32_t len = s->by_key || flags || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';
     p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
-    const nd_arg argv[5] = {command_name_arg(e->lock_row),
-                            *tx,
-                            {terms, len + s->needs_space},
-                            bytes_view(&p->watches),
-                            bytes_view(&p->reads)};
-    participants_send_request(e, s, ND_DUE_LOCK, part, e->lock_row, p->vshard, argv, 5);
+    bundles_add_lock(e, s, part, &(nd_arg){terms, len + s->needs_space});
 }
 
 static void begin_applying(nd_engine *e, dist_txn *s)
@@ -252,27 +248,6 @@ static void begin_applying(nd_engine *e, dist_txn *s)
     e->coordinator->due = true;
     if (s->lacks_time && s->batch)
         lock_times_retain_for_txn(e, s);
-}
-
-/* Sends the participant its slice, or only releases its lock. */
-static void send_slice(nd_engine *e, dist_txn *s, const nd_due_step *step, const nd_arg *tx)
-{
-    const participant *p = &s->parts[step->part];
-    nd_arg slice = step->what == ND_DUE_SLICE ? p->slice : text_arg("");
-    bytes *timed = &e->coordinator->scratch;
-    if (slice.len && s->lacks_time) {
-        char text[ND_I64_CHARS];
-        const nd_arg time = {(const uint8_t *)text, (uint32_t)nd_print_i64(text, s->time_ms)};
-        timed->len = 0;
-        uint8_t *counts = slice_append_time(e, timed, p->vshard, &time, p->counts.len);
-        if (p->counts.len)
-            memcpy(counts, p->counts.ptr, p->counts.len);
-        bytes_add(timed, slice.ptr, slice.len);
-        slice = bytes_view(timed);
-    }
-    participants_send_request(e, s, step->what, step->part, e->slice_row, p->vshard,
-                              (nd_arg[]){command_name_arg(e->slice_row), *tx, slice}, 3);
-    coordinator_trim_scratch(e->coordinator);
 }
 
 static void run_sequencer_step(void *ctx, const nd_due_step *step)
@@ -295,7 +270,7 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     txn_progress_begin_step(e, s, step);
     switch (step->what) {
     case ND_DUE_LOCK:
-        request_lock(e, s, step->part, &tx);
+        request_lock(e, s, step->part);
         break;
     case ND_DUE_JUDGE:
         decide_outcome(e, s);
@@ -307,7 +282,7 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     case ND_DUE_FREE:
         if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING)
             begin_applying(e, s);
-        send_slice(e, s, step, &tx);
+        bundles_add_slice(e, s, step);
         break;
     case ND_DUE_RESULT:
         if (!s->answered)
@@ -396,6 +371,14 @@ static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t num
     e->coordinator->due = true;
 }
 
+/* Fails the steps of a bundle that could not be sent, so that they are soon repeated. */
+static void on_bundle_refused(nd_engine *e, dist_txn *s, const dest *to, const uint8_t *error, size_t n)
+{
+    for (uint32_t i = 0; i < s->n; i++)
+        if (nd_routing_table_lookup(e->page, s->parts[i].vshard).here == bundle_worker(to) + 1)
+            on_step_reply(e, s, bundle_step_kind(to), i, error, n);
+}
+
 /* ---- replies ---- */
 
 /* Takes a participant's reply to a request that does not go through the sequencer. */
@@ -479,6 +462,10 @@ void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t
     case ASK_BATCH:
         txn_batch_ended(e, s, p, n);
         break;
+    case ASK_BUNDLE:
+        if (s && call_attempt(to) == (s->tx.count & 0xFFFF))
+            on_bundle_refused(e, s, to, p, n);
+        break;
     default: /* the transaction may be gone, or the reply may belong to an earlier attempt */
         if (s && call_attempt(to) == ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
             on_reply_of_current_attempt(e, s, what, number, p, n);
@@ -538,6 +525,8 @@ bool coordinator_handle_request(nd_engine *e, const vshard_request *req)
             deliver_error(e, req->to, e->texts[ND_TEXT_DEPOSED]);
         else
             submit_write(e, req, NULL);
+    } else if (req->row == all->bundle_row) {
+        bundles_submit_steps(e, req);
     } else if (req->row == e->outcome_row) {
         /* Always reply, because the participant waits for a reply before it asks another leader. */
         txn_progress_answer_query(e, &req->argv[1], req->to);
@@ -644,7 +633,9 @@ void coordinator_advance(nd_engine *e)
         txn_batches_start(e);
         all->due = false;
         transfers_run(e);
-        if (!nd_sequencer_run(all->sequencer, dist_txn_now(e), run_sequencer_step, e) && !all->due)
+        const bool has_more = nd_sequencer_run(all->sequencer, dist_txn_now(e), run_sequencer_step, e);
+        bundles_send(e);
+        if (!has_more && !all->due)
             return;
     }
     all->due = true;

@@ -59,7 +59,8 @@ enum {
     ASK_CLOSED,
     ASK_TRANSFER,
     ASK_BATCH,
-    ASK_RECONNAISSANCE
+    ASK_RECONNAISSANCE,
+    ASK_BUNDLE
 };
 
 /* Whether the request, with its encoded arguments, takes or releases a lock, or reads for the holder of one. */

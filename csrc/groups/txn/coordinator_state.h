@@ -39,6 +39,20 @@ typedef struct share_results {       /* the results of a transaction's shares (s
     const uint8_t *next[ND_VSHARDS]; /* by vShard: the result of its next command, after its u32 length */
 } share_results;
 
+typedef struct bundle_head { /* what the steps of a bundle have in common (coordinator/bundles.h) */
+    uint32_t size;           /* of the bundle, with this head */
+    uint32_t id;             /* of the transaction */
+    nd_tx tx;
+    int64_t time_ms;
+    uint8_t what, resp;
+    bool lacks_time; /* slices must begin with `time_ms` */
+} bundle_head;
+
+typedef struct outgoing_bundles {
+    bytes all;
+    bundle_head head; /* of the last one, while it takes steps; else its size is 0 */
+} outgoing_bundles;
+
 typedef struct coordinator { /* a worker's state as coordinator of distributed transactions */
     struct dist_txn **v;     /* hash table of transactions, indexed by the low bits of their ids */
     uint32_t cap, n, last_id;
@@ -59,10 +73,12 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
     share_results *merged;   /* likewise, for a member of a batch of commands */
-    bytes scratch;           /* a member's results or a slice, until they are sent */
+    outgoing_bundles bundles[ND_WORKERS_MAX]; /* by worker */
+    bytes timed_slice;                        /* a slice of a received bundle, until it is submitted */
+    bytes results;                            /* a member's results, until they are sent */
     uint16_t
         place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
-    const nd_cmdrow *commit_row, *settled_row, *epoch_row;
+    const nd_cmdrow *commit_row, *settled_row, *epoch_row, *bundle_row;
     const nd_cmdrow *restore_row; /* the RESTORE command, which writes back keys changed in the scratch store */
     const nd_cmdrow *popped_row, *silent_restore_row, *silent_delete_row;
     uint32_t copy_bytes_max;
@@ -72,11 +88,13 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     const nd_cmdrow *install_row;
 } coordinator;
 
-static inline void coordinator_trim_scratch(coordinator *all)
+/* Empties a buffer that is used again and again, and frees it if it has grown large. */
+static inline void scratch_clear(bytes *b)
 {
-    if (all->scratch.cap <= SCRATCH_BYTES_KEPT)
+    b->len = 0;
+    if (b->cap <= SCRATCH_BYTES_KEPT)
         return;
-    free(all->scratch.p);
-    all->scratch = (bytes){0};
+    free(b->p);
+    *b = (bytes){0};
 }
 #endif
