@@ -349,12 +349,37 @@ static void complete_merged_slot(nd_engine *e, conn *c, slot *s, const uint8_t *
     e->hooks->merged(e, c, p, n);
 }
 
+/* Call when a reply has been replaced. The other worker has counted its original size in the connection's window. */
+static void acknowledge_dropped_bytes(nd_engine *e, conn *c, const slot *s, size_t received, size_t kept)
+{
+    if (s->peer && received > kept)
+        window_add_unacknowledged(e, c, s->peer - 1u, received - kept);
+}
+
+static void merge_divided_reply(nd_engine *e, conn *c, uint32_t seq, const uint8_t **p, size_t *n)
+{
+    const size_t received = *n;
+    e->hooks->divided(e, c, seq, p, n);
+    acknowledge_dropped_bytes(e, c, conn_slot_at(c, seq), received, *n);
+}
+
+/* Passes the reply to a solo command through its hook. Returns true if the client must wait for another reply. */
+static bool withhold_solo_reply(nd_engine *e, conn *c, slot *s, const uint8_t **p, size_t *n)
+{
+    const size_t received = *n;
+    const bool waits = e->hooks->answered(e, c, p, n);
+    acknowledge_dropped_bytes(e, c, s, received, waits ? 0 : *n);
+    return waits;
+}
+
 void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n)
 {
     if (!conn_slot_is_pending(c, seq) || c->cut)
         return; /* the command has already timed out, or the connection is about to be closed */
     slot *s = &c->slots[seq & (c->slots_cap - 1)];
     peer_account_reply(e, s);
+    if (__builtin_expect(c->undivided != NULL, 0))
+        merge_divided_reply(e, c, seq, &p, &n);
     if (__builtin_expect(s->merged, 0)) {
         complete_merged_slot(e, c, s, p, n);
         return;
@@ -373,13 +398,11 @@ void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, s
                budget_request_memory(e, c, n, false) == BUDGET_NO) { /* a read that another worker cannot repeat */
         e->reply.len = 0;
         nd_reply_error(&e->reply, e->texts[ND_TEXT_OVERLOAD]);
-        window_add_unacknowledged(e, c, s->peer - 1u, n - e->reply.len);
+        acknowledge_dropped_bytes(e, c, s, n, e->reply.len);
         p = e->reply.buf;
         n = e->reply.len;
     }
-    if (__builtin_expect(c->solo >= SOLO_WATCHES, 0) && e->hooks->answered(e, c, &p, &n)) {
-        if (s->peer)
-            window_add_unacknowledged(e, c, s->peer - 1u, n);
+    if (__builtin_expect(c->solo >= SOLO_WATCHES, 0) && withhold_solo_reply(e, c, s, &p, &n)) {
         s->state = 0;
         c->head++;
         return;

@@ -109,10 +109,11 @@ struct conn {
     uint8_t solo;            /* SOLO_*: a command that needs an idle connection waits or runs, and stops the input */
     struct waiting *waiting; /* the state of its blocking command, which is in py_argv */
     struct multi *multi;     /* the MULTI queue and the watched keys, or NULL */
-    bytes monitor_lines;     /* MONITOR lines of its transaction, which are sent at EXEC */
-    bool watch_gone;         /* epoll reports a hang-up even while the input is not read */
-    bool listens;            /* the client has subscriptions */
-    bool reply_is_partial;   /* Python has sent only a part of the current reply */
+    struct undivided_request *undivided; /* of the transaction whose shares are under way (turn/divided.h), or NULL */
+    bytes monitor_lines;                 /* MONITOR lines of its transaction, which are sent at EXEC */
+    bool watch_gone;                     /* epoll reports a hang-up even while the input is not read */
+    bool listens;                        /* the client has subscriptions */
+    bool reply_is_partial;               /* Python has sent only a part of the current reply */
     struct subscriptions *subscriptions; /* NULL if it has never subscribed */
     struct tracker *tracker;             /* state for tracking.c; NULL = it does not track keys */
     bytes late;                          /* pushed messages that arrived in the middle of a reply */
@@ -177,6 +178,8 @@ typedef struct conn_hooks {
     /* Inspects or replaces the reply to a solo command. Returns true if the client must wait for another reply
      * instead. */
     bool (*answered)(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
+    /* Inspects or replaces any reply while the connection has an `undivided` request. */
+    void (*divided)(nd_engine *e, conn *c, uint32_t seq, const uint8_t **p, size_t *n);
     /* Receives the reply for a slot whose `merged` flag is set. */
     void (*merged)(nd_engine *e, conn *c, const uint8_t *p, size_t n);
     void (*replied)(nd_engine *e, const dest *to, const uint8_t *p, size_t n); /* a reply for another worker */

@@ -14,6 +14,7 @@
 #include "groups/txn/element_move.h"
 #include "groups/txn/lending.h"
 #include "groups/txn/locks.h"
+#include "groups/txn/shares.h"
 #include "groups/local/txn.h"
 
 #include <errno.h>
@@ -68,8 +69,13 @@ static bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
         return call_is_well_formed(argv, argc);
     if (row != e->read_row && row != e->exec_row && row != e->spread_row) /* the others never leave a node */
         return false;
-    return argc == 4 && argv[1].len == TXN_HEAD_BYTES && watches_are_well_formed(&argv[2]) &&
-           commands_are_well_formed(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);
+    if (argc != 4 || argv[1].len != TXN_HEAD_BYTES || !watches_are_well_formed(&argv[2]))
+        return false;
+    const uint8_t flags = argv[1].ptr[4];
+    if (flags & REQUEST_DIVIDED)
+        return row == e->spread_row && vshard == ND_COORDINATOR_VSHARD &&
+               (flags & (REQUEST_WRITES | READ_FAILED)) == REQUEST_WRITES && shares_are_well_formed(e, &argv[3]);
+    return commands_are_well_formed(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);
 }
 
 static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)

@@ -35,6 +35,7 @@
 #include "groups/upcalls.h"
 #include "groups/rows/watch.h"
 #include "peers/peer.h"
+#include "turn/divided.h"
 #include "turn/eval.h"
 #include "turn/front.h"
 #include "turn/multi.h"
@@ -70,6 +71,7 @@ static void on_conn_closed(nd_engine *e, conn *c)
     wait_report_on_close(e, c);
     multi_end(e, c);
     pipeline_free(e, c);
+    divided_free(c);
     blocking_end(e, c);
     pubsub_drop_subscriptions(e, c);
     tracking_disable_for_conn(e, c);
@@ -120,6 +122,7 @@ static void send_reply_to_origin(nd_engine *e, const dest *to, const uint8_t *p,
 static const conn_hooks HOOKS = {.ended = on_conn_closed,
                                  .review = on_acl_change,
                                  .answered = on_solo_command_reply,
+                                 .divided = divided_merge_reply,
                                  .merged = pipeline_save_merged_reply,
                                  .replied = send_reply_to_origin,
                                  .told = coordinator_on_reply};

@@ -22,6 +22,7 @@
 #include "store/once.h"
 #include "turn/multi_python.h"
 #include "turn/cold_rows.h"
+#include "turn/divided.h"
 #include "turn/eval.h"
 #include "turn/front.h"
 #include "turn/pipeline.h"
@@ -188,7 +189,10 @@ static bool has_first_key(const nd_engine *e, const conn *c)
 static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request, bool writes, bool needs_locks,
                                uint32_t worker, uint32_t vshard)
 {
+    txn_request sent;
     if (needs_locks) {
+        sent = divided_prepare_request(e, c, c->tail, request, writes);
+        request = &sent;
         worker = coordinator_worker(e, writes, request);
         vshard = ND_COORDINATOR_VSHARD;
     }

@@ -13,6 +13,7 @@
 #include "groups/rows/key_sets.h"
 #include "groups/upcalls.h"
 #include "peers/peer.h"
+#include "turn/divided.h"
 #include "turn/front.h"
 #include "turn/pipeline_impl.h"
 
@@ -295,6 +296,7 @@ void pipeline_save_merged_reply(nd_engine *e, conn *c, const uint8_t *p, size_t 
 typedef struct outgoing { /* a request, as a command for the worker that takes it */
     command cmd;
     const txn_request *transaction; /* NULL for a plain command, and for a script that is not distributed */
+    txn_request prepared;           /* a distributed transaction as it is sent */
     uint32_t traits, worker;
     bool is_merged;
     uint8_t head[TXN_HEAD_BYTES];
@@ -302,9 +304,13 @@ typedef struct outgoing { /* a request, as a command for the worker that takes i
 } outgoing;
 
 /* Fills in the worker and the command of a request that begins with this operation. */
-static void route_request(const nd_engine *e, const operation *o, outgoing *out)
+static void route_request(nd_engine *e, conn *c, const operation *o, outgoing *out)
 {
     const bool writes = out->traits & TRAIT_WRITES, distributed = out->traits & TRAIT_DISTRIBUTED;
+    if (distributed) {
+        out->prepared = divided_prepare_request(e, c, o->seq, out->transaction, writes);
+        out->transaction = &out->prepared;
+    }
     out->cmd = o->cmd;
     out->cmd.vshard = distributed ? ND_COORDINATOR_VSHARD : o->vshard;
     out->worker = distributed ? coordinator_worker(e, writes, out->transaction)
@@ -367,7 +373,7 @@ static enum start admit_request(nd_engine *e, conn *c, operation *o, const outgo
 /* Sends a request whose reply goes to the operation's slot. Its deadline begins now. */
 static enum start send_request(nd_engine *e, conn *c, operation *o, outgoing *out)
 {
-    route_request(e, o, out);
+    route_request(e, c, o, out);
     const enum start result = admit_request(e, c, o, out);
     if (result != START_SENT)
         return result;

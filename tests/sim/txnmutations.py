@@ -8,6 +8,7 @@ BATCHES, CONDITIONS = "csrc/groups/coordinator/batches.c", "csrc/groups/txn/batc
 KEYS, PARTS = "csrc/groups/rows/key_sets.c", "csrc/groups/txn/participants.c"
 SCRIPTS, TABLE = "csrc/groups/scripts/distributed.c", "csrc/groups/queues/lock_table.c"
 PIPELINE, BUNDLES = "csrc/turn/pipeline.c", "csrc/groups/coordinator/bundles.c"
+SHARES, RECORD = "csrc/groups/txn/shares.c", "csrc/groups/txn/commit_record.c"
 CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
 SPREAD, TXN = "csrc/groups/coordinator/coordinator.c", "csrc/groups/local/txn.c"
 
@@ -139,6 +140,39 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         "each slice of a transaction judges expiry by the time of its own lock",
         CONTENTION,
         ((BUNDLES, "head.lacks_time && argv[3].len ?", "false ?"),),
+    ),
+    "shares-omit-written-keys": Mutation(
+        "a share does not say that it writes its keys",
+        CONTENTION,
+        ((SHARES, "c->row->flags & ND_CMD_WRITE ? SHARE_KEY_WRITTEN : 0", "0"),),
+    ),
+    "shares-omit-read-keys": Mutation(
+        "the keys that a share only reads are not locked",
+        CONTENTION,
+        ((SHARES, "else\n            lock_keys_add_hash(", "else if (key & SHARE_KEY_WRITTEN) lock_keys_add_hash("),),
+    ),
+    "members-change-places": Mutation(
+        "the members of a batch are in reverse order in every second slice",
+        CONTENTION,
+        (
+            (
+                RECORD,
+                "        s->record.len += at->size;\n",
+                "        s->record.len += at->size;\n        at->commands += i % 2 ? at->size : 0;\n",
+            ),
+            (
+                RECORD,
+                "memcpy(at->commands, h->encoded.ptr, h->encoded.len);\n            at->commands += h->encoded.len;",
+                "at->commands -= h->part % 2 ? h->encoded.len : 0;\n"
+                "memcpy(at->commands, h->encoded.ptr, h->encoded.len);\n"
+                "at->commands += h->part % 2 ? 0 : h->encoded.len;",
+            ),
+        ),
+    ),
+    "results-dealt-twice": Mutation(
+        "a member gets the results of an earlier one that was answered before",
+        CONTENTION,
+        ((BATCHES, "        deal_results(e, s, m, NULL);\n", ""),),
     ),
     "bundles-mix-transactions": Mutation(
         "the steps of two transactions share a bundle",

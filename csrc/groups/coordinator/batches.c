@@ -13,6 +13,7 @@
 #include "groups/scripts/large_results.h"
 #include "groups/txn/commit_record.h"
 #include "groups/txn/coordinator_state.h"
+#include "groups/txn/locks.h"
 
 #define MEMBERS_MAX 512
 #define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
@@ -91,13 +92,13 @@ static bool try_divide_element_move(nd_engine *e, batch_member *m)
 
 static void divide_member(nd_engine *e, batch_member *m)
 {
-    if (try_divide_element_move(e, m))
+    if (!m->ask.divided && try_divide_element_move(e, m))
         return;
-    if (!shares_divide(e, &m->ask, TXN_BYTES_MAX, &m->encoded_shares)) {
+    if (!m->ask.divided && !shares_divide(e, &m->ask, TXN_BYTES_MAX, &m->encoded_shares)) {
         m->size = TXN_BYTES_MAX + 1;
         return;
     }
-    const nd_arg encoded = bytes_view(&m->encoded_shares);
+    const nd_arg encoded = m->ask.divided ? m->ask.commands : bytes_view(&m->encoded_shares);
     m->shares = shares_decode(&encoded, &m->n_shares);
     m->needs_space = shares_need_space(&encoded);
 }
@@ -375,7 +376,7 @@ static void reply_to_element_move(nd_engine *e, const dist_txn *s, batch_member 
 static void deal_results(const nd_engine *e, dist_txn *s, const batch_member *m, bytes *out)
 {
     static const char left_out[] = "-" TXN_LEFT_OUT "\r\n";
-    const size_t most = max_reply_size(e);
+    const size_t most = max_reply_size(e) < RESULTS_BYTES_MAX ? max_reply_size(e) : RESULTS_BYTES_MAX;
     for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
         for (uint32_t k = 0; k < h->commands && s->parts[h->part].applied; k++) {
             nd_arg result = next_result(&s->parts[h->part]);
@@ -402,6 +403,8 @@ static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
     } else if (lost) {
         m->answered = true; /* its copy takes its place in e->pending */
         requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to, m->began_ms));
+    } else if (m->ask.divided) {
+        reply_to_member(e, m, results->p, results->len);
     } else {
         const nd_arg dealt = bytes_view(results);
         shares_merge_results(e, &m->ask, &dealt, &m->to);

@@ -55,6 +55,7 @@ void coordinator_free(nd_engine *e)
     dist_txns_free(e);
     free(all->timed.v);
     free(all->results.p);
+    free(all->shares.p);
     bundles_free(e);
     free(all->due_scripts.v);
     txn_batches_free(e);
@@ -538,7 +539,7 @@ bool coordinator_handle_request(nd_engine *e, const vshard_request *req)
         if (req->argv[1].ptr[4] & READ_FAILED)
             coordinator_submit_with_locks(e, &asked, false, req->to, dist_txn_now(e));
         else
-            coordinator_submit(e, &asked, req->argv[1].ptr[4] & 2, req->to);
+            coordinator_submit(e, &asked, req->argv[1].ptr[4] & REQUEST_WRITES, req->to);
     } else {
         return false;
     }

@@ -151,7 +151,9 @@ static void start_on_route(nd_engine *e, const submission *it)
         txn_batches_enqueue(e, it->ask, it->writes, it->to, it->began_ms);
         break;
     case ROUTE_UNBATCHED:
-        if ((s = begin_with_participants(e, it, false)))
+        if (it->ask->divided) /* its sender has learned of the cluster's new apply level first */
+            deliver_error(e, it->to, e->texts[ND_TEXT_TRYAGAIN]);
+        else if ((s = begin_with_participants(e, it, false)))
             dist_txn_submit_to_sequencer(e, s);
         break;
     }
@@ -186,7 +188,8 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
     if (found)
         all[argc++] = *found;
     log_encode(&command, e->call_row->id, ND_VSHARD_NONE, all, argc);
-    coordinator_submit(e, &(txn_request){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
+    coordinator_submit(
+        e, &(txn_request){.commands = bytes_view(&command), .watches = text_arg(""), .n = 1, .single = true}, true, to);
     free(command.p);
     free(all);
 }

@@ -3,6 +3,7 @@
 
 #include "groups/requests/call_header.h"
 #include "groups/txn/element_move.h"
+#include "groups/txn/shares.h"
 
 static bool allows_optimistic_script(const command *c)
 {
@@ -13,7 +14,7 @@ static bool allows_optimistic_script(const command *c)
 
 static bool allows_command_batch(const nd_engine *e, const txn_request *ask, const command *c)
 {
-    if ((c->row->flags & (ND_CMD_INTERNAL | ND_CMD_SIDECAR)) == ND_CMD_INTERNAL && c->row != e->empty_row)
+    if (!share_may_have_command(e, c->row))
         return false;
     return !needs_workspace(c) ||
            (ask->single && ask->n == 1 && !ask->watches.len && is_cross_vshard_list_or_set_move(c));
@@ -21,6 +22,8 @@ static bool allows_command_batch(const nd_engine *e, const txn_request *ask, con
 
 txn_shape txn_shape_of(nd_engine *e, const txn_request *ask, bool writes)
 {
+    if (ask->divided)
+        return (txn_shape){.writes = true, .watches = ask->watches.len, .can_be_batched = true};
     txn_shape shape = {.writes = writes,
                        .watches = ask->watches.len,
                        .may_only_read = writes && !ask->watches.len,
@@ -36,6 +39,7 @@ txn_shape txn_shape_of(nd_engine *e, const txn_request *ask, bool writes)
         shape.borrows |= needs_workspace(&c) && !(ask->single && element_move_parse(&c, &move));
         shape.may_use_unnamed_keys |= may_use_unnamed_keys(e, ask, &c);
         shape.forbids_copies |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);
+        shape.moves_or_publishes |= needs_workspace(&c) || (c.row->flags & ND_CMD_PUBSUB);
         shape.can_be_batched &= allows_command_batch(e, ask, &c);
     }
     shape.may_only_read &= has_script;
@@ -47,6 +51,11 @@ bool txn_runs_on_copies(const txn_shape *shape, bool needs_locks)
 {
     needs_locks |= shape->writes || shape->watches || shape->may_use_unnamed_keys;
     return shape->needs_copies || (shape->borrows && needs_locks && !shape->forbids_copies);
+}
+
+bool txn_sender_may_divide(const txn_shape *shape)
+{
+    return shape->writes && shape->can_be_batched && !shape->moves_or_publishes && !txn_runs_on_copies(shape, false);
 }
 
 route_kind txn_route(const txn_shape *shape, const route_context *at)

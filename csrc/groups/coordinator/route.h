@@ -37,6 +37,7 @@ typedef struct txn_shape { /* what a request's commands need */
     bool may_use_unnamed_keys;
     bool forbids_copies; /* it has ONCE or FLUSHALL, so participants_assign_commands refuses it if it borrows */
     bool can_be_batched;
+    bool moves_or_publishes; /* the coordinator must see the commands, to compute writes or to keep messages in order */
 } txn_shape;
 
 typedef enum route_sender {
@@ -57,5 +58,6 @@ typedef struct route_context {
 txn_shape txn_shape_of(nd_engine *e, const txn_request *ask, bool writes);
 /* Whether the request runs as scripts do if it takes locks: on copies of its keys, at the coordinator. */
 bool txn_runs_on_copies(const txn_shape *shape, bool needs_locks);
+bool txn_sender_may_divide(const txn_shape *shape); /* whether the request may come as shares (txn/shares.h) */
 route_kind txn_route(const txn_shape *shape, const route_context *at);
 #endif

@@ -189,7 +189,7 @@ void txn_submit(nd_engine *e, const txn_request *ask, const dest *to)
 
 void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
 {
-    txn *t = txn_from_request(e, &(txn_request){{(const uint8_t *)"", 0}, {(const uint8_t *)"", 0}, 0, false}, to);
+    txn *t = txn_from_request(e, &(txn_request){.commands = text_arg(""), .watches = text_arg("")}, to);
     const char *error = txn_find_script_leader(e, t, call);
     if (!error && t->away == ND_VSHARD_NONE && (call->flags & CALL_EXCLUSIVE) &&
         optimistic_is_expected(e, call->script))

@@ -24,7 +24,7 @@ const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_reques
                                             uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
 {
     txn_encode_request(e, asked, writes, head, argv);
-    head[4] = (uint8_t)(asked->single | writes << 1);
+    head[4] = (uint8_t)(asked->single | (writes ? REQUEST_WRITES : 0) | (asked->divided ? REQUEST_DIVIDED : 0));
     argv[0] = command_name_arg(e->spread_row);
     return e->spread_row;
 }
@@ -34,8 +34,11 @@ const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_reques
 txn_request txn_decode_request(const nd_arg *argv, uint32_t argc)
 {
     ND_ASSERT(argc == 4 && argv[1].len == TXN_HEAD_BYTES);
-    return (txn_request){
-        .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};
+    return (txn_request){.commands = argv[3],
+                         .watches = argv[2],
+                         .n = get32(argv[1].ptr),
+                         .single = argv[1].ptr[4] & 1,
+                         .divided = argv[1].ptr[4] & REQUEST_DIVIDED};
 }
 
 bool next_command(nd_engine *e, const txn_request *ask, size_t *at, command *c)
@@ -43,7 +46,7 @@ bool next_command(nd_engine *e, const txn_request *ask, size_t *at, command *c)
     if (*at == ask->commands.len)
         return false;
     const uint8_t *p = ask->commands.ptr + *at;
-    ND_ASSERT(ask->commands.len - *at >= COMMAND_HEADER);
+    ND_ASSERT(!ask->divided && ask->commands.len - *at >= COMMAND_HEADER);
     *c = (command){.row = nd_cmdtab_by_id(e->tab, get16(p)), .vshard = get16(p + 2)};
     *at += 4;
     c->argc = decode_args(e, ask->commands.ptr, ask->commands.len, at);

@@ -9,6 +9,8 @@
 #define WATCH_HEADER 16                            /* size of the fields before each key in txn_request.watches */
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
 #define READ_FAILED 4
+#define REQUEST_WRITES 2  /* likewise: it has a write */
+#define REQUEST_DIVIDED 8 /* likewise: txn_request.divided */
 
 /* A request to run a transaction; the buffers belong to the caller. `commands` is encoded as in a log entry (batch.c),
  * with vShard ND_VSHARD_NONE for a command that has no key, or keys in several vShards. `watches` has, for each watched
@@ -16,7 +18,8 @@
 typedef struct txn_request {
     nd_arg commands, watches;
     uint32_t n;
-    bool single; /* a single command, whose reply is not wrapped in an array */
+    bool single;  /* a single command, whose reply is not wrapped in an array */
+    bool divided; /* `commands` holds shares (txn/shares.h), and the reply is their results; for the coordinator only */
 } txn_request;
 
 #define TXN_LEFT_OUT "ERR applied, but its reply is left out: the replies exceed output_bytes_max"

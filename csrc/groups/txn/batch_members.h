@@ -21,7 +21,7 @@ typedef struct batch_member { /* a client's transaction or script */
     vshard_bits vshards;
     member_share *shares; /* for the vShards with commands, in ascending order; a move has its source first */
     uint32_t n_shares;
-    bytes encoded_shares; /* what they point into; for a move, its two writes */
+    bytes encoded_shares; /* what they point into, unless `ask` came divided; for a move, its two writes */
     element_move move;
     bool is_script;                 /* it is `call`, or a transaction that runs like a script; it has no shares */
     struct script_call *call;       /* NULL if the member is the transaction in `ask` */

@@ -75,7 +75,8 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     share_results *merged;   /* likewise, for a member of a batch of commands */
     outgoing_bundles bundles[ND_WORKERS_MAX]; /* by worker */
     bytes timed_slice;                        /* a slice of a received bundle, until it is submitted */
-    bytes results;                            /* a member's results, until they are sent */
+    bytes shares;  /* those of a client's transaction, until they are sent (turn/divided.h) */
+    bytes results; /* a member's results, until they are sent */
     uint16_t
         place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
     const nd_cmdrow *commit_row, *settled_row, *epoch_row, *bundle_row;

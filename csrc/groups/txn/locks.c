@@ -36,8 +36,6 @@
 #define INNER 0x80000000u
 #define PREFETCHED_COMMANDS 8 /* of each slice */
 #define COUNTING_TICKS 20     /* writes are counted by key for so long after an optimistic read */
-/* The results of a slice travel in one message, together with the errors for those that are left out. */
-#define RESULTS_BYTES_MAX (ND_RING_MESSAGE_BYTES_MAX - (16u << 20))
 
 static void prefetch_lock_state(const vshard_lock *v)
 {
@@ -435,22 +433,25 @@ static void handle_worker_read(nd_engine *e, const nd_arg *argv, const dest *to)
     finish_optimistic_read(e, &how, &ask.commands, is_quiet, to);
 }
 
-/* Whether the commands are validly encoded, as in a log entry, and all belong to this vShard. */
+const nd_cmdrow *locks_check_next_command(nd_engine *e, const nd_arg *commands, size_t *at, uint32_t vshard)
+{
+    uint32_t begin;
+    if (commands->len - *at < COMMAND_HEADER || get16(commands->ptr + *at + 2) != vshard)
+        return NULL;
+    const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + *at));
+    *at += 4;
+    const uint32_t argc = decode_args(e, commands->ptr, commands->len, at);
+    const nd_cmdrow *inner = row && argc ? nd_cmdtab_unwrap_once(e->tab, row, e->argv, argc, &begin) : NULL;
+    const bool runs = inner && row->fn && inner->fn && !(row->flags & ND_CMD_TXN);
+    return runs && nd_cmdrow_arity_fits(inner, argc - begin) ? row : NULL;
+}
+
 static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint32_t vshard)
 {
-    size_t at = 0;
-    while (commands->len - at >= COMMAND_HEADER) {
-        uint32_t begin;
-        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
-        const uint32_t place = get16(commands->ptr + at + 2);
-        at += 4;
-        const uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
-        const nd_cmdrow *inner = row && argc ? nd_cmdtab_unwrap_once(e->tab, row, e->argv, argc, &begin) : NULL;
-        if (!inner || !row->fn || !inner->fn || !nd_cmdrow_arity_fits(inner, argc - begin) || place != vshard ||
-            row->flags & ND_CMD_TXN)
+    for (size_t at = 0; at < commands->len;)
+        if (!locks_check_next_command(e, commands, &at, vshard))
             return false;
-    }
-    return at == commands->len;
+    return true;
 }
 
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)

@@ -18,6 +18,9 @@
 #include "groups/requests/request.h"
 #include "groups/rows/entry_time.h"
 
+/* The results of a slice travel in one message, together with the errors for those that are left out. */
+#define RESULTS_BYTES_MAX (ND_RING_MESSAGE_BYTES_MAX - (16u << 20))
+
 /* The status byte of a reply to a lock request (nd.claim) or to a request to apply and unlock (nd.slice). The values
  * travel between nodes and must not change. */
 enum lock_reply {
@@ -32,6 +35,9 @@ enum lock_reply {
 /* Whether a lock request (nd.claim), apply request (nd.slice) or optimistic read (nd.glance) from another node is well
  * formed. */
 bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+/* Returns the row of the command at offset *at, and advances *at. Returns NULL unless it is validly encoded, as in a log
+ * entry, and can run in this vShard. */
+const nd_cmdrow *locks_check_next_command(nd_engine *e, const nd_arg *commands, size_t *at, uint32_t vshard);
 /* Applies a committed command of the distributed transaction protocol, such as a lock request (nd.claim). */
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                   uint32_t argc, const entry_time *when, nd_reply *reply);

@@ -4,6 +4,7 @@
 #include "engine/entry.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/execute.h"
+#include "groups/txn/locks.h"
 
 #define SHARES_HEADER 4
 #define SHARE_HEADER 14
@@ -101,6 +102,29 @@ static bool next_share(const nd_arg *encoded, size_t *at, member_share *h)
                         .encoded = {p + SHARE_HEADER + keys, (uint32_t)size}};
     *at += SHARE_HEADER + keys + size;
     return true;
+}
+
+static bool has_its_commands(nd_engine *e, const member_share *h)
+{
+    size_t at = 0;
+    for (uint32_t i = 0; i < h->commands; i++) {
+        const nd_cmdrow *row = locks_check_next_command(e, &h->encoded, &at, h->vshard);
+        if (!row || !share_may_have_command(e, row))
+            return false;
+    }
+    return at == h->encoded.len && h->commands > 0;
+}
+
+bool shares_are_well_formed(nd_engine *e, const nd_arg *encoded)
+{
+    size_t at = SHARES_HEADER;
+    member_share h;
+    if (encoded->len <= SHARES_HEADER)
+        return false;
+    for (uint32_t left = get16(encoded->ptr), least = 0; left; left--, least = h.vshard + 1u)
+        if (!next_share(encoded, &at, &h) || h.vshard < least || h.vshard >= ND_VSHARDS || !has_its_commands(e, &h))
+            return false;
+    return at == encoded->len;
 }
 
 member_share *shares_decode(const nd_arg *encoded, uint32_t *n)

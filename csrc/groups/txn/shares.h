@@ -28,6 +28,13 @@ typedef struct member_share { /* a transaction's part of one participant */
 /* Appends the shares of a transaction in which each command divides by vShard. Watched keys are not in them.
  * Returns false instead if the shares' commands would have more than size_max bytes. */
 bool shares_divide(nd_engine *e, const txn_request *ask, uint32_t size_max, bytes *out);
+/* Whether the command is one that clients or sidecars put into transactions. */
+static inline bool share_may_have_command(const nd_engine *e, const nd_cmdrow *row)
+{
+    return (row->flags & (ND_CMD_INTERNAL | ND_CMD_SIDECAR)) != ND_CMD_INTERNAL || row == e->empty_row;
+}
+/* Checks the shares of another node. A slice that was refused after the commit would keep its lock for ever. */
+bool shares_are_well_formed(nd_engine *e, const nd_arg *encoded);
 /* Returns an array of *n shares that point into `encoded`. The caller frees it. */
 member_share *shares_decode(const nd_arg *encoded, uint32_t *n);
 bool shares_need_space(const nd_arg *encoded);
