@@ -153,6 +153,7 @@ static void requeue_at_front(nd_engine *e, batch_member *first)
     batch_queue *q = &e->coordinator->queue;
     batch_member *last = first;
     e->coordinator->due = true;
+    q->front.last = NULL;
     if (!first)
         return;
     while (last->next)
@@ -171,6 +172,7 @@ static batch_member *detach_list(batch_member **first)
 
 void txn_batches_forward(nd_engine *e)
 {
+    e->coordinator->queue.front.last = NULL;
     for (batch_member *m = detach_list(&e->coordinator->queue.first), *next; m; m = next) {
         next = m->next;
         e->pending--;
@@ -252,16 +254,29 @@ static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *
     return !e->shared_n && is_logging_unconditional_batch(s) && dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
 }
 
+/* Returns the link to the first member that is not known to be blocked. */
+static batch_member **skip_blocked_members(batch_queue *q, const batch_uses *busy, bool takes_commands)
+{
+    blocked_members *front = &q->front;
+    if (!front->last || front->takes_commands != takes_commands || front->busy.finds_keys != busy->finds_keys ||
+        memcmp(&front->busy.vshards, &busy->vshards, sizeof busy->vshards) != 0 ||
+        memcmp(&front->busy.pipelines, &busy->pipelines, sizeof busy->pipelines) != 0)
+        *front = (blocked_members){.busy = *busy, .blocked = *busy, .takes_commands = takes_commands};
+    return front->last ? &front->last->next : &q->first;
+}
+
 /* Dequeues into `b` the first member that is not blocked, and the later ones that fit. A member is blocked by what is
  * `busy`, and by earlier members that are blocked; so it waits for a bounded number of batches. */
 static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slow, bool takes_scripts,
                             bool takes_commands, txn_batch *b)
 {
     batch_queue *q = &e->coordinator->queue;
-    batch_uses blocked = *busy, skipped_scripts = {0};
+    batch_member **link = skip_blocked_members(q, busy, takes_commands), **front_end = link;
+    batch_uses blocked = q->front.blocked, skipped_scripts = {0};
     batch_member **end = &b->first;
     size_t total = 0;
-    for (batch_member **link = &q->first, *m; (m = *link);) {
+    q->last = q->front.last;
+    for (batch_member *m; (m = *link);) {
         m->finds_keys = m->history && m->history->undeclared && !m->alone && !needs_unresponsive_group(e, m);
         m->mixes = may_join_unrelated_scripts(m);
         if (waits_for_outage(e, &blocked, m) || waits_for_slow_work(e, &slow, m)) {
@@ -275,6 +290,11 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
         if (waits || follows || (b->first && (total + size > BATCH_BYTES_MAX || !fits_in_batch(e, b, m)))) {
             if (waits || m->is_script)
                 conflict_set_add(waits ? &blocked : &skipped_scripts, m);
+            if (waits && link == front_end) {
+                conflict_set_add(&q->front.blocked, m);
+                q->front.last = m;
+                front_end = &m->next;
+            }
             q->last = m;
             link = &m->next;
             continue;

@@ -2,6 +2,7 @@
 #ifndef ND_GROUPS_TXN_BATCH_MEMBERS_H
 #define ND_GROUPS_TXN_BATCH_MEMBERS_H
 #include "engine/engine.h"
+#include "groups/txn/coordinator_state.h"
 #include "groups/txn/participants.h"
 #include "groups/txn/shares.h"
 
@@ -39,12 +40,6 @@ typedef struct batch_member { /* a client's transaction or script */
     bytes reply;                 /* the reply to a move or script, or to a member that its batch has rejected */
     struct large_results *large; /* NULL unless it has staged values (scripts/large_results.h) */
 } batch_member;
-
-typedef struct batch_uses { /* what makes a later member wait for some earlier ones */
-    vshard_bits vshards;
-    key_filter pipelines;
-    bool finds_keys;
-} batch_uses;
 
 typedef struct txn_batch {
     batch_member *first;

@@ -16,8 +16,22 @@ void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
 
 struct dist_txn;
 
+typedef struct batch_uses { /* what makes a later member wait for some earlier ones */
+    vshard_bits vshards;
+    key_filter pipelines;
+    bool finds_keys;
+} batch_uses;
+
+typedef struct blocked_members { /* those at the queue's front that need no look until what blocks them changes */
+    struct batch_member *last;   /* NULL if there are none */
+    batch_uses busy;             /* what blocks them */
+    batch_uses blocked;          /* that, and what they use */
+    bool takes_commands;
+} blocked_members;
+
 typedef struct batch_queue { /* the transactions that wait for a batch (batches.h) */
     struct batch_member *first, *last;
+    blocked_members front;
     vshard_bits troubled; /* vShards that wait for a group that does not answer, as of the last tick */
     vshard_bits away;     /* those of them that have left a lock request and its release unanswered */
     bool ticked;          /* a tick has yet to be handled */
