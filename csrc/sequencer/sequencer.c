@@ -40,7 +40,7 @@ typedef struct txn {
     bool restarts;                         /* the next attempt follows without delay */
     bool found;                            /* a former coordinator committed it, and may have sent slices */
     uint64_t since_ms, until_ms, again_ms; /* again_ms: when to retry a step that is not per vShard */
-    uint64_t vshards[WORDS];
+    uint64_t vshards[WORDS]; /* those of `parts`, unless they have applied the slice of a former coordinator */
     part *parts;
 } txn;
 
@@ -498,6 +498,14 @@ bool nd_sequencer_is_waiting(const nd_sequencer *o, uint32_t id)
     return t && t->stage == WAITS && t->again_ms <= o->ran_ms;
 }
 
+void nd_sequencer_add_inherited_vshards(const nd_sequencer *o, uint32_t id, uint64_t vshards[ND_VSHARDS / 64])
+{
+    const txn *t = find_txn(o, id);
+    const bool holds = t && t->found && t->stage == HOLDS;
+    for (uint32_t i = 0; i < WORDS && holds; i++)
+        vshards[i] |= t->vshards[i];
+}
+
 bool nd_sequencer_is_releasing(const nd_sequencer *o, uint32_t id)
 {
     const txn *t = find_txn(o, id);
@@ -562,6 +570,8 @@ void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *s, enum
         o->answer_ms =
             (7 * o->answer_ms + (now_ms < p->sent_ms + ANSWER_MS_MAX ? now_ms - p->sent_ms : ANSWER_MS_MAX)) / 8;
     o->more = true;
+    if (answer == ND_REFUSED && t->stage == HOLDS && t->found) /* later transactions need not wait for this vShard */
+        t->vshards[p->vshard / 64] &= ~(1ull << p->vshard % 64);
     if (answer == ND_REFUSED && t->stage == HOLDS)
         answer = t->found ? ND_DONE : ND_LATER; /* slice already applied, or lock released by another coordinator */
     if (answer == ND_REFUSED && t->stage == LOCKS)

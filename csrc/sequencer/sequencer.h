@@ -106,6 +106,9 @@ void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t now_ms,
 void nd_sequencer_delay_resend(nd_sequencer *o, const nd_due_step *step, uint64_t from_ms);
 /* Whether the transaction waits for earlier ones, a pause or the epoch, before its first or a later attempt. */
 bool nd_sequencer_is_waiting(const nd_sequencer *o, uint32_t id);
+/* If a former coordinator committed the transaction and it lacks a lock, adds the vShards that it keeps from later ones
+ * to the bitmap. */
+void nd_sequencer_add_inherited_vshards(const nd_sequencer *o, uint32_t id, uint64_t vshards[ND_VSHARDS / 64]);
 /* Whether the transaction has given up an attempt, and only waits until its locks are released. */
 bool nd_sequencer_is_releasing(const nd_sequencer *o, uint32_t id);
 uint64_t nd_sequencer_lock_timeout_ms(const nd_sequencer *o); /* at least ND_HOLD_MS */

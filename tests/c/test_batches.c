@@ -208,6 +208,46 @@ static void a_new_coordinator_finds_the_same_time(void)
     end();
 }
 
+/* A new coordinator inherits a transaction on `near` and `far`, and cannot reach worker 1. The former one may have sent
+ * the slice for `near`. */
+static void an_inherited_commit_holds_only_what_it_needs(bool has_applied_near)
+{
+    start();
+    coordinator *all = ws[0].engine->coordinator;
+    const __typeof__(all->forward) forward = all->forward;
+    const char *third = keys[0][3];
+    ws[0].has_members = true; /* so that a transaction over two of its groups takes locks */
+    SEND(&cs[0], "mset %s 1 %s 1\n", near, far);
+    if (has_applied_near)
+        commit_once(ws, 1);
+    settle_both(ws);
+    all->forward = lose_request;
+    for (uint32_t i = 0; i < 3; i++)
+        commit_once(ws, 0);
+    ND_ASSERT(key_exists(ws, near) == has_applied_near);
+    all->stale = all->due = true;
+    tick();
+    SEND(&cs[1], "mset {%s}other 1 %s 1\n", near, near2);
+    SEND(&cs[2], "mset {%s}other 1 %s 1\n", near2, third);
+    for (uint32_t i = 0; i < 12; i++) {
+        commit_once(ws, 0);
+        tick();
+    }
+    SEND(&cs[3], "incr {%s}plain\n", near);
+    commit_once(ws, 0);
+    expect(ws, &cs[3], ":1\r\n");
+    expect(ws, &cs[2], "+OK\r\n");
+    ND_ASSERT(key_exists(ws, near2) == has_applied_near); /* a vShard has only one lock */
+    all->forward = forward;
+    for (uint32_t i = 0; i < 8; i++) {
+        one_round(ws);
+        tick();
+    }
+    finish(&cs[1], "+OK\r\n");
+    ND_ASSERT(key_exists(ws, near) && key_exists(ws, far));
+    end();
+}
+
 static void a_full_disk_fails_only_those_that_need_it(void)
 {
     start();
@@ -428,6 +468,8 @@ int main(void)
     moves_wait_for_writes_that_outdate_their_reads();
     a_transaction_has_one_time();
     a_new_coordinator_finds_the_same_time();
+    an_inherited_commit_holds_only_what_it_needs(true);
+    an_inherited_commit_holds_only_what_it_needs(false);
     a_full_disk_fails_only_those_that_need_it();
     a_stalled_worker_delays_only_those_that_need_it(false);
     a_stalled_worker_delays_only_those_that_need_it(true);

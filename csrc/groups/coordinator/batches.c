@@ -571,7 +571,7 @@ void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
     if (failed && s->phase == PHASE_APPLYING && b->has_unrelated)
         reply_to_finished_scripts(e, s);
     batch_member *first = detach_list(&b->first);
-    if (failed && b->n > 1 && s->phase != PHASE_APPLYING) { /* nothing was committed */
+    if (failed && (b->n > 1 || b->dissolved) && s->phase != PHASE_APPLYING) { /* nothing was committed */
         for (batch_member *m = first; m; m = m->next)
             m->alone |= s->error[0] || (m->is_script && !b->dissolved);
         requeue_uncommitted_members(e, first);
@@ -639,7 +639,8 @@ static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
 }
 
 /* Collects the vShards that have not answered an attempt which was given up. The sequencer repeats the release of their
- * locks until they do, so their return is noticed. */
+ * locks until they do, so their return is noticed. A former coordinator's transaction cannot be given up, so while it
+ * waits for a lock, all vShards that it still needs count as away. */
 static void find_vshards_away(nd_engine *e, vshard_bits *away)
 {
     const coordinator *all = e->coordinator;
@@ -647,15 +648,34 @@ static void find_vshards_away(nd_engine *e, vshard_bits *away)
     *away = (vshard_bits){0};
     for (uint32_t i = 0; i < all->cap; i++) {
         const dist_txn *s = all->v[i];
-        if (!s || !s->batch)
+        if (!s)
             continue;
-        s->batch->stranded = false;
+        vshard_bits silent = {0};
         for (const participant *p = s->parts; p < s->parts + s->n; p++)
-            if (p->asked_ms && p->asked_ms + timeout_ms <= now_ms && nd_sequencer_is_releasing(all->sequencer, s->id)) {
-                bit_set(away->bits, p->vshard);
-                s->batch->stranded = true;
-            }
+            if (p->asked_ms && p->asked_ms + timeout_ms <= now_ms)
+                bit_set(silent.bits, p->vshard);
+        const bool waits = vshards_count(&silent) > 0;
+        if (s->batch)
+            s->batch->stranded = waits && nd_sequencer_is_releasing(all->sequencer, s->id);
+        if (s->batch && s->batch->stranded)
+            vshards_join(away, &silent);
+        else if (waits)
+            nd_sequencer_add_inherited_vshards(all->sequencer, s->id, away->bits);
     }
+}
+
+static void dissolve_batch(nd_engine *e, dist_txn *s)
+{
+    s->batch->dissolved = true;
+    if (nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id))
+        dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]);
+}
+
+/* Whether the batch has not begun, and needs a vShard that is away. It would hold back others on all its vShards. */
+static bool waits_behind_outage(const nd_engine *e, const dist_txn *s)
+{
+    return vshards_intersect(&e->coordinator->queue.away, &s->batch->uses.vshards) &&
+           nd_sequencer_is_waiting(e->coordinator->sequencer, s->id);
 }
 
 /* Gives up a batch in which some members wait only because others need a group that does not answer. */
@@ -671,9 +691,8 @@ static void dissolve_batch_if_partly_blocked(nd_engine *e, dist_txn *s)
         return;
     b->troubled = all;
     b->uses.finds_keys = false;
-    b->dissolved = !all;
-    if (b->dissolved && nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id))
-        dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]);
+    if (!all)
+        dissolve_batch(e, s);
 }
 
 static void check_stalled_batches(nd_engine *e)
@@ -688,7 +707,9 @@ static void check_stalled_batches(nd_engine *e)
     for (uint32_t i = 0; i < batches.n; i++) {
         dist_txn *s = dist_txn_find(e, batches.v[i]);
         end_grace_period_if_stalled(e, s->batch);
-        if (s->phase != PHASE_APPLYING)
+        if (waits_behind_outage(e, s))
+            dissolve_batch(e, s);
+        else if (s->phase != PHASE_APPLYING)
             dissolve_batch_if_partly_blocked(e, s);
         else
             reply_to_finished_members(e, s);

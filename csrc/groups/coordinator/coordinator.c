@@ -130,6 +130,17 @@ void coordinator_on_leader_change(nd_engine *e)
     }
 }
 
+/* Limits a batch's locks to the keys of its slices, as at its first coordinator. Commands on other keys then pass, even
+ * if it must wait long for some participant. */
+static void lock_only_keys_of_slices(nd_engine *e, dist_txn *s)
+{
+    command c;
+    s->by_key = true;
+    for (participant *p = s->parts; p < s->parts + s->n; p++)
+        for (size_t at = 0; next_command(e, &(txn_request){.commands = p->slice}, &at, &c);)
+            lock_keys_add_command(&p->keys, c.row, c.argv, c.argc);
+}
+
 /* Resumes a transaction from its stored commit record. Some participants may have applied their part already. */
 static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
 {
@@ -150,8 +161,10 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
     s->lacks_time = flags & RECORD_LACKS_TIME;
     for (uint32_t i = 0; i < s->n; i++)
         vshards[i] = s->parts[i].vshard;
-    if (s->lacks_time)
+    if (s->lacks_time) {
         lock_times_retain_for_txn(e, s);
+        lock_only_keys_of_slices(e, s);
+    }
     nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
 }
 
