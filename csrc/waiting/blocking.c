@@ -4,7 +4,7 @@
  *
  *   LINE   u8 what (WAIT_QUEUE_JOIN …), u8 type, u16 vShard, u32 conn, u32 gen, u32 number of the key in its command,
  *          u64 when the client came, u32 length of the key, u32 length of the group's name, key, name
- *   READY  u32 conn, u32 gen, u32 number of the key, u8 1 = answers JOIN, u8 1 = there is something to try;
+ *   READY  u32 conn, u32 gen, u32 number of the key, u8 1 = answers JOIN, u8 WAKE_…;
  *          or the first three, u8 TELLS_END, u8 0, and a stream_end
  */
 #include "waiting/blocking.h"
@@ -36,7 +36,7 @@ enum {            /* the state of a key */
        ASKED = 0, /* the key's worker has not answered yet */
        QUIET = 1,
        READY = 2,
-       RECHECK = 3 /* not known to have an element, but worth a try because a later key is READY */
+       RECHECK = 3 /* not known to have an element, but worth a try for a poll or because a later key is READY */
 };
 
 typedef struct stream_end {
@@ -85,7 +85,7 @@ static void recheck_earlier_keys(conn *c, uint32_t number)
             w->state[i - w->first] = RECHECK;
 }
 
-static void record_key_readiness(nd_engine *e, conn *c, uint32_t number, bool answers, bool ready)
+static void record_key_readiness(nd_engine *e, conn *c, uint32_t number, bool answers, uint8_t wake)
 {
     waiting *w = c->waiting;
     uint8_t *state = &w->state[number - w->first];
@@ -93,8 +93,8 @@ static void record_key_readiness(nd_engine *e, conn *c, uint32_t number, bool an
         w->asked--;
         *state = QUIET;
     }
-    if (ready && *state != ASKED)
-        *state = READY;
+    if (wake != WAKE_NONE && *state != ASKED && *state != READY)
+        *state = wake == WAKE_POLL && !(w->type & WAIT_QUEUE_STREAM) ? RECHECK : READY;
     if (*state == READY && !answers && !(w->type & WAIT_QUEUE_STREAM))
         recheck_earlier_keys(c, number);
     if (w->asked == 0 && !w->tries)
@@ -121,7 +121,7 @@ static void set_resolved_id(conn *c, uint32_t i, const void *text, size_t n)
     c->py_argv[id_arg_index(w, i)] = (nd_arg){memcpy(w->ids[i - w->first], text, n), (uint32_t)n};
 }
 
-static void append_ready_message(nd_engine *e, const waiter *w, uint8_t answers, bool ready)
+static void append_ready_message(nd_engine *e, const waiter *w, uint8_t answers, uint8_t wake)
 {
     bytes *b = &e->blocking->peers[w->src - 1].ready;
     uint8_t *p = bytes_reserve(b, READY_BYTES);
@@ -129,19 +129,19 @@ static void append_ready_message(nd_engine *e, const waiter *w, uint8_t answers,
     put32(p + 4, w->gen);
     put32(p + 8, w->number);
     p[12] = answers;
-    p[13] = ready;
+    p[13] = wake;
     b->len += READY_BYTES;
 }
 
-void blocking_notify_waiter(nd_engine *e, const waiter *w, bool answers, bool ready)
+void blocking_notify_waiter(nd_engine *e, const waiter *w, bool answers, uint8_t wake)
 {
     if (w->src == SRC_LOCAL) {
         conn *c = find_blocked_conn(e, w->conn, w->gen);
         if (c)
-            record_key_readiness(e, c, w->number, answers, ready);
+            record_key_readiness(e, c, w->number, answers, wake);
         return;
     }
-    append_ready_message(e, w, answers, ready);
+    append_ready_message(e, w, answers, wake);
 }
 
 /* Replaces the "$" of key `number`, unless the id is meant for an earlier command of the client. */
@@ -161,7 +161,7 @@ void blocking_notify_last_id(nd_engine *e, const waiter *w, stream_id last)
         resolve_last_id(find_blocked_conn(e, w->conn, w->gen), w->number, &end);
         return;
     }
-    append_ready_message(e, w, TELLS_END, false);
+    append_ready_message(e, w, TELLS_END, WAKE_NONE);
     bytes_add(&e->blocking->peers[w->src - 1].ready, &end, sizeof end);
 }
 
@@ -298,7 +298,7 @@ static void poll_keys(nd_engine *e, waiting *w)
 {
     const bool rests = !w->unseen && !w->tries && !has_ready_key(w);
     for (uint32_t i = w->first; rests && i < w->end; i++)
-        record_key_readiness(e, e->conns[w->conn], i, false, true);
+        record_key_readiness(e, e->conns[w->conn], i, false, WAKE_READY);
     w->until_us = e->now_us + POLL_US < w->polls_until_us ? e->now_us + POLL_US : w->polls_until_us;
     heap_add(e->blocking, w);
 }
@@ -476,7 +476,7 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
         const bool at_end = w->end - w->first > 1 && !w->once && has_special_id(c, i, '$');
         send_queue_operation(e, c, at_end ? WAIT_QUEUE_JOIN_AT_END : WAIT_QUEUE_JOIN, i);
         if (sent_away && g && !g->leads)
-            record_key_readiness(e, c, i, true, true); /* the attempt redirects the client to the leader */
+            record_key_readiness(e, c, i, true, WAKE_READY); /* the attempt redirects the client to the leader */
     }
     return true;
 }
@@ -599,6 +599,8 @@ bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     if (w->unseen && collect_stream_replies(e, c, p, n))
         return true;
     bool nothing = is_nil_reply(*p, *n) || ((blocked || w->is_recheck) && has_error_code(*p, *n, "-WRONGTYPE"));
+    /* A poll may find that the group has no leader at all. The client then waits for one. */
+    nothing |= !w->over && !w->unseen && conn_forwards_commands(e, c) && has_error_code(*p, *n, "-CLUSTERDOWN");
     if (nothing && (!w->over || w->is_recheck)) {
         w->tries = false;
         send_queue_operation(e, c, WAIT_QUEUE_RETRY, w->tried);

@@ -40,6 +40,7 @@ struct line {
     bool changed;        /* the queue is in the list blocking.changed */
     bool unsure;         /* follower: a woken client took nothing, so query the leader again */
     bool leader_replied; /* follower: the leader has answered the last request */
+    bool polling;        /* follower: clients are being woken without the leader's word */
     uint8_t key[];       /* followed by the consumer group's name */
 };
 
@@ -148,7 +149,7 @@ static void notify_waiter(nd_engine *e, const line *l, waiter *w, bool ready)
     w->asked = 0;
     w->woken = ready;
     w->version = l->version;
-    blocking_notify_waiter(e, w, answers, ready);
+    blocking_notify_waiter(e, w, answers, !ready ? WAKE_NONE : l->polling && !answers ? WAKE_POLL : WAKE_READY);
 }
 
 /* Wakes the first n waiters. Those that wait for the reply to request `request` are notified in any case. */
@@ -204,6 +205,30 @@ static void subscribe_at_leader(nd_engine *e, line *l)
     l->leader = send_to_member(e, leader, WAIT_QUEUE_SUBSCRIBE, l, 1, e->member, l->requests) ? leader : 0;
     l->until_us = e->now_us + RENEW_US;
     l->unsure = l->leader_replied = false;
+}
+
+/* Whether the leader is unknown or unreachable, but another member might relay a command to it. */
+static bool needs_relay(nd_engine *e, const line *l)
+{
+    const uint32_t leader = replicated_group_of(e, l->vshard)->leader;
+    bool has_relay = false;
+    for (const remote *r = e->remotes; r < e->remotes + e->remotes_n; r++) {
+        if (r->up && r->member == leader)
+            return false;
+        has_relay |= r->up && remote_owns_vshard(r, l->vshard);
+    }
+    return has_relay;
+}
+
+/* Behind a cut link, wakes the first client and those that have just joined. Plain stream readers are all woken. */
+static void poll_if_cut_off(nd_engine *e, line *l)
+{
+    if (!needs_relay(e, l))
+        return;
+    l->leader = 0; /* so that the subscription is renewed as soon as the lane is back */
+    l->polling = true;
+    wake_waiters(e, l, l->requests, l->type == WAIT_QUEUE_STREAM ? UINT64_MAX : 1, true);
+    l->polling = false;
 }
 
 static void notify_subscribers(nd_engine *e, const line *l, uint64_t n)
@@ -273,6 +298,8 @@ void wait_queue_tick(nd_engine *e)
                 wake_waiters(e, l, l->requests, UINT64_MAX, false);
             if (g && l->first && (late || l->leader != g->leader))
                 subscribe_at_leader(e, l);
+            if (g && l->first)
+                poll_if_cut_off(e, l);
             if (remote_set_any(&l->others) && (g || late)) {
                 l->others = (remote_set){0};
                 schedule_check(e->blocking, l);
@@ -312,6 +339,7 @@ static void add_waiter(nd_engine *e, line *l, const waiter *who)
     if (group_if_follower(e, l)) {
         subscribe_at_leader(e, l);
         (*at)->asked = l->requests;
+        poll_if_cut_off(e, l);
         return;
     }
     bool other_type;
@@ -404,8 +432,10 @@ static void wake_waiters_or_free_queue(nd_engine *e, line *l)
     if (group_if_follower(e, l)) {
         if (l->held_us)
             wake_waiters(e, l, 0, l->offered, false);
-        if (l->first && l->unsure)
+        if (l->first && l->unsure) {
             subscribe_at_leader(e, l);
+            poll_if_cut_off(e, l);
+        }
         return;
     }
     bool other_type;

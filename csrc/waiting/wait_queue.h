@@ -4,6 +4,7 @@
  * As many clients are woken (blocking_notify_waiter) as the key has elements, oldest first. If this worker leads the group, it
  * checks the key after each change. Otherwise it subscribes at the leader, which replies and then reports every change
  * for as long as the subscription is renewed. A queue therefore survives lost messages and leader changes.
+ * Subscriptions are not relayed, as commands are. So while only other members can be reached, the first client polls.
  *
  * Attempts must arrive in queue order. So a client is woken only when those before it at other workers have confirmed
  * their attempts. That takes a trip through the rings, and does not wait for the log.
@@ -22,6 +23,12 @@ enum {
     WAIT_QUEUE_RETRY = 3,      /* the client found nothing, and stays blocked */
     WAIT_QUEUE_CONFIRM = 4,    /* sent through the ring right after a woken client's attempt */
     WAIT_QUEUE_JOIN_AT_END = 5 /* like JOIN, and requests the stream's last id */
+};
+
+enum { /* what a waiter is told about its key */
+       WAKE_NONE = 0,
+       WAKE_READY = 1,
+       WAKE_POLL = 2 /* it should try, although the key may be empty or have another type */
 };
 
 typedef struct waiter {
@@ -48,6 +55,6 @@ enum { WAIT_QUEUE_SUBSCRIBE = 8, WAIT_QUEUE_NOTIFY = 9 };
 bool wait_queue_receive(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message);
 
 /* Notifies a waiter, directly or through its worker (blocking.c). `answers` marks the reply to its JOIN. */
-void blocking_notify_waiter(nd_engine *e, const waiter *w, bool answers, bool ready);
+void blocking_notify_waiter(nd_engine *e, const waiter *w, bool answers, uint8_t wake);
 void blocking_notify_last_id(nd_engine *e, const waiter *w, stream_id last); /* precedes the reply to JOIN_AT_END */
 #endif

@@ -7,7 +7,8 @@ import shutil
 import signal
 import socket
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from itertools import count
 
 import pytest
 import redis
@@ -15,6 +16,7 @@ import redis
 from nodedb_node.host.datadir import read_node_identity
 from nodedb_node.membership.swim.datagrams import DatagramCodec, pair_key_context
 from nodedb_node.membership.swim.messages import MemberState, MemberUpdate, Message, MessageKind
+from nodedb_node.routing.table import vshard_of_slot
 from nodedb_node.transport.credentials.files import CredentialFiles
 from tests.process.cluster import EQUAL
 from tests.process.node import BUSY_MACHINE, wait_for
@@ -22,7 +24,7 @@ from tests.process.test_upgrade import version
 from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
 from tools.support.cluster import HOST, LocalCluster, down, run_verb
 from tools.support.ports import free_ports
-from tools.support.wire import Connection
+from tools.support.wire import Connection, slot
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -131,6 +133,35 @@ def test_a_cut_link_kills_nobody_and_is_named(cluster, own_network):
         wait_for(lambda: time.monotonic() > end and all_alive(cluster), "further probes", WAIT_S)
         assert [cluster.log_of(node).count("a node is dead") for node in cluster.numbers] == deaths
     wait_for(lambda: not cluster.node(4).metric("nodes_indirect"), "the link to be used again", WAIT_S)
+
+
+def test_blocked_consumers_are_served_behind_a_cut_link(cluster, own_network):
+    if not own_network:
+        pytest.skip("network namespaces need root and ip")
+    row = next(row for row in cluster.overview(1).groups[1:] if row.leader)
+    node = max(set(row.voters) - {row.leader})
+    tag = next(f"{{{n}}}" for n in count() if vshard_of_slot(slot(b"%d" % n)) == row.vshards[0])
+    jobs, events, retyped = (tag + name for name in ("jobs", "events", "retyped"))
+    with ExitStack() as stack:
+        producer, *consumers = (stack.enter_context(Connection(cluster.port(node), WAIT_S)) for _ in range(6))
+        commands = [("BLPOP", jobs, 0)] * 2 + [("XREAD", "BLOCK", 0, "STREAMS", events, 0)] * 2
+        for consumer, command in zip(consumers, [*commands, ("BLPOP", retyped, 0)], strict=True):
+            consumer.send(command)
+        wait_for(lambda: b"blocked_clients:5" in producer.call("INFO", "clients"), "the consumers to block", WAIT_S)
+        losses = cluster.log_of(node).count("peer down")
+        with cut(cluster, node, row.leader):
+            wait_for(lambda: cluster.log_of(node).count("peer down") > losses, "the lane to end", WAIT_S)
+            assert producer.call("SET", retyped, "text") == b"OK"
+            assert producer.call("BLPOP", retyped, 0).kind == "WRONGTYPE"
+            assert producer.call("RPUSH", jobs, "a", "b", "c") == 3
+            assert {one.read()[1] for one in consumers[:2]} == {b"a", b"b"}
+            assert producer.call("BLPOP", jobs, 0) == [jobs.encode(), b"c"]
+            assert producer.call("BLPOP", jobs, "0.3") is None
+            producer.call("XADD", events, "1-1", "name", "value")
+            assert [one.read()[0][1] for one in consumers[2:4]] == [[[b"1-1", [b"name", b"value"]]]] * 2
+            producer.pipeline([("DEL", retyped), ("RPUSH", retyped, "d")])
+            assert consumers[4].read() == [retyped.encode(), b"d"]
+    wait_for(cluster.leaders_are_balanced, "the link to be used again", WAIT_S)
 
 
 def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
