@@ -3,14 +3,20 @@
  * Completions are signalled through the eventfd registered with the ring. The caller clears the eventfd before it
  * polls: a completion that arrives after the poll then signals again; the other way round its signal would be lost, and
  * the loop would hang.
+ *
+ * The kernel begins a write in the submitting thread, and may wait there: ext4 updates the file's times through its
+ * journal. So while the disk is slow, writes go to a kernel thread (IOSQE_ASYNC). On a fast disk that would cost more.
  */
 #include <errno.h>
 #include <liburing.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "wal/walio_impl.h"
 
 #define QUEUE_ENTRIES 8
+#define SLOW_WRITE_US 10000
+#define SLOW_DISK_US 1000000 /* the disk counts as slow from a slow write to a fast one that ends this much later */
 
 enum { TAG_DELAY = 1, TAG_WRITE, TAG_SYNC };
 
@@ -22,6 +28,8 @@ struct uring_backend {
     uint64_t asked;   /* length of the write in flight */
     uint32_t pending; /* completions to come */
     bool synced;      /* all bytes written so far are synced */
+    bool is_disk_slow;
+    uint64_t submitted_us, slow_until_us;
     int result, error;
     struct __kernel_timespec delay;
     struct iovec rest; /* the bytes of the write in flight */
@@ -90,7 +98,7 @@ static void queue_write(struct uring_backend *u)
         io_uring_prep_write_fixed(sqe, w->fd, u->rest.iov_base, (unsigned)u->asked, w->off + u->done, 0);
     else /* a plain write is unknown to kernels before 5.6 */
         io_uring_prep_writev(sqe, w->fd, &u->rest, 1, w->off + u->done);
-    tag_sqe(sqe, TAG_WRITE, w->sync ? IOSQE_IO_LINK : 0);
+    tag_sqe(sqe, TAG_WRITE, (w->sync ? IOSQE_IO_LINK : 0) | (u->is_disk_slow ? IOSQE_ASYNC : 0));
 }
 
 /* Queue the rest of the write and its sync. */
@@ -123,6 +131,7 @@ static int uring_submit(void *self, const nd_walio_write *w)
     u->done = 0;
     u->result = 0;
     u->error = 0;
+    u->submitted_us = nd_clock_us();
     return submit_remaining_write(u);
 }
 
@@ -146,6 +155,14 @@ static void handle_completion(struct uring_backend *u, uint64_t tag, int res)
     }
 }
 
+static void judge_disk_speed(struct uring_backend *u)
+{
+    const uint64_t now_us = nd_clock_us();
+    if (now_us - u->submitted_us >= SLOW_WRITE_US)
+        u->slow_until_us = now_us + SLOW_DISK_US;
+    u->is_disk_slow = now_us < u->slow_until_us;
+}
+
 static int uring_poll(void *self)
 {
     struct uring_backend *u = self;
@@ -161,8 +178,10 @@ static int uring_poll(void *self)
         if (u->error == 0)
             return 0;
     }
-    if (u->result == 0)
+    if (u->result == 0) {
         u->result = u->error != 0 ? u->error : u->synced ? 1 : -EIO;
+        judge_disk_speed(u);
+    }
     return u->result;
 }
 
