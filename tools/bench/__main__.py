@@ -442,6 +442,39 @@ def cluster(base: Path, json_path: Path | None, rounds: int, seconds: float, key
 @main.command()
 @directory_option
 @json_option
+@click.option(
+    "--row",
+    "names",
+    multiple=True,
+    metavar="ROW",
+    help="killed, paused-2s, paused-10s, cut-off, worker, disk, sql-restart, sql-join or etcd. Repeat; default: all.",
+)
+@click.option("--times", default=3, show_default=True, type=click.IntRange(1, 30), help="Long faults: a third of this.")
+@click.option("--workers", default=1, show_default=True, type=click.IntRange(1), help="Workers of each node.")
+def failover(base: Path, json_path: Path | None, names: tuple[str, ...], times: int, workers: int) -> None:
+    """Measures the errors and pauses that one failed node of three causes at the others, beside a killed etcd."""
+    from tools.bench import failover as failover_run  # the drill's clients are slow to import
+
+    if unknown := set(names) - set(failover_run.ROWS):
+        raise click.UsageError(f"there is no row {min(unknown)!r}; choose from {', '.join(failover_run.ROWS)}")
+    reasons = {row: failover_run.reason_to_omit(row) for row in names or failover_run.ROWS}
+    for row in filter(reasons.get, reasons):
+        console.print(f"{row} is left out: {reasons[row]}", highlight=False)
+    facts, found = report.machine_facts(), []
+    rows = [row for row in reasons if not reasons[row]]
+    with contextlib.closing(failover_run.measure(base, rows, workers, times)) as measured:
+        for one in measured:
+            click.echo(f"{one.row}: {one.failed} of {one.clients} clients had errors", err=True)
+            found.append(one)
+            if json_path:
+                report.write_json(json_path, {"facts": facts, "outcomes": [one._asdict() for one in found]})
+    report.print_facts(console, facts)
+    console.print(failover_run.results_table(found))
+
+
+@main.command()
+@directory_option
+@json_option
 @click.option("--mib", default=1024, show_default=True, help="Written while the member is away, in values of 1 KiB.")
 def catchup(base: Path, json_path: Path | None, mib: int) -> None:
     """Measures how fast one of three nodes catches up after it was down."""

@@ -113,7 +113,7 @@ class Etcd:
     """Three etcd members with default settings."""
 
     directory: Path
-    driver: Path
+    driver: Path | None  # the load generator, which only `run_load` needs
     base_port: int
     members: list[subprocess.Popen[bytes]]
     endpoint: str = ""
@@ -144,7 +144,7 @@ def build_etcd_load_generator() -> Path:
 
 
 @contextlib.contextmanager
-def running_etcd(directory: Path, program: Path) -> Iterator[Etcd]:
+def running_etcd(directory: Path, program: Path | None = None) -> Iterator[Etcd]:
     """Runs an etcd cluster, and yields it once it has a leader."""
     directory.mkdir(parents=True)
     found = Etcd(directory, program, free_ports(2 * NODES), [])
