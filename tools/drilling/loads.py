@@ -51,6 +51,7 @@ class Work:
     consumer: Command = ()  # what further connections wait in
     connections: int = 8  # enough to reach the peak
     warm_up_s: float = 0  # before the peak is measured
+    starts_cold: bool = False  # each run repeats the setup, so that all fill a new index
     needs: tuple[str, ...] = ("disk-bytes", "disk-requests", "link", "cpu")
     has_engine: bool = False  # a sidecar does much of the work
     has_coordinator: bool = False  # its operations are distributed transactions
@@ -87,7 +88,7 @@ WORKS = {
             ("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "title", "TEXT", "size", "NUMERIC"),
             ("FT.SEARCH", "docs", "fox"),
         ],
-        warm_up_s=3,  # or only a cluster's first run would add documents, which costs more than changing them
+        starts_cold=True,
         has_engine=True,
     ),
     "sql": Work(

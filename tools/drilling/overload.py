@@ -101,8 +101,9 @@ class Cell:
         return self.cluster.terms() + (self.twin.terms() if self.twin else 0)
 
     def prepare(self) -> None:
-        if not WORKS[self.work].setup:  # the other kinds would need another warm-up
-            self.cluster.set_up([("FLUSHALL",)])
+        work = WORKS[self.work]
+        if work.starts_cold or not work.setup:  # the other kinds would need another warm-up
+            self.cluster.set_up([("FLUSHALL",), *work.setup])
         self.cluster.wait_for_background_work(self.disks)
 
     def run(self, measurement: Coroutine[None, None, Outcome]) -> Outcome:
