@@ -27,6 +27,8 @@ ANSWERS = {
     "SELECT id FROM t WHERE path IS NULL": [],
     "SELECT id FROM t WHERE day = 9 ORDER BY id LIMIT 1 OFFSET 20": [209],
     "SELECT max(id) FROM t": [2499],
+    "SELECT EXISTS (SELECT * FROM t WHERE id > 7) AND NOT EXISTS (SELECT 1 FROM t WHERE id < 0)": [True],
+    "SELECT id FROM t WHERE id = 3 AND EXISTS (SELECT 1 FROM t b WHERE b.tenant > 1 AND b.day = 9)": [3],
     "SELECT coalesce(max(id), 0) - min(id) FROM t": [2499],
     "SELECT upper(path) FROM t WHERE id > 7 ORDER BY id LIMIT 1": ["/8"],
     "SELECT sum(day) FROM t WHERE tenant = 7 GROUP BY tenant": [45],

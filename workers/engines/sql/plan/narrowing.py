@@ -19,6 +19,7 @@ from workers.engines.sql.parse.syntax_tree import fold_case
 from workers.engines.sql.plan.conditions import conjuncts
 from workers.engines.sql.plan.expressions import Compiler, EvaluationInputs
 from workers.engines.sql.plan.finders import (
+    ONE,
     Lookup,
     RowFinder,
     Source,
@@ -84,6 +85,11 @@ def _keeps_rows(select: Tree) -> bool:
     return not any("sortClause" not in select or "over" in one or _returns_set(one) for one in calls)
 
 
+def _with_one_row(select: Tree) -> Tree:
+    """EXISTS needs only the first row of its query."""
+    return {"limitCount": ONE} | select
+
+
 class NarrowedQuery:
     """The finders of one statement."""
 
@@ -108,10 +114,11 @@ class NarrowedQuery:
             or len(selects) > SELECTS_MAX
         ):
             raise UnsupportedByPlan
-        correlated = set[int]()
+        links = (one for one in walk_nodes(tree) if one.get("subLinkType") == "EXISTS_SUBLINK")
+        correlated, only_tested = set[int](), {id(one["subselect"]["SelectStmt"]) for one in links}
         for select in (one for one in selects if id(one) not in correlated):
             count = len(self.uses)
-            self._plan_select(select)
+            self._plan_select(_with_one_row(select) if id(select) in only_tested else select)
             if len(self.uses) == count + 1 and "groupClause" not in select:
                 for link in find_nodes([select.get("targetList"), select.get("whereClause")], "SubLink", "subselect"):
                     with suppress(UnsupportedByPlan):
