@@ -216,6 +216,12 @@ def test_data_of_version_0_8_opens_whole_and_goes_on(tmp_path: Path, source: str
         assert run("SQL", "SELECT count(*) FROM orders WHERE placed >= '2026-02-01'")[1:] == [[9]]
         with pytest.raises(redis.ResponseError, match="violates"):
             run("SQL", "UPDATE orders SET code = 'c1' WHERE code = 'c30'")
+        last = "SELECT code FROM orders ORDER BY code DESC LIMIT 2"
+        assert "Index Scan" not in str(run("SQL", f"EXPLAIN {last}"))
+        run("SQL", "REINDEX TABLE orders")
+        run("SQL", "DELETE FROM orders WHERE code = 'c9'")
+        assert "Index Scan" in str(run("SQL", f"EXPLAIN {last}"))
+        assert run("SQL", last)[1:] == [["new"], ["c8"]] and run("SQL", "CHECK TABLE orders")[1:] == []
 
         assert run("FT.SEARCH", "docs", "running @kind:{k1} @size:[10 29]", "LIMIT", 0, 0) == [10]
         nearest = "*=>[KNN 1 @place $p]", "PARAMS", 2, "p", struct.pack("<2f", 25, 1), "NOCONTENT", "DIALECT", 2
