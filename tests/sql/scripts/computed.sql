@@ -14,6 +14,7 @@ SELECT id, took, loud FROM g WHERE took > 0 ORDER BY took
 SELECT is_generated, column_default IS NULL, generation_expression IS NULL FROM information_schema.columns WHERE table_name = 'g' ORDER BY ordinal_position
 ALTER TABLE g ADD x float8 GENERATED ALWAYS AS (random()) STORED
 ALTER TABLE g ADD x timestamptz GENERATED ALWAYS AS (now()) STORED
+ALTER TABLE g ADD x interval GENERATED ALWAYS AS (age(gone)) STORED
 ALTER TABLE g ADD x int GENERATED ALWAYS AS (took) STORED
 ALTER TABLE g ADD x int GENERATED ALWAYS AS (missing) STORED
 ALTER TABLE g ADD x int COLLATE "C"

@@ -186,10 +186,9 @@ def is_volatile(expression: str) -> bool:
 def is_immutable(expression: str) -> bool:
     """Whether the expression reads neither the clock, the session nor a random number."""
     nodes = [*_parse_nodes(expression)]
-    calls = (postgres.name_parts(one["funcname"])[-1] for one in nodes if "funcname" in one)
-    return not (
-        is_volatile(expression) or any("SQLValueFunction" in one for one in nodes) or any(map(STABLE.fullmatch, calls))
-    )
+    calls = [(postgres.name_parts(one["funcname"])[-1], len(one.get("args", ()))) for one in nodes if "funcname" in one]
+    is_stable = ("age", 1) in calls or any(STABLE.fullmatch(name) for name, _ in calls)  # age(x) counts from today
+    return not (is_stable or is_volatile(expression) or any("SQLValueFunction" in one for one in nodes))
 
 
 def with_object_renamed(expression: str, old: str, new: str) -> str:
