@@ -4,8 +4,7 @@
  *
  *   COMMANDS  u32 id, u16 vShard, u16 number of vShards that splits took from the group, u64 term, u16 command id,
  *             u8 RESP version, u8 1 = relay to the leader, u32 argc, argc × {u32 length, bytes}
- *   REPLIES   u32 id, u32 vShard, u32 outcome, u32 length, bytes: the reply for the client, unless the command is
- *             retried elsewhere. A reply that is larger than a message is sent in consecutive parts.
+ *   REPLIES   see remote_reply.h
  *   MESSAGES  published messages, in the format used between the workers of one node (pubsub.c)
  */
 #include "groups/queues/forward.h"
@@ -21,48 +20,7 @@
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"
 
-#define REPLY_PREFIX 16
-/* The largest reply to a forwarded command that is sent unsplit. A message has room for this much on top of the items
- * already queued in it. */
-#define WHOLE_BYTES_MAX (ND_ENTRY_BYTES_MAX - REPLY_PREFIX)
-#define PART_BYTES 1048576 /* size of each part of a reply that is too large for one message */
-#define ASK_OTHERS_MS 250  /* after this long without a known leader, commands are relayed through other members */
-
-enum outcome {
-    ANSWERED = 0,
-    NOT_LEADER = 1,       /* the receiver did not lead in the sender's term: neither this command nor later ones ran */
-    LEADS_NO_MORE = 2,    /* the receiver lost its leadership: this command did not run, but later ones may have */
-    TO_BE_CONTINUED = 3,  /* a part of a reply; more parts follow */
-    NEEDS_COORDINATOR = 4 /* the request did not run; the bytes are an undeclared key that its script needs, if any */
-};
-
-static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
-{
-    uint8_t *q = outgoing_reserve(&r->replies, REPLY_PREFIX + n);
-    put32(q, to->conn);
-    put32(q + 4, to->seq);
-    put32(q + 8, outcome);
-    put32(q + 12, (uint32_t)n);
-    memcpy(q + REPLY_PREFIX, p, n);
-}
-
-/* Queues a reply for the worker that forwarded the command, in several parts if necessary. */
-static void queue_reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
-{
-    static const char too_large[] =
-        "-ERR this reply exceeds 17 MiB: ask for fewer elements at a time, or connect to the key's leader\r\n";
-    remote *r = &e->remotes[to->src & ~SRC_REMOTE];
-    if (!r->up || r->origin.gen != to->gen)
-        return; /* the connection broke, so the sender has already failed or retried the command */
-    for (; n > WHOLE_BYTES_MAX && e->level >= ND_LEVEL_REPLY_PARTS; p += PART_BYTES, n -= PART_BYTES)
-        put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
-    if (n > WHOLE_BYTES_MAX)
-        put_reply(r, to, outcome, (const uint8_t *)too_large, sizeof too_large - 1);
-    else
-        put_reply(r, to, outcome, p, n);
-}
-
-void forward_reply_not_leader(nd_engine *e, const dest *to) { queue_reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+#define ASK_OTHERS_MS 250 /* after this long without a known leader, commands are relayed through other members */
 
 const char *not_leader_error(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                              bool tls, char text[MOVED_BYTES])
@@ -87,11 +45,6 @@ void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
         forward_reply_not_leader(e, to);
     else
         deliver_error(e, to, text);
-}
-
-void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg *found)
-{
-    queue_reply(e, to, NEEDS_COORDINATOR, found->ptr, found->len);
 }
 
 /* ---- the sending worker ---- */
@@ -407,13 +360,6 @@ static bool retry_would_reorder(const forward_cmd *k)
     return false;
 }
 
-void forward_reply_leadership_lost(nd_engine *e, const dest *to)
-{
-    e->reply.len = 0;
-    nd_reply_error(&e->reply, e->texts[ND_TEXT_DEPOSED]);
-    queue_reply(e, to, LEADS_NO_MORE, e->reply.buf, e->reply.len);
-}
-
 void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req)
 {
     const origin *from = find_client_origin(e, req->to);
@@ -527,7 +473,7 @@ bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n
     }
     if (k->req.to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
         dequeue_command(e, g, before, k);
-        queue_reply(e, &k->req.to, outcome, q + REPLY_PREFIX, get32(q + 12));
+        forward_reply_with_outcome(e, &k->req.to, outcome, q + REPLY_PREFIX, get32(q + 12));
         free(k);
     } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !retry_would_reorder(k))) {
         k->sent = false;
@@ -611,12 +557,6 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
 }
 
 /* ---- the receiving worker: the leader or a relay ---- */
-
-void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
-{
-    if (e->level >= ND_LEVEL_PROGRESS || !is_progress_notice(p, n))
-        queue_reply(e, to, ANSWERED, p, n);
-}
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
  * either, or if the command could overtake others in this worker's forwarding queue. */

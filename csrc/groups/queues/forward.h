@@ -21,6 +21,7 @@
 #define ND_FORWARD_H
 #include "engine/group.h"
 #include "engine/remotes.h"
+#include "groups/queues/remote_reply.h"
 #include "groups/requests/request.h"
 
 /* cffi:begin */
@@ -63,13 +64,6 @@ void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req);
 void forward_reset_time_budget(nd_engine *e);
 /* Sends the group's queued commands to its leader, or runs them here, if that has become possible. */
 void forward_dispatch(nd_engine *e, group *g);
-/* Replies NOT_LEADER to the node that forwarded a command, which means that the command did not run. */
-void forward_reply_not_leader(nd_engine *e, const dest *to);
-/* As forward_reply_not_leader, but the sender's later commands may have run. */
-void forward_reply_leadership_lost(nd_engine *e, const dest *to);
-/* Returns a transaction or script to the node that forwarded it, which submits it to the coordinator. `found` is an
- * undeclared key that the script needs, or empty. */
-void forward_reply_needs_coordinator(nd_engine *e, const dest *to, const nd_arg *found);
 /* Divides the parent group's queued commands between the parent and the new child group after a split. Unsent commands
  * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
 void forward_on_group_split(nd_engine *e, group *parent, group *child);
@@ -77,7 +71,6 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child);
 void forward_serve_command(nd_engine *e, const vshard_request *req, const uint8_t *prefix);
 /* Takes the reply at offset *at of a message, and advances *at. Returns false if it is malformed. */
 bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at);
-void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);
 /* Returns a MOVED error naming the group's leader, or CLUSTERDOWN if there is no leader or the command has no key. */
