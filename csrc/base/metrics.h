@@ -114,6 +114,7 @@ typedef struct nd_metrics {
     uint64_t heartbeat_us; /* CLOCK_BOOTTIME of the last loop turn */
     uint64_t commands, commands_write, commands_noop, commands_read, commands_stale, commands_python,
         commands_forwarded, commands_served_for_peers;
+    uint64_t doubts_applied, doubts_resent, doubts_unknown; /* forwarded writes whose outcome was asked for */
     uint64_t errors, overload_refusals, halted_refusals, deadline_refusals, protocol_errors;
     uint64_t clients_blocked; /* clients in BLPOP and similar commands */
     uint64_t connections, connections_accepted, connections_closed, output_limit_closed;

@@ -101,7 +101,7 @@ void nd_engine_set_slowlog_threshold(nd_engine *e, int64_t slow_us)
 void slowlog_record(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_us)
 {
     clients *k = e->clients;
-    if (!slowlog_wants(e, took_us) || (row->flags & ND_CMD_INTERNAL) || e->reply.discard)
+    if (!slowlog_wants(e, took_us) || (row->flags & ND_CMD_INTERNAL) || nd_reply_is_unheard(&e->reply))
         return;
     if (!k->slow)
         k->slow = malloc(SLOW_MAX * sizeof *k->slow);

@@ -17,8 +17,12 @@ typedef struct nd_reply {
     size_t len, cap;
     uint8_t resp;
     bool discard;
-    bool refused; /* set by nd_reply_non_redis_error; a caller that checks it clears it first */
+    bool is_receipt; /* an entry is replayed, but this reply is kept in case its leader fails */
+    bool refused;    /* set by nd_reply_non_redis_error; a caller that checks it clears it first */
 } nd_reply;
+
+/* Whether no client waits for the command here, so that it sends no events and fetches nothing. */
+static inline bool nd_reply_is_unheard(const nd_reply *r) { return r->discard || r->is_receipt; }
 
 void nd_reply_init(nd_reply *r);
 void nd_reply_free(nd_reply *r);

@@ -191,10 +191,12 @@ struct nd_engine {
     uint64_t tail_bytes;
     remote *remotes;                  /* array of REMOTES_MAX */
     const struct nd_carrier *carrier; /* the transport of their lanes, or NULL */
-    uint32_t remotes_n, remote_id;
-    uint32_t member; /* this worker's member id in replicated groups; 0 = none yet */
-    bool went_on;    /* see nd_engine_forwarding_resumed */
+    uint32_t remotes_n;
+    uint64_t last_tag; /* of the commands forwarded to other nodes; it counts up from a random number */
+    uint32_t member;   /* this worker's member id in replicated groups; 0 = none yet */
+    bool went_on;      /* see nd_engine_forwarding_resumed */
     list open_groups;
+    uint64_t batches_n; /* how many have been opened */
     batch *pool;
     uint32_t pool_n;
     uint64_t pool_bytes;
@@ -230,7 +232,7 @@ struct nd_engine {
     const nd_cmdrow *lock_row, *slice_row, *place_row, *state_row, *delete_row;
     const nd_cmdrow *read_row, *exec_row, *watch_row, *call_row; /* these carry a transaction, WATCH or script */
     const nd_cmdrow *optimistic_read_row, *worker_read_row, *copy_row, *borrow_row;
-    const nd_cmdrow *outcome_row, *pages_row, *export_row, *stage_row;
+    const nd_cmdrow *outcome_row, *pages_row, *export_row, *stage_row, *question_row;
     bool in_record; /* a mirrored record is running, which may pass the write fence (groups/vshard/mirror.h) */
     bytes splits;   /* applied splits (nd_split, groups/split.h) that Python has not collected yet */
     struct access_state *access;
@@ -238,6 +240,8 @@ struct nd_engine {
     struct watch_table *watched;
     struct txn_state *txns;
     struct locks *locks;
+    struct receipts *receipts;
+    struct question_list *questions;
     struct coordinator *coordinator;
     struct follower_reads *follower_reads;
     struct script_state *script;

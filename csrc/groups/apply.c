@@ -12,6 +12,7 @@
 #include "groups/engines/cold_fetch.h"
 #include "groups/queues/forward.h"
 #include "groups/log/log_tail.h"
+#include "groups/log/trailer.h"
 #include "groups/vshard/noop_writes.h"
 #include "groups/queues/parking.h"
 #include "groups/refusal.h"
@@ -55,7 +56,7 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
         reply->len = 0; /* a command for a whole group returns only the last vShard's reply */
         if (!replay_index || replay_index > nd_store_applied_index(e->store, v))
             apply_to_vshard(e, row, v, e->argv, argc, when, reply);
-        else if (!reply->discard)
+        else if (!nd_reply_is_unheard(reply))
             refuse_skipped_proposal(e, g, g->flying, reply);
     }
     if (__builtin_expect(row->fn == cmd_nd_resume, 0))
@@ -101,10 +102,27 @@ static void finish_batch(nd_engine *e, batch *b)
     batch_recycle(e, b);
 }
 
+/* Whether the write that has just run has had no effect, because it needs samples from object storage. */
+static bool awaits_cold_data(const nd_engine *e, const nd_cmdrow *row)
+{
+    return __builtin_expect(e->lacks == LACKS_PARTS, 0) && !(row->flags & ND_CMD_TXN);
+}
+
+/* Gives the reply in e->reply to its receipt. A slice whose lock is over has no results. */
+static void record_reply(nd_engine *e, const group *g, trailer_walk *w, uint32_t index, const command *c)
+{
+    const nd_arg reply = {e->reply.buf, (uint32_t)e->reply.len};
+    const bool is_void =
+        c->row == e->slice_row ? !reply.len || reply.ptr[0] != LOCK_APPLIED : awaits_cold_data(e, c->row);
+    trailer_take_reply(e, g, w, index, c->vshard, &reply, is_void);
+}
+
 static void apply_batch(nd_engine *e, group *g, batch *b)
 {
     uint32_t done = b->before;
     nd_placed near[LOOK_AHEAD];
+    trailer_walk receipts;
+    ND_ASSERT(trailer_begin_walk(&receipts, b->entry.p, b->entry.len));
     e->entry_level = b->level;
     advance_read_stamp(e, b);
     g->now_ms = b->now_ms;
@@ -124,11 +142,13 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         const vshard_request req = batch_request_of(e, b, o);
         e->reply.len = 0;
         e->reply.resp = o->to.resp;
-        e->command = done++;
+        const uint32_t index = e->command = done++;
         e->place = b->index;
         const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
         run_write(e, o->row, g, vshard_for_log_entry(o->row, o->vshard), req.argc, &when, g->shared ? b->index : 0,
                   &e->reply);
+        if (receipts.items.len && trailer_wanted_version(e, g, &receipts, index))
+            record_reply(e, g, &receipts, index, &(command){.row = o->row, .vshard = o->vshard});
         noop_record_outcome(e, o->row, o->vshard, req.argc);
         if (__builtin_expect(o->row == e->expire_row, 0)) /* count only deletes that removed a key, not duplicates */
             e->m->store_expired += e->reply.len == 4 && e->reply.buf[1] == '1';
@@ -136,17 +156,18 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
             e->m->keys_evicted += e->reply.len == 4 && e->reply.buf[1] == '1';
         if (__builtin_expect(o->row == e->hexpire_row, 0) && e->reply.len && e->reply.buf[0] == ':')
             e->m->fields_expired += strtoull((const char *)e->reply.buf + 1, NULL, 10);
-        if (__builtin_expect(e->lacks == LACKS_PARTS, 0) && !(o->row->flags & ND_CMD_TXN))
+        if (awaits_cold_data(e, o->row))
             cold_fetch_enqueue(e, &req);
         else
             deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
     }
+    trailer_end_walk(e, g, &receipts);
     nd_store_hint_next_key(e->store, &(nd_placed){0});
     e->entry_level = 0;
     e->clients->served = NULL;
 }
 
-static int replay_entry(nd_engine *e, const nd_wal_rec *rec);
+static int replay_entry(nd_engine *e, const nd_wal_rec *rec, bool keeps_receipts);
 
 /* Applies the entry at `index` of a replicated group. First retries or fails this worker's proposals that another
  * leader overwrote: once an entry of a later term is committed at or before their index, they can never be
@@ -175,7 +196,7 @@ static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t in
         nd_wal_rec rec = {
             .group = number, .index = index, .term = term, .kind = ND_WAL_DATA, .data = x->p, .len = x->len};
         const uint64_t began_us = e->probes ? nd_clock_us() : 0;
-        int rc = replay_entry(e, &rec);
+        int rc = replay_entry(e, &rec, true);
         if (began_us)
             e->m->apply_pauses += apply_pace_record(&e->parking->pace, began_us, nd_clock_us());
         if (rc == -EBADMSG && !e->fatal) {
@@ -320,9 +341,31 @@ static const nd_cmdrow *replay_command(nd_engine *e, const nd_wal_rec *rec, size
     return inner && inner->fn && nd_cmdrow_arity_fits(inner, *argc - begin) ? row : NULL;
 }
 
+/* Runs a command of an entry, with its arguments in e->argv. A read is there only for its transaction's receipt. */
+static void replay_with_receipt(nd_engine *e, const nd_wal_rec *rec, const command *c, const entry_time *when,
+                                trailer_walk *receipts)
+{
+    group *g = &e->groups[rec->group];
+    nd_reply *r = &e->reply;
+    const uint32_t index = e->command;
+    const uint8_t resp = trailer_wanted_version(e, g, receipts, index);
+    r->len = 0;
+    r->resp = resp ? resp : r->resp;
+    r->is_receipt = resp;
+    r->discard = !resp;
+    e->lacks = LACKS_NOTHING;
+    if (c->row->flags & ND_CMD_WRITE)
+        run_write(e, c->row, g, c->vshard, c->argc, when, rec->index, r);
+    else if (resp && c->vshard < g->rows_end && rec->index > nd_store_applied_index(e->store, c->vshard))
+        run(e, c->row, c->vshard, e->argv, c->argc, when, r);
+    r->is_receipt = r->discard = false;
+    if (resp)
+        record_reply(e, g, receipts, index, c);
+}
+
 /* Decodes and applies a log entry. All commands are validated first: if the entry were applied in part, a newer version
  * that understands all of it would apply that part again. */
-static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
+static int replay_entry(nd_engine *e, const nd_wal_rec *rec, bool keeps_receipts)
 {
     group *g = &e->groups[rec->group];
     if (rec->len < ENTRY_HEADER || get16(rec->data) == 0 || get16(rec->data) > ND_APPLY_LEVEL)
@@ -330,26 +373,31 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
     uint32_t commands = get32(rec->data + 4);
     const uint64_t stamp = get64(rec->data + 8), seed = get64(rec->data + 16);
     int64_t now_ms = (int64_t)(stamp >> 16);
-    uint32_t vshard, argc;
+    command c;
+    trailer_walk receipts;
     size_t at = ENTRY_HEADER;
     for (uint32_t k = 0; k < commands; k++)
-        if (!replay_command(e, rec, &at, &vshard, &argc))
+        if (!replay_command(e, rec, &at, &c.vshard, &c.argc))
             return -EBADMSG;
-    at = ENTRY_HEADER;
-    for (uint32_t k = 0; k < commands; k++) {
-        const nd_cmdrow *row = replay_command(e, rec, &at, &vshard, &argc);
-        e->reply.discard = true;
-        e->command = k;
-        if (row == e->time_row)
-            now_ms = entry_time_parse(&e->argv[1]);
-        const entry_time when = {stamp, now_ms, command_seed(seed, k)};
-        e->entry_level = get16(rec->data);
-        run_write(e, row, g, vshard, argc, &when, rec->index, &e->reply);
-        e->entry_level = 0;
-        e->reply.discard = false;
-        if (e->fatal)
-            return e->fatal;
+    if (!trailer_begin_walk(&receipts, rec->data, rec->len))
+        return -EBADMSG;
+    if (!keeps_receipts && receipts.items.len) {
+        receipts.items.len = 0;
+        receipts_mark_incomplete(e, g);
     }
+    at = ENTRY_HEADER;
+    e->entry_level = get16(rec->data);
+    for (uint32_t k = 0; k < commands && !e->fatal; k++) {
+        c.row = replay_command(e, rec, &at, &c.vshard, &c.argc);
+        e->command = k;
+        if (c.row == e->time_row)
+            now_ms = entry_time_parse(&e->argv[1]);
+        replay_with_receipt(e, rec, &c, &(entry_time){stamp, now_ms, command_seed(seed, k)}, &receipts);
+    }
+    e->entry_level = 0;
+    trailer_end_walk(e, g, &receipts);
+    if (e->fatal)
+        return e->fatal;
     e->newest = stamp > e->newest ? stamp : e->newest;
     g->stamp = stamp > g->stamp ? stamp : g->stamp;
     g->now_ms = now_ms;
@@ -371,7 +419,7 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
             continue;
         if (recs[i].index != g->applied + 1)
             return -EBADMSG;
-        int rc = recs[i].kind == ND_WAL_DATA      ? replay_entry(e, &recs[i])
+        int rc = recs[i].kind == ND_WAL_DATA      ? replay_entry(e, &recs[i], false)
                  : recs[i].kind > ND_WAL_KIND_MAX ? -EBADMSG
                                                   : 0;
         if (rc == -EBADMSG && !e->fatal) {
@@ -400,4 +448,5 @@ void nd_engine_applied_set(nd_engine *e, uint32_t number, uint64_t index, uint64
 {
     e->groups[number].applied = index;
     e->groups[number].applied_term = term;
+    receipts_mark_incomplete(e, &e->groups[number]);
 }

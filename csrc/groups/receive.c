@@ -6,6 +6,7 @@
 #include "groups/vshard/follower_read.h"
 #include "groups/queues/forward.h"
 #include "groups/queues/parking.h"
+#include "groups/queues/questions.h"
 #include "groups/requests/call_header.h"
 #include "groups/requests/encoding.h"
 #include "groups/rows/fence.h"
@@ -59,6 +60,8 @@ static bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
         return lending_is_well_formed(e, argv, argc);
     if (row == e->follower_reads->row)
         return argc == 1;
+    if (row == e->question_row)
+        return argc == 2 && argv[1].len == QUESTION_BYTES;
     if (row == e->outcome_row)
         return argc == 3 && argv[1].len == ND_TX_BYTES && argv[2].len == 2 && get16(argv[2].ptr) < ND_VSHARDS;
     if (row->fn) /* commit records and the coordinator's other log writes never come from another node */
@@ -81,16 +84,22 @@ static bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vsha
 static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
-    if (n - *at < FORWARD_PREFIX_BYTES)
+    const size_t tag_bytes = n - *at >= FORWARD_PREFIX_BYTES && q[19] & FORWARD_TAGGED ? 8 : 0;
+    if (n - *at < FORWARD_PREFIX_BYTES + tag_bytes)
         return false;
-    *at += FORWARD_PREFIX_BYTES;
+    *at += FORWARD_PREFIX_BYTES + tag_bytes;
     uint32_t vshard = get16(q + 4), argc = decode_args(e, p, n, at);
     const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(q + 16));
     if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard >= ND_VSHARDS)
         return false;
     remote *r = &e->remotes[number];
-    dest to = {
-        .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
+    dest to = {.conn = get32(q),
+               .gen = r->origin.gen,
+               .seq = vshard,
+               .src = (uint16_t)(SRC_REMOTE | number),
+               .resp = q[18],
+               .term = get32(q + 8),
+               .tag = tag_bytes ? get64(q + FORWARD_PREFIX_BYTES) : 0};
     /* This worker does not own the vShard: the sender has not yet learned that this node's worker count changed. */
     if (vshard < e->vshard_first || vshard > e->vshard_last) {
         forward_reply_not_leader(e, &to);

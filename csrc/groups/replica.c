@@ -5,6 +5,7 @@
 #include "engine/entry.h"
 #include "groups/coordinator/coordinator.h"
 #include "groups/log/log_tail.h"
+#include "groups/log/receipts.h"
 #include "groups/queues/forward.h"
 #include "groups/queues/lock_table.h"
 #include "groups/queues/parking.h"
@@ -62,6 +63,7 @@ void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index,
 {
     group *g = &e->groups[number];
     discard_entries_up_to(e, g, index);
+    receipts_mark_incomplete(e, g);
     g->stopped_at = 0;
     g->applied = index;
     g->applied_term = term;

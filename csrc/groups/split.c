@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 
+#include "groups/log/receipts.h"
 #include "groups/queues/forward.h"
 #include "groups/refusal.h"
 #include "groups/replica.h"
@@ -149,6 +150,7 @@ void nd_engine_split_transfer_vshards(nd_engine *e, uint32_t child, uint32_t fir
     }
     route_to_child(e, child, first);
     transfer_rows_to_child(e, parent, child, parent->applied);
+    receipts_mark_incomplete(e, &e->groups[child]);
     memset(parent->hashes, 0, sizeof parent->hashes);
 }
 

@@ -9,6 +9,7 @@
 #include "groups/engines/vector_sets.h"
 #include "groups/vshard/follower_read.h"
 #include "groups/queues/forward.h"
+#include "groups/queues/questions.h"
 #include "groups/vshard/noop_writes.h"
 #include "groups/rows/fence.h"
 #include "groups/rows/run.h"
@@ -19,7 +20,7 @@
 
 void dispatch_txn_request(nd_engine *e, const vshard_request *req)
 {
-    if (!locks_handle_request(e, req) && !coordinator_handle_request(e, req) &&
+    if (!locks_handle_request(e, req) && !coordinator_handle_request(e, req) && !questions_handle_request(e, req) &&
         !follower_read_handle_request(e, req->row, req->to))
         txn_handle_request(e, req);
 }
@@ -77,6 +78,10 @@ static const char *damage_refusal(const nd_engine *e, const nd_cmdrow *row, uint
 /* Adds a write to the log, unless it is refused, changes nothing or must wait. */
 static void check_and_submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
+    if (!may_log_request(e, req->to)) {
+        forward_reply_leadership_lost(e, req->to);
+        return;
+    }
     const char *fenced = error_if_vshard_fenced(e, req->row, req->vshard, req->argv);
     if (fenced) {
         deliver_error(e, req->to, fenced);

@@ -29,6 +29,11 @@ void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool wr
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found);
 
+/* ---- txn/shares.c: for a receipt ---- */
+
+/* Answers an encoded transaction from the results of its shares. */
+void shares_reply_from_results(nd_engine *e, const vshard_request *req, const nd_arg *results);
+
 /* ---- split.c: for batch_recycle, by which every batch ends ---- */
 
 /* Lets the group accept commands again, after the log entry of its proposed split was applied or discarded. */

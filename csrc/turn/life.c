@@ -23,7 +23,9 @@
 #include "groups/vshard/evict.h"
 #include "groups/engines/feed.h"
 #include "groups/vshard/follower_read.h"
+#include "groups/log/receipts.h"
 #include "groups/queues/forward.h"
+#include "groups/queues/questions.h"
 #include "groups/vshard/noop_writes.h"
 #include "groups/queues/parking.h"
 #include "groups/rows/access_history.h"
@@ -119,13 +121,18 @@ static void send_reply_to_origin(nd_engine *e, const dest *to, const uint8_t *p,
         peer_reply(e, to, p, n);
 }
 
+static void take_internal_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+{
+    (call_kind(to) == ASK_RECEIPT ? forward_take_answer : coordinator_on_reply)(e, to, p, n);
+}
+
 static const conn_hooks HOOKS = {.ended = on_conn_closed,
                                  .review = on_acl_change,
                                  .answered = on_solo_command_reply,
                                  .divided = divided_merge_reply,
                                  .merged = pipeline_save_merged_reply,
                                  .replied = send_reply_to_origin,
-                                 .told = coordinator_on_reply};
+                                 .told = take_internal_reply};
 
 /* ---- setup and cleanup ---- */
 
@@ -151,6 +158,7 @@ static void alloc_components(nd_engine *e)
     e->watched = alloc_zeroed(1, sizeof *e->watched);
     e->txns = alloc_zeroed(1, sizeof *e->txns);
     e->locks = alloc_zeroed(1, sizeof *e->locks);
+    e->questions = alloc_zeroed(1, sizeof *e->questions);
     e->coordinator = alloc_zeroed(1, sizeof *e->coordinator);
     e->follower_reads = alloc_zeroed(1, sizeof *e->follower_reads);
     e->script = alloc_zeroed(1, sizeof *e->script);
@@ -182,7 +190,7 @@ static void free_components(nd_engine *e)
         e->locks,       e->coordinator,    e->pubsub->peers, e->pubsub, e->notify,         e->blocking->peers,
         e->blocking,    e->clients,        e->databases,     e->tls,    e->rbuf,           e->tracking->peers,
         e->tracking,    e->remote_changes, e->evictor,       e->feed,   e->follower_reads, e->colds,
-        e->parking,     e->vector_sets};
+        e->parking,     e->vector_sets,    e->questions};
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
         free(parts[i]);
 }
@@ -253,6 +261,7 @@ static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
     e->delete_row = find_command_by_name(tab, "unlink");
     e->follower_reads->row = find_command_by_name(tab, "nd.closed");
     e->state_row = find_command_by_name(tab, "nd.state.set");
+    e->question_row = find_command_by_name(tab, "nd.receipt");
     e->outcome_row = find_command_by_name(tab, "nd.fate");
     e->coordinator->commit_row = find_command_by_name(tab, "nd.order");
     e->coordinator->settled_row = find_command_by_name(tab, "nd.settled");
@@ -286,8 +295,8 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     admission_update_limit(e);
     e->window = cfg->output_bytes_max / 2 / (cfg->workers > 1 ? cfg->workers - 1 : 1);
     memset(e->listen_fd, -1, sizeof e->listen_fd);
-    /* Connection generations and the ids of requests to other nodes must differ from those of the previous process. */
-    e->life = e->next_gen = e->remote_id = (uint32_t)(cfg->generation * 2654435761u);
+    /* Connection generations must differ from those of the previous process. */
+    e->life = e->next_gen = (uint32_t)(cfg->generation * 2654435761u);
     e->hooks = &HOOKS;
     alloc_components(e);
     e->blocking->keyed = front_route_by_keys;
@@ -302,6 +311,8 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     init_groups(e);
     clients_init(e);
     find_internal_commands(e, tab);
+    forward_init(e);
+    receipts_init(e);
     locks_init(e);
     coordinator_init(e);
     follower_read_init(e);
@@ -333,6 +344,8 @@ void nd_engine_free(nd_engine *e)
     if (e->epoll_fd >= 0)
         close(e->epoll_fd);
     forward_free(e);
+    questions_free(e);
+    receipts_free(e);
     remotes_free(e);
     txn_free(e);
     batches_free(e);

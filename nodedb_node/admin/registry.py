@@ -112,6 +112,15 @@ WORKER_METRICS: tuple[MetricDefinition, ...] = (
     _define_counter(
         "peer_commands", "commands_served_for_peers", "commands", "Commands run for other workers of this node."
     ),
+    _define_counter(
+        "failover_replies", "doubts_applied", "commands", "Writes whose lost reply was taken from a replica's receipt."
+    ),
+    _define_counter(
+        "failover_resends", "doubts_resent", "commands", "Writes sent again, as the leader knew they were not applied."
+    ),
+    _define_counter(
+        "failover_unknown", "doubts_unknown", "commands", "Writes that got UNKNOWN, as the leader lacked a receipt."
+    ),
     _define_counter("error_replies", "errors", "replies", "Error replies."),
     _define_counter("overload_refusals", "overload_refusals", "commands", "Commands refused because a queue was full."),
     _define_counter(

@@ -116,6 +116,8 @@ WORD_FORMS = 13  # index processes that score all forms of a word as one: worker
 PROMETHEUS = 13  # remote read, and series of remote write that expire and take any value: commands/series/prometheus.h
 RETURNED_WRITES = 13  # a leader returns a write that needs the coordinator to its sender: csrc/groups/queues/forward.h
 REAPED_WORKERS = 13  # peers are told of a worker that has crashed: nodedb_node/control/reaped.py
+RECEIPTS = 13  # forwarded writes have tags, by which a new leader finds their replies: csrc/groups/queues/questions.h
+DIVIDED_REQUESTS = 13  # senders divide their transactions by vShard: csrc/groups/txn/shares.h
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
 SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower(): workers/engines/sql/schema/table.py

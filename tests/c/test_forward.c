@@ -1,77 +1,12 @@
 /* test_forward.c: three nodes of one worker in one process: clients that cannot be redirected ask any of them, and get the answer of
  * who leads, whichever lanes there are.
  */
-#include "worker_kit.h"
+#include "cluster_kit.h"
 #include "channels/pubsub.h"
 #include "channels/remote_changes.h"
 #include "channels/tracking.h"
 #include "engine/group.h"
-#include "groups/queues/forward.h"
-#include "groups/receive.h"
 #include "groups/refusal.h"
-#include "groups/replica.h"
-
-#define NODES 3u
-#define TURNS_MAX 100000u
-
-typedef struct cluster {
-    worker nodes[NODES]; /* member i + 1 */
-    kit kits[NODES];
-    char paths[NODES][64];
-    bool cut[NODES][NODES];
-    uint64_t term;
-} cluster;
-
-static void lead(cluster *c, uint32_t leader)
-{
-    c->term++;
-    for (uint32_t i = 0; i < NODES; i++)
-        for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-            nd_engine_set_role(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
-                               leader);
-}
-
-static void connect_lanes(cluster *c, uint32_t a, uint32_t b, bool up)
-{
-    c->cut[a][b] = c->cut[b][a] = !up;
-    nd_engine_set_remote_connected(c->nodes[a].engine, b + 1, up);
-    nd_engine_set_remote_connected(c->nodes[b].engine, a + 1, up);
-}
-
-static void cluster_start(cluster *c)
-{
-    static nd_route routes[ND_VSHARDS];
-    *c = (cluster){0};
-    for (uint32_t v = 0; v < ND_VSHARDS; v++)
-        routes[v] =
-            (nd_route){.epoch = 1, .group = (uint16_t)(v * GROUPS / ND_VSHARDS), .here = (uint8_t)(v / 512 + 1)};
-    for (uint32_t i = 0; i < NODES; i++) {
-        c->kits[i] = the_kit = kit_new();
-        nd_routing_table_publish(the_kit.shm, routes);
-        strcpy(dirs[0], "/tmp/nd_remote_XXXXXX");
-        ND_ASSERT(mkdtemp(dirs[0]) != NULL);
-        strcpy(c->paths[i], dirs[0]);
-        worker_start(&c->nodes[i], 0, 1);
-        c->nodes[i].has_members = true;
-        for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-            nd_engine_set_replicated(c->nodes[i].engine, group, 1);
-        for (uint32_t absent = 0; absent < REMOTES_MAX - NODES; absent++) /* the real lanes get the highest places */
-            nd_engine_set_remote_connected(c->nodes[i].engine, 1000 + absent, 0);
-    }
-    for (uint32_t i = 0; i < NODES; i++)
-        connect_lanes(c, i, (i + 1) % NODES, true);
-}
-
-static void cluster_end(cluster *c)
-{
-    char path[160];
-    for (uint32_t i = 0; i < NODES; i++) {
-        worker_end(&c->nodes[i]);
-        snprintf(path, sizeof path, "rm -r %s", c->paths[i]);
-        ND_ASSERT(system(path) == 0);
-        kit_free(&c->kits[i]);
-    }
-}
 
 /* The nodes' messages to each other are brought there; returns how many. */
 static uint32_t carry(cluster *c)
@@ -117,6 +52,14 @@ static void hears(cluster *c, client *one, const char *text)
     if (one->in_len != strlen(text) || memcmp(one->in, text, one->in_len) != 0)
         fprintf(stderr, "wanted: %s\nheard: %.*s\n", text, (int)one->in_len, one->in);
     ND_ASSERT(one->in_len == strlen(text) && memcmp(one->in, text, one->in_len) == 0);
+}
+
+/* The nodes share no log here, so the tests of lost replies are those of a cluster without receipts. */
+static void cluster_start_without_receipts(cluster *c)
+{
+    cluster_start(c);
+    for (uint32_t i = 0; i < NODES; i++)
+        nd_engine_set_apply_level(c->nodes[i].engine, ND_LEVEL_RECEIPTS - 1);
 }
 
 static void any_node_does_what_the_leader_does(void)
@@ -188,7 +131,7 @@ static void who_cannot_reach_the_leader_asks_through_another(void)
 static void a_read_does_not_see_what_its_client_wrote_later(void)
 {
     cluster c;
-    cluster_start(&c);
+    cluster_start_without_receipts(&c);
     client one = connect_to(&c.nodes[0]);
     for (uint32_t through = 0; through < 2; through++) {
         lead(&c, 2);
@@ -354,22 +297,6 @@ static void who_follows_prefixes_hears_that_changes_may_be_missed(void)
     cluster_end(&c);
 }
 
-/* Only one group gets another leader. */
-static void lead_group(cluster *c, uint32_t group, uint32_t leader)
-{
-    c->term++;
-    for (uint32_t i = 0; i < NODES; i++)
-        nd_engine_set_role(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
-                           leader);
-}
-
-static void name_in(uint32_t group, char name[16])
-{
-    nd_arg key = {(const uint8_t *)name, 0};
-    for (uint32_t i = 0; key.len == 0 || nd_vshard_of_key(&key) * GROUPS / ND_VSHARDS != group; i++)
-        key.len = (uint32_t)sprintf(name, "k%u", i);
-}
-
 /* The transaction is whole again by itself; nobody else may wait for what was asked about it. */
 static void who_asked_about_a_lock_finds_the_next_leader(void)
 {
@@ -468,7 +395,7 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
 {
     cluster c;
     char first[16], second[16], text[256];
-    cluster_start(&c);
+    cluster_start_without_receipts(&c);
     lead(&c, 1);
     lead_group(&c, 1, 2);
     for (uint32_t i = 0; i < NODES; i++)
@@ -550,7 +477,7 @@ static void a_lane_that_comes_up_is_told_of_subscribers(void)
 static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
 {
     cluster c;
-    cluster_start(&c);
+    cluster_start_without_receipts(&c);
     nd_engine *e = c.nodes[0].engine;
     client one = connect_to(&c.nodes[0]);
     lead(&c, 2);
@@ -563,9 +490,9 @@ static void a_broken_lane_fails_only_its_own_commands(uint32_t broken)
     lead(&c, 3);
     const dest step = {.src = SRC_LOCAL, .conn = CONN_CALL | 1, .seq = 1};
     forward_enqueue(e, g, &(vshard_request){e->slice_row, g->first, 1, &(nd_arg){(const uint8_t *)"x", 1}, &step});
-    ND_ASSERT(g->away.sent == 2);
+    ND_ASSERT(g->away.sent == 1 && g->away.steps_sent == 1);
     connect_lanes(&c, 0, broken, false);
-    ND_ASSERT(g->away.sent == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
+    ND_ASSERT(g->away.sent + g->away.steps_sent == 1 && (g->away.first->req.row == e->slice_row) == (broken == 1));
     client_end(&one);
     cluster_end(&c);
 }
@@ -627,8 +554,16 @@ static void a_script_does_not_land_after_its_sender_gave_up(bool is_deposed)
     connect_lanes(&c, 0, 1, false);
     if (is_deposed)
         lead_group(&c, 1, 3);
+    c.cut[0][2] = true; /* nobody answers the question about it */
     c.nodes[0].more = c.nodes[1].more = true;
-    go_on(&c, &one, 2);
+    go_on(&c, &one, 1);
+    for (uint32_t ticks = 0; !replies(&one); ticks++) {
+        ND_ASSERT(ticks < TURNS_MAX);
+        ND_ASSERT(nd_engine_check_timeouts(c.nodes[0].engine, now_us += 1000000) >= 0);
+        go_on(&c, &one, 1);
+    }
+    ND_ASSERT(nd_engine_check_timeouts(c.nodes[0].engine, now_us += 5000000) >= 0);
+    c.cut[0][2] = false;
     ND_ASSERT(one.in_len == 10 && memcmp(one.in, "-UNKNOWN\r\n", 10) == 0);
     connect_lanes(&c, 0, 1, true);
     say(&one, "GET", b, NULL, 0);

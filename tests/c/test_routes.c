@@ -124,7 +124,8 @@ static void fallbacks_and_requests_of_other_nodes_take_their_routes(void)
         {&read, {SENT_TO_COORDINATOR, .level = 13}, ROUTE_RETURN},
         {&write, {SENT_TO_LEADER, .level = 13}, ROUTE_RETURN_FOR_COORDINATOR},
         {&write, {SENT_TO_LEADER, .level = 12}, ROUTE_TO_COORDINATOR},
-        {&write, {SENT_TO_LEADER, .level = 13, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
+        {&write, {SENT_TO_LEADER, .level = 13, .is_coordinator = true}, ROUTE_RETURN_FOR_COORDINATOR},
+        {&write, {SENT_TO_LEADER, .level = 12, .is_coordinator = true}, ROUTE_COMMAND_BATCH},
         {&write, {SENT_TO_FORMER_LEADER, .level = 12, .is_coordinator = true}, ROUTE_RETURN},
     };
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++)

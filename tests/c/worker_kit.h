@@ -119,6 +119,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "nd.epoch", 574, 1, writes, 0, 0, 0, "nd_epoch") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.spread", 575, 4, writes, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.steps", 983, 2, writes, 0, 0, 0, "") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "nd.receipt", 1020, 2, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.fate", 576, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.readkeys", 982, 3, reads, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.glance", 577, 3, reads, 0, 0, 0, "") == 0);

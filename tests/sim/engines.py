@@ -185,6 +185,7 @@ class EngineProcess(Process):
 
     def start(self) -> None:
         self._close_engine()
+        self.tell_time()
         self._open_engine()
         self.journal, self._lock_rules = Journal(self), LockRules(self.checkers.slice_times)
         self.turns = TurnRunner(

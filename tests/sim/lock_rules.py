@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterator
 
 from nodedb_node.mirror.stream import records
-from nodedb_node.mirror.stream.records import ENTRY, TX, InternalCommandId
+from nodedb_node.mirror.stream.records import TX, InternalCommandId
 from tests.sim.checkers import require
 
 WATCH = struct.Struct("<12xI")  # precedes each watched key: csrc/groups/local/txn.c
@@ -43,7 +43,7 @@ class LockRules:
     def take(self, entry: bytes) -> int:
         """Checks an applied entry. Returns how many of its writes passed a lock."""
         passed = 0
-        for kind, vshard, begin, _ in records.parse_commands(entry, ENTRY.size):
+        for kind, vshard, begin, _ in records.parse_entry(entry):
             argv = records.parse_arguments(entry, begin)
             if kind in (InternalCommandId.CLAIM, InternalCommandId.SLICE):
                 self._take_step(kind, vshard, argv)

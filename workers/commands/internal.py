@@ -93,6 +93,8 @@ ROWS = (
         function="nd_borrow", more_flags=Flag.INTERNAL, level=8),
     row("nd.pages", 1000, 5, "readonly", "1.0.0", "Returns the pages of a locked collection that some commands use.",
         more_flags=Flag.INTERNAL | Flag.TXN, level=10),
+    row("nd.receipt", 1020, 2, "readonly", "1.0.0", "Asks a leader what became of a forwarded write.",
+        more_flags=Flag.INTERNAL | Flag.TXN, level=13),
     row("nd.popped", 1001, -3, "write", "1.0.0", "Removes the members that SPOP chose on a copy of the set.",
         function="srem", keys="RW", more_flags=Flag.INTERNAL, level=10),
     row("nd.restore", 1002, -4, "write denyoom", "1.0.0", "As RESTORE, without a keyspace event.",

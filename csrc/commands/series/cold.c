@@ -18,7 +18,7 @@
 static void request_archived_part(series *s, int64_t begin, const cold_ref *r)
 {
     nd_cmd *c = s->c;
-    if (!c->cold || c->reply->discard || c->cold->wants.len > WANTS_MAX)
+    if (!c->cold || nd_reply_is_unheard(c->reply) || c->cold->wants.len > WANTS_MAX)
         return;
     nd_reply *to = &c->cold->wants;
     const uint8_t back = !c->reads;

@@ -10,6 +10,7 @@
 #include "groups/coordinator/intake.h"
 #include "groups/log/batch.h"
 #include "groups/queues/lock_table.h"
+#include "groups/queues/questions.h"
 #include "groups/rows/run.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
@@ -624,6 +625,7 @@ void coordinator_advance(nd_engine *e)
     coordinator *all = e->coordinator;
     if (!e->rings || e->fatal)
         return;
+    questions_answer(e);
     locks_resume_waiting(e);
     optimistic_advance(e);
     if (gathering_try_end(&all->queue.gathering, e->now_us)) {

@@ -114,14 +114,17 @@ static route_sender sender_of(const nd_engine *e, const dest *to)
     if (!(to->src & SRC_REMOTE))
         return SENT_BY_THIS_NODE;
     const group *g = vshard_group(e, to->seq); /* `seq` is the vShard that the sender has addressed */
-    return g == e->groups ? SENT_TO_COORDINATOR : g->leads ? SENT_TO_LEADER : SENT_TO_FORMER_LEADER;
+    /* A split could take any other vShard from the group that has the transaction's receipt. */
+    const bool names_coordinator = to->tag ? to->seq == ND_COORDINATOR_VSHARD : g == e->groups;
+    return names_coordinator ? SENT_TO_COORDINATOR : g->leads ? SENT_TO_LEADER : SENT_TO_FORMER_LEADER;
 }
 
 static void start_on_route(nd_engine *e, const submission *it)
 {
     const txn_shape shape = txn_shape_of(e, it->ask, it->writes);
     route_context at = {.sender = sender_of(e, it->to),
-                        .level = e->level,
+                        .level = it->to->tag && e->level < ND_LEVEL_RECEIPTS ? ND_LEVEL_RECEIPTS
+                                                                             : e->level, /* the sender may be ahead */
                         .is_coordinator = is_coordinator(e),
                         .needs_locks = it->needs_locks};
     list histories = {0};

@@ -15,7 +15,7 @@ typedef enum route_kind {
     ROUTE_OPTIMISTIC_SCRIPT,
     /* It only reads keys that it names, has no `WATCH`, and has not failed without locks. */
     ROUTE_OPTIMISTIC_READ,
-    /* It is another node's write, and this worker is not the coordinator (from apply level 13). */
+    /* It is another node's write that was sent to its keys' leader (from apply level 13). */
     ROUTE_RETURN_FOR_COORDINATOR,
     /* This worker is not the coordinator. */
     ROUTE_TO_COORDINATOR,
@@ -42,7 +42,7 @@ typedef struct txn_shape { /* what a request's commands need */
 
 typedef enum route_sender {
     SENT_BY_THIS_NODE,
-    SENT_TO_LEADER,        /* by another node, to this worker as the leader of a group other than 0 */
+    SENT_TO_LEADER,        /* by another node, to this worker as the leader of its keys */
     SENT_TO_FORMER_LEADER, /* likewise, but this worker no longer leads that group */
     SENT_TO_COORDINATOR    /* by another node, which takes this worker for the leader of group 0 */
 } route_sender;

@@ -21,6 +21,8 @@ const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
     bool waits = txn_may_forward(e, &t->to);
     if (!g->mine) /* the sending node assigns groups to workers differently */
         return e->texts[ND_TEXT_GROUPS];
+    if (t->to.tag && number != group_number_of_vshard(e, t->to.seq)) /* its sender would ask the wrong group */
+        return TXN_DISTRIBUTED;
     if (!g->shared || (g->leads && g->lease_us))
         return NULL;
     if (!waits && !g->leads)
@@ -81,8 +83,9 @@ static const char *add_command_group_and_size(nd_engine *e, txn *t, const comman
         t->wide |= t->writes && number != t->group;
         t->group = number;
         t->writes = true;
-        t->size += logged_command_size(c->argv, c->argc);
     }
+    if (txn_logs_command(&t->to, c))
+        t->size += logged_command_size(c->argv, c->argc);
     const char *halted = halt_error_unless_forwardable(g, txn_may_forward(e, &t->to));
     if (!halted && (!g->shared || g->leads))
         halted = disk_damage_text(e, c->vshard);

@@ -8,9 +8,11 @@
 #include "base/slot.h"
 #include "clients/progress.h"
 #include "groups/log/batch.h"
+#include "groups/log/trailer.h"
 #include "groups/coordinator/fan_out.h"
 #include "groups/coordinator/intake.h"
 #include "groups/queues/forward.h"
+#include "groups/queues/questions.h"
 #include "groups/rows/run.h"
 #include "groups/scripts/interpreter.h"
 #include "groups/scripts/on_rows.h"
@@ -261,18 +263,37 @@ static bool watched_key_has_pending_write(const nd_engine *e, const txn_append *
     return false;
 }
 
+/* Has the replicas keep a receipt for another node's transaction, whose n commands end the batch. */
+static void add_receipt(txn_append *a, batch *b, const txn *t, uint32_t n)
+{
+    const size_t before = b->trailer.len;
+    const bool fits = a->bytes + t->effects.len + t->answer.len <= TXN_BYTES_MAX;
+    if (t->tried)
+        trailer_add_reply(&b->trailer, t->to.tag, b->commands,
+                          &(nd_arg){t->answer.p, fits ? (uint32_t)t->answer.len : 0});
+    else
+        trailer_add_transaction(&b->trailer, t->to.tag, t->to.resp, b->commands - n, n);
+    a->bytes += b->trailer.len - before;
+}
+
 /* Adds the transaction's writes to the WAL append, and attaches the transaction to the batch (one log entry) whose
  * commit will run it. `alone` means that no group is replicated. */
 static void add_txn_to_wal_append(nd_engine *e, txn_append *a, txn *t, bool alone)
 {
     command c;
+    uint32_t n = 0;
     const txn_request what = txn_commands_to_log(t);
     for (command_cursor at = {0}; next_vshard_command(e, &what, &at, &c);) {
-        if (!(c.row->flags & ND_CMD_WRITE))
+        if (!txn_logs_command(&t->to, &c))
             continue;
-        write_set_add(&a->written, c.row, c.vshard, c.argv, c.argc);
+        if (c.row->flags & ND_CMD_WRITE)
+            write_set_add(&a->written, c.row, c.vshard, c.argv, c.argc);
         batch_add(e, group_batch_of(e, a, c.vshard), c.row, c.vshard, c.argv, c.argc);
+        n++;
     }
+    if (t->to.tag && t->group == group_number_of_vshard(e, t->to.seq))
+        add_receipt(a, group_batch_of(e, a, t->to.seq), t, n);
+    ND_ASSERT(!t->to.tag || !n || t->group == group_number_of_vshard(e, t->to.seq));
     batch *b = alone ? e->rec_batches[0] : e->groups[t->group].part;
     txn **last = alone && a->last ? &a->last->next : &b->txns;
     while (*last)
@@ -392,7 +413,9 @@ static bool run_and_log_script(nd_engine *e, txn_append *a, txn *before, txn *t,
         return true;
     }
     save_script_effects(e, t, outcome.depends_on);
-    if (outcome.depends_on != ND_GROUPS_MAX) {
+    if (t->group == ND_GROUPS_MAX && t->effects.len && t->to.tag && vshard_group(e, t->to.seq)->lease_us)
+        t->group = group_number_of_vshard(e, t->to.seq); /* it only publishes, and its receipt needs an entry */
+    if (t->group != ND_GROUPS_MAX) {
         add_txn_to_wal_append(e, a, t, m->alone);
         a->bytes += t->effects.len;
     } else {
@@ -477,6 +500,12 @@ uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, boo
     e->txns->held = (group_set){0};
     for (txn *t = e->txns->first; t && !(a.n && a.bytes + t->size > APPEND_BYTES) && !e->fatal; t = next) {
         next = t->next;
+        if (!may_log_request(e, &t->to)) {
+            dequeue_txn(e, before, t);
+            forward_reply_leadership_lost(e, &t->to);
+            finish_txn(e, t);
+            continue;
+        }
         if (t->tried && !has_script_time_left(e, tried_ns))
             break;
         const char *error = !t->wide || alone             ? NULL

@@ -5,7 +5,7 @@
  *   offset size
  *        0    2  apply level (log format version): the highest that the commands need. From cluster level 8 on, it is
  *                at least the cluster's level (cmd.h). A release that does not know the level halts the group.
- *        2    2  flags: 1 = the entry splits the group (split.h)
+ *        2    2  flags: 1 = the entry splits the group (split.h); 2 = a trailer follows the commands (trailer.h)
  *        4    4  number of commands
  *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; increases with each entry of a group
  *       16    8  seed, drawn at random: the only randomness a command may use
@@ -29,8 +29,10 @@
 #include "engine/entry.h"
 #include "engine/remotes.h"
 #include "groups/log/log_tail.h"
+#include "groups/log/trailer.h"
 #include "groups/requests/request.h"
 #include "groups/upcalls.h"
+#include "store/rowhash.h"
 
 #define POOL_MAX 64
 
@@ -42,12 +44,13 @@ batch *batch_new(nd_engine *e, uint32_t number)
     if (b) {
         e->pool = b->next;
         e->pool_n--;
-        e->pool_bytes -= b->entry.cap + b->reads.cap;
+        e->pool_bytes -= b->entry.cap + b->trailer.cap + b->reads.cap;
     } else {
         b = calloc(1, sizeof *b);
         ND_ASSERT(b);
     }
     b->next = NULL;
+    b->number = ++e->batches_n;
     b->group = number;
     b->index = 0;
     b->term = e->groups[number].shared ? e->groups[number].term : 0;
@@ -57,7 +60,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->txns = NULL;
     b->beside = NULL;
     b->level = 1;
-    b->reads.len = 0;
+    b->reads.len = b->trailer.len = 0;
     b->opened_us = e->now_us;
     b->start_ms = (uint32_t)progress_now_ms(e);
     b->entry.len = 0;
@@ -69,6 +72,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
 static void batch_free(batch *b)
 {
     free(b->entry.p);
+    free(b->trailer.p);
     free(b->reads.p);
     free(b->ops);
     free(b);
@@ -84,7 +88,7 @@ void batch_recycle(nd_engine *e, batch *b)
         e->groups[b->group].moved_ms = progress_now_ms(e);
         log_tail_adopt_buffer(e, &e->groups[b->group], b);
     }
-    size_t held = b->entry.cap + b->reads.cap;
+    size_t held = b->entry.cap + b->trailer.cap + b->reads.cap;
     if (e->pool_n >= POOL_MAX || e->pool_bytes + held > e->cfg.gather_bytes_max / 2) {
         batch_free(b);
         return;
@@ -200,6 +204,28 @@ static batch *open_batch(nd_engine *e, group *g, uint32_t number, size_t size)
     return g->open;
 }
 
+bool group_has_batch_up_to(const group *g, uint64_t number)
+{
+    for (const batch *b = g->flying; b; b = b->next) /* a batch of transactions may precede an older one */
+        if (b->number <= number)
+            return true;
+    return (g->sealed && g->sealed->number <= number) || (g->open && g->open->number <= number);
+}
+
+uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard)
+{
+    return nd_mix64(nd_mix64(get64(tx->ptr)) + get64(tx->ptr + 8) * ND_VSHARDS + vshard) | 1ull << 63;
+}
+
+/* Returns the tag of the write's receipt, or 0. A slice has one wherever it comes from, for the next coordinator. */
+static uint64_t receipt_tag_of(const nd_engine *e, const group *g, const vshard_request *req)
+{
+    if (req->row != e->slice_row)
+        return req->to->tag;
+    const bool has_results = g->shared && e->level >= ND_LEVEL_RECEIPTS && req->argv[2].len;
+    return has_results ? slice_receipt_tag(&req->argv[1], req->vshard) : 0;
+}
+
 void submit_write(nd_engine *e, const vshard_request *req, origin *from)
 {
     uint32_t number = group_number_of_vshard(e, req->vshard);
@@ -210,6 +236,9 @@ void submit_write(nd_engine *e, const vshard_request *req, origin *from)
     *o = (op){.to = *req->to, .read = false, .vshard = (uint16_t)req->vshard, .row = req->row};
     o->offset = log_append_command(&b->entry, req->row->id, vshard_for_log_entry(req->row, req->vshard), req->argv,
                                    req->argc, size);
+    const uint64_t tag = receipt_tag_of(e, g, req);
+    if (tag)
+        trailer_add_command(&b->trailer, tag, req->to->resp, b->commands);
     b->commands++;
     /* A distributed transaction cannot fail for a full disk once it commits, so its lock request is checked instead. */
     b->needs_space |=
@@ -343,6 +372,11 @@ static void finalize_log_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t 
     put32(p + 4, b->commands);
     put64(p + 8, stamp);
     put64(p + 16, seed);
+    if (b->trailer.len) {
+        const size_t before = b->entry.len;
+        trailer_append(&b->entry, &b->trailer, b->before);
+        e->gathered_bytes += b->entry.len - before;
+    }
     b->stamp = stamp;
     b->seed = seed;
 }

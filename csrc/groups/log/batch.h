@@ -24,10 +24,12 @@ typedef struct op {
 
 struct batch {
     struct batch *next;
+    uint64_t number; /* counts the worker's batches */
     uint64_t index, term, stamp, seed, opened_us;
     int64_t now_ms;  /* the time that the batch's commands use for key expiry (entry_time.h) */
     uint32_t before; /* 1 if the entry starts with an inserted time-setting command (nd.time), otherwise 0 */
     bytes entry;     /* the encoded log entry: header and commands */
+    bytes trailer;   /* its items, until the entry is complete (trailer.h) */
     bytes reads;
     op *ops;
     uint32_t n_ops, cap_ops;
@@ -95,6 +97,10 @@ void batches_free(nd_engine *e);
  * negligible (row_growth.c). */
 uint64_t estimate_row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 void seal_open_batch(group *g);
+/* Whether a batch of the group that is not yet applied has at most this number. */
+bool group_has_batch_up_to(const group *g, uint64_t number);
+/* Returns the tag under which replicas keep the results of a transaction's slice for this vShard. */
+uint64_t slice_receipt_tag(const nd_arg *tx, uint32_t vshard);
 /* Makes a read wait for the writes that the group has collected or proposed. */
 void defer_read(nd_engine *e, group *g, const vshard_request *req);
 #endif

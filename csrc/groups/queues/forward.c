@@ -3,24 +3,38 @@
  * Messages (any number of items, little-endian, unaligned):
  *
  *   COMMANDS  u32 id, u16 vShard, u16 number of vShards that splits took from the group, u64 term, u16 command id,
- *             u8 RESP version, u8 1 = relay to the leader, u32 argc, argc × {u32 length, bytes}
+ *             u8 RESP version, u8 flags, u64 tag if FORWARD_TAGGED is set, u32 argc, argc × {u32 length, bytes}
  *   REPLIES   see remote_reply.h
  *   MESSAGES  published messages, in the format used between the workers of one node (pubsub.c)
  */
 #include "groups/queues/forward.h"
 
+#include <sys/random.h>
+
+#include "base/clock.h"
 #include "base/slot.h"
 #include "channels/pubsub.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
+#include "groups/log/receipts.h"
+#include "groups/queues/questions.h"
 #include "groups/requests/request.h"
 #include "groups/rows/disk_damage.h"
 #include "groups/rows/run.h"
 #include "groups/upcalls.h"
 
 #define ASK_OTHERS_MS 250 /* after this long without a known leader, commands are relayed through other members */
+
+#define CLOCK_SLACK 32 /* two hosts' clocks differ in rate by less than one part in so many */
+#define REPLY_LOST "UNKNOWN this write was applied, but its reply was lost in a failover"
+
+void forward_init(nd_engine *e)
+{
+    ND_ASSERT(getrandom(&e->last_tag, sizeof e->last_tag, 0) == sizeof e->last_tag);
+    e->last_tag >>= 2; /* it never becomes 0, or a slice's tag */
+}
 
 const char *not_leader_error(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                              bool tls, char text[MOVED_BYTES])
@@ -47,53 +61,166 @@ void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
         deliver_error(e, to, text);
 }
 
-/* ---- the sending worker ---- */
+/* ---- the queue ---- */
+
+static bool is_guest(const forward_cmd *k) { return (k->req.to.src & SRC_REMOTE) != 0; }
+static bool is_write(const forward_cmd *k) { return (k->req.row->flags & ND_CMD_WRITE) != 0; }
+
+/* Returns the count of the queue's commands that are in the same state, or NULL if there is none. */
+static uint32_t *counter_of(const nd_engine *e, away *a, const forward_cmd *k)
+{
+    if (k->state == FORWARD_SENT)
+        return k->is_step ? &a->steps_sent : &a->sent;
+    if (k->state == FORWARD_IN_DOUBT)
+        return k->req.row == e->spread_row ? &a->txn_doubts : &a->doubts;
+    return NULL;
+}
+
+static void set_state(const nd_engine *e, away *a, forward_cmd *k, enum forward_state state)
+{
+    uint32_t *count = counter_of(e, a, k);
+    if (count)
+        --*count;
+    if (k->state == FORWARD_IN_DOUBT) /* others may have waited for it */
+        a->unsent = a->first;
+    k->state = state;
+    if ((count = counter_of(e, a, k)))
+        ++*count;
+}
+
+static void insert_behind(away *a, forward_cmd *before, forward_cmd *k)
+{
+    forward_cmd **link = before ? &before->next : &a->first;
+    k->next = *link;
+    *link = k;
+    if (!k->next)
+        a->last = k;
+}
+
+static void append_to_queue(away *a, forward_cmd *k) { insert_behind(a, a->last, k); }
+
+static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+{
+    away *a = &g->away;
+    set_state(e, a, k, FORWARD_QUEUED);
+    *(before ? &before->next : &a->first) = k->next;
+    if (a->last == k)
+        a->last = before;
+    if (a->unsent == k)
+        a->unsent = k->next;
+    if (a->returned == k)
+        a->returned = before;
+    if (a->cursor == k)
+        a->cursor = before;
+    request_uncount(e, &k->req);
+    return k;
+}
+
+/* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
+static forward_cmd *copy_command(nd_engine *e, const vshard_request *req)
+{
+    forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
+    if (k) {
+        k->start_ms = (uint32_t)progress_now_ms(e);
+        /* A client's optimistic read is a transaction's request too, but relies on its place behind its writes. */
+        k->is_step =
+            is_transaction_step(e, req->row, req->to) && locks_request_needs_no_order(e, req->row, k->req.args);
+    }
+    return k;
+}
+
+/* Returns the command that was sent with this id, or NULL. Its predecessor becomes the queue's cursor. The search begins
+ * there, as replies mostly come in the queue's order. */
+static forward_cmd *find_sent_command(away *a, uint32_t id)
+{
+    for (forward_cmd *before = a->cursor;; before = NULL) {
+        const bool is_whole_queue = !before;
+        for (forward_cmd *k = before ? before->next : a->first; k; before = k, k = k->next)
+            if (k->id == id && k->state != FORWARD_QUEUED) {
+                a->cursor = before;
+                return k;
+            }
+        if (is_whole_queue)
+            return NULL;
+    }
+}
+
+static bool is_same_client(const dest *a, const dest *b)
+{
+    return a->src == b->src && a->conn == b->conn && a->gen == b->gen;
+}
+
+/* Whether two commands of one client must take effect in their order. */
+static bool are_ordered(const forward_cmd *k, const forward_cmd *later)
+{
+    const uint32_t any = k->req.row->flags | later->req.row->flags, both = k->req.row->flags & later->req.row->flags;
+    return (any & ND_CMD_WRITE) &&
+           (k->req.vshard == later->req.vshard || (any & ND_CMD_GROUP_ALL) || (both & ND_CMD_TXN));
+}
+
+/* Removes a command that has run, or may have. Its client's earlier commands can then not be sent again. */
+static forward_cmd *dequeue_as_run(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+{
+    const bool is_clients = before && !is_guest(k) && !is_transaction_step(e, k->req.row, &k->req.to);
+    for (forward_cmd *x = g->away.first; is_clients && x != k; x = x->next)
+        if (is_same_client(&x->req.to, &k->req.to) && are_ordered(x, k)) {
+            x->is_refused = true;
+            g->away.has_refused |= x->state == FORWARD_QUEUED;
+        }
+    return dequeue_command(e, g, before, k);
+}
+
+/* Queues a command again that is known not to have run. It waits until it is known what became of the later ones. */
+static void return_to_queue(nd_engine *e, away *a, forward_cmd *k)
+{
+    set_state(e, a, k, FORWARD_QUEUED);
+    k->is_refused |= progress_is_overdue(e, &k->req.to, k->start_ms);
+    a->has_refused |= k->is_refused;
+    a->has_no_steps &= !k->is_step;
+    a->unsent = a->first;
+    a->term = k->is_step ? a->term : 0;
+}
+
+static void begin_doubt(nd_engine *e, away *a, forward_cmd *k)
+{
+    ND_ASSERT(k->tag && !is_guest(k));
+    set_state(e, a, k, FORWARD_IN_DOUBT);
+    k->has_question = false;
+    a->has_unasked = true;
+}
+
+/* ---- sending ---- */
+
+static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
+{
+    if (is_guest(k))
+        return k->req.to.tag;
+    return is_write(k) && !k->is_step && k->req.row != e->spread_row && e->level >= ND_LEVEL_RECEIPTS ? e->last_tag : 0;
+}
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
-    ND_ASSERT(!k->sent);
-    uint8_t *q = outgoing_reserve(&r->commands, FORWARD_PREFIX_BYTES + 4 + k->req.n);
+    ND_ASSERT(k->state == FORWARD_QUEUED);
+    k->id = (uint32_t)++e->last_tag;
+    k->tag = tag_for_sending(e, k);
+    k->sent_us = k->tag ? nd_clock_us() : 0;
+    k->member = r->member;
+    k->leader = g->leader;
+    k->term = g->term;
+    const size_t header = FORWARD_PREFIX_BYTES + (k->tag ? 8 : 0);
+    uint8_t *q = outgoing_reserve(&r->commands, header + 4 + k->req.n);
     put32(q, k->id);
     put32(q + 4, k->req.vshard | g->narrowed << 16);
     put64(q + 8, g->term);
     put16(q + 16, k->req.row->id);
     q[18] = k->req.to.resp;
-    q[19] = r->member != g->leader;
-    put32(q + FORWARD_PREFIX_BYTES, k->req.argc);
-    memcpy(q + FORWARD_PREFIX_BYTES + 4, k->req.args, k->req.n);
-    k->sent = true;
-    k->member = r->member;
-    k->overtook_in = 0;
-    g->away.sent++;
+    q[19] = (r->member != g->leader ? FORWARD_RELAYED : 0) | (k->tag ? FORWARD_TAGGED : 0);
+    if (k->tag)
+        put64(q + FORWARD_PREFIX_BYTES, k->tag);
+    put32(q + header, k->req.argc);
+    memcpy(q + header + 4, k->req.args, k->req.n);
+    set_state(e, &g->away, k, FORWARD_SENT);
     e->m->commands_forwarded++;
-}
-
-static void append_to_queue(away *a, forward_cmd *k)
-{
-    if (a->last)
-        a->last->next = k;
-    else
-        a->first = k;
-    a->last = k;
-}
-
-static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
-{
-    if (before)
-        before->next = k->next;
-    else
-        g->away.first = k->next;
-    if (g->away.last == k)
-        g->away.last = before;
-    if (g->away.unsent == k)
-        g->away.unsent = k->next;
-    if (g->away.returned == k)
-        g->away.returned = before;
-    if (g->away.notified == k)
-        g->away.notified = NULL;
-    g->away.sent -= k->sent;
-    request_uncount(e, &k->req);
-    return k;
 }
 
 static void submit_locally(nd_engine *e, const vshard_request *req, origin *from)
@@ -124,16 +251,28 @@ static bool waits_for_checkpoint(const nd_engine *e, const nd_cmdrow *row, const
     return e->waits.backlog.store_overflows && (row->flags & ND_CMD_WRITE) && !is_transaction_step(e, row, to);
 }
 
+/* Whether the command may leave the queue. A distributed transaction in doubt may take long to finish, and holds back
+ * only this node's other ones. */
+static bool is_ready(const nd_engine *e, const away *a, const forward_cmd *k)
+{
+    return k->state == FORWARD_QUEUED && !(a->txn_doubts && k->req.row == e->spread_row && !is_guest(k));
+}
+
 /* Submits the queued commands locally, oldest first, now that this worker leads the group. */
 static void submit_queued_locally(nd_engine *e, group *g)
 {
-    while (g->away.first && holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
-        if (waits_for_checkpoint(e, g->away.first->req.row, &g->away.first->req.to)) {
+    while (holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
+        forward_cmd *before = NULL, *k = g->away.first;
+        for (; k && !is_ready(e, &g->away, k); k = k->next)
+            before = k;
+        if (!k)
+            return;
+        if (waits_for_checkpoint(e, k->req.row, &k->req.to)) {
             g->away.moved_ms = e->waits.backlog.drained_ms;
             return;
         }
         g->away.moved_ms = progress_now_ms(e);
-        submit_dequeued(e, dequeue_command(e, g, NULL, g->away.first));
+        submit_dequeued(e, dequeue_command(e, g, before, k));
     }
 }
 
@@ -144,12 +283,12 @@ static void reject_forwarded(nd_engine *e, group *g)
     g->away.guests = false;
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
-        if (k->req.to.src & SRC_REMOTE && !k->sent) {
+        if (is_guest(k) && k->state == FORWARD_QUEUED) {
             dequeue_command(e, g, before, k);
             forward_reply_not_leader(e, &k->req.to);
             free(k);
         } else {
-            g->away.guests |= (k->req.to.src & SRC_REMOTE) != 0;
+            g->away.guests |= is_guest(k);
             before = k;
         }
     }
@@ -187,38 +326,47 @@ static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd
     free(k);
 }
 
-/* Whether new commands must wait for the replies to those sent before a split or a change of leader. After a split,
- * they need not wait for transactions that the same coordinator has reported as progressing, which may take minutes. */
+/* Whether new commands must wait for the replies to those sent before a split, a refusal or a change of leader. They
+ * need not wait for transactions that the same coordinator has reported as progressing, which may take minutes. */
 static bool awaits_earlier_replies(const nd_engine *e, const group *g)
 {
     const away *a = &g->away;
     if (!a->sent || (a->term == g->term && a->leader == g->leader))
         return false;
-    if (a->term != 0 || a->leader != g->leader)
+    if (a->term != 0 || a->leader != g->leader || g != e->groups)
         return true;
     for (const forward_cmd *k = a->first; k; k = k->next)
-        if (k->sent && !(k->is_slow && k->req.row == e->spread_row))
+        if (k->state == FORWARD_SENT && !k->is_step && !(k->is_slow && k->req.row == e->spread_row))
             return true;
     return false;
 }
 
-/* A client's optimistic read is a step too, but may rely on its place behind that client's writes. */
-static bool may_overtake(const nd_engine *e, const forward_cmd *k)
-{
-    return is_transaction_step(e, k->req.row, &k->req.to) && locks_request_needs_no_order(e, k->req.row, k->req.args);
-}
-
 static void send_steps_ahead(nd_engine *e, group *g)
 {
-    remote *leader = g->leader && g->term > g->away.refused ? remote_find_or_add(e, g->leader) : NULL;
-    if (!takes_commands(leader))
+    remote *r = g->away.unsent ? next_hop(e, g) : NULL;
+    if (!r)
         return;
     g->away.has_no_steps = true;
     for (forward_cmd *k = g->away.unsent; k; k = k->next)
-        if (!k->sent && may_overtake(e, k)) {
-            send_command(e, g, leader, k);
-            k->overtook_in = g->term;
-        }
+        if (k->state == FORWARD_QUEUED && k->is_step)
+            send_command(e, g, r, k);
+}
+
+static bool is_queued_step(const forward_cmd *k) { return k->state == FORWARD_QUEUED && k->is_step; }
+static bool is_queued_in_vain(const forward_cmd *k) { return k->state == FORWARD_QUEUED && k->is_refused; }
+
+/* Removes the chosen commands, and returns them as a list. Answering or submitting one may change the group's queue. */
+static forward_cmd *take_commands(nd_engine *e, group *g, bool (*is_chosen)(const forward_cmd *))
+{
+    away taken = {0};
+    for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
+        next = k->next;
+        if (is_chosen(k))
+            append_to_queue(&taken, dequeue_command(e, g, before, k));
+        else
+            before = k;
+    }
+    return taken.first;
 }
 
 static void submit_steps_ahead(nd_engine *e, group *g)
@@ -226,33 +374,116 @@ static void submit_steps_ahead(nd_engine *e, group *g)
     if (g->away.declined || !holds_leader_lease(g))
         return;
     g->away.has_no_steps = true;
-    away steps = {0}; /* submitting one may change the group's queue */
-    for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
-        next = k->next;
-        if (k->sent || !may_overtake(e, k)) {
-            before = k;
-            continue;
-        }
-        dequeue_command(e, g, before, k)->next = NULL;
-        append_to_queue(&steps, k);
-    }
-    for (forward_cmd *k = steps.first, *next; k; k = next) {
+    for (forward_cmd *k = take_commands(e, g, is_queued_step), *next; k; k = next) {
         next = k->next;
         submit_dequeued(e, k);
     }
 }
 
-/* Makes the current leader the queue's receiver, if only steps that were sent to it are still unanswered. */
-static bool try_switch_to_leader(group *g)
+static void fail_refused_commands(nd_engine *e, group *g)
 {
-    if (!g->leader)
+    g->away.has_refused = false;
+    for (forward_cmd *k = take_commands(e, g, is_queued_in_vain), *next; k; k = next) {
+        next = k->next;
+        deliver_error(e, &k->req.to, e->texts[ND_TEXT_DEPOSED]);
+        free(k);
+    }
+}
+
+/* ---- commands whose replies will not come ---- */
+
+/* Whether the command's reply is no longer awaited from its receiver: the connection to that `member` has broken or, if
+ * that is 0, the group has another leader. Without a receipt, only the old leader knows what became of a write. */
+static bool is_abandoned(const group *g, const forward_cmd *k, uint32_t member)
+{
+    if (k->state != FORWARD_SENT)
         return false;
-    for (const forward_cmd *k = g->away.first; k; k = k->next)
-        if (k->sent && k->overtook_in != g->term)
-            return false;
-    g->away.term = g->term;
-    g->away.leader = g->away.member = g->leader;
-    return true;
+    if (member)
+        return k->member == member;
+    return k->term != g->term && k->leader != g->leader && (k->tag || k->is_step || !is_write(k));
+}
+
+/* A write with a tag is then in doubt, and any other gets UNKNOWN. A read is sent again. A relayed command goes back to
+ * its sender, because only that node knows the client's later commands. */
+static void abandon_commands(nd_engine *e, group *g, uint32_t member)
+{
+    away lost = {0};
+    for (forward_cmd *k = g->away.first, *before = NULL, *next; k; k = next) {
+        next = k->next;
+        const bool is_lost = is_abandoned(g, k, member);
+        if (is_lost && (is_guest(k) || (is_write(k) && !k->tag))) {
+            append_to_queue(&lost, dequeue_as_run(e, g, before, k));
+            continue;
+        }
+        if (is_lost)
+            (k->tag ? begin_doubt : return_to_queue)(e, &g->away, k);
+        before = k;
+    }
+    for (forward_cmd *k = lost.first, *next; k; k = next) {
+        next = k->next;
+        if (is_write(k))
+            deliver_error(e, &k->req.to, e->texts[ND_TEXT_UNKNOWN]);
+        else
+            forward_reply_leadership_lost(e, &k->req.to);
+        free(k);
+    }
+}
+
+/* An election is progress for all commands, and ends the wait for another leader's replies. */
+static void review_for_new_leader(nd_engine *e, group *g)
+{
+    g->away.reviewed = g->term;
+    for (forward_cmd *k = g->away.first; k; k = k->next)
+        progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
+    if (e->level >= ND_LEVEL_RECEIPTS)
+        abandon_commands(e, g, 0);
+}
+
+/* Returns the question about a write in doubt. The write's id is the token of that call, and its top bit the part. */
+static forward_cmd *new_question(nd_engine *e, const forward_cmd *k)
+{
+    uint8_t about[QUESTION_BYTES];
+    put64(about, k->tag);
+    put32(about + 8, (uint32_t)k->term);
+    const nd_arg argv[2] = {command_name_arg(e->question_row), {about, sizeof about}};
+    const dest to = {.conn = CONN_CALL | k->id,
+                     .gen = e->life,
+                     .seq = call_seq(k->req.vshard, ASK_RECEIPT, k->id >> 31),
+                     .src = SRC_LOCAL,
+                     .resp = 2,
+                     .patient = true};
+    return copy_command(e, &(vshard_request){e->question_row, k->req.vshard, 2, argv, &to});
+}
+
+static void queue_questions(nd_engine *e, away *a)
+{
+    for (forward_cmd *k = a->first, *before = NULL; k; before = k, k = k->next)
+        if (k->state == FORWARD_IN_DOUBT && !k->has_question) {
+            k->has_question = true;
+            insert_behind(a, before, new_question(e, k));
+        }
+    a->has_unasked = a->has_no_steps = false;
+    a->unsent = a->first;
+}
+
+/* ---- dispatching ---- */
+
+static void send_in_order(nd_engine *e, group *g, remote *r)
+{
+    away *a = &g->away;
+    a->term = g->term;
+    a->leader = g->leader;
+    a->member = r->member;
+    for (forward_cmd *k = a->unsent, *next; k; k = next) {
+        next = k->next;
+        if (!is_ready(e, a, k))
+            continue;
+        if (split_outdates_command(g, k->req.row, &k->req.to))
+            refuse_command_outdated_by_split(e, g, k);
+        else
+            send_command(e, g, r, k);
+    }
+    a->unsent = NULL;
 }
 
 void forward_dispatch(nd_engine *e, group *g)
@@ -262,35 +493,24 @@ void forward_dispatch(nd_engine *e, group *g)
         reject_forwarded(e, g);
     if (!a->first)
         return;
-    if (awaits_earlier_replies(e, g) && !try_switch_to_leader(g)) {
+    if (g->leader && a->reviewed != g->term)
+        review_for_new_leader(e, g);
+    if (a->has_refused)
+        fail_refused_commands(e, g);
+    if (a->has_unasked)
+        queue_questions(e, a);
+    remote *r = a->unsent && !g->leads ? next_hop(e, g) : NULL;
+    if (a->doubts || awaits_earlier_replies(e, g) || (r && a->sent && a->member != r->member)) {
         if (!a->has_no_steps)
             (g->leads ? submit_steps_ahead : send_steps_ahead)(e, g);
         return;
     }
     if (g->open || g->sealed)
         return; /* unproposed writes may be older than the queued commands, so they must go to the log first */
-    if (g->leads) {
-        if (!a->declined)
-            submit_queued_locally(e, g);
-        return;
-    }
-    remote *r = a->unsent ? next_hop(e, g) : NULL;
-    if (!r || (a->sent && a->member != r->member))
-        return;
-    const bool has_new_leader = g->leader && (a->term != g->term || a->leader != g->leader);
-    a->term = g->term;
-    a->leader = g->leader;
-    a->member = r->member;
-    for (forward_cmd *k = a->unsent, *next; k; k = next) {
-        next = k->next;
-        if (has_new_leader)
-            progress_renew(e, &k->req.to, &k->start_ms, progress_now_ms(e));
-        if (!k->sent && split_outdates_command(g, k->req.row, &k->req.to))
-            refuse_command_outdated_by_split(e, g, k);
-        else if (!k->sent)
-            send_command(e, g, r, k);
-    }
-    a->unsent = NULL;
+    if (g->leads && !a->declined)
+        submit_queued_locally(e, g);
+    else if (r)
+        send_in_order(e, g, r);
 }
 
 void forward_reset_time_budget(nd_engine *e)
@@ -301,17 +521,6 @@ void forward_reset_time_budget(nd_engine *e)
         forward_dispatch(e, &e->groups[(e->m->turns + i) % e->groups_n]);
 }
 
-/* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
-static forward_cmd *copy_command(nd_engine *e, const vshard_request *req)
-{
-    forward_cmd *k = request_store(e, req, offsetof(forward_cmd, req));
-    if (k) {
-        k->id = ++e->remote_id;
-        k->start_ms = (uint32_t)progress_now_ms(e);
-    }
-    return k;
-}
-
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
 {
     forward_cmd *k = copy_command(e, req);
@@ -320,8 +529,8 @@ void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
     append_to_queue(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
-    g->away.guests |= (req->to->src & SRC_REMOTE) != 0;
-    g->away.has_no_steps &= !may_overtake(e, k);
+    g->away.guests |= is_guest(k);
+    g->away.has_no_steps &= !k->is_step;
     forward_dispatch(e, g);
 }
 
@@ -331,33 +540,18 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child)
     forward_cmd *k = parent->away.first, *next;
     /* Reset both forwarding queues. Their term becomes 0, which no leader has, so neither queue sends more commands
      * until those in flight have their replies. */
-    parent->away = child->away = (away){.member = parent->away.member, .leader = parent->away.leader};
+    parent->away = child->away =
+        (away){.member = parent->away.member, .leader = parent->away.leader, .has_unasked = true, .has_refused = true};
     for (; k; k = next) {
         away *a = &vshard_group(e, k->req.vshard)->away;
+        uint32_t *count = counter_of(e, a, k);
         next = k->next;
-        k->next = NULL;
-        k->overtook_in = 0;
         append_to_queue(a, k);
         a->unsent = a->first;
-        a->sent += k->sent;
-        a->guests |= (k->req.to.src & SRC_REMOTE) != 0;
+        a->guests |= is_guest(k);
+        if (count)
+            ++*count;
     }
-}
-
-static bool is_same_client(const dest *a, const dest *b)
-{
-    return a->src == b->src && a->conn == b->conn && a->gen == b->gen;
-}
-
-/* Whether a later command of the same client has been sent and may have run, and either of the two is a write. A retry
- * of k would then reorder them visibly. */
-static bool retry_would_reorder(const forward_cmd *k)
-{
-    for (const forward_cmd *later = k->next; later; later = later->next)
-        if (later->sent && is_same_client(&later->req.to, &k->req.to) &&
-            ((k->req.row->flags | later->req.row->flags) & ND_CMD_WRITE))
-            return true;
-    return false;
 }
 
 void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req)
@@ -373,7 +567,7 @@ void forward_to_new_leader(nd_engine *e, group *g, const vshard_request *req)
 
 void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text)
 {
-    forward_cmd *before = g->away.returned, *rest = before ? before->next : g->away.first;
+    forward_cmd *before = g->away.returned;
     bool in_order = g->away.sent == 0;
     for (uint32_t i = 0; i < b->n_ops; i++) {
         const op *o = &b->ops[i];
@@ -391,18 +585,15 @@ void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *t
         if (!k)
             continue;
         k->start_ms = b->start_ms;
-        k->next = rest;
-        if (before)
-            before->next = k;
-        else
-            g->away.first = k;
-        if (!rest)
-            g->away.last = k;
+        g->away.has_no_steps &= !k->is_step;
+        insert_behind(&g->away, before, k);
         before = k;
     }
     g->away.returned = before;
     g->away.unsent = g->away.first;
 }
+
+/* ---- replies ---- */
 
 static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *from, const uint8_t *p, size_t n)
 {
@@ -414,24 +605,8 @@ static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *
     }
 }
 
-/* Returns the sent command with this id, or NULL. The search begins behind *before, or at the start if that is NULL, and
- * leaves the command's predecessor there. */
-static forward_cmd *find_sent_command(const group *g, uint32_t id, forward_cmd **before)
+static void relay_progress_notice(nd_engine *e, forward_cmd *k, uint8_t notice)
 {
-    forward_cmd *k = *before ? (*before)->next : g->away.first;
-    for (; k && (k->id != id || !k->sent); k = k->next)
-        *before = k;
-    return k;
-}
-
-static void relay_progress_notice(nd_engine *e, group *g, uint32_t id, uint8_t notice)
-{
-    forward_cmd *k = find_sent_command(g, id, &g->away.notified); /* notices mostly come in the queue's order */
-    if (!k)
-        k = find_sent_command(g, id, &(forward_cmd *){NULL});
-    g->away.notified = k;
-    if (!k)
-        return;
     k->start_ms = (uint32_t)progress_start_ms(e, notice);
     k->is_slow |= notice == PROGRESS_SLOW;
     progress_send(e, &k->req.to, notice);
@@ -450,57 +625,123 @@ static void redirect_to_coordinator(nd_engine *e, forward_cmd *k, const nd_arg *
     free(k);
 }
 
+static bool is_unknown_error(const nd_engine *e, const nd_arg *reply)
+{
+    const char *text = e->texts[ND_TEXT_UNKNOWN];
+    return reply->len && reply->ptr[0] == '-' && reply->len == strlen(text) + 3 &&
+           !memcmp(reply->ptr + 1, text, reply->len - 3);
+}
+
+/* Takes the reply to the command behind the queue's cursor. One in doubt may still get it from the old leader. */
+static void take_reply(nd_engine *e, group *g, remote *from, forward_cmd *k, uint32_t outcome, const nd_arg *reply)
+{
+    away *a = &g->away;
+    if (is_guest(k) && outcome != ANSWERED) { /* this worker only relayed the command */
+        dequeue_command(e, g, a->cursor, k);
+        forward_reply_with_outcome(e, &k->req.to, outcome, reply->ptr, reply->len);
+        free(k);
+    } else if (outcome == NOT_LEADER || outcome == LEADS_NO_MORE) {
+        a->refused = k->term > a->refused ? k->term : a->refused;
+        return_to_queue(e, a, k);
+    } else if (outcome == NEEDS_COORDINATOR) {
+        redirect_to_coordinator(e, dequeue_command(e, g, a->cursor, k), reply);
+    } else if (k->tag && !is_guest(k) && !from->begun.len && is_unknown_error(e, reply)) {
+        if (k->state == FORWARD_SENT)
+            begin_doubt(e, a, k);
+    } else {
+        if (reply->len && reply->ptr[0] != '-') {
+            from->answered_id = k->id;
+            from->answered_ms = progress_now_ms(e);
+        }
+        deliver_forwarded_reply(e, dequeue_as_run(e, g, a->cursor, k), from, reply->ptr, reply->len);
+        free(k);
+    }
+}
+
 bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
     if (n - *at < REPLY_PREFIX || n - *at - REPLY_PREFIX < get32(q + 12) || get32(q + 4) >= ND_VSHARDS)
         return false;
-    *at += REPLY_PREFIX + get32(q + 12);
-    if (get32(q + 8) == TO_BE_CONTINUED) {
-        bytes_add(&from->begun, q + REPLY_PREFIX, get32(q + 12));
+    const nd_arg reply = {q + REPLY_PREFIX, get32(q + 12)};
+    const uint32_t outcome = get32(q + 8);
+    *at += REPLY_PREFIX + reply.len;
+    if (outcome == TO_BE_CONTINUED) {
+        bytes_add(&from->begun, reply.ptr, reply.len);
         return true;
     }
     group *g = vshard_group(e, get32(q + 4));
-    const uint32_t outcome = get32(q + 8);
-    if (outcome == ANSWERED && !from->begun.len && is_progress_notice(q + REPLY_PREFIX, get32(q + 12))) {
-        relay_progress_notice(e, g, get32(q), q[REPLY_PREFIX]);
-        return true;
-    }
-    forward_cmd *before = NULL, *k = find_sent_command(g, get32(q), &before);
-    if (!k) { /* the client has already received an error, for example at its deadline */
-        remote_drop_partial_reply(from);
-        return true;
-    }
-    if (k->req.to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
-        dequeue_command(e, g, before, k);
-        forward_reply_with_outcome(e, &k->req.to, outcome, q + REPLY_PREFIX, get32(q + 12));
-        free(k);
-    } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !retry_would_reorder(k))) {
-        k->sent = false;
-        g->away.sent--;
-        g->away.unsent = g->away.first;
-        g->away.refused = k->overtook_in ? k->overtook_in : g->away.term;
-        g->away.has_no_steps &= !may_overtake(e, k);
-    } else if (outcome == NEEDS_COORDINATOR) {
-        redirect_to_coordinator(e, dequeue_command(e, g, before, k), &(nd_arg){q + REPLY_PREFIX, get32(q + 12)});
-    } else {
-        if (get32(q + 12) && q[REPLY_PREFIX] != '-') {
-            from->answered_id = k->id;
-            from->answered_ms = progress_now_ms(e);
-        }
-        dequeue_command(e, g, before, k);
-        deliver_forwarded_reply(e, k, from, q + REPLY_PREFIX, get32(q + 12));
-        free(k);
-    }
+    away *a = &g->away;
+    forward_cmd *k = find_sent_command(a, get32(q)); /* NULL if its client has had an error, as at its deadline */
+    if (k && outcome == ANSWERED && !from->begun.len && is_progress_notice(reply.ptr, reply.len))
+        relay_progress_notice(e, k, reply.ptr[0]);
+    else if (k)
+        take_reply(e, g, from, k, outcome, &reply);
     remote_drop_partial_reply(from);
-    if (g->away.sent == 0 || g->away.term != g->term)
+    if (k && (a->sent == 0 || a->term != g->term || a->has_unasked || a->has_refused))
         forward_dispatch(e, g);
     return true;
 }
 
+/* Whether the receipts that an answer speaks of began before the write was sent. The age counts until now, as the answer
+ * may have been under way for long. */
+static bool proves_not_applied(const forward_cmd *k, const nd_arg *answer)
+{
+    const uint64_t age_us = nd_clock_us() - k->sent_us;
+    return answer->len == 9 && answer->ptr[0] == RECEIPT_NONE && age_us + age_us / CLOCK_SLACK < get64(answer->ptr + 1);
+}
+
+static void reply_from_receipt(nd_engine *e, forward_cmd *k, const nd_arg *answer)
+{
+    const uint8_t form = answer->ptr[0];
+    const nd_arg kept = {answer->ptr + 1, answer->len - 1};
+    if (form == RECEIPT_REPLY) {
+        e->m->doubts_applied++;
+        deliver_reply(e, &k->req.to, kept.ptr, kept.len);
+    } else if (form == RECEIPT_RESULTS && (k->req.row == e->exec_row || k->req.row == e->spread_row)) {
+        vshard_request req;
+        nd_arg *argv = request_load(&k->req, &req);
+        e->m->doubts_applied++;
+        shares_reply_from_results(e, &req, answer);
+        free(argv);
+    } else {
+        e->m->doubts_unknown++;
+        deliver_error(e, &k->req.to, form == RECEIPT_NONE ? e->texts[ND_TEXT_UNKNOWN] : REPLY_LOST);
+    }
+    free(k);
+}
+
+void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+{
+    group *g = vshard_group(e, call_attempt(to));
+    away *a = &g->away;
+    forward_cmd *k = find_sent_command(a, (to->conn & ~CONN_CALL) | call_participant_index(to) << 31);
+    const nd_arg answer = {p, (uint32_t)n};
+    if (!k || k->state != FORWARD_IN_DOUBT)
+        return;
+    if (is_progress_notice(p, n)) {
+        relay_progress_notice(e, k, p[0]);
+        return;
+    }
+    if (!n || p[0] == '-') { /* the next tick asks again */
+        k->has_question = false;
+        return;
+    }
+    if (proves_not_applied(k, &answer)) {
+        e->m->doubts_resent++;
+        return_to_queue(e, a, k);
+    } else {
+        reply_from_receipt(e, dequeue_as_run(e, g, a->cursor, k), &answer);
+    }
+    e->went_on = true;
+    forward_dispatch(e, g);
+}
+
+/* ---- deadlines ---- */
+
 static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
 {
-    dequeue_command(e, g, before, k);
+    (k->state == FORWARD_QUEUED ? dequeue_command : dequeue_as_run)(e, g, before, k);
     deliver_error(e, &k->req.to, text);
     free(k);
 }
@@ -518,7 +759,7 @@ static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint3
 static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remote *r, const forward_cmd *k)
 {
     if (r) { /* the lane delivers in order, so the answer to an earlier command counts, but not that to a later one */
-        const bool follows = (int32_t)(k->id - r->answered_id) > 0;
+        const bool follows = k->state == FORWARD_QUEUED || (int32_t)(k->id - r->answered_id) > 0;
         return follows && r->answered_ms > r->moved_ms ? r->answered_ms : r->moved_ms;
     }
     if (g->leads && (g->open || g->sealed)) /* see forward_dispatch */
@@ -528,10 +769,11 @@ static uint64_t command_moved_ms(const nd_engine *e, const group *g, const remot
 
 static void report_progress(nd_engine *e, const group *g, uint32_t now_ms)
 {
-    const remote *r = g->away.sent ? remote_find_or_add(e, g->away.member) : NULL;
+    const remote *in_order = g->away.sent ? remote_find_or_add(e, g->away.member) : NULL;
     for (forward_cmd *k = g->away.first; k; k = k->next) {
+        const remote *r = k->state == FORWARD_SENT && k->is_step ? remote_find_or_add(e, k->member) : in_order;
         /* A grace period ends with the term, as the new leader's commands wait for those sent to the old one. */
-        if (g->away.term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
+        if (k->term != g->term && !timeout_has_elapsed(k->start_ms, now_ms, 0))
             k->start_ms = now_ms;
         progress_renew(e, &k->req.to, &k->start_ms, command_moved_ms(e, g, r, k));
     }
@@ -545,13 +787,14 @@ void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
         group *g = &e->groups[i];
         report_progress(e, g, now_ms);
         for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
-            uint32_t kind = !k->sent                           ? ND_TEXT_CLUSTERDOWN
-                            : k->req.row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
-                                                               : ND_TEXT_DEADLINE;
+            const uint32_t kind = k->state == FORWARD_QUEUED ? ND_TEXT_CLUSTERDOWN
+                                  : is_write(k)              ? ND_TEXT_UNKNOWN
+                                                             : ND_TEXT_DEADLINE;
             fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
         }
         g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
         g->away.declined = g->away.has_no_steps = false;
+        g->away.has_unasked = g->away.doubts || g->away.txn_doubts;
         forward_dispatch(e, g);
     }
 }
@@ -564,7 +807,8 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vs
 {
     away *a = &g->away;
     remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
-    bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
+    const bool is_question = req->row == e->question_row;
+    const bool waits = !is_question && (a->unsent || (a->sent && (a->term != g->term || a->member != g->leader)));
     if (!takes_commands(leader) || leader == from || waits)
         return false;
     forward_cmd *k = copy_command(e, req);
@@ -572,8 +816,10 @@ static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const vs
         return true;
     append_to_queue(a, k);
     a->guests = true;
-    a->term = g->term;
-    a->leader = a->member = g->leader;
+    if (!is_question) {
+        a->term = g->term;
+        a->leader = a->member = g->leader;
+    }
     send_command(e, g, leader, k);
     return true;
 }
@@ -591,7 +837,7 @@ void forward_serve_command(nd_engine *e, const vshard_request *received, const u
     bool same_term = g && g->term == get64(prefix + 8) && g->narrowed == get16(prefix + 6);
     if (same_term && req.row->flags & ND_CMD_GROUP_ALL)
         to.end = (uint16_t)(g->last + 1);
-    if (same_term && !g->leads && prefix[19] && relay_to_leader(e, g, r, &req))
+    if (same_term && !g->leads && prefix[19] & FORWARD_RELAYED && relay_to_leader(e, g, r, &req))
         return;
     if (!same_term || !g->leads)
         forward_reply_not_leader(e, &to);
@@ -609,39 +855,6 @@ int nd_engine_forwarding_resumed(nd_engine *e)
     bool did = e->went_on;
     e->went_on = false;
     return did;
-}
-
-/* Fails or requeues the commands in flight on a peer connection that broke. A write may or may not have run, and gets
- * UNKNOWN. A read is retried, unless a later write of its client has been sent. */
-static void fail_in_flight(nd_engine *e, group *g, uint32_t member)
-{
-    forward_cmd *before = NULL, *next;
-    for (forward_cmd *k = g->away.first; k; k = next) {
-        next = k->next;
-        if (!k->sent || k->member != member) {
-            before = k;
-            continue;
-        }
-        if (k->req.row->flags & ND_CMD_WRITE) {
-            fail_command(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
-            continue;
-        }
-        /* Return a relayed command to its sender, because only that node knows the client's later commands. */
-        if (k->req.to.src & SRC_REMOTE) {
-            dequeue_command(e, g, before, k);
-            forward_reply_leadership_lost(e, &k->req.to);
-            free(k);
-            continue;
-        }
-        if (retry_would_reorder(k)) {
-            fail_command(e, g, before, k, e->texts[ND_TEXT_DEPOSED]);
-            continue;
-        }
-        g->away.sent--;
-        k->sent = false;
-        before = k;
-    }
-    g->away.unsent = g->away.first;
 }
 
 void nd_engine_set_remote_vshards(nd_engine *e, uint32_t member, uint32_t first, uint32_t end)
@@ -670,8 +883,8 @@ void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up)
     }
     for (uint32_t i = 0; i < e->groups_n; i++) {
         group *g = &e->groups[i];
-        if (!up && g->away.sent)
-            fail_in_flight(e, g, member);
+        if (!up)
+            abandon_commands(e, g, member);
         forward_dispatch(e, g);
     }
 }
@@ -687,7 +900,7 @@ int nd_engine_awaits_remote(nd_engine *e, uint32_t member)
 {
     for (uint32_t i = 0; i < e->groups_n; i++)
         for (const forward_cmd *k = e->groups[i].away.first; k; k = k->next)
-            if (k->sent && k->member == member)
+            if (k->state != FORWARD_QUEUED && k->member == member)
                 return 1;
     return 0;
 }

@@ -5,14 +5,19 @@
  * leader's worker; replies return the same way. Each command carries the term in which the sender knows the leader, and
  * the number of vShards (key partitions) that it believes the group has. A receiver that does not lead such a group in
  * that term rejects the command unexecuted, and it is sent again ahead of all later commands. So a client's commands
- * keep their order, and none runs twice. A write that is in flight when the connection breaks gets UNKNOWN. Commands
- * for a group without a leader wait until there is one, or until shortly before their deadline.
+ * keep their order, and none runs twice. Commands for a group without a leader wait until there is one, or until
+ * shortly before their deadline.
+ *
+ * When the connection breaks or another leader is known, the writes in flight are in doubt. The sender asks the present
+ * leader about each one's tag (questions.h), and holds back other commands. A write that has a receipt gets its reply.
+ * One without is sent again under a new tag, unless the leader's receipts are younger than it; then it gets UNKNOWN.
+ * Below ND_LEVEL_RECEIPTS, writes have no tags: they wait for the old leader, and get UNKNOWN if the connection breaks.
  *
  * Only the client's node sends a write to another leader, since no other knows whether the client still waits. So a
  * leader returns a write that needs the coordinator. Below ND_LEVEL_RETURNED_WRITES, it passes the write on.
  *
- * After a change of leader, commands wait for the replies of the old one. The steps of distributed transactions do not:
- * the old leader may have passed a request to the coordinator, and then its reply depends on them.
+ * Steps never wait for other commands, whose replies may depend on them. They are questions, and the requests by which a
+ * distributed transaction takes and releases its locks.
  *
  * A worker whose connection to the leader is down asks another member to relay the commands. That member relays only
  * while it is connected to the leader itself, and returns the commands that it could not deliver.
@@ -39,17 +44,29 @@ int nd_engine_forwarding_resumed(nd_engine *e);
 /* cffi:end */
 
 #define FORWARD_PREFIX_BYTES 20 /* the header of a command in a message */
+#define FORWARD_RELAYED 1       /* flags in its last byte: the receiver should relay the command to the leader */
+#define FORWARD_TAGGED 2        /* a tag follows the header */
+
+enum forward_state { FORWARD_QUEUED, FORWARD_SENT, FORWARD_IN_DOUBT };
 
 typedef struct forward_cmd {
     struct forward_cmd *next;
-    uint32_t id, start_ms;
-    uint32_t member; /* its receiver, while it is sent */
-    bool sent;
-    bool is_slow;         /* it has got the notice PROGRESS_SLOW */
-    uint64_t overtook_in; /* the term to whose leader it was sent ahead of earlier commands, or 0 */
+    enum forward_state state;
+    uint32_t start_ms;
+    /* These describe its latest sending. */
+    uint32_t id;
+    uint32_t member, leader; /* its receiver, and the leader as far as it was known */
+    uint64_t term;
+    uint64_t tag; /* 0 if it gets no receipt */
+    uint64_t sent_us;
+    bool is_step;
+    bool is_slow;      /* it has got the notice PROGRESS_SLOW */
+    bool has_question; /* it is in doubt, and a question about it is under way */
+    bool is_refused; /* it must not be sent again: a later command of its client has run, or its deadline has passed */
     stored_request req;
 } forward_cmd;
 
+void forward_init(nd_engine *e);
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
@@ -71,6 +88,8 @@ void forward_on_group_split(nd_engine *e, group *parent, group *child);
 void forward_serve_command(nd_engine *e, const vshard_request *req, const uint8_t *prefix);
 /* Takes the reply at offset *at of a message, and advances *at. Returns false if it is malformed. */
 bool forward_handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at);
+/* Takes the reply to a question about a write in doubt. */
+void forward_take_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_time_out_commands(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);
 /* Returns a MOVED error naming the group's leader, or CLUSTERDOWN if there is no leader or the command has no key. */

@@ -8,6 +8,7 @@
 #include "clients/progress.h"
 #include "clients/window.h"
 #include "engine/entry.h"
+#include "groups/log/trailer.h"
 #include "groups/log/batch.h"
 #include "groups/log/log_tail.h"
 #include "groups/queues/deferred.h"
@@ -341,7 +342,8 @@ static bool prefetch_log_entry_rows(nd_engine *e, parked *k)
         return false;
     p.follows = true;
     k->progress.stamp = get64(x->p + 8);
-    probe_commands(&p, &(nd_arg){x->p + ENTRY_HEADER, x->len - ENTRY_HEADER});
+    const nd_arg commands = entry_commands(x->p, x->len);
+    probe_commands(&p, &commands);
     return x->is_fetching = start_collected_disk_reads(&p, k);
 }
 

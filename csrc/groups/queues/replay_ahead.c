@@ -3,6 +3,7 @@
 
 #include "engine/entry.h"
 #include "engine/group.h"
+#include "groups/log/trailer.h"
 #include "groups/queues/parking.h"
 #include "store/page_cache.h"
 
@@ -15,7 +16,8 @@ static void probe_entry(nd_engine *e, const nd_wal_rec *rec)
         return;
     fetch_progress progress = {.stamp = get64(rec->data + 8)};
     const probe p = {.e = e, .state = &e->parking->prober, .progress = &progress, .follows = true};
-    probe_commands(&p, &(nd_arg){rec->data + ENTRY_HEADER, rec->len - ENTRY_HEADER});
+    const nd_arg commands = entry_commands(rec->data, rec->len);
+    probe_commands(&p, &commands);
 }
 
 uint32_t nd_engine_prepare_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)

@@ -56,7 +56,7 @@ origin *find_client_origin(nd_engine *e, const dest *to)
 bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
 {
     return row == e->lock_row || row == e->slice_row || row == e->optimistic_read_row || row == e->spread_row ||
-           row == e->outcome_row || row == e->pages_row;
+           row == e->outcome_row || row == e->pages_row || row == e->question_row;
 }
 
 bool result_is_retryable(const uint8_t *p, size_t n)
@@ -72,5 +72,5 @@ bool locks_request_needs_no_order(const nd_engine *e, const nd_cmdrow *row, cons
 {
     if (row == e->optimistic_read_row)
         return args[4 + get32(args) + 4] & HOW_PASSES_LOCKS;
-    return row == e->lock_row || row == e->slice_row || row == e->pages_row;
+    return row == e->lock_row || row == e->slice_row || row == e->pages_row || row == e->question_row;
 }

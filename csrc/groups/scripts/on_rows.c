@@ -345,6 +345,8 @@ rows_outcome speculate_run_script(nd_engine *e, const txn_append *a, const txn *
     const size_t mark = nd_store_savepoint(e->store);
     const costs_attempt attempt = costs_begin_attempt(e);
     ND_ASSERT(txn->tried);
+    if (txn->to.tag) /* only the log of the group to which it was sent may decide it (questions.h) */
+        t.written_group = group_number_of_vshard(e, txn->to.seq) + 1;
     run_on_rows(e, &t,
                 &(run_setup){.mode = &ON_ROWS,
                              .call = txn->call,

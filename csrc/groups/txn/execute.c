@@ -8,6 +8,7 @@
 #include "clients/costs.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
+#include "groups/log/receipts.h"
 #include "groups/rows/run.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/participants.h"
@@ -68,6 +69,8 @@ static void run_single_command(nd_engine *e, const command *c, nd_reply *reply)
     *(c->row->flags & ND_CMD_WRITE ? &e->m->commands_write : &e->m->commands_read) += 1;
     if (g)
         count_group_command(e, c->vshard);
+    if (g && g->part && !(c->row->flags & ND_CMD_WRITE) && txn_logs_command(e->clients->served, c))
+        g->part->done++;
     if (c->row->flags & ND_CMD_PUBSUB)
         pubsub_run_connectionless_command(e, c->row, c->argv, c->argc, reply);
     else if (!c->row->fn) /* UNWATCH, which has nothing left to do inside EXEC */
@@ -141,6 +144,9 @@ void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
 void txn_run(nd_engine *e, const txn_request *ask, const dest *to)
 {
     txn_run_commands(e, ask, to);
+    if (to->tag)
+        receipts_keep(e, vshard_group(e, to->seq),
+                      &(receipt){to->tag, RECEIPT_REPLY, {e->reply.buf, (uint32_t)e->reply.len}});
     deliver_reply(e, to, e->reply.buf, e->reply.len);
 }
 

@@ -44,6 +44,12 @@ typedef struct txn_state {  /* a worker's state for its local transactions */
     char text[MOVED_BYTES]; /* scratch space for a MOVED error */
 } txn_state;
 
+/* Whether a transaction's command on one vShard goes into the log. A read does if the replicas keep a receipt. */
+static inline bool txn_logs_command(const dest *to, const command *c)
+{
+    return (c->row->flags & ND_CMD_WRITE) || (to->tag && c->row->fn && !(c->row->flags & ND_CMD_PUBSUB));
+}
+
 /* Judges the watched key at offset *at by the applied state, and advances *at. Returns 0 if the key has changed or
  * expired, and otherwise the time at which it will expire, or INT64_MAX. */
 int64_t watched_key_valid_until(nd_engine *e, const txn_request *ask, size_t *at, int64_t now_ms);

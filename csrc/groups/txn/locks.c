@@ -23,6 +23,7 @@
 #include "clients/costs.h"
 #include "engine/entry.h"
 #include "groups/log/batch.h"
+#include "groups/log/receipts.h"
 #include "groups/queues/deferred.h"
 #include "groups/queues/forward.h"
 #include "groups/rows/access_history.h"
@@ -48,6 +49,16 @@ static void prefetch_lock_state(const vshard_lock *v)
 static void reply_status(nd_engine *e, const dest *to, enum lock_reply status)
 {
     deliver_reply(e, to, &(uint8_t){status}, 1);
+}
+
+/* Returns the reply to a slice whose lock is over: its results if they were kept, as another request has applied it. */
+static nd_arg reply_to_repeated_slice(nd_engine *e, uint32_t vshard, const nd_arg *tx, const nd_arg *commands)
+{
+    static const uint8_t over = LOCK_OVER;
+    receipt_search search = {{.tag = slice_receipt_tag(tx, vshard)}, vshard, NULL};
+    if (commands->len && replicated_group_of(e, vshard))
+        receipts_find(e, &search, 1);
+    return search.found.form == RECEIPT_REPLY ? search.found.reply : (nd_arg){&over, 1};
 }
 
 static bool is_lock_request_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
@@ -156,10 +167,12 @@ static void handle_slice_request(nd_engine *e, const vshard_request *req)
         waiting->start_ms = (uint32_t)(e->now_us / 1000) - INT32_MAX / 2; /* the deadline may yet grow */
         deliver_error(e, &waiting->req.to, e->texts[ND_TEXT_TRYAGAIN]);
     }
-    if (g && !holds_leader_lease(g)) /* a newer leader may hold the lock without this worker knowing */
+    if (g && !holds_leader_lease(g)) { /* a newer leader may hold the lock without this worker knowing */
         forward_enqueue(e, g, req);
-    else
-        reply_status(e, req->to, LOCK_OVER);
+        return;
+    }
+    const nd_arg reply = reply_to_repeated_slice(e, req->vshard, &req->argv[1], &req->argv[2]);
+    deliver_reply(e, req->to, reply.ptr, reply.len);
 }
 
 /* ---- commands of a transaction on one vShard ---- */
@@ -568,10 +581,13 @@ static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_
     int ended = nd_tx_decode(&argv[1], &tx) ? nd_lock_release(e->store, vshard, &tx, &then.now_ms) : 0;
     store_failed(e, ended);
     reply->len = 0;
-    const uint8_t status = ended ? LOCK_APPLIED : LOCK_OVER;
-    nd_reply_raw(reply, &status, 1);
-    if (ended > 0)
+    if (ended > 0) {
+        nd_reply_raw(reply, &(uint8_t){LOCK_APPLIED}, 1);
         run_commands(e, vshard, &commands, &then, true, reply);
+    } else if (!nd_reply_is_unheard(reply)) {
+        const nd_arg repeated = reply_to_repeated_slice(e, vshard, &argv[1], &commands);
+        nd_reply_raw(reply, repeated.ptr, repeated.len);
+    }
     nd_lock held = {0};
     if (!ended)
         held = read_stored_lock(e, vshard);

@@ -2,9 +2,12 @@
 #include "groups/txn/shares.h"
 
 #include "engine/entry.h"
+#include "clients/conn.h"
+#include "groups/log/receipts.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/execute.h"
 #include "groups/txn/locks.h"
+#include "groups/upcalls.h"
 
 #define SHARES_HEADER 4
 #define SHARE_HEADER 14
@@ -202,4 +205,17 @@ void shares_merge_results(nd_engine *e, const txn_request *ask, const nd_arg *re
     e->coordinator->merged = &found;
     txn_run_commands(e, ask, to);
     e->coordinator->merged = NULL;
+}
+
+_Static_assert(RECEIPT_RESULTS == SHARE_RESULTS, "the answer to a question is the reply to a divided request");
+
+void shares_reply_from_results(nd_engine *e, const vshard_request *req, const nd_arg *results)
+{
+    const txn_request ask = txn_decode_request(req->argv, req->argc);
+    if (ask.divided) { /* its client's worker merges them */
+        deliver_reply(e, req->to, results->ptr, results->len);
+        return;
+    }
+    shares_merge_results(e, &ask, results, req->to);
+    deliver_reply(e, req->to, e->reply.buf, e->reply.len);
 }

@@ -125,7 +125,7 @@ static void apply_mirrored_records(nd_engine *e, uint32_t vshard, const nd_arg *
         records = bytes_view(&all);
     }
     if (records_are_well_formed(e, &records)) {
-        run_mirrored_commands(e, vshard, &records, reply->discard);
+        run_mirrored_commands(e, vshard, &records, nd_reply_is_unheard(reply));
         nd_reply_int(reply, 1);
     } else {
         nd_reply_error(reply, "ERR a record of the source cannot be run by this version");

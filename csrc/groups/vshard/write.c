@@ -40,7 +40,7 @@ void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const 
         mirror_apply(e, row, vshard, argv, reply);
         return;
     }
-    bool tells = e->notify->classes && !reply->discard;
+    bool tells = e->notify->classes && !nd_reply_is_unheard(reply);
     bool followed = changes_are_tracked(e);
     if (__builtin_expect(!followed && !tells, 1)) {
         run(e, row, vshard, argv, argc, when, reply);

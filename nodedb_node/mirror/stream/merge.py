@@ -111,7 +111,7 @@ class _QueuedEntry:
         self.tick, self.commands = -1, list[EncodedCommand]()
         if entry.data:
             self.level, _, _, self.stamp, self.seed = ENTRY.unpack_from(entry.data)
-            self.tick, self.commands = tick, records.parse_commands(entry.data, ENTRY.size)
+            self.tick, self.commands = tick, records.parse_entry(entry.data)
             timed = self.commands and self.commands[0].id == InternalCommandId.TIME
             self.time_ms = int(self.argv(0)[1]) if timed else self.stamp >> 16
 

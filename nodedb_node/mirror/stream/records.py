@@ -20,6 +20,7 @@ PLACE = struct.Struct("<IQ30x2xH")  # reads only a record's size, log index and 
 ROW = struct.Struct("<IIB11x")  # header of a copied row: key length, value length, type
 TX = struct.Struct("<QQ")
 WHOLE_GROUP: Final = 0xFFFF  # the vShard number of a command that applies to all vShards of its group
+HAS_TRAILER: Final = 2  # a flag of an entry: csrc/groups/log/trailer.h
 IN_SLICE: Final = 1 << 31
 PAGE: Final = 64  # the row type of pages (csrc/store/store.h)
 DATABASES: Final = 16  # number of databases; as an argument of nd.empty it means all of them
@@ -66,9 +67,15 @@ class EncodedCommand(NamedTuple):
     end: int
 
 
-def parse_commands(data: bytes, at: int = 0) -> list[EncodedCommand]:
-    """Locates the commands from `at` to the end of the data."""
-    found, size, head, length = [], len(data), COMMAND.unpack_from, LENGTH.unpack_from
+def parse_entry(entry: bytes) -> list[EncodedCommand]:
+    """Locates the commands of a log entry."""
+    trailer = 8 + LENGTH.unpack_from(entry, len(entry) - 4)[0] if ENTRY.unpack_from(entry)[1] & HAS_TRAILER else 0
+    return parse_commands(entry, ENTRY.size, trailer)
+
+
+def parse_commands(data: bytes, at: int = 0, trailer: int = 0) -> list[EncodedCommand]:
+    """Locates the commands from `at` on, up to the last `trailer` bytes."""
+    found, size, head, length = [], len(data) - trailer, COMMAND.unpack_from, LENGTH.unpack_from
     while at < size:
         number, vshard, count = head(data, at)
         begin, at = at, at + COMMAND.size
