@@ -7,7 +7,8 @@
  *
  * A commit of scattered pages fills the disk's queue however small it is. So a checkpoint's commits are paced: they keep one
  * write in flight, and take turns only with each other. The more a job owes, the more of its time goes to bursts, which are
- * commits at full speed in ordinary turns. While it owes little, a large commit that cannot be divided is always paced.
+ * commits at full speed in ordinary turns. While it owes little, a commit that cannot be divided is paced up to
+ * LARGE_PAGES_MAX pages.
  */
 #ifndef ND_BACKGROUND_H
 #define ND_BACKGROUND_H

@@ -10,6 +10,7 @@
 #include "groups/queues/lock_table.h"
 #include "groups/queues/parking.h"
 #include "groups/refusal.h"
+#include "groups/txn/commit_receipts.h"
 #include "groups/vshard/changes.h"
 
 void nd_engine_set_replicated(nd_engine *e, uint32_t number, uint32_t shared)
@@ -64,6 +65,8 @@ void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index,
     group *g = &e->groups[number];
     discard_entries_up_to(e, g, index);
     receipts_mark_incomplete(e, g);
+    if (number == 0)
+        commit_receipts_forget(e);
     g->stopped_at = 0;
     g->applied = index;
     g->applied_term = term;

@@ -29,8 +29,11 @@ void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool wr
 /* Submits a transaction or script that its group's leader has returned (forward_reply_needs_coordinator). */
 void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found);
 
-/* ---- txn/shares.c: for a receipt ---- */
+/* ---- txn/commit_receipts.c and txn/shares.c: for the receipts of transactions ---- */
 
+/* Whether a transaction with this tag has begun at the coordinator, and is not settled. *moved_ms is its last progress,
+ * if that is known. */
+bool commit_receipts_are_due(const nd_engine *e, uint64_t tag, uint64_t *moved_ms);
 /* Answers an encoded transaction from the results of its shares. */
 void shares_reply_from_results(nd_engine *e, const vshard_request *req, const nd_arg *results);
 

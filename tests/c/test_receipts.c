@@ -14,7 +14,7 @@ enum { SENDER, OLD, NEW };
 static cluster c;
 static client one;
 static uint64_t last_index[LOGS];
-static bool holds_log[NODES]; /* the node's writes stay in its open batches */
+static uint32_t entries_left[NODES]; /* how many more the node may log; its other writes stay in its batches */
 
 static void apply_everywhere(uint32_t leader, const nd_wal_rec *rec)
 {
@@ -33,7 +33,7 @@ static uint32_t replicate(uint32_t node)
     nd_engine *e = c.nodes[node].engine;
     nd_wal_rec *recs = nd_engine_sealed_records(e), proposed[2 * LOGS];
     const uint32_t n =
-        holds_log[node] ? 0 : (uint32_t)nd_engine_seal_batches(e, now_us / 1000 << 16, now_us, now_us, 0);
+        !entries_left[node] ? 0 : (uint32_t)nd_engine_seal_batches(e, now_us / 1000 << 16, now_us, now_us, 0);
     ND_ASSERT(n <= 2 * LOGS);
     for (uint32_t i = 0; i < n; i++) {
         const group *g = &e->groups[recs[i].group];
@@ -42,6 +42,7 @@ static uint32_t replicate(uint32_t node)
         proposed[i] = recs[i];
     }
     nd_engine_on_batches_proposed(e, n);
+    entries_left[node] -= n > 0;
     for (uint32_t i = 0; i < n; i++)
         if (proposed[i].index)
             apply_everywhere(node, &proposed[i]);
@@ -116,7 +117,7 @@ static void begin(void)
     nd_clock_set(now_us);
     cluster_start(&c);
     memset(last_index, 0, sizeof last_index);
-    memset(holds_log, 0, sizeof holds_log);
+    memset(entries_left, 0xFF, sizeof entries_left);
     nd_clock_set(now_us += 1000000);
     lead(&c, OLD + 1);
     one = connect_to(&c.nodes[SENDER]);
@@ -143,14 +144,14 @@ static void fail_under(enum fault fault, const char *request)
 {
     c.cut[OLD][SENDER] = true;
     c.cut[SENDER][OLD] = fault == UNSEEN_AND_KILLED;
-    holds_log[OLD] = fault == HELD_AND_CUT;
+    entries_left[OLD] = fault == HELD_AND_CUT ? 0 : UINT32_MAX;
     submit_request(request);
     if (fault != LOGGED_AND_SILENT)
         connect_lanes(&c, SENDER, OLD, false);
     if (fault != LOGGED_AND_CUT && fault != HELD_AND_CUT)
         lead(&c, (fault == SENDER_LEADS ? SENDER : NEW) + 1);
     settle();
-    holds_log[OLD] = false;
+    entries_left[OLD] = UINT32_MAX;
 }
 
 typedef struct example {
@@ -220,12 +221,12 @@ static void a_question_closes_the_tag(void)
 static void a_write_is_logged_only_in_its_term(void)
 {
     begin();
-    holds_log[OLD] = true;
+    entries_left[OLD] = 0;
     submit_request("EVAL \"return redis.call('incr', 'n')\" 1 n\r\n");
     lead(&c, NEW + 1);
     expect(":1\r\n");
     lead(&c, OLD + 1);
-    holds_log[OLD] = false;
+    entries_left[OLD] = UINT32_MAX;
     settle();
     ask("GET n\r\n", "$1\r\n1\r\n");
     end();
@@ -242,6 +243,35 @@ static void a_script_is_not_logged_by_another_group(void)
     fail_under(LOGGED_AND_KILLED, text);
     expect(":1\r\n");
     end();
+}
+
+/* The coordinator, which also leads one participant, is replaced after so many entries of the transaction. */
+static bool a_transaction_outlives_its_coordinator(uint32_t coordinator, bool is_script, uint32_t entries)
+{
+    char a[16], b[16], text[256];
+    begin();
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, coordinator + 1);
+    lead_group(&c, 1, NEW + 1);
+    if (is_script)
+        snprintf(text, sizeof text,
+                 "EVAL \"return {redis.call('incr', KEYS[1]), redis.call('append', KEYS[2], 'xy')}\" 2 %s %s\r\n", b,
+                 a);
+    else
+        snprintf(text, sizeof text, "MULTI\r\nINCR %s\r\nAPPEND %s xy\r\nEXEC\r\n", b, a);
+    c.cut[OLD][SENDER] = true;
+    entries_left[coordinator] = entries;
+    submit_request(text);
+    tick();
+    const bool has_ended = entries_left[coordinator] > 0;
+    lead_group(&c, 0, NEW + 1);
+    entries_left[coordinator] = UINT32_MAX;
+    expect(is_script ? "*2\r\n:1\r\n:2\r\n" : "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:2\r\n");
+    snprintf(text, sizeof text, "MGET %s %s\r\n", a, b);
+    ask(text, "*2\r\n$2\r\nxy\r\n$1\r\n1\r\n");
+    end();
+    return has_ended;
 }
 
 static uint32_t group_of_n(void) { return nd_vshard_of_key(&(nd_arg){(const uint8_t *)"n", 1}) * GROUPS / ND_VSHARDS; }
@@ -287,6 +317,10 @@ int main(void)
         for (size_t i = 0; i < sizeof EXAMPLES / sizeof *EXAMPLES; i++)
             a_write_gets_its_reply(fault, &EXAMPLES[i]);
     }
+    for (uint32_t i = 0; i < 4; i++)
+        for (uint32_t entries = 0; !a_transaction_outlives_its_coordinator(i % 2 ? SENDER : OLD, i / 2, entries);
+             entries++)
+            ND_ASSERT(entries < 20);
     a_reply_has_its_clients_version_of_resp();
     a_read_is_not_repeated_behind_a_later_write();
     a_question_closes_the_tag();

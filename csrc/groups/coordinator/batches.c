@@ -6,6 +6,7 @@
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "groups/coordinator/intake.h"
+#include "groups/queues/questions.h"
 #include "groups/rows/run.h"
 #include "groups/scripts/call.h"
 #include "groups/scripts/distributed.h"
@@ -299,6 +300,13 @@ static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slo
             link = &m->next;
             continue;
         }
+        if (!may_log_request(e, &m->to)) {
+            *link = m->next;
+            e->pending--;
+            forward_reply_leadership_lost(e, &m->to);
+            free_member(e, m);
+            continue;
+        }
         b->has_unrelated |= b->first && m->is_script && !conflicts_with(&b->uses, m);
         b->mixes = m->mixes && (b->mixes || !b->first);
         *link = m->next;
@@ -585,6 +593,18 @@ void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
         distributed_publish_messages(e, s->scripts);
 }
 
+/* The successor is asked what became of it. Another node does that itself, when it gets UNKNOWN. */
+static void leave_member_in_doubt(nd_engine *e, const dist_txn *s, batch_member *m)
+{
+    if (!m->own_tag) {
+        fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
+        return;
+    }
+    m->answered = true;
+    e->pending--;
+    coordinator_ask_successor(e, m, &(doubtful_write){m->own_tag, s->listed_us, (uint32_t)m->began_ms});
+}
+
 void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)
 {
     batch_member *again = NULL, **end = &again;
@@ -595,7 +615,7 @@ void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)
         next = m->next;
         m->next = NULL;
         if (!m->answered && m->writes && dist_txn_may_commit(s))
-            fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
+            leave_member_in_doubt(e, s, m);
         if (m->answered) {
             free_member(e, m);
             continue;

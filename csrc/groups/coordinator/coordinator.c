@@ -15,6 +15,7 @@
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/scripts/reconnaissance.h"
+#include "groups/txn/commit_receipts.h"
 #include "groups/txn/commit_record.h"
 #include "groups/txn/coordinator_state.h"
 #include "groups/txn/lock_times.h"
@@ -54,6 +55,7 @@ void coordinator_free(nd_engine *e)
         if (all->v[i])
             forget_txn(e, all->v[i]);
     dist_txns_free(e);
+    commit_receipts_forget(e);
     free(all->timed.v);
     free(all->results.p);
     free(all->shares.p);
@@ -158,6 +160,7 @@ static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
     dist_txn_mark_answered(e, s);
     s->phase = PHASE_LOCKING;
     s->tx = *tx;
+    commit_receipts_inherit(e, s);
     const uint32_t flags = commit_record_adopt(s, all, len);
     s->lacks_time = flags & RECORD_LACKS_TIME;
     for (uint32_t i = 0; i < s->n; i++)
@@ -234,9 +237,18 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
     ND_ASSERT(s->writes && s->n > 0);
     ND_ASSERT(s->phase == PHASE_LOCKING || s->phase == PHASE_LOGGING);
     const nd_cmdrow *row = e->coordinator->commit_row;
+    if (s->phase == PHASE_LOCKING) /* otherwise the request is only repeated */
+        commit_receipts_list_members(e, s);
     s->phase = PHASE_LOGGING;
-    participants_send_request(e, s, ND_DUE_COMMIT, 0, row, ND_COORDINATOR_VSHARD,
-                              (nd_arg[]){command_name_arg(row), *tx, bytes_view(&s->record)}, 3);
+    const nd_arg argv[4] = {command_name_arg(row), *tx, bytes_view(&s->record), bytes_view(&s->receipts)};
+    participants_send_request(e, s, ND_DUE_COMMIT, 0, row, ND_COORDINATOR_VSHARD, argv, argv[3].len ? 4 : 3);
+}
+
+static void delete_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
+{
+    const nd_cmdrow *row = e->coordinator->settled_row;
+    const nd_arg argv[3] = {command_name_arg(row), *tx, commit_receipts_of_settlement(s)};
+    participants_send_request(e, s, ND_DUE_SETTLE, 0, row, ND_COORDINATOR_VSHARD, argv, argv[2].len ? 3 : 2);
 }
 
 static void request_lock(nd_engine *e, dist_txn *s, uint32_t part)
@@ -271,7 +283,6 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
     dist_txn *s = dist_txn_find(e, step->id);
     ND_ASSERT(s && dist_txn_is_sequenced(s));
     const nd_arg tx = {(const uint8_t *)&step->tx, ND_TX_BYTES};
-    const nd_cmdrow *settled = e->coordinator->settled_row;
     if (nd_tx_cmp(&s->tx, &step->tx) != 0) { /* a new transaction number means a new attempt */
         ND_ASSERT(s->phase != PHASE_APPLYING);
         s->failed_attempts += s->tx.count != 0;
@@ -300,14 +311,14 @@ static void run_sequencer_step(void *ctx, const nd_due_step *step)
         bundles_add_slice(e, s, step);
         break;
     case ND_DUE_RESULT:
+        commit_receipts_add_results(e, s);
         if (!s->answered)
             (dist_txn_runs_on_coordinator(s) ? dist_txn_reply_applied
              : s->batch                      ? txn_batch_finish
                                              : participants_merge_replies)(e, s);
         break;
     case ND_DUE_SETTLE:
-        participants_send_request(e, s, step->what, 0, settled, ND_COORDINATOR_VSHARD,
-                                  (nd_arg[]){command_name_arg(settled), tx}, 2);
+        delete_commit_record(e, s, &tx);
         break;
     case ND_DUE_REFUSE:
         dist_txn_fail(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);

@@ -30,8 +30,9 @@
  *     APPLYING -------- all slices are applied: reply, then delete the commit record --------> done
  *
  * A new leader of group 0 finds unfinished commit records in the rows and completes them; they enter at LOCKING and
- * skip LOGGING. When a coordinator loses its leadership, it hands transactions before LOGGING to its successor. Clients
- * of later ones get UNKNOWN, as do clients whose results were lost in a crash.
+ * skip LOGGING. When a coordinator loses its leadership, it hands transactions before LOGGING to its successor. Later
+ * ones are in doubt, and get their replies from the successor (txn/commit_receipts.h). A client gets UNKNOWN if its
+ * results were lost, as when an unreplicated participant crashes.
  */
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H

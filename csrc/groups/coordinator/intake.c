@@ -5,6 +5,7 @@
 #include "engine/entry.h"
 #include "groups/coordinator/route.h"
 #include "groups/queues/forward.h"
+#include "groups/queues/questions.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/optimistic.h"
 #include "groups/coordinator/batches.h"
@@ -156,6 +157,8 @@ static void start_on_route(nd_engine *e, const submission *it)
     case ROUTE_UNBATCHED:
         if (it->ask->divided) /* its sender has learned of the cluster's new apply level first */
             deliver_error(e, it->to, e->texts[ND_TEXT_TRYAGAIN]);
+        else if (!may_log_request(e, it->to))
+            forward_reply_leadership_lost(e, it->to);
         else if ((s = begin_with_participants(e, it, false)))
             dist_txn_submit_to_sequencer(e, s);
         break;
@@ -175,11 +178,12 @@ void coordinator_submit_with_locks(nd_engine *e, const txn_request *ask, bool wr
     start_on_route(e, &(submission){ask, to, writes, true, began_ms});
 }
 
-void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
+/* Returns the transaction of one script, whose bytes are in `command`. */
+static txn_request encode_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to,
+                                 bytes *command)
 {
     uint8_t head[CALL_HEAD_BYTES];
     const nd_arg *argv;
-    bytes command = {0};
     uint32_t argc = call_encode(e, call, head, &argv);
     nd_arg *all = malloc((argc + 1) * sizeof *all);
     ND_ASSERT(all);
@@ -190,11 +194,31 @@ void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_a
     call_header_put(head, &header);
     if (found)
         all[argc++] = *found;
-    log_encode(&command, e->call_row->id, ND_VSHARD_NONE, all, argc);
-    coordinator_submit(
-        e, &(txn_request){.commands = bytes_view(&command), .watches = text_arg(""), .n = 1, .single = true}, true, to);
-    free(command.p);
+    log_encode(command, e->call_row->id, ND_VSHARD_NONE, all, argc);
     free(all);
+    return (txn_request){.commands = bytes_view(command), .watches = text_arg(""), .n = 1, .single = true};
+}
+
+void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
+{
+    bytes command = {0};
+    const txn_request ask = encode_script(e, call, found, to, &command);
+    coordinator_submit(e, &ask, true, to);
+    free(command.p);
+}
+
+void coordinator_ask_successor(nd_engine *e, const batch_member *m, const doubtful_write *write)
+{
+    uint8_t head[TXN_HEAD_BYTES];
+    nd_arg argv[4];
+    bytes command = {0};
+    const nd_arg found = bytes_view(&m->found);
+    const txn_request ask = m->call ? encode_script(e, m->call, m->found.p ? &found : NULL, &m->to, &command) : m->ask;
+    const nd_cmdrow *row = coordinator_encode_request(e, &ask, true, head, argv);
+    dest waits = m->to;
+    waits.patient = true;
+    forward_enqueue_in_doubt(e, e->groups, &(vshard_request){row, ND_COORDINATOR_VSHARD, 4, argv, &waits}, write);
+    free(command.p);
 }
 
 void coordinator_submit_returned(nd_engine *e, const vshard_request *req, const nd_arg *found)

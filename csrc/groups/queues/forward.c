@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "base/slot.h"
 #include "channels/pubsub.h"
+#include "clients/backpressure.h"
 #include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "engine/entry.h"
@@ -195,7 +196,7 @@ static uint64_t tag_for_sending(const nd_engine *e, const forward_cmd *k)
 {
     if (is_guest(k))
         return k->req.to.tag;
-    return is_write(k) && !k->is_step && k->req.row != e->spread_row && e->level >= ND_LEVEL_RECEIPTS ? e->last_tag : 0;
+    return is_write(k) && !k->is_step && e->level >= ND_LEVEL_RECEIPTS ? e->last_tag : 0;
 }
 
 static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
@@ -531,6 +532,22 @@ void forward_enqueue(nd_engine *e, group *g, const vshard_request *req)
         g->away.unsent = k;
     g->away.guests |= is_guest(k);
     g->away.has_no_steps &= !k->is_step;
+    forward_dispatch(e, g);
+}
+
+void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req, const doubtful_write *write)
+{
+    if (backlog_refuses(e, args_bytes(req->argv, req->argc))) { /* OVERLOAD would say that it was not applied */
+        deliver_error(e, req->to, e->texts[ND_TEXT_UNKNOWN]);
+        return;
+    }
+    forward_cmd *k = copy_command(e, req);
+    k->start_ms = write->start_ms;
+    k->id = (uint32_t)write->tag;
+    k->tag = write->tag;
+    k->sent_us = write->sent_us;
+    append_to_queue(&g->away, k);
+    begin_doubt(e, &g->away, k);
     forward_dispatch(e, g);
 }
 

@@ -68,6 +68,11 @@ typedef struct forward_cmd {
 
 void forward_init(nd_engine *e);
 void forward_enqueue(nd_engine *e, group *g, const vshard_request *req);
+typedef struct doubtful_write { /* one that this worker has proposed, with a tag of its own, before it lost the group */
+    uint64_t tag, sent_us;
+    uint32_t start_ms; /* of its deadline */
+} doubtful_write;
+void forward_enqueue_in_doubt(nd_engine *e, group *g, const vshard_request *req, const doubtful_write *write);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
  * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */

@@ -2,10 +2,12 @@
 #include "groups/queues/questions.h"
 
 #include "clients/progress.h"
+#include "commands/txn_records.h"
 #include "groups/log/batch.h"
 #include "groups/log/receipts.h"
 #include "groups/queues/remote_reply.h"
 #include "groups/rows/run.h"
+#include "groups/upcalls.h"
 
 /* A sender counts its tags up from a random number. Tags so close to each other are taken for those of one sender. */
 #define SENDER_TAGS (1ull << 31)
@@ -89,9 +91,14 @@ static bool can_never_answer(const nd_engine *e, const question *q)
            timeout_has_elapsed(q->start_ms, (uint32_t)progress_now_ms(e), e->waits.timeouts.forget_ms);
 }
 
-static bool can_answer(const nd_engine *e, const question *q)
+static bool can_answer(nd_engine *e, question *q)
 {
     const group *g = vshard_group(e, q->vshard);
+    uint64_t moved_ms = 0;
+    if (q->vshard == ND_COORDINATOR_VSHARD && commit_receipts_are_due(e, q->tag, &moved_ms)) {
+        progress_renew(e, &q->to, &q->start_ms, moved_ms);
+        return false;
+    }
     return !group_has_batch_up_to(g, q->barrier) && holds_leader_lease(g);
 }
 

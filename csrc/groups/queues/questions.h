@@ -5,6 +5,7 @@
  *   - A write is logged only in the term that it names, and only by the group to which it was sent.
  *   - A question closes its tag, and the sender's earlier ones, so a write that still waits somewhere is never logged.
  *   - The leader answers under its lease, once it has applied all that it had collected when the question came.
+ *   - The coordinator checks the tag when a transaction begins, and answers when that is over (txn/commit_receipts.h).
  *
  * The answer is an enum receipt_form and the receipt's bytes. After RECEIPT_NONE follows the u64 number of microseconds
  * for which the receipts are complete.

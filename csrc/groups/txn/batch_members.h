@@ -12,6 +12,7 @@ typedef struct batch_member { /* a client's transaction or script */
     struct batch_member *next;
     dest to;
     txn_request ask;     /* its buffers are allocated directly after this struct */
+    uint64_t own_tag;    /* of its receipt, if its client is on this node and its batch has a commit record */
     uint64_t began_ms;   /* start of the member's deadline */
     uint64_t renewed_ms; /* when its client was last sent a progress notice, or 0 */
     size_t size;         /* bytes that it adds to a commit record, at most; without an element that it moves */

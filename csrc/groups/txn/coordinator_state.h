@@ -87,6 +87,7 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
     list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
     struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
     share_results *merged;   /* likewise, for a member of a batch of commands */
+    struct unsettled_txn *unsettled; /* as a replica of group 0: commit records that list members (commit_receipts.h) */
     outgoing_bundles bundles[ND_WORKERS_MAX]; /* by worker */
     bytes timed_slice;                        /* a slice of a received bundle, until it is submitted */
     bytes shares;  /* those of a client's transaction, until they are sent (turn/divided.h) */

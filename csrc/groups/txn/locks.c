@@ -28,6 +28,7 @@
 #include "groups/queues/forward.h"
 #include "groups/rows/access_history.h"
 #include "groups/rows/run.h"
+#include "groups/txn/commit_receipts.h"
 #include "groups/txn/execute.h"
 #include "groups/txn/participants.h"
 #include "groups/vshard/write.h"
@@ -597,12 +598,14 @@ static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_
 void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
                                   uint32_t argc, const entry_time *when, nd_reply *reply)
 {
-    if (row == e->lock_row)
+    if (row == e->lock_row) {
         apply_lock(e, vshard, argv, argc, when, reply);
-    else if (row == e->slice_row)
+    } else if (row == e->slice_row) {
         apply_txn_writes_and_unlock(e, vshard, argv, when, reply);
-    else
+    } else {
         run(e, row, vshard, argv, argc, when, reply);
+        commit_receipts_apply(e, row, argv, argc);
+    }
 }
 
 /* ---- locks that are held for too long ---- */

@@ -73,6 +73,7 @@ static void free_participants(nd_engine *e, dist_txn *s)
     free(s->keys.v);
     free(s->reply.p);
     free(s->record.p);
+    free(s->receipts.p);
 }
 
 void dist_txns_free(nd_engine *e)

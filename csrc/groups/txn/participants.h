@@ -96,7 +96,9 @@ typedef struct dist_txn {
     size_t size;
     char error[WORKSPACE_ERROR_BYTES]; /* why the transaction must fail, or "" */
     participant *parts;
-    bytes record; /* the commit record, once it is built (commit_record.h) */
+    bytes receipts;     /* the list of its members, for their receipts (commit_receipts.h) */
+    uint64_t listed_us; /* when this attempt built that */
+    bytes record;       /* the commit record, once it is built (commit_record.h) */
     borrowed_keys keys;
     element_move move;
     bytes reply;                          /* the client's reply, if the commands ran at the coordinator */
