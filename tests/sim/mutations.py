@@ -20,6 +20,7 @@ from types import ModuleType
 
 from csrc import build_objects
 from tests.sim.mutation import Mutation
+from tests.sim.receiptmutations import RECEIPT_MUTATIONS
 from tests.sim.splitmutations import SPLIT_MUTATIONS
 from tests.sim.txnmutations import TXN_MUTATIONS
 
@@ -296,7 +297,7 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
 }
 
 
-MUTATIONS = RAFT_MUTATIONS | TXN_MUTATIONS | SPLIT_MUTATIONS
+MUTATIONS = RAFT_MUTATIONS | TXN_MUTATIONS | SPLIT_MUTATIONS | RECEIPT_MUTATIONS
 
 
 def path_of(name: str) -> Path:

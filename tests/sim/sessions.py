@@ -18,8 +18,8 @@ PATIENCE_US = 12_000_000
 AGAIN_US = (1_000, 60_000)
 
 
-def is_overload(reply: Reply) -> bool:
-    return isinstance(reply, ErrorReply) and reply.kind == "OVERLOAD"
+def has_error(replies: list[Reply], kind: str) -> bool:
+    return any(isinstance(reply, ErrorReply) and reply.kind == kind for reply in replies)
 
 
 class Sessions:
@@ -198,8 +198,10 @@ class Client:
         self.link.fill()
         replies = self.link.take(self.wanted)
         if replies is not None:
-            if self.sessions.shape.wait_us_max and any(map(is_overload, replies)):
+            if self.sessions.shape.wait_us_max and has_error(replies, "OVERLOAD"):
                 raise Violation(f"overload: client {self.number} got {replies}")
+            if self.sessions.shape.knows_outcomes and has_error(replies, "UNKNOWN"):
+                raise Violation(f"outcome: client {self.number} got {replies}")
             self.wanted = 0
             self.cluster.client_messages += 1
             self.world.after(self.world.between(100, 500), self._told, self.asked, replies)

@@ -68,7 +68,7 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     "split-10-sender-does-not-wait": Mutation(
         "a sender goes on while commands that it sent before the split have no reply",
         (),
-        ((FORWARD, "= (away){.member =", "= (away){.term = parent->away.term, .member ="),),
+        ((FORWARD, "(away){.member =", "(away){.term = parent->away.term, .member ="),),
         f"{SCENARIO}a_sender_waits_for_what_it_sent_before_a_split",
     ),
     "split-11-waiting-commands-kept": Mutation(
