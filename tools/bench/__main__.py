@@ -663,11 +663,19 @@ def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | No
 )
 @click.option("--scale", default=1.0, show_default=True, help="Of 200,000 documents, 40,000 vectors and 500,000 rows.")
 @click.option("--rounds", default=5, show_default=True, help="Each sends 200 queries to each server.")
-def queries(base: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int) -> None:
+@click.option(
+    "--other",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    help="For ordered: another built checkout, whose reads by key and inserts are compared.",
+)
+@click.option("--grows", is_flag=True, help="For ordered: also read ranges of a table with ten times the rows.")
+def queries(
+    base: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int, other: Path | None, grows: bool
+) -> None:
     """Compares the median latency of text search, vector search and SQL statements with PostgreSQL's."""
     from tools.bench import queries as query_run  # psycopg is slow to import
 
-    for line in query_run.measure(base, postgresql, only or [*query_run.KINDS], scale, rounds):
+    for line in query_run.measure(base, postgresql, only or [*query_run.KINDS, "ordered"], scale, rounds, other, grows):
         console.print(line, highlight=False, soft_wrap=True)
 
 

@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
-from typing import Any
+from functools import partial
+from itertools import islice, product
+from typing import Any, NamedTuple
 
 import psycopg
 
 from tools.bench.proc import process_cpu_seconds, process_tree
 
 ROWS, START = 200_000, datetime(2026, 1, 1)
-TABLES = """CREATE TABLE bare (id bigint PRIMARY KEY, title text);
-CREATE TABLE jobs (id bigint PRIMARY KEY, tenant int NOT NULL, made timestamp NOT NULL, state text, title text);
+GROWTH, ROUND = 10, 100  # how much larger the large table is; statements that one server gets in a row
+IDLE_MS = 50  # the CPU time that an idle node may take in a second
+JOBS = """CREATE TABLE jobs (
+    id bigint PRIMARY KEY, tenant int NOT NULL, made timestamp NOT NULL, state text, title text);
 CREATE INDEX ON jobs (made); CREATE INDEX ON jobs (tenant, made); CREATE INDEX ON jobs (state, made)"""
+BARE = "CREATE TABLE bare (id bigint PRIMARY KEY, title text)"
 STATEMENTS = {
+    "a row by its key": "SELECT * FROM jobs WHERE id = %(id)s",
     "20 rows by their keys": "SELECT * FROM jobs WHERE id = ANY(%(ids)s) ORDER BY id",
     "the latest 20": "SELECT * FROM jobs ORDER BY made DESC LIMIT 20",
     "a keyset page": "SELECT * FROM jobs WHERE id > %(id)s ORDER BY id LIMIT 20",
@@ -27,28 +34,73 @@ STATEMENTS = {
 }
 
 
-def _cpu_ms(root: int) -> float:
-    return 1000 * sum(map(process_cpu_seconds, process_tree(root)))
+RANGES = [*STATEMENTS][2:6]  # these need an ordered index
 
 
-def compare_cpu(servers: Sequence[tuple[psycopg.Cursor[Any], int]], scale: float, count: int) -> Iterator[str]:
-    """`servers` has a cursor and the first process of the node, and then of PostgreSQL. Each statement runs `count`
-    times to warm up, and as often again."""
-    rows, rng = int(ROWS * scale), random.Random(4)
-    for cursor, _ in servers:
-        with cursor.execute(TABLES).copy("COPY jobs FROM STDIN") as copy:
+class Server(NamedTuple):
+    """A connection, and the first process of its server."""
+
+    cursor: psycopg.Cursor[Any]
+    root: int
+
+    def cpu_ms(self, work: Callable[[], object]) -> float:
+        processes = process_tree(self.root)
+        before_s = sum(map(process_cpu_seconds, processes))
+        work()
+        return 1000 * (sum(map(process_cpu_seconds, processes)) - before_s)
+
+    def fill(self, table: str, rows: int) -> None:
+        with self.cursor.execute(JOBS.replace("jobs", table)).copy(f"COPY {table} FROM STDIN") as copy:
             for n in range(rows):
                 copy.write_row((n, n // 20, START + timedelta(seconds=n), "new" if n % 2 else "done", f"job {n}"))
-        cursor.execute("ANALYZE jobs")
-    firsts = enumerate(rng.choices(range(rows - 20), k=2 * count), rows)
-    values = [{"id": n, "ids": [*range(n, n + 20)], "tenant": n // 20, "new": new} for new, n in firsts]
+        self.cursor.execute(f"ANALYZE {table}")
+
+    def settle(self) -> None:
+        """Waits until the work in the background is over, such as the start of processes."""
+        while self.cpu_ms(partial(time.sleep, 1)) > IDLE_MS:
+            pass
+
+
+class Trial:
+    """One statement on one server."""
+
+    def __init__(self, server: Server, text: str, rows: int, count: int) -> None:
+        firsts = enumerate(random.Random(4).choices(range(rows - 20), k=2 * count), rows)
+        self._values = ({"id": n, "ids": [*range(n, n + 20)], "tenant": n // 20, "new": new} for new, n in firsts)
+        self.server, self._text, self.answers, self.took_ms = server, text, list[Any](), 0.0
+
+    def run_round(self) -> None:
+        self.answers += [self.server.cursor.execute(self._text, one).fetchall() for one in islice(self._values, ROUND)]
+
+
+def compare_cpu(
+    node: Server, postgresql: Server, other: Server | None, grows: bool, scale: float, count: int
+) -> Iterator[str]:
+    """Each statement runs `count` times to warm up, and as often again. `other` runs those that need no ordered index.
+    With `grows`, the node runs the others on a larger table too."""
+    rows = int(ROWS * scale)
+    for server in filter(None, (node, postgresql, other)):
+        server.cursor.execute(BARE)
+        server.fill("jobs", rows)
+    if grows:
+        node.fill("large", GROWTH * rows)
+    for server in filter(None, (node, other)):
+        server.settle()
     for name, text in STATEMENTS.items():
-        took_ms, answers = list[float](), list[Any]()
-        for cursor, root in servers:
-            for one in values[:count]:
-                cursor.execute(text, one)
-            before_ms = _cpu_ms(root)
-            answers.append([cursor.execute(text, one).fetchall() for one in values[count:]])
-            took_ms.append((_cpu_ms(root) - before_ms) / count)
-        assert answers[0] == answers[1], "the servers give different answers"
-        yield f"{'CPU, ' + name:34} {took_ms[0]:8.3f} ms {took_ms[1]:8.3f} ms {took_ms[0] / took_ms[1]:6.2f}"
+        trials = [ours := Trial(node, text, rows, count), theirs := Trial(postgresql, text, rows, count)]
+        if other and name not in RANGES:
+            trials.append(Trial(other, text, rows, count))
+        if grows and name in RANGES:
+            trials.append(Trial(node, text.replace("jobs", "large"), GROWTH * rows, count))
+        for done, trial in product(range(0, 2 * count, ROUND), trials):
+            trial.took_ms += trial.server.cpu_ms(trial.run_round) * (done >= count) / count
+        assert ours.answers == theirs.answers, "the servers give different answers"
+        line = (
+            f"{'CPU, ' + name:34} {ours.took_ms:8.3f} ms {theirs.took_ms:8.3f} ms {ours.took_ms / theirs.took_ms:6.2f}"
+        )
+        for third in trials[2:]:
+            if third.server is other:
+                line += f"  {ours.took_ms / third.took_ms:.2f} of the other checkout"
+            else:
+                line += f"  {third.took_ms / ours.took_ms:.2f} with {GROWTH} times the rows"
+        yield line

@@ -14,6 +14,7 @@ import statistics
 import string
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -24,7 +25,7 @@ import numpy as np
 import psycopg
 
 from tests.process.postgresql import postgresql
-from tools.bench.ordered import compare_cpu
+from tools.bench.ordered import Server, compare_cpu
 from tools.support.cluster import HOST, SQL_PORT_OFFSET, SQL_PORTS, LocalCluster, down, wait_for
 from tools.support.ports import free_ports
 from tools.support.wire import Connection, ErrorReply
@@ -76,10 +77,7 @@ Ask = Callable[[Any], Any]
 class ComparedServers:
     """The clients of both servers."""
 
-    def __init__(
-        self, keys: Connection, tables: psycopg.Connection[Any], peer: psycopg.Connection[Any], node_pid: int
-    ) -> None:
-        self.node_pid = node_pid
+    def __init__(self, keys: Connection, tables: psycopg.Connection[Any], peer: psycopg.Connection[Any]) -> None:
         self._keys, self.tables, self.peer = keys, tables.cursor(), peer.cursor()
 
     def call(self, *words: Any) -> Any:
@@ -261,34 +259,52 @@ def compare_django_queries(servers: ComparedServers, scale: float, count: int) -
         yield line
 
 
-def compare_ordered_indexes(servers: ComparedServers, scale: float, count: int) -> Iterator[str]:
-    roots = servers.node_pid, servers.peer.connection.info.backend_pid
-    return compare_cpu([*zip((servers.tables, servers.peer), roots, strict=True)], scale, count)
-
-
 KINDS = {
     "words": compare_text_search,
     "neighbours": compare_vector_search,
     "rows": compare_table_queries,
     "django": compare_django_queries,
-    "ordered": compare_ordered_indexes,
 }
 
 
-def measure(directory: Path, programs: Path, kinds: Sequence[str], scale: float, rounds: int) -> Iterator[str]:
-    """Yields the lines of the table."""
-    yield HEAD
-    for workers in (1, 2):
-        if own := [kind for kind in kinds if (kind == "ordered") == (workers == 2)]:
-            yield from _measure_node(directory / f"workers-{workers}", workers, programs, own, scale, rounds)
-
-
-def _measure_node(
-    directory: Path, workers: int, programs: Path, kinds: Sequence[str], scale: float, rounds: int
+def measure(
+    directory: Path,
+    programs: Path,
+    kinds: Sequence[str],
+    scale: float,
+    rounds: int,
+    other: Path | None = None,
+    grows: bool = False,
 ) -> Iterator[str]:
+    """Yields the lines of the table. `other` and `grows` concern the kind "ordered"."""
+    yield HEAD
+    count = (rounds + 1) * QUERIES
+    with postgresql(programs, POSTGRESQL) as address, psycopg.connect(address, autocommit=True) as peer:
+        if own := [kind for kind in kinds if kind in KINDS]:
+            with _node(directory / "workers-1", 1) as (cluster, tables), Connection(cluster.port(1), LATE_S) as keys:
+                for kind in own:
+                    yield from KINDS[kind](ComparedServers(keys, tables, peer), scale, count)
+        if "ordered" in kinds:
+            with ExitStack() as running:
+
+                def start(name: str, checkout: Path | None) -> Server:
+                    cluster, tables = running.enter_context(_node(directory / name, 2, checkout))
+                    return Server(tables.cursor(), cluster.pid(1))
+
+                theirs = Server(peer.cursor(), peer.info.backend_pid)
+                yield from compare_cpu(
+                    start("workers-2", None), theirs, other and start("other", other), grows, scale, count
+                )
+
+
+@contextmanager
+def _node(
+    directory: Path, workers: int, checkout: Path | None = None
+) -> Iterator[tuple[LocalCluster, psycopg.Connection[Any]]]:
     directory.mkdir(parents=True)
     settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_CPU_PIN": "auto"} | SQL_PORTS
     cluster = LocalCluster(str(directory), 1, workers, free_ports(200) - 100, "mtls", settings)
+    cluster.checkout = str(checkout or cluster.checkout)
 
     def connect() -> psycopg.Connection[Any] | None:
         try:
@@ -299,16 +315,9 @@ def _measure_node(
     try:
         cluster.up()
         wait_for(lambda: connect() is not None, lambda: "the SQL port stays closed", time.monotonic() + LATE_S)
-        with (
-            postgresql(programs, POSTGRESQL) as address,
-            psycopg.connect(address, autocommit=True) as peer,
-            Connection(cluster.port(1), LATE_S) as keys,
-        ):
-            tables = connect()
-            assert tables is not None
-            for kind in kinds:
-                yield from KINDS[kind](
-                    ComparedServers(keys, tables, peer, cluster.pid(1)), scale, (rounds + 1) * QUERIES
-                )
+        tables = connect()
+        assert tables is not None
+        with tables:
+            yield cluster, tables
     finally:
         down(cluster)
