@@ -149,7 +149,7 @@ def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect, monkeypatch: p
             found = node.answer(text, dialect)
             assert node.way == way, (text, found)
             with monkeypatch.context() as general:
-                general.setattr(queries, "queried_tables", lambda *_: None)
+                general.setattr(queries, "queried_tables", lambda _: ([], frozenset()))
                 general.setattr(execute, "uses_of_tables", lambda _: {})
                 assert found == node.answer(text, dialect), text
 

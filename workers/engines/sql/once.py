@@ -1,4 +1,4 @@
-"""Caches values that are costly to make, and that several threads need at the same moment. Does I/O: a lock."""
+"""Caches values that are costly to make. Does I/O: a lock."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import ParamSpec, TypeVar, cast
 
 P = ParamSpec("P")
+A = TypeVar("A")
 T = TypeVar("T")
 
 
@@ -21,3 +22,18 @@ def compute_once(function: Callable[P, T]) -> Callable[P, T]:
             return cached(*arguments, **keywords)
 
     return locked
+
+
+def cached_on_argument(function: Callable[[A], T]) -> Callable[[A], T]:
+    """Keeps the result in the argument, which must never change, so that both live equally long."""
+    name = f"{function.__module__}.{function.__qualname__}"
+
+    @functools.wraps(function)
+    def cached(argument: A) -> T:
+        try:
+            found: T = argument.__dict__[name]
+        except KeyError:
+            found = argument.__dict__[name] = function(argument)
+        return found
+
+    return cached

@@ -22,6 +22,7 @@ from workers import resp
 from workers.engines.sql import paging, reply
 from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.database import to_redis_error, to_sql_error
+from workers.engines.sql.deadlines import Watchdog
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.leases import LockReply
@@ -100,6 +101,7 @@ class Process:
         )
         self.home = LocalProcess((begin.node, begin.worker), db, self.shelf, self.link)
         self.plans, self._rights = PlanCache(), RightsCache(begin.shared)
+        self.watchdog = Watchdog()
         self._pause = SharedPause(begin.shared)
         self.fences = SchemaFenceCache(self.latest_definitions)
         self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
@@ -157,16 +159,18 @@ class Process:
         return self._pause.mode
 
     async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible:
+        if kept := self._rights.find((user, names, block)):
+            return kept
         request = partial(self._call_worker, ListVisible(user, names, block), Visible)
         return await (
-            self._rights.get((user, names, block), request)
+            self._rights.fetch((user, names, block), request)
             if names is not None and sum(map(len, names)) < SHORT_CHARS
             else request()
         )
 
     async def may_write(self, asked: MayWrite) -> Visible:
         key = asked.user, asked.table, asked.block, *asked.verbs
-        return await self._rights.get(key, partial(self._call_worker, asked, Visible))
+        return self._rights.find(key) or await self._rights.fetch(key, partial(self._call_worker, asked, Visible))
 
     async def note_denial(self, denied: Denied) -> None:
         await self.link.call(denied, None)

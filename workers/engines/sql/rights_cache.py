@@ -37,11 +37,14 @@ class RightsCache:
         self._counter = mmap.mmap(fd, COUNTER_BYTES, prot=mmap.PROT_READ)
         self._answers = dict[Hashable, tuple[bytes, Visible]]()
 
-    async def get(self, key: Hashable, request: Callable[[], Awaitable[Visible]]) -> Visible:
-        """Returns a cached or new reply. Nothing is cached during an upgrade, when the apply level may still rise."""
+    def find(self, key: Hashable) -> Visible | None:
+        """Returns a cached reply that is still right."""
+        kept = self._answers.get(key)
+        return kept[1] if kept is not None and kept[0] == self._counter[:] else None
+
+    async def fetch(self, key: Hashable, request: Callable[[], Awaitable[Visible]]) -> Visible:
+        """Returns a new reply. Nothing is cached during an upgrade, when the apply level may still rise."""
         count = self._counter[:]
-        if (kept := self._answers.get(key)) is not None and kept[0] == count:
-            return kept[1]
         if (found := await request()).level == levels.OWN:
             if len(self._answers) >= ANSWERS_MAX:
                 self._answers.clear()

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 from msgspec import structs
 
+from workers.engines.sql.deadlines import Deadline, Watchdog
 from workers.engines.sql.locks.leases import LEASE_S, LockCall, LockReply
 from workers.engines.sql.locks.table import Acquire, Outcome
 from workers.sidecar.link import Refused
@@ -49,9 +50,10 @@ class LockClient:
         """`send` calls the lock table, and raises Refused."""
         self._number, self._place, self._send = secrets.randbits(62), place, send
         self.numbers = itertools.count(1)  # for sessions and tickets
+        self.waits = Watchdog()  # for the sessions
         self.answered_s = 0.0  # the time of the last reply
         self._registration = self._received = self._serial = self._term = 0
-        self._calls = set[asyncio.Timeout]()  # the time limits of the calls under way
+        self._calls = Watchdog()  # has the deadlines of the calls under way
         self._requests = dict[int, Request]()  # by ticket
         self._unsent = deque[Acquire | int]()
         self._reclaiming = set[int]()  # tickets that only an earlier registration has granted
@@ -67,9 +69,8 @@ class LockClient:
         """Returns when the process has no locks except from this term's table. Raises Refused."""
         now = asyncio.get_running_loop().time
         until_s = now() + TRUSTED_S
-        for call in self._calls if term != self._term else ():
-            if not call.expired():
-                call.reschedule(0)  # the former leader may never answer
+        for call in [*self._calls.deadlines] if term != self._term else ():
+            call.expire()  # the former leader may never answer
         while self._requests and (term != self._term or self._reclaiming):
             if now() > until_s:
                 raise Refused(UNRECLAIMED)
@@ -128,17 +129,14 @@ class LockClient:
     async def _call_lock_table(self, serial: int, operations: list[Acquire | int]) -> bool:
         """Calls the lock table once, and returns whether it replied."""
         call = LockCall(self._number, self._place, self._registration, self._received, serial, operations)
-        begun_s = asyncio.get_running_loop().time()
+        now = asyncio.get_running_loop().time
+        begun_s = now()
         left_s = self._trusted_until_s - begun_s
         with suppress(Refused, TimeoutError):
-            async with asyncio.timeout(left_s if 0 < left_s < CALL_S else CALL_S) as limit:
-                self._calls.add(limit)
-                try:
-                    reply = await self._send(call)
-                finally:
-                    self._calls.remove(limit)
-            self._check_lease()
-            self.answered_s = asyncio.get_running_loop().time()
+            with Deadline(self._calls, left_s if 0 < left_s < CALL_S else CALL_S):
+                reply = await self._send(call)
+            self.answered_s = now()
+            self._check_lease(self.answered_s)
             if reply is None:
                 for ticket in self._reclaiming:
                     self._requests[ticket].is_interrupted = True
@@ -146,7 +144,7 @@ class LockClient:
             elif call.registration == self._registration:
                 self._handle_reply(reply, begun_s)
             return True
-        self._check_lease()
+        self._check_lease(now())
         return False
 
     def _handle_reply(self, reply: LockReply, begun_s: float) -> None:
@@ -190,8 +188,8 @@ class LockClient:
                 self._reclaiming.add(request.wanted.ticket)
             self._enqueue_request(request)
 
-    def _check_lease(self) -> None:
-        if asyncio.get_running_loop().time() >= self._trusted_until_s:
+    def _check_lease(self, now_s: float) -> None:
+        if now_s >= self._trusted_until_s:
             for request in [*self._requests.values()]:
                 if request.on_loss and request.outcome.done():
                     request.on_loss()

@@ -100,9 +100,10 @@ class LockServer:
         self._wake_pollers()
         if not call.operations and not leases.has_news(call):
             await self._wait_for_outcomes(call.client)
+            self._current_leases()  # the table may have opened while the Raft lease was not valid
         while self._announced != self._last_loss:
             await self._announce_lost_locks()
-        if leases is not self._current_leases() or (reply := leases.build_reply(call.client)) is None:
+        if leases is not self._leases or (reply := leases.build_reply(call.client)) is None:
             raise Refused(NOT_HERE)
         return reply
 

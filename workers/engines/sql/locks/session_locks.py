@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
 from workers.engines.sql.locks.table import Acquire, Outcome, Strength
@@ -49,22 +50,27 @@ class SessionLocks:
         self.waited_s = 0.0  # the running statement's time in lock waits; every grant increases it
         self.on_loss: Callable[[], None] = lambda: None  # is called when an advisory lock is lost
         self._statement_ends_s = math.inf
-        self._cancelled: asyncio.Future[None] | None = None  # during a wait
+        self._woken: asyncio.Future[None] | None = None  # during a wait
+        self._is_cancelled = False
         self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
         self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
         self._advisory = list[Request]()  # advisory locks that outlast the transaction
 
     @property
     def is_waiting(self) -> bool:
-        return self._cancelled is not None
+        return self._woken is not None
 
     def begin_statement(self, timeout_ms: int) -> None:
         self.waited_s = 0.0
-        self._statement_ends_s = asyncio.get_running_loop().time() + (timeout_ms / 1000 or math.inf)
+        self._statement_ends_s = asyncio.get_running_loop().time() + timeout_ms / 1000 if timeout_ms else math.inf
 
     def cancel(self) -> None:
-        if self._cancelled is not None and not self._cancelled.done():
-            self._cancelled.set_result(None)
+        self._is_cancelled = True
+        self._wake()
+
+    def _wake(self, _: object = None) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
 
     # ---- the transaction's locks ----
 
@@ -180,7 +186,8 @@ class SessionLocks:
     async def _wait_for_grant(self, request: Request) -> None:
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
-        cancelled = self._cancelled = loop.create_future()
+        self._is_cancelled = False
+        request.outcome.add_done_callback(self._wake)
         timeout_s = self.timeout_ms / 1000 if self.timeout_ms and request.wanted.waits else math.inf
         try:
             while not request.outcome.done():
@@ -190,11 +197,12 @@ class SessionLocks:
                     (since_s + timeout_s, LOCK_TIMEOUT),
                     (max(begun_s, self._client.answered_s) + self.patience_s, UNREACHABLE),
                 )
-                if cancelled.done() or ends_s <= loop.time():
-                    raise SqlError(*CANCELLED if cancelled.done() else error)
-                events = request.outcome, cancelled
-                await asyncio.wait(events, timeout=ends_s - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+                if self._is_cancelled or ends_s <= loop.time():
+                    raise SqlError(*CANCELLED if self._is_cancelled else error)
+                self._woken = loop.create_future()
+                with suppress(TimeoutError), Deadline(self._client.waits, ends_s - loop.time()):
+                    await self._woken
         finally:
-            self._cancelled = None
+            self._woken = None
         if request.outcome.result() is Outcome.GRANTED:
             self.waited_s += max(loop.time() - begun_s, 1e-6)

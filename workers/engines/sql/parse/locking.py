@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from enum import IntEnum
 
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.postgres import Statement, Tree, find_nodes, parse
 from workers.engines.sql.parse.scanner import Edit, apply_edits
 
@@ -24,6 +25,7 @@ class LockMode(IntEnum):
     EXCLUSIVE = 2
 
 
+@cached_on_argument
 def has_locking_clause(statement: Statement) -> bool:
     return "lockingClause" in statement.tree.get("SelectStmt", ()) or bool(split_locking_clauses(statement.text)[1])
 

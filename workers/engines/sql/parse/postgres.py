@@ -212,6 +212,7 @@ def constant_kind_and_text(fields: Tree) -> tuple[str, str | None]:
     return kind, str(fields[kind].get(kind, 0))
 
 
+@scanner.cached_by_text
 def parse(text: str) -> Statement:
     """Parses one statement. Locations refer to the result's text, which may differ from the given one. Raises SqlError
     for several statements, and for tokens without an end."""

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from nodedb_node.clocks.system import now_us
 from nodedb_node.native.clients import SLOW_ARGUMENT_BYTES
@@ -21,20 +20,18 @@ class ActivityMeter:
         self._report, self._is_due = PortActivity(), asyncio.Event()
         self._running = dict[SessionLocks, int]()  # for each busy session, since when its time is unreported
 
-    @contextmanager
-    def timing(self, text: str, locks: SessionLocks, address: str, application: str) -> Iterator[None]:
+    def begin(self, locks: SessionLocks) -> int:
+        """Notes that a session begins a statement, and returns the time for `end`."""
         began_us = self._running[locks] = now_us()
         self._is_due.set()
-        try:
-            yield
-        finally:
-            ended_us, encoded = now_us(), text.encode(errors="replace")
-            self._report.running_us += ended_us - self._running.pop(locks)
-            if len(self._report.statements) < STATEMENTS_MAX:
-                beginning, name = encoded[:SLOW_ARGUMENT_BYTES], application[:SLOW_ARGUMENT_BYTES]
-                self._report.statements.append(
-                    TimedStatement(beginning, len(encoded), ended_us - began_us, address, name)
-                )
+        return began_us
+
+    def end(self, locks: SessionLocks, began_us: int, text: str, address: str, application: str) -> None:
+        ended_us, encoded = now_us(), text.encode(errors="replace")
+        self._report.running_us += ended_us - self._running.pop(locks)
+        if len(self._report.statements) < STATEMENTS_MAX:
+            beginning, name = encoded[:SLOW_ARGUMENT_BYTES], application[:SLOW_ARGUMENT_BYTES]
+            self._report.statements.append(TimedStatement(beginning, len(encoded), ended_us - began_us, address, name))
 
     async def report_to(self, link: Link) -> None:
         """Sends a report at short intervals while any client is active."""

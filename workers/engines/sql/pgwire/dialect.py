@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
-from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.parse.scanner import cached_by_text, identifiers_in_text
 from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
 from workers.engines.sql.rewrite.rules import LIKE
@@ -39,6 +39,7 @@ def is_catalog_name(name: str) -> bool:
     return name.startswith("pg_") or name in SCHEMAS
 
 
+@cached_by_text
 def may_query_catalog(text: str) -> bool:
     """Whether a statement may be a query on the catalog, or on no table at all."""
     if (statement := parse(text)).verb not in ("SELECT", "WITH", "(", "VALUES") or write_verb(statement):

@@ -65,7 +65,8 @@ class Dispatcher:
                 return await self.session.call_advisory_lock_function(
                     advisory, lambda query: self._query_rows(query, parameters)
                 )
-            return await self._route_statement(text, parameters)
+            run = self._route_statement if may_query_catalog(text) else self.session.run_statement
+            return await run(text, parameters)
         finally:
             self._busy = False
 

@@ -19,7 +19,13 @@ from workers.engines.sql.parse.around_queries import Copy, parse_copy, parse_dec
 from workers.engines.sql.parse.dml import has_returning
 from workers.engines.sql.parse.locking import has_locking_clause
 from workers.engines.sql.parse.postgres import Tree
-from workers.engines.sql.parse.scanner import QUERY_STARTS, STATEMENT_BYTES_MAX, WRITES, quote_identifier
+from workers.engines.sql.parse.scanner import (
+    QUERY_STARTS,
+    STATEMENT_BYTES_MAX,
+    WRITES,
+    cached_by_text,
+    quote_identifier,
+)
 from workers.engines.sql.pgwire import wire
 from workers.engines.sql.pgwire.copying import CopyFormat, CopyInBuffer
 from workers.engines.sql.pgwire.cursors import ClientCursors, Portal
@@ -99,10 +105,12 @@ class BoundStatement:
 
     def check_result_columns(self, result: pa.Table) -> None:
         """Refuses rows whose columns are not those that the client expects. Raises SqlError."""
-        told = self.statement.schema
-        if told is not None and _column_type_oids(result.schema) != _column_type_oids(told):
-            error = SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
-            raise error.with_fields(routine="RevalidateCachedQuery")  # drivers then prepare it again by themselves
+        told, schema = self.statement.schema, result.schema
+        if told is not None and told is not schema:
+            if _column_type_oids(schema) != _column_type_oids(told):
+                error = SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
+                raise error.with_fields(routine="RevalidateCachedQuery")  # drivers then prepare it again by themselves
+            self.statement.schema = schema  # a plan's next result has the same object
         _binary_format_flags(self.formats, result.num_columns)
 
 
@@ -362,7 +370,7 @@ class Protocol:
         forms = forms * len(given) if len(forms) == 1 else forms or [0] * len(given)
         if len(self._bound) >= PORTALS_MAX:
             raise SqlError("53400", f"{PORTALS_MAX} portals are open: close some")
-        if any(
+        if 0 in statement.oids and any(
             not oid and value and may_need_conversion(value) for oid, value in zip(statement.oids, given, strict=True)
         ):
             yield from self._infer_parameter_types(statement)
@@ -394,7 +402,7 @@ class Protocol:
         if not _returns_rows(bound.text):
             self.written.append(wire.NO_ROWS)
             return
-        if first_word(bound.text) in WRITING and bound.portal is None and not self._buffer.startswith(b"E"):
+        if not self._buffer.startswith(b"E") and bound.portal is None and first_word(bound.text) in WRITING:
             schema = yield Describe(_cast_parameters(bound.statement, "NULL"))  # only Execute may write
             self._send_description(schema, _binary_format_flags(bound.formats, len(schema)))
             return
@@ -441,7 +449,7 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.EMPTY)
             return
-        while first_word(bound.text) in CHANGING and not self._buffer:  # a Sync or a Flush must follow
+        while not self._buffer and first_word(bound.text) in CHANGING:  # a Sync or a Flush must follow
             yield AwaitInput()
         self._alone = self._buffer[:1] == b"S"
         yield from self._send_rows((yield from self._run_bound_statement_once(bound)), bound.formats, max(most, 0))
@@ -479,7 +487,7 @@ class Protocol:
         self, text: str, values: list[str | None] | tuple[()], bound: BoundStatement | None = None
     ) -> Talk[Portal]:
         """Runs one statement, and tells the client which settings it has changed."""
-        if self._state != "E" and first_word(text).upper() in ("SELECT", *WRITES) and not _parse_set_config_call(text):
+        if self._state != "E" and _is_query_or_write(text):
             return (yield from self._run_in_session(text, values, bound))
         portal = yield from self._dispatch_statement(text, values)
         self._report_settings()
@@ -583,7 +591,7 @@ class Protocol:
 
         settings.mark_query_started()
         mode, isolation = CommitMode.READ_ONLY, settings.isolation
-        if first in CHANGING or first == "set" or has_locking_clause(postgres.parse(text)):
+        if _needs_commit(text):
             mode = self._next_commit_mode()
         self._deferring |= isolation is not Isolation.READ_COMMITTED and first not in CHANGING
         self._deferring |= first == "lock"  # a failed LOCK may hold some locks
@@ -696,6 +704,18 @@ def _check_length(text: str) -> str:
     return text
 
 
+@cached_by_text
+def _is_query_or_write(text: str) -> bool:
+    """Whether the statement concerns only the session, and no state of the connection."""
+    return first_word(text).upper() in ("SELECT", *WRITES) and not _parse_set_config_call(text)
+
+
+@cached_by_text
+def _needs_commit(text: str) -> bool:
+    return (first := first_word(text)) in CHANGING or first == "set" or has_locking_clause(postgres.parse(text))
+
+
+@cached_by_text
 def _returns_rows(text: str) -> bool:
     return first_word(text) in ANSWERS or has_returning(text)
 

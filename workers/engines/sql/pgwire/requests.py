@@ -40,7 +40,7 @@ class Login:
     password: str | None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # a frozen one takes several times as long to make
 class RunStatement:
     """Run a statement. Reply: a StatementResult. Raises SqlError."""
 

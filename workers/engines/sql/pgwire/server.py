@@ -248,7 +248,9 @@ class Client(asyncio.Protocol):
             while True:
                 question = send(said)
                 try:
-                    send, said = talk.send, await self._perform_request(question)
+                    if self._gone:
+                        raise ClientGone
+                    send, said = talk.send, await self._start_request(question)
                 except SqlError as fault:
                     send, said = talk.throw, fault
                     if self._dispatcher is not None:
@@ -261,19 +263,22 @@ class Client(asyncio.Protocol):
             self._transport.write(b"".join(self._protocol.written))
             self._protocol.written.clear()
 
-    async def _perform_request(self, question: Request) -> Any:
-        if self._gone:
-            raise ClientGone
-        if self._dispatcher is not None and not isinstance(question, AwaitInput):
+    def _start_request(self, question: Request) -> Awaitable[Any]:
+        if isinstance(question, AwaitInput):
+            return self._await_input()
+        if self._dispatcher is not None:
             self._dispatcher.use_settings(self._protocol.settings)
         match question:
-            case AwaitInput():
-                self._flush()
-                self._came.clear()
-                if self._paused:
-                    self._paused = False
-                    self._transport.resume_reading()
-                await self._await_input()
+            case RunStatement():
+                return self._call_timed(self._run_statement(question), question.text)
+            case LoadRows(table):
+                return self._call_timed(self._call_session(question), f"COPY {table}")
+            case Commit() | CommitEarly():
+                return self._call_timed(self._call_session(question), "COMMIT")
+        return self._perform_request(question)
+
+    async def _perform_request(self, question: Request) -> Any:
+        match question:
             case AwaitDrain():
                 self._flush()
                 await self._drained.wait()
@@ -295,22 +300,30 @@ class Client(asyncio.Protocol):
                 self._user = self._dispatcher.user
                 self._dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
                 return self._dispatcher.user
-            case RunStatement(text):
-                return await self._call_timed(question, text)
-            case LoadRows(table):
-                return await self._call_timed(question, f"COPY {table}")
-            case Commit() | CommitEarly():
-                return await self._call_timed(question, "COMMIT")
             case _:
                 return await self._call_session(question)
         return None
 
-    async def _call_timed(self, question: Request, text: str) -> Any:
+    async def _call_timed(self, work: Awaitable[Any], text: str) -> Any:
         locks, application = self._require_dispatcher.session.locks, self._protocol.settings.get("application_name")
-        with self._server.activity.timing(text, locks, self._peer, application or ""):
-            return await self._call_session(question)
+        began_us = self._server.activity.begin(locks)
+        try:
+            return await work
+        finally:
+            self._server.activity.end(locks, began_us, text, self._peer, application or "")
+
+    def _run_statement(self, asked: RunStatement) -> Awaitable[Any]:
+        dispatcher = self._require_dispatcher
+        dispatcher.prepare(asked.timeout_ms, asked.mode, asked.isolation)
+        dispatcher.session.check_result = asked.check_result
+        return dispatcher.run_statement(asked.text, asked.parameters)
 
     async def _await_input(self) -> None:
+        self._flush()
+        self._came.clear()
+        if self._paused:
+            self._paused = False
+            self._transport.resume_reading()
         limit_ms = self._protocol.idle_limit_ms
         timer = asyncio.get_running_loop().call_later(limit_ms / 1000, self.terminate, IDLE) if limit_ms else None
         await self._came.wait()
@@ -319,10 +332,6 @@ class Client(asyncio.Protocol):
 
     async def _call_session(self, question: Request) -> Any:
         match question:
-            case RunStatement(text, values, timeout_ms, mode, isolation, check_result):
-                self._require_dispatcher.prepare(timeout_ms, mode, isolation)
-                self._require_dispatcher.session.check_result = check_result
-                return await self._require_dispatcher.run_statement(text, values)
             case LoadRows(table, columns, rows, timeout_ms, mode, isolation):
                 self._require_dispatcher.prepare(timeout_ms, mode, isolation)
                 await self._require_dispatcher.session.insert_copy_batch(table, columns, rows)

@@ -6,6 +6,7 @@ Invariant: after its first query, a transaction keeps its isolation level and ca
 
 from __future__ import annotations
 
+import functools
 import shlex
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ REPORTED = {  # settings that are reported to the client, at the start and when 
     "is_superuser": "is_superuser",
     "session_authorization": "session_authorization",
 }
+LEVELS = {one.value: one for one in Isolation} | {"read uncommitted": Isolation.READ_COMMITTED}
 SAVEPOINTS_MAX = 1_000
 MAX, BYTES_MAX = 200, 1024  # limits on the number of settings and the length of a value
 NO_SETTINGS = ("user", "database", "options", "replication")  # startup parameters that are not settings
@@ -77,7 +79,7 @@ class SessionSettings:
 
     @property
     def dialect(self) -> Dialect:
-        return Dialect(True, zones.resolve_zone(self._now["timezone"])[1])
+        return _dialect_for_zone(self._now["timezone"])
 
     @property
     def reported_parameters(self) -> dict[str, str]:
@@ -100,7 +102,7 @@ class SessionSettings:
 
     @property
     def isolation(self) -> Isolation:
-        return Isolation(self._transaction_mode(ISOLATION).replace("uncommitted", "committed"))
+        return LEVELS[self._transaction_mode(ISOLATION)]
 
     def check_output_formats(self, result: pa.Table) -> None:
         """Refuses a result that the client expects in a format that the node lacks."""
@@ -118,8 +120,9 @@ class SessionSettings:
 
     def _freeze_transaction_modes(self) -> None:
         """Freezes the transaction's modes, so that new defaults affect only later transactions."""
-        if len(self._modes) < len(MODES):
-            self._modes = {name: self._transaction_mode(name) for name in MODES}
+        for name in MODES:
+            if name not in self._modes:
+                self._modes[name] = self._now[f"default_{name}"]
 
     def _set_transaction_mode(self, name: str, value: str) -> None:
         is_late = self._has_queried or len(self._saved) > 1
@@ -229,6 +232,11 @@ class SessionSettings:
             case _:
                 raise SqlError("0A000", "SET TRANSACTION SNAPSHOT and SET … FROM CURRENT are not supported")
         return local or name.lower() in MODES
+
+
+@functools.lru_cache(64)
+def _dialect_for_zone(zone: str) -> Dialect:
+    return Dialect(True, zones.resolve_zone(zone)[1])
 
 
 def _parse_transaction_modes(options: list[Tree]) -> dict[str, str]:

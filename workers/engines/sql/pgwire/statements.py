@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.parse import postgres
-from workers.engines.sql.parse.scanner import QUERY_STARTS, WRITES, Edit, apply_edits, tokens
+from workers.engines.sql.parse.scanner import QUERY_STARTS, WRITES, Edit, apply_edits, cached_by_text, tokens
 from workers.engines.sql.parse.with_writes import write_verb
 from workers.engines.sql.pgwire.parameter_types import oid_of_name
 
@@ -25,6 +25,7 @@ def split_statements(text: str) -> list[str]:
     return [statement.text for statement in found]
 
 
+@cached_by_text
 def first_word(text: str) -> str:
     """The first token in lower case, or empty. For WITH, it is that of a write in the statement."""
     statement = postgres.parse(text)

@@ -102,12 +102,14 @@ class MessageReader:
 
     def read_numbers(self, form: str) -> list[int]:
         """Reads a 16-bit count and that many numbers."""
-        count = int.from_bytes(self.read_bytes(2))
-        return list(struct.unpack(f">{count}{form}", self.read_bytes(count * struct.calcsize(f">{form}"))))
+        if not (count := int.from_bytes(self.read_bytes(2))):
+            return []
+        layout = f">{count}{form}"
+        return [*struct.unpack(layout, self.read_bytes(struct.calcsize(layout)))]
 
     def read_values(self) -> list[bytes | None]:
         found = list[bytes | None]()
         for _ in range(int.from_bytes(self.read_bytes(2))):
-            size = self.read_int32()
+            size = int.from_bytes(self.read_bytes(4), signed=True)
             found.append(None if size < 0 else self.read_bytes(size))
         return found

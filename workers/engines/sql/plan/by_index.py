@@ -15,7 +15,7 @@ import pyarrow as pa
 from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Update
 from workers.engines.sql.parse.postgres import Tree, name_parts
 from workers.engines.sql.parse.syntax_tree import fold_case
-from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, Compute, EvaluationInputs
+from workers.engines.sql.plan.expressions import Compiler, Compute, EvaluationInputs
 from workers.engines.sql.schema.table import INTEGERS, Column
 from workers.engines.sql.values import scalars
 from workers.engines.sql.values.conversion import arrow_type, convert_texts
@@ -176,27 +176,28 @@ class OutputList:
     def result(self, frame: EvaluationInputs, rows: Sequence[Row]) -> pa.Table:
         if self.schema is None:
             self.schema = self.plain_schema()
-        columns = [self._column_values(item, frame, rows) for item in self.items]
+        keys, values = zip(*rows, strict=True) if rows else ((), ())
+        stored = [*zip(*values, strict=True), keys] if rows else [()] * (self._width + 1)  # KEY_PLACE is the last
+        columns = [
+            stored[item] if isinstance(item, int) else evaluate_rows(item, frame, rows, self._width)
+            for item in self.items
+        ]
         if self._writers and len(rows) <= FEW_ROWS:
             with suppress(UnsupportedByPlan):
-                pairs = zip(self._writers, columns, strict=True)
-                cells = [[None if one is None else write(one) for one in column] for write, column in pairs]
+                cells: list[list[bytes | None]] = [
+                    [None if one is None else write(one) for one in column] if None in column else [*map(write, column)]
+                    for write, column in zip(self._writers, columns, strict=True)
+                ]
                 return TextRows(self.schema, cells, partial(self._build_table, self.schema, columns))
         return self._build_table(self.schema, columns)
 
-    def _column_values(self, item: int | Compute, frame: EvaluationInputs, rows: Sequence[Row]) -> list[Any]:
-        """Stored texts, or computed values."""
-        if isinstance(item, int):
-            return [key if item == KEY_PLACE else row[item] for key, row in rows]
-        return evaluate_rows(item, frame, rows, self._width)
-
-    def _build_table(self, schema: pa.Schema, columns: list[list[Any]]) -> pa.Table:
+    def _build_table(self, schema: pa.Schema, columns: Sequence[Sequence[Any]]) -> pa.Table:
         try:
             return pa.Table.from_arrays([*map(self._build_array, self.items, schema.types, columns)], schema=schema)
         except (pa.ArrowException, OverflowError):
             raise UnsupportedByPlan from None
 
-    def _build_array(self, item: int | Compute, kind: pa.DataType, texts: list[Any]) -> pa.Array:
+    def _build_array(self, item: int | Compute, kind: pa.DataType, texts: Sequence[Any]) -> pa.Array:
         if not isinstance(item, int):
             return pa.array(texts, kind)
         column = self._column_at(item)

@@ -139,6 +139,7 @@ class Window:
         self._keys = [self._compile_sort_key(one["SortBy"]) for one in query.get("sortClause", ())]
         bounds = (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount"))
         self._bounds = [compiler.without_row().compile_as(one, "BIGINT") for one in bounds]
+        self._is_limited = "limitOffset" in query or "limitCount" in query
 
     def _compile_sort_key(self, order: Tree) -> tuple[Compute, Direction]:
         """A function for the column's position, and the direction."""
@@ -158,13 +159,17 @@ class Window:
         return lambda _: place, direction
 
     def order(self, frame: EvaluationInputs) -> Order:
+        if not self._keys:
+            return ()
         found = tuple([(place(frame), direction) for place, direction in self._keys])
         if any(place is None for place, _ in found):
             raise UnsupportedByPlan
         return found
 
     def rows(self, frame: EvaluationInputs) -> slice:
-        offset, count = (one(frame) for one in self._bounds)
+        if not self._is_limited:
+            return slice(None)
+        offset, count = self._bounds[0](frame), self._bounds[1](frame)
         if min(offset or 0, count or 0) < 0:
             raise UnsupportedByPlan
         return slice(offset, None if count is None else (offset or 0) + count)

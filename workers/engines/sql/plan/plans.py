@@ -15,12 +15,13 @@ from operator import getitem
 from typing import Any, TypeVar, cast
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.postgres import Statement, Tree
 from workers.engines.sql.parse.scanner import HAS_NUL
 from workers.engines.sql.plan.expressions import Compiler, EvaluationInputs, literal_kind_and_text
 from workers.engines.sql.schema.table import Table
 from workers.engines.sql.values.scalars import UnsupportedByPlan
-from workers.engines.sql.wire import Dialect
+from workers.engines.sql.wire import Dialect, Visible
 
 # A plan weighs one for each constant, and for each 32 characters. The cache is emptied when it is too heavy.
 WEIGHT_MIN, WEIGHT_MAX, CACHE_WEIGHT_MAX = 100, 20_000, 50_000
@@ -34,6 +35,7 @@ class Plan:
 
     table: Table | None = None
     parts: dict[Hashable, Any] = field(default_factory=dict)
+    query: tuple[Visible, Any] | None = None  # the part that a query last used, and the tables that it saw then
 
 
 def _constant_paths(part: Any, path: Path = ()) -> Iterator[Path]:
@@ -50,24 +52,30 @@ class PlanCache:
 
     def __init__(self) -> None:
         self._paths, self._plans = dict[str, list[Path]](), dict[Hashable, Plan]()
-        self._weight = 0
+        self._weight, self._constants_of = 0, cached_on_argument(self._find_constants)
 
     def bind(
         self, statement: Statement, parameters: Sequence[str | None], dialect: Dialect, now: datetime
     ) -> BoundPlan:
         """Raises SqlError."""
-        if any(value and "\0" in value for value in parameters):
+        if "\0" in "".join(filter(None, parameters)):
             raise SqlError(*HAS_NUL)
-        if (leaves := self._constant_nodes(statement)) is None:
+        if (constants := self._constants_of(statement)) is None:
             return BoundPlan(Plan(), dialect, EvaluationInputs((), parameters, now))
-        found = [literal_kind_and_text(one["A_Const"]) if "A_Const" in one else ("$", None) for one in leaves]
-        key = statement.parameterized_text, dialect, *[kind for kind, _ in found]
-        if (plan := self._plans.get(key)) is None:
+        leaves, shape, texts = constants
+        if (plan := self._plans.get(key := (shape, dialect))) is None:
             self._weight += max(WEIGHT_MIN, len(leaves) + len(statement.parameterized_text) // 32)
             if self._weight > CACHE_WEIGHT_MAX:
                 self._paths, self._plans, self._weight = {}, {}, 0
             plan = self._plans[key] = Plan()
-        return BoundPlan(plan, dialect, EvaluationInputs([text for _, text in found], parameters, now), leaves)
+        return BoundPlan(plan, dialect, EvaluationInputs(texts, parameters, now), leaves)
+
+    def _find_constants(self, statement: Statement) -> tuple[list[Tree], Hashable, list[str | None]] | None:
+        """The nodes of the constants and parameters, the statement's shape, and the constants' texts."""
+        if (leaves := self._constant_nodes(statement)) is None:
+            return None
+        found = [literal_kind_and_text(one["A_Const"]) if "A_Const" in one else ("$", None) for one in leaves]
+        return leaves, (statement.parameterized_text, *[kind for kind, _ in found]), [text for _, text in found]
 
     def _constant_nodes(self, statement: Statement) -> list[Tree] | None:
         if not statement.tree or len(statement.text) > 16 * WEIGHT_MAX:

@@ -11,6 +11,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.parse.dml import PLAIN_QUERY
 from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
 from workers.engines.sql.plan.by_index import OutputList, Row
@@ -26,7 +27,7 @@ from workers.engines.sql.plan.finders import (
     sources_of,
 )
 from workers.engines.sql.schema.table import Direction, Table
-from workers.engines.sql.values.ordered_keys import INVALID_TEXT, has_encoded_order, value_encoder
+from workers.engines.sql.values.ordered_keys import INVALID_TEXT, comparable_values, has_encoded_order
 from workers.engines.sql.values.scalars import UnsupportedByPlan, parser_for_column
 from workers.engines.sql.values.storing import Texts
 
@@ -34,14 +35,16 @@ UNSORTED_CLAUSES = PLAIN_QUERY | {"targetList", "fromClause", "whereClause"}
 QUERY_CLAUSES = UNSORTED_CLAUSES | {"sortClause", "limitCount", "limitOffset"}
 
 
-def queried_tables(statement: Statement, locks: bool) -> list[Source]:
-    """The tables of a query that may be a PlannedSelect. With `locks`, it must have only one."""
+@cached_on_argument
+def queried_tables(statement: Statement) -> tuple[list[Source], frozenset[str]]:
+    """The tables of a query that may be a PlannedSelect, and their names. With a locking clause, it has only one."""
     match statement.tree:
         case {"SelectStmt": {"fromClause": [item], "targetList": _} as query}:
+            locks = "lockingClause" in query
             clauses = QUERY_CLAUSES ^ {"lockingClause", "limitOffset"} if locks else QUERY_CLAUSES
             if query.keys() <= clauses and not (locks and "JoinExpr" in item):
-                return sources_of(item)
-    return []
+                return (sources := sources_of(item)), frozenset(one.name for one in sources)
+    return [], frozenset()
 
 
 def plan_select(
@@ -81,26 +84,29 @@ class PlannedSelect:
     def lookup(self, frame: EvaluationInputs) -> Lookup:
         return Lookup(self.finder, self._window.order(frame), self._window.rows(frame).stop if self._output else None)
 
-    def _sort(self, rows: list[Row], place: int, direction: Direction) -> None:
+    def _sorted(self, rows: list[Row], place: int, direction: Direction) -> list[Row]:
         compiler = self.finder.compiler
         if not has_encoded_order(column := compiler.column_at(place), compiler.dialect.postgres):
             raise UnsupportedByPlan
-        read = value_encoder(column) if compiler.table.is_owned else parser_for_column(column)
-        null_is_largest = direction.nulls_first == direction.descends
-
-        def row_sort_key(row: Row) -> tuple[bool, Any]:
-            text = row[0] if place == KEY_PLACE else row[1][place]
-            return (null_is_largest, 0) if text is None else (not null_is_largest, read(text))
-
+        nulls = [row for row in rows if place != KEY_PLACE and row[1][place] is None]
+        others = [row for row in rows if row[1][place] is not None] if nulls else rows
+        texts: list[Any] = [key if place == KEY_PLACE else row[place] for key, row in others]
         try:
-            rows.sort(key=row_sort_key, reverse=direction.descends)
+            values = (
+                comparable_values(column, texts)
+                if compiler.table.is_owned
+                else [*map(parser_for_column(column), texts)]
+            )
+            order = sorted(range(len(others)), key=values.__getitem__, reverse=direction.descends)
         except INVALID_TEXT:
             raise UnsupportedByPlan from None
+        others = [*map(others.__getitem__, order)]
+        return nulls + others if direction.nulls_first else others + nulls
 
     def sorted_rows(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> list[Row]:
         rows = [*found.items()]
         for place, direction in reversed(self._window.order(frame)):
-            self._sort(rows, place, direction)
+            rows = self._sorted(rows, place, direction)
         return rows
 
     def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> tuple[pa.Table, list[Row]]:

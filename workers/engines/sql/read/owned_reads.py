@@ -50,7 +50,10 @@ def decode_row_reply(reply: list[bytes | None] | None) -> Texts | None:
     """Decodes the reply to HMGET of a table's paths, the last of which is PRESENCE. None means that no row exists."""
     if not reply or reply.count(None) == len(reply):
         return None
-    return [None if value is None else value.decode() for value in reply[:-1]]
+    values: list[Any] = reply[:-1]
+    if None in values:
+        return [None if value is None else value.decode() for value in values]
+    return [*map(bytes.decode, values)]
 
 
 async def stored_rows(client: KeyClient, table: Table, keys: Iterable[str]) -> dict[str, Texts]:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from workers.engines.sql.plan.searches import RangeSearch
-from workers.engines.sql.values.ordered_keys import SORT_KEY_BYTES, KeyRange, row_key_of_member, sort_key_of_member
+from workers.engines.sql.values.ordered_keys import SORT_KEY_BYTES, KeyRange, sort_key_of_member
 from workers.engines.sql.values.storing import Texts
 
 
@@ -28,20 +28,20 @@ def covered_span(span: KeyRange, members: list[bytes], limit: int, backwards: bo
 
 
 def build_page(
-    search: RangeSearch, asked: KeyRange, members: list[bytes], rows: Mapping[str, Texts | None], is_complete: bool
+    search: RangeSearch, asked: KeyRange, members: dict[bytes, str], rows: Mapping[str, Texts | None], is_complete: bool
 ) -> Page:
-    """`members` are in the order of the search. One whose row has other values now counts for nothing."""
+    """`members` has their rows' keys, in the order of the search. One whose row has other values now is left out."""
     layout, found = search.layout, dict[str, Texts]()
-    last = b"" if is_complete else sort_key_of_member(members[-1])
+    last = b"" if is_complete else sort_key_of_member(next(reversed(members)))
     may_tie = bool(last) and (search.has_ties or len(last) == SORT_KEY_BYTES)
-    for member in members:
-        if (row := rows[key := row_key_of_member(search.table, member)]) is None:
+    for member, key in members.items():
+        if (row := rows[key]) is None:
             continue
         sort_key = b"".join(parts := layout.parts(row))
         if may_tie:
             part = b"".join(parts[: search.sorted_columns])
             if (search.has_ties or len(part) > SORT_KEY_BYTES) and last.startswith(part[:SORT_KEY_BYTES]):
                 continue  # a row that was not read may come before it
-        if asked.low <= sort_key < asked.high and layout.member(key, sort_key) == member:
+        if asked.low <= sort_key < asked.high and member.startswith(sort_key[:SORT_KEY_BYTES]):
             found[key] = row
     return Page(found, is_complete)

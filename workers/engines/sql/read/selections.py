@@ -78,6 +78,15 @@ class CommittedReader(CachingRowReader):
             await self._fences.verify_definition_current(self._table, fence, marks[fence])
         return replies
 
+    async def existing_rows(self, keys: list[str]) -> Rows:
+        """A query writes no rows and reads each once, so nothing is cached."""
+        pending, paths = self._transaction.uncommitted_rows(self._table), self._table.encoded_paths
+        found, unread = dict[str, Texts | None](), [key for key in keys if key not in pending]
+        for some in split_pipelines([(b"HMGET", key.encode(), *paths) for key in dict.fromkeys(unread)]):
+            names = [command[1].decode() for command in some]
+            found.update(zip(names, map(decode_row_reply, await self._read(names, some)), strict=True))
+        return {key: row for key in keys if (row := pending[key] if key in pending else found[key])}
+
     async def check_stale_reads(self) -> None:
         if not self._needs_marks or await self._keys.changed_keys(self._marks):
             raise RowsChanged
@@ -108,6 +117,22 @@ class PlannedQueryRunner:
         self._transaction, self._fences, self._keys, self._frame = transaction, fences, keys, frame
         self.marks, self._ranges = Marks(), list[SeenRange]()
         self.reads = list[tuple[Table, Search | None, Rows]]()
+
+    async def read_one(self, lookup: Lookup) -> Rows:
+        """The joined rows of a query's only lookup. If one command reads them, nothing needs to be verified."""
+        search, transaction = lookup.searches[0], self._transaction
+        if isinstance(search, IndexSearch) and search.names_rows and search.table.is_owned:
+            is_alone = not (
+                lookup.finder.joins or lookup.subqueries or transaction.is_isolated or transaction.has_written
+            )
+            with suppress(UnsupportedByPlan):  # another search may serve
+                if is_alone and len(keys := search.index_entry_keys(self._frame)) == 1:
+                    try:
+                        (reply,) = await self._keys.call([(b"HMGET", keys[0].encode(), *search.table.encoded_paths)])
+                    finally:
+                        self._keys.release()
+                    return search.filter_rows(self._frame, {keys[0]: row} if (row := decode_row_reply(reply)) else {})
+        return (await self.read([lookup]))[0]
 
     async def read(
         self, lookups: Sequence[Lookup], locks: bool = False, listed: Sequence[tuple[Table, list[str]]] = ()
@@ -219,9 +244,8 @@ class PlannedQueryRunner:
         pending = self._transaction.uncommitted_rows(table)
         replies = await self._run_script(table, search, spans, limit) if ranges else []
         for asked, span, (members, rows) in zip(ranges, spans, replies, strict=True):
-            stored.update(
-                zip([row_key_of_member(table, one) for one in members], map(decode_row_reply, rows), strict=True)
-            )
+            keys = {one: row_key_of_member(table, one) for one in members}
+            stored.update(zip(keys.values(), map(decode_row_reply, rows), strict=True))
             span = covered_span(span, members, limit, search.backwards)
             if marks:
                 self._ranges.append(SeenRange.of(span, members))
@@ -229,8 +253,9 @@ class PlannedQueryRunner:
                 members = sorted({*members, *self._transaction.members.within(span)}, reverse=search.backwards)
                 if len(members := members[: limit or None]) > RANGE_ROWS_MAX:
                     raise NeedsSnapshot
+                keys = {one: row_key_of_member(table, one) for one in members}
             visible = ChainMap(pending, stored) if pending else stored
-            pages.append(build_page(search, asked, members, visible, not 0 < limit <= len(members)))
+            pages.append(build_page(search, asked, keys, visible, not 0 < limit <= len(members)))
         if marks:
             self.marks = await mark_unchanged_rows(self._keys, table, stored, self.marks)
         self.reads.append((table, search, {key: row for page in pages for key, row in page.rows.items()}))

@@ -58,6 +58,8 @@ class IndexKeyBuilder:
         self.columns = [table.columns[place] for place in self._places]
 
     def key_of_values(self, values: Values) -> str | None:
+        if len(values) == 1 and (text := values[0]) and text.isalnum() and len(text) <= SPELLED_CHARS_MAX:
+            return self._prefix + text
         end = encode_key_values(self.columns, values)
         return None if end is None else self._prefix + end
 

@@ -7,9 +7,9 @@ the query began. Otherwise SqlError is raised.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from nodedb_node.native.timeouts import RETRY_SHARE
 from workers.engines.sql.database import TRANSIENT, NotInMemory
+from workers.engines.sql.deadlines import Deadline
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.session_locks import UNREACHABLE
 from workers.engines.sql.parse import postgres
@@ -61,13 +62,13 @@ class Queries:
         self._query: Query | None = None
         self._loading_s = 0.0  # how long its queries have waited for tables to be loaded
         self._unindexed = ""  # the running statement, if its plan has found that it needs a snapshot
-        self._selection_limit: asyncio.Timeout | None = None
+        self._selection_limit: Deadline | None = None
 
     def stop(self) -> None:
         if self._query is not None:
             self._query.stop()
-        elif self._selection_limit is not None and not self._selection_limit.expired():
-            self._selection_limit.reschedule(0)
+        elif self._selection_limit is not None:
+            self._selection_limit.expire()
 
     async def describe_query(self, visible: Visible, text: str, parameters: Sequence[str | None]) -> pa.Schema:
         query = Query(self._state.node.home, visible, text, 0, parameters, self._state.dialect)
@@ -89,27 +90,30 @@ class Queries:
     ) -> pa.Table | None:
         """The rows of a query by index. None for other statements, and after errors, which `query_rows` handles."""
         state, self._unindexed = self._state, ""
-        if not (sources := queried_tables(statement, bool(locker))):
+        sources, names = queried_tables(statement)
+        if not sources or (not locker and "lockingClause" in statement.fields):
             return None
         bound = state.bind_plan(statement, parameters)
-        name, names = sources[0].name, frozenset(one.name for one in sources)
-        runner, frame = state.query_runner(bound.frame), bound.frame
+        name, runner, frame = sources[0].name, state.query_runner(bound.frame), bound.frame
         try:
-            async with self._limit_selection():
-                selection = await self._plan(statement, sources, bound, visible := await state.visible_tables(names))
+            with self._limit_selection():
+                visible, known = await state.visible_tables(names), bound.plan.query
+                selection: PlannedSelect = (
+                    known[1] if known and known[0] is visible else await self._plan(statement, sources, bound, visible)
+                )
                 lookup = selection.lookup(frame)
                 if not locker:
-                    (matching,) = await runner.read([lookup])
+                    matching = await runner.read_one(lookup)
             if locker and (strength := skipping_strength(statement)) and selection.tables[0].is_owned:
                 wanted = ROWS_MAX if lookup.wanted is None else lookup.wanted
                 first_rows = partial(self._first_rows, selection, frame)
                 matching, locker = await locker.claim_rows(selection.tables[0], strength, wanted, first_rows), None
             elif locker:
                 if isinstance(search := lookup.searches[0], IndexSearch) and search.names_rows:
-                    async with self._limit_selection(TIMED_OUT if state.timeout_ms else UNREACHABLE):
+                    with self._limit_selection(TIMED_OUT if state.timeout_ms else UNREACHABLE):
                         if await locker.can_read_unlocked(statement, name, search.index_entry_keys(frame)):
                             locker = None
-                async with self._limit_selection():
+                with self._limit_selection():
                     (matching,) = await runner.read([lookup], bool(locker))
             found, rows = selection.result(frame, matching)
         except UnsupportedByPlan as why:
@@ -120,12 +124,12 @@ class Queries:
         # A block may have claimed a table, and stored uncommitted rows.
         return found if await state.visible_tables(names) == visible else None
 
-    @asynccontextmanager
-    async def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> AsyncIterator[None]:
+    @contextmanager
+    def _limit_selection(self, late: tuple[str, ...] = TIMED_OUT) -> Iterator[None]:
         """Lets a part of a plan time out or be cancelled. Its other errors become UnsupportedByPlan."""
         self._state.check_cancelled()
         try:
-            async with asyncio.timeout(self._state.timeout_s) as self._selection_limit:
+            with Deadline(self._state.node.watchdog, self._state.timeout_s) as self._selection_limit:
                 yield
         except TimeoutError:
             raise SqlError(*CANCELLED if self._state.cancelled else late) from None
@@ -135,7 +139,7 @@ class Queries:
             self._selection_limit = None
 
     async def _first_rows(self, selection: PlannedSelect, frame: EvaluationInputs, count: int) -> list[Row]:
-        async with self._limit_selection():
+        with self._limit_selection():
             (rows,) = await self._state.query_runner(frame).read([selection.lookup(frame)._replace(wanted=count)])
         return selection.sorted_rows(frame, rows)[:count]
 
@@ -160,6 +164,8 @@ class Queries:
             selection.schema = await self.describe_query(
                 visible, statement.text_between_tokens(0, end), bound.frame.parameters
             )
+        if selection.schema is not None:
+            bound.plan.query = visible, selection
         return selection
 
     async def run_read_statement(self, text: str, parameters: Sequence[str | None], begun: float) -> pa.Table:

@@ -14,6 +14,7 @@ from msgspec import structs
 from nodedb_node.membership import levels
 from workers.engines.sql.ddl.batches import BatchRunner
 from workers.engines.sql.ddl.block import DdlTransactionBlock, SharedCatalog
+from workers.engines.sql.deadlines import Watchdog
 from workers.engines.sql.errors import CANCELLED, SqlError
 from workers.engines.sql.locks.client import LockClient
 from workers.engines.sql.locks.session_locks import SessionLocks, table_lock_name
@@ -52,7 +53,7 @@ REFUSALS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StatementResult:
     """A statement's result."""
 
@@ -72,6 +73,7 @@ class SessionBackend(SharedCatalog, Protocol):
     versions: dict[int, int]  # the versions of the tables whose rows it holds, by number
     fences: SchemaFenceCache
     plans: PlanCache
+    watchdog: Watchdog
     timeout_ms: int  # the time limit of a statement; a client can only lower it
 
     def pause_mode(self) -> int: ...
@@ -126,10 +128,9 @@ class SessionState:
 
     async def visible_tables(self, names: frozenset[str] | None = None) -> Visible:
         """Returns the readable tables with these names. Outside UTC, the times of samples become timestamptz."""
-        found = await self._check_tables_unclaimed(
-            await self.node.visible_tables(self.user, names, self.block.transaction_id),
-            not self.transaction.is_isolated,
-        )
+        found = await self.node.visible_tables(self.user, names, self.block.transaction_id)
+        if found.blocks:
+            await self._check_tables_unclaimed(found, not self.transaction.is_isolated)
         if self.dialect.zone == "UTC":
             return found
         return structs.replace(found, tables=[structs.replace(one, zoned=one.kind == SERIES) for one in found.tables])

@@ -158,7 +158,8 @@ class KeyClient:
         self._watched = {}
         _, *replies = await self.call([(b"UNWATCH",), *before, *reads, (b"UNWATCH",), *after])
         marks = _parse_key_versions(replies[: len(before)]) | earlier
-        self._watched = _parse_key_versions(replies[-len(after) :])
+        is_repeated = not earlier and replies[: len(before)] == replies[-len(after) :]
+        self._watched = dict(marks) if is_repeated else _parse_key_versions(replies[-len(after) :])
         return (marks, replies[len(before) : len(before) + len(reads)]) if marks == self._watched else None
 
     async def changed_keys(self, marks: Marks) -> set[bytes]:
@@ -209,11 +210,11 @@ def _build_watch_commands(names: Iterable[bytes]) -> list[Command]:
 
 
 def _parse_key_versions(replies: list[bytes]) -> Marks:
-    data, at = b"".join(replies), 0
-    found: Marks = {}
-    while at < len(data):
-        mark, size = MARK.unpack_from(data, at)
-        at += MARK.size + size
+    data, at, unpack, head = b"".join(replies), 0, MARK.unpack_from, MARK.size
+    found, end = Marks(), len(data)
+    while at < end:
+        mark, size = unpack(data, at)
+        at += head + size
         found[data[at - size : at]] = mark
     return found
 

@@ -6,7 +6,7 @@ Invariant: the bytes are those of rows.py, which encodes every column that has a
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
 from typing import Any
@@ -20,6 +20,7 @@ ROWS_MAX = 16
 NULL = b"\xff" * 4
 MICROSECOND = timedelta(microseconds=1)
 TIMESTAMP = pa.timestamp("us").id
+pack_length, pack_head = struct.Struct(">i").pack, struct.Struct(">cih").pack
 Cells = Callable[[pa.Array, bool], pa.Array]
 
 
@@ -30,12 +31,15 @@ def data_row_messages(table: pa.Table, binary: Sequence[bool], cells: Cells) -> 
     )
 
 
-def encode_data_rows(columns: list[list[bytes | None]]) -> bytes:
-    found: list[bytes] = []
-    for row in zip(*columns, strict=True):
-        body = b"".join([NULL if value is None else len(value).to_bytes(4) + value for value in row])
-        found.append(struct.pack(">cih", b"D", len(body) + 6, len(row)) + body)
-    return b"".join(found)
+def encode_data_rows(columns: list[list[Any]]) -> bytes:
+    """Each value is bytes or None."""
+    parts, count = list[Iterable[bytes]](), len(columns)
+    for column in columns:
+        if None in column:
+            parts.append([NULL if value is None else pack_length(len(value)) + value for value in column])
+        else:
+            parts += map(pack_length, map(len, column)), column
+    return b"".join([pack_head(b"D", len(body) + 6, count) + body for body in map(b"".join, zip(*parts, strict=True))])
 
 
 def _encode_column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[bytes | None]:

@@ -10,14 +10,16 @@ import math
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.schema.addresses import parse_address
 from workers.engines.sql.schema.column_types import BYTEA, CHAR, INET, INTERVAL, TIME_OF_DAY, UUID, bytea_value
 from workers.engines.sql.schema.owned_keys import Values, bucket_keys
@@ -32,8 +34,15 @@ Entry = tuple[bytes, bytes]  # the key of a bucket, and a member
 SORT_KEY_BYTES = 512  # a member has at most so much of its sort key
 NULL_FIRST, VALUE, NULL_LAST, END = b"\0", b"\1", b"\2", b"\xff"
 INVERTED = bytes(range(255, -1, -1))
+SIGN_BIT = 1 << 63
 LOCAL_EPOCH = EPOCH.replace(tzinfo=None)
-INVALID_TEXT = (SqlError, ValueError, ArithmeticError, LookupError)  # what an encoder raises for another type
+INVALID_TEXT = (
+    SqlError,
+    ValueError,
+    TypeError,
+    ArithmeticError,
+    LookupError,
+)  # what an encoder raises for another type
 MEMBERS_MAX = 1_000  # in one command
 
 
@@ -73,11 +82,11 @@ def _encode_timestamp(text: str) -> bytes:
     if not text[0].isdecimal():
         return _encode_integer(parse_timestamp_as_micros("", text))
     time = datetime.fromisoformat(text)
-    return _encode_integer((time - (EPOCH if time.tzinfo else LOCAL_EPOCH)) // timedelta.resolution)
+    return ((time - (EPOCH if time.tzinfo else LOCAL_EPOCH)) // timedelta.resolution + SIGN_BIT).to_bytes(8)
 
 
 ENCODERS: dict[str, Encode] = {
-    **dict.fromkeys(INTEGERS, lambda text: _encode_integer(int(text))),
+    **dict.fromkeys(INTEGERS, lambda text: (int(text) + SIGN_BIT).to_bytes(8)),
     **dict.fromkeys((TEXT, CHAR), encode_text),
     **dict.fromkeys(("TIMESTAMP", ZONED), _encode_timestamp),
     BOOLEAN: lambda text: bytes([text[0] == "t"]),
@@ -96,6 +105,14 @@ ENCODERS: dict[str, Encode] = {
 def value_encoder(column: Column) -> Encode:
     """Encodes the column's stored texts in ascending order."""
     return ENCODERS.get(base_type_name(column), encode_text)
+
+
+def comparable_values(column: Column, texts: Sequence[str]) -> list[Any]:
+    """Values that compare as the encodings of these stored texts do. Raises one of INVALID_TEXT."""
+    with suppress(ValueError):  # such as infinity
+        if column.type in (*INTEGERS, "TIMESTAMP", ZONED):
+            return [*map(int if column.type in INTEGERS else datetime.fromisoformat, texts)]
+    return [*map(value_encoder(column), texts)]
 
 
 def has_encoded_order(column: Column, is_postgres: bool) -> bool:
@@ -150,10 +167,13 @@ class OrderedIndex:
     def parts(self, row: Values) -> list[bytes]:
         """The row's sort key, by column. Raises SqlError if the row was read while a column's type changed."""
         try:
-            return [
-                directed(None if (text := row[place]) is None else encode(text), direction)
-                for place, encode, direction in self._columns
-            ]
+            found = []
+            for place, encode, direction in self._columns:
+                if (text := row[place]) is None or direction.descends:
+                    found.append(directed(None if text is None else encode(text), direction))
+                else:
+                    found.append(VALUE + encode(text))
+            return found
         except INVALID_TEXT:
             raise SqlError(
                 "40001", "a stored value does not fit its column", "nothing was written: try again"
@@ -176,6 +196,12 @@ class OrderedIndex:
         parts = [*map(directed, values, self.directions)]
         prefix = b"".join(parts)
         return KeyRange((self._bucket(parts[0]),) if parts else self.buckets, prefix, successor(prefix))
+
+
+@cached_on_argument
+def ordered_indexes(table: Table) -> list[OrderedIndex]:
+    """All indexes whose ordered entries a write must maintain."""
+    return [OrderedIndex(table, one) for one in table.indexes if one.buckets]
 
 
 def entry_commands(added: Iterable[Entry], removed: Iterable[Entry] = ()) -> list[Command]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import struct
 import uuid
@@ -28,6 +29,7 @@ NEEDS_QUOTES = frozenset(BLANKS + '{},"\\')
 ARRAY_START = re.compile(r"\s*+(?:(?P<bounds>(?:\[[-+\d:]++\])++)\s*+=\s*+)?\{", re.ASCII)
 _UNQUOTED = r'(?:[^\s{},"\\]|\\.)'
 ARRAY_ITEM = re.compile(rf'\s*+(?:"((?:[^"\\]|\\.)*+)"|((?:\s*+{_UNQUOTED})++))\s*+,', re.ASCII | re.DOTALL)
+PLAIN_INTEGERS = re.compile(r"\{-?[0-9]++(?:,-?[0-9]++)*+\}")
 ESCAPED = re.compile(r"\\(.)", re.DOTALL)
 
 
@@ -40,8 +42,9 @@ def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
     """Converts a parameter's value to text. Raises SqlError."""
     try:
         if oid in types.BY_ARRAY:
-            return _format_list(
-                _decode_binary_array(data) if binary else parse_array(data.decode()), types.BY_ARRAY[oid].oid
+            element = types.BY_ARRAY[oid].oid
+            return (
+                _format_list(_decode_binary_array(data), element) if binary else array_to_list(data.decode(), element)
             )
         if oid in DATES and binary and data in INFINITIES:
             return INFINITIES[data]
@@ -74,6 +77,7 @@ def _decode_jsonb(data: bytes) -> str:
     return data[1:].decode()
 
 
+@functools.lru_cache(64)
 def _binary_decoder(oid: int) -> Callable[[bytes], str]:
     if oid in NUMBERS:
         return lambda data: repr(struct.unpack(NUMBERS[oid], data)[0])
@@ -119,6 +123,8 @@ def _decode_numeric(data: bytes) -> str:
 
 def array_to_list(text: str, oid: int = 0) -> str:
     """Converts an array literal such as {1,2} to a duckdb list literal. Raises ValueError."""
+    if oid in INTEGERS and PLAIN_INTEGERS.fullmatch(text):  # as in lists of keys
+        return "['" + text[1:-1].replace(",", "', '") + "']"
     return _format_list(parse_array(text), oid)
 
 

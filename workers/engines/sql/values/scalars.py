@@ -58,14 +58,19 @@ def check_number_range(kind: str, value: Any) -> Any:
     return value
 
 
-def _parse_integer(kind: str, text: str) -> Any:
-    return check_number_range(kind, int(text))
+def _make_integer_parser(limit: int) -> Read:
+    def read(text: str) -> int:
+        if INTEGER.fullmatch(text) and -limit <= (value := int(text)) < limit:
+            return value
+        raise UnsupportedByPlan
+
+    return read
 
 
 READERS: dict[str, Read] = {
     TEXT: str,
     BOOLEAN: _make_parser("|".join(TRUTHS), TRUTHS.get),
-    **{kind: _make_parser(INTEGER.pattern, functools.partial(_parse_integer, kind)) for kind in INTEGERS},
+    **{kind: _make_integer_parser(limit) for kind, limit in LIMITS.items()},
     DECIMAL: _make_parser(NUMBER.pattern, Decimal),
     DOUBLE: _make_parser(NUMBER.pattern, float),
     "DATE": _make_parser(DAY, date.fromisoformat),
@@ -104,6 +109,8 @@ def parser_for_column(column: Column) -> Read:
 
 
 def format_value(value: Any) -> str:
+    if type(value) in (int, str):
+        return str(value)
     match value:
         case bool():
             return "true" if value else "false"

@@ -12,12 +12,13 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.errors import SqlError
+from workers.engines.sql.once import cached_on_argument
 from workers.engines.sql.plan.index_keys import key_builder
 from workers.engines.sql.read.owned_reads import CachingRowReader, table_being_written
 from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix
 from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
 from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
-from workers.engines.sql.values.ordered_keys import Entry, OrderedIndex, entry_commands
+from workers.engines.sql.values.ordered_keys import Entry, entry_commands, ordered_indexes
 from workers.engines.sql.values.storing import Texts
 
 
@@ -53,14 +54,18 @@ def deletions(rows: dict[str, Texts]) -> list[RowChange]:
     return [RowChange(key, row, None) for key, row in rows.items()]
 
 
+@cached_on_argument
+def _primary_key(table: Table) -> tuple[Index, IndexKeyBuilder] | tuple[None, None]:
+    return next(((one, key_builder(table, one)) for one in table.indexes if not one.number), (None, None))
+
+
 async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChange]) -> list[ForeignKeyChange]:
     """Checks unique keys, and adds the changes' commands to the step. Returns the references that remain to be checked.
     Raises SqlError."""
     table, step = table_being_written(reader), reader.step
     if not changes:
         return []
-    primary = next((index for index in table.indexes if not index.number), None)
-    of_primary = primary and key_builder(table, primary)
+    primary, of_primary = _primary_key(table)
     keys = [
         "" if new is None else (of_primary and of_primary.key(new)) or key or table.prefix + secrets.token_hex(16)
         for key, _, new in changes
@@ -105,7 +110,7 @@ async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChang
 def ordered_entry_commands(table: Table, changes: Sequence[RowChange], keys: list[str]) -> list[Command]:
     """`keys` has the rows' keys after the changes."""
     before, after = set[Entry](), set[Entry]()
-    for index in (OrderedIndex(table, one) for one in table.indexes if one.buckets):
+    for index in ordered_indexes(table):
         for key, (old_key, old, new) in zip(keys, changes, strict=True):
             if old and new and key == old_key and all(old[place] == new[place] for place in index.places):
                 continue
