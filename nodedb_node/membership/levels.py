@@ -121,7 +121,7 @@ DIVIDED_REQUESTS = 13  # senders divide their transactions by vShard: csrc/group
 TIMED_READS = 13  # optimistic reads judge expiry by one time: csrc/groups/requests/validation.h
 
 SQL_COMPUTED = 13  # generated columns, and unique indexes with WHERE or lower(): workers/engines/sql/schema/table.py
-SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: workers/engines/sql/locks/placement.py
+SQL_RECLAIMS = 13  # a new lock table asks all workers to reclaim their locks: workers/engines/sql/lock_placement.py
 SQL_ORDERED_INDEXES = 13  # index entries in sorted sets: workers/engines/sql/values/ordered_keys.py
 
 

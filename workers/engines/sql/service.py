@@ -23,8 +23,8 @@ from workers.acl.user import READ, WRITE, User
 from workers.engines.sql.client_pause import SharedPause
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.idle_tables import IdleTables
+from workers.engines.sql.lock_placement import LockPlacement, may_locks_outlive_table
 from workers.engines.sql.locks.leases import LockCall
-from workers.engines.sql.locks.placement import LockPlacement, may_locks_outlive_table
 from workers.engines.sql.rights_cache import ChangeCounter
 from workers.engines.sql.run.isolation import PauseLength, Sequencer, handle_sequencer_pause, run_between_transactions
 from workers.engines.sql.schema.claims import Claims, TableClaimedError, tables_by_name, visible_tables
