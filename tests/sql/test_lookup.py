@@ -11,6 +11,7 @@ import pytest
 from tests.seeds import run_seed
 from tests.sql.shards import LOOP, Shards, emptied, record
 from workers.engines.sql import reply
+from workers.engines.sql.deadlines import Watchdog
 from workers.engines.sql.errors import SqlError
 from workers.engines.sql.memory import columns
 from workers.engines.sql.parse.ddl import parse
@@ -95,11 +96,11 @@ SCANS = [
 class Node:
     """A process that leads all keys."""
 
-    timeout_ms, fences, locks = 60_000, None, MagicMock()
+    timeout_ms, fences, locks, latest_definitions = 60_000, None, MagicMock(), None
 
     def __init__(self) -> None:
         self.shards, self.plans, self.connections, self.lookups = Shards([TABLE, OTHER], 1), PlanCache(), Mock(), 0
-        self.home = self.shards.homes[0]
+        self.home, self.watchdog = self.shards.homes[0], Watchdog()
         self.stored, self.connections.take = {}, AsyncMock(return_value=self)
         for number, key in enumerate(KEYS):
             fields = {place: values[number % len(values)] for place, values in enumerate(VALUES.values())}
