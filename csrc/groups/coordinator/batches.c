@@ -422,8 +422,10 @@ static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
 {
     bytes *results = &e->coordinator->results;
     bool lost = false;
-    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++)
+    for (const member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
         lost |= !s->parts[h->part].applied;
+        __builtin_prefetch(s->parts[h->part].results.p);
+    }
     bytes_add(results, &(uint8_t){SHARE_RESULTS}, 1);
     deal_results(e, s, m, lost ? NULL : results);
     if (lost && m->writes) {
@@ -448,6 +450,8 @@ static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
         s->parts[i].at = 0;
     for (batch_member *m = s->batch->first; m && !e->fatal; m = m->next) {
         bool ready = !m->answered;
+        if (m->next)
+            __builtin_prefetch(m->next->shares);
         for (const member_share *h = m->shares; h < m->shares + m->n_shares && !all; h++)
             ready &= s->parts[h->part].applied;
         if (ready && !m->is_move) {

@@ -28,6 +28,7 @@
 #include "groups/vshard/follower_read.h"
 
 #define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
+#define PREFETCH_DISTANCE 4
 
 void coordinator_init(nd_engine *e)
 {
@@ -366,6 +367,11 @@ static void on_slice_reply(participant *p, const uint8_t *reply, size_t n)
 static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *answer, size_t n)
 {
     participant *p = &s->parts[number];
+    if (number + PREFETCH_DISTANCE < s->n) { /* a bundle's answers come in order */
+        __builtin_prefetch(&p[PREFETCH_DISTANCE]);
+        __builtin_prefetch(&p[PREFETCH_DISTANCE].results);
+        __builtin_prefetch(p[1].results.p);
+    }
     enum nd_answer became = n == 0 || answer[0] == '-' ? ND_LATER : ND_DONE;
     const nd_due_step step = {.what = what, .id = s->id, .part = number, .tx = s->tx};
     if (became == ND_DONE && what == ND_DUE_COMMIT && answer[1] == '0') {

@@ -380,7 +380,7 @@ static void run_jobs(nd_engine *e, distributed_batch *j)
     j->missed = NULL;
     j->batch->left = NULL;
     e->script->run.called.n = 0;
-    uint64_t now_ns = began_ns;
+    uint64_t now_ns = began_ns, read_at_ns = nd_clock_ns(CLOCK_MONOTONIC);
     for (batch_member *job = j->batch->first; job && !e->fatal; job = job->next) {
         if (job != j->batch->first && (job == j->end || now_ns - began_ns > RUN_NS)) {
             j->end = j->batch->left = job; /* a later run that went further would lack keys */
@@ -389,6 +389,9 @@ static void run_jobs(nd_engine *e, distributed_batch *j)
         const uint64_t before_ns = now_ns;
         if (passes_watches(&e->coordinator->key_cache, job))
             run_job(e, j, job);
+        if (nd_clock_ns(CLOCK_MONOTONIC) - read_at_ns < SLOW_NS / 4) /* reading the CPU time is a system call */
+            continue;
+        read_at_ns = nd_clock_ns(CLOCK_MONOTONIC);
         now_ns = nd_clock_ns(CLOCK_THREAD_CPUTIME_ID);
         if (now_ns - before_ns > SLOW_NS)
             mark_as_disruptive(job);
