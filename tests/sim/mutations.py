@@ -10,6 +10,7 @@ import importlib.abc
 import importlib.machinery
 import importlib.util
 import random
+import signal
 import subprocess
 import sys
 import tempfile
@@ -407,9 +408,10 @@ def check_mutations(count: int | None, seed: int | None) -> bool:
         took = time.monotonic() - began
         lines = done.stdout.strip().splitlines()
         what = lines[-1][:160] if lines and done.returncode == 0 else done.stderr.strip()[-300:]
-        if done.returncode != 0:
+        is_caught = done.returncode in (0, -signal.SIGABRT)  # one of the engine's assertions may notice it first
+        if not is_caught:
             missed.append(name)
-        verdict = "MISSED" if done.returncode else "caught"
+        verdict = "caught" if is_caught else "MISSED"
         print(f"{verdict} {name} ({took:.0f} s): {MUTATIONS[name].why}\n    {what}", flush=True)
     print(f"{len(names) - len(missed)} of {len(names)} caught" + (f"; missed: {' '.join(missed)}" if missed else ""))
     return not missed

@@ -176,7 +176,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     ),
     "bundles-mix-transactions": Mutation(
         "the steps of two transactions share a bundle",
-        SPECS,
+        ("contention", "overload", "successors"),
         ((BUNDLES, " || nd_tx_cmp(&out->head.tx, &s->tx) != 0", ""),),
     ),
     "one-vshard-answers-for-its-bundle": Mutation(
