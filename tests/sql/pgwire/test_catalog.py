@@ -96,7 +96,6 @@ def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:
         "SELECT getenv('HOME'), (SELECT count(*) FROM pg_class, glob('/*'))",
         "SELECT (((((FROM pg_class",
         "SELECT " + "(" * 5000 + "1" + ")" * 5000,
-        "WITH x AS (SELECT 1) DELETE FROM pg_class",  # other users have it too
         "SELECT 1 AS n INTO mine",
         "SELECT unnest(range(2000000))",
     ],
@@ -104,6 +103,10 @@ def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:
 def test_the_catalog_reaches_nothing_else(ask, text) -> None:
     with pytest.raises(SqlError):
         ask(text)
+
+
+def test_no_write_reaches_the_catalog_that_all_users_share() -> None:
+    assert not may_query_catalog("WITH x AS (SELECT 1) DELETE FROM pg_class")
 
 
 @pytest.mark.parametrize(
