@@ -108,7 +108,9 @@ class Node:
 
     def environment(self) -> dict[str, str]:
         env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
-        env |= FAILS_ON_PURPOSE | dict(self.defaults)
+        if self.extra_env.get("PYTHONPATH", str(ROOT)) == str(ROOT):  # an earlier release refuses the setting
+            env |= FAILS_ON_PURPOSE
+        env |= dict(self.defaults)
         env |= {
             f"NODEDB_{key.replace('.', '_').upper()}": _format_setting(value) for key, value in self.settings.items()
         }
