@@ -99,7 +99,7 @@ class RaftLog:
         self._snapshot_disk = disk = parts.snapshots
         self._executor = None if disk is None else SnapshotExecutor(disk, parts.multi.transfers)
         self._older = DiskEntryReader(
-            parts.source, parts.wal_index, parts.machine, parts.multi, self._commits, apply, self.stop
+            parts.source, parts.wal_index, parts.machine, parts.multi, self._commits, apply, self.stop, now_us
         )
         self._exchange = RaftOutbox(
             parts.multi, parts.machine, self._older.read_for_sending, self._older.is_backlog_full

@@ -14,12 +14,16 @@ from nodedb_node.multiraft.commits import CommitQueue
 from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.multiraft.exchange import StateMachine
 from nodedb_node.native.wal import WalIndex
-from nodedb_node.raft.messages import LogIndex
+from nodedb_node.raft.messages import LogIndex, Micros
 from nodedb_node.storage.directory import SegmentFiles
 
 Apply = Callable[[Any, int], dict[int, int] | None]
 """Applies (records, n); after the start, only until the store is full. Returns {group: index} for the groups that
 stopped at an entry that cannot be applied."""
+
+
+PIECE_US = 50_000  # long enough for a piece's rows to be requested from the disk together
+FIRST_PIECE_ENTRIES = 8
 
 
 class DiskEntryReader:
@@ -34,9 +38,11 @@ class DiskEntryReader:
         commits: CommitQueue,
         apply: Apply,
         stop: Callable[[GroupId, LogIndex], None],
+        now_us: Callable[[], Micros],
     ) -> None:
         """stop: called with the group and index of an entry that cannot be applied."""
-        self._stop = stop
+        self._stop, self._now_us = stop, now_us
+        self._piece_entries = FIRST_PIECE_ENTRIES  # how many entries are likely to be applied within PIECE_US
         self.may_apply: Callable[[int], bool] = lambda group: True  # whether the replica's state allows it
         self._source, self._wal_index, self._machine = source, wal_index, machine
         self._multi, self._commits, self._apply = multi, commits, apply
@@ -124,7 +130,7 @@ class DiskEntryReader:
             if group in self._left and self._is_ready(group) and not self._is_store_full():
                 first, last = self._left[group]
                 self._apply_piece(group, max(first, self._multi.peek(group).applied + 1), last)  # after a snapshot
-                if is_late():  # with a cold cache, one group's piece takes hundreds of ms
+                if is_late():
                     return
 
     def _apply_piece(self, group: int, first: LogIndex, last: LogIndex) -> None:
@@ -132,7 +138,10 @@ class DiskEntryReader:
         kept = self._machine.kept_from(group)
         if first <= last and (kept == 0 or first < kept):
             array, n, _payloads = self._read(group, first, min(last, kept - 1) if kept else last)
+            n, began_us = min(n, self._piece_entries), self._now_us()
             stops = self._apply(array, n) or {}
+            fitting = n * PIECE_US // (self._now_us() - began_us + 1)
+            self._piece_entries = max(1, min(fitting, max(self._piece_entries, 2 * n)))
             is_cut = self._is_store_full() and not self._machine.stopped_at(group)
             first = self._machine.applied(group)[0] + 1 if is_cut else first + n
             self._multi.applied(GroupId(group), first - 1)

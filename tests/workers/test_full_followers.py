@@ -1,4 +1,4 @@
-"""Followers whose stores are full, because their checkpoints make no progress."""
+"""Followers whose stores are slow, or full because their checkpoints make no progress."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -55,6 +55,24 @@ def test_a_full_follower_falls_behind(three: Shards, restarts: bool) -> None:
     assert 0 < three[3].store.read_stats().dirty_bytes < 3 * MIB
     assert three[3].log.last(0)[0] < three[1].log.last(0)[0] - 5
     catch_up(three, three[3])
+
+
+def test_a_follower_with_a_cold_cache_catches_up_in_short_turns(three: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    three[3].checkpoints = False
+    for _ in range(100):
+        three.replies(three[1], [three[1].ask(b"incr", KEYS[0])])
+    three.crash(3)
+    follower, turns_us = three.start(3), []
+    replay = follower.engine.replay
+
+    def replay_slowly(records, n: int, *more):
+        turns_us.append(10_000 * n)
+        three.now_us += turns_us[-1]
+        return replay(records, n, *more)
+
+    monkeypatch.setattr(follower.engine, "replay", replay_slowly)
+    catch_up(three, follower)
+    assert sum(turns_us) >= 1_000_000 and max(turns_us) < 100_000
 
 
 def test_a_full_majority_slows_the_writers(three: Shards) -> None:
