@@ -470,6 +470,8 @@ static int delete_dropped_slices(nd_ckpt *c, nd_wtx *w)
 {
     const uint32_t rows = c->cfg->txn_rows_max < DROP_ROWS_MAX ? c->cfg->txn_rows_max : DROP_ROWS_MAX;
     nd_quota quota = {rows > DROP_ROWS_MIN ? rows : DROP_ROWS_MIN, DROP_BYTES};
+    if (c->is_install_committing)
+        return 0;
     for (int dropped = 0;; dropped = 1) {
         uint32_t slice;
         int rc = nd_lmdb_dropped_slice_first(c->io, w->txn, &slice);

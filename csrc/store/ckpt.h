@@ -62,7 +62,8 @@ typedef struct nd_ckpt {
     int result; /* result of the last checkpoint: 1 or -errno */
     int error;  /* fatal error of the work between checkpoints */
     int event_fd;
-    nd_job *jobs; /* the checkpoint's jobs: owned by the loop, lent to the thread */
+    _Atomic bool is_install_committing; /* the loop still reads the slices that it replaces, so none is deleted */
+    nd_job *jobs;                       /* the checkpoint's jobs: owned by the loop, lent to the thread */
     uint32_t job_count;
     nd_store_group *groups; /* the groups' headers, in one allocation with their states */
     uint32_t group_count;

@@ -32,9 +32,14 @@ int nd_install_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out);
 int nd_install_run_write(nd_run *run);
 void nd_install_run_close(nd_run *run);
 
-/* nd_install_commit for n >= 1 installs in one transaction: all switch, or none. Frees them in every case.
- * The group's `header`, unless it is NULL, shares the transaction. No vShard of that group may remain below its index. */
-int nd_installs_commit(const nd_install_seal *seals, uint32_t n, const nd_store_group *header);
+/* nd_install_commit for n >= 1 installs in one transaction, in three calls that return 0 or -errno: all switch, or none.
+ * Until the end, reads find the old rows, no checkpoint may begin, and nothing may be applied to these vShards. */
+int nd_installs_commit_begin(const nd_install_seal *seals, uint32_t n);
+/* The synced transaction, if the beginning has succeeded. It may come from another thread. The group's `header`, unless it is
+ * NULL, shares the transaction. No vShard of that group may remain below its index. */
+int nd_installs_commit_write(const nd_install_seal *seals, uint32_t n, const nd_store_group *header);
+/* Takes the result of the last call, and frees the installs in every case. */
+int nd_installs_commit_end(const nd_install_seal *seals, uint32_t n, int rc);
 /* nd_install_abort for n >= 1 installs in one transaction; the rest of each seal is ignored. */
 void nd_installs_abort(const nd_install_seal *seals, uint32_t n);
 /* cffi:end */

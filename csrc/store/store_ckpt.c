@@ -192,7 +192,7 @@ int nd_store_checkpoint_end(nd_store *s)
 
 int nd_store_wants_checkpoint(nd_store *s, int asked)
 {
-    if (s->awaiting_end || s->ckpt.job_count > 0)
+    if (s->awaiting_end || s->ckpt.job_count > 0 || s->ckpt.is_install_committing)
         return 0;
     bool all_dirty = nd_over_budget(s) && s->dirty_bytes > s->cfg.memory_bytes_max / 2;
     return asked != 0 || s->dirty_bytes > s->cfg.dirty_bytes_max || s->dirty_bytes > s->room / 2 || all_dirty;

@@ -36,9 +36,10 @@ struct nd_vshard_export {
 struct nd_install {
     nd_store *s;
     uint32_t vshard, group, slice;
-    bool registered;      /* LMDB has rows of the slice */
-    bool has_earlier_run; /* it had some before the current run */
-    uint64_t unwritten;   /* rows that are counted below, and not in LMDB yet */
+    uint32_t slice_drop, slice_next; /* the vShard's and the store's, when the commit began */
+    bool registered;                 /* LMDB has rows of the slice */
+    bool has_earlier_run;            /* it had some before the current run */
+    uint64_t unwritten;              /* rows that are counted below, and not in LMDB yet */
     nd_vshard_head head;
 };
 
@@ -404,14 +405,14 @@ int nd_install_chunk(nd_install *in, const uint8_t *buf, uint64_t len)
     return rc;
 }
 
-static int drop_replaced_slices(nd_store *s, nd_wtx *w, uint32_t vshard)
+static int drop_replaced_slices(nd_store *s, nd_wtx *w, const nd_install *in)
 {
     nd_vshard_head old;
-    int rc = nd_lmdb_vshard_get(&s->io, w->txn, vshard, &old);
+    int rc = nd_lmdb_vshard_get(&s->io, w->txn, in->vshard, &old);
     if (rc == 1)
         rc = nd_lmdb_dropped_slice_put(&s->io, w, old.slice);
-    if (rc == 0 && s->vs[vshard].slice_drop)
-        rc = nd_lmdb_dropped_slice_put(&s->io, w, s->vs[vshard].slice_drop);
+    if (rc == 0 && in->slice_drop)
+        rc = nd_lmdb_dropped_slice_put(&s->io, w, in->slice_drop);
     return rc;
 }
 
@@ -422,7 +423,7 @@ static int switch_to_installed_slice(nd_wtx *w, const nd_install *in, uint64_t a
     head.slice = in->slice;
     head.group = in->group;
     head.applied_index = applied_index;
-    int rc = drop_replaced_slices(s, w, in->vshard);
+    int rc = drop_replaced_slices(s, w, in);
     if (rc == 0)
         rc = nd_lmdb_quarantine_del(&s->io, w, in->vshard);
     if (rc == 0)
@@ -430,15 +431,16 @@ static int switch_to_installed_slice(nd_wtx *w, const nd_install *in, uint64_t a
     return rc < 0 ? rc : nd_lmdb_pending_install_del(&s->io, w, in->slice);
 }
 
-static int switch_to_installed_slices(nd_store *s, const nd_install_seal *seals, uint32_t n, const nd_store_group *g)
+int nd_installs_commit_write(const nd_install_seal *seals, uint32_t n, const nd_store_group *g)
 {
+    nd_store *s = seals[0].install->s;
     int rc = -EOVERFLOW;
     for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
         nd_wtx w;
         rc = nd_lmdb_write_begin(&s->io, (256 + (uint64_t)n) * s->io.page_bytes, &w);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_save_next_slice_number(&s->io, &w, s->slice_next);
+        rc = nd_lmdb_save_next_slice_number(&s->io, &w, seals[0].install->slice_next);
         for (uint32_t i = 0; rc == 0 && i < n; i++)
             rc = switch_to_installed_slice(&w, seals[i].install, seals[i].applied_index);
         if (rc == 0 && g)
@@ -480,7 +482,7 @@ static bool install_matches_count_and_hash(const nd_install_seal *seal)
     return in->unwritten == 0 && in->head.count == seal->count && in->head.hash == seal->hash;
 }
 
-int nd_installs_commit(const nd_install_seal *seals, uint32_t n, const nd_store_group *header)
+int nd_installs_commit_begin(const nd_install_seal *seals, uint32_t n)
 {
     nd_store *s = seals[0].install->s;
     int rc = 0;
@@ -490,26 +492,44 @@ int nd_installs_commit(const nd_install_seal *seals, uint32_t n, const nd_store_
         nd_ckpt_wait(&s->ckpt);
         nd_checkpoint_cleanup(s, UINT32_MAX);
     }
-    for (uint32_t i = 0; rc == 0 && i < n; i++)
-        rc = s->vs[seals[i].install->vshard].job ? -EBUSY : 0;
-    if (rc == 0)
-        rc = switch_to_installed_slices(s, seals, n, header);
-    if (rc < 0) {
-        nd_installs_abort(seals, n);
-        return rc;
+    for (uint32_t i = 0; rc == 0 && i < n; i++) {
+        nd_install *in = seals[i].install;
+        in->slice_drop = s->vs[in->vshard].slice_drop;
+        in->slice_next = s->slice_next;
+        rc = s->vs[in->vshard].job ? -EBUSY : 0;
     }
+    s->ckpt.is_install_committing = true;
+    return rc;
+}
+
+static int adopt_installed_slices(const nd_install_seal *seals, uint32_t n)
+{
+    int rc = 0;
     for (uint32_t i = 0; i < n; i++) {
         const int adopted = reset_vshard_after_install(seals[i].install, seals[i].applied_index);
         rc = rc < 0 ? rc : adopted;
         free(seals[i].install);
     }
+    return rc;
+}
+
+int nd_installs_commit_end(const nd_install_seal *seals, uint32_t n, int rc)
+{
+    nd_store *s = seals[0].install->s;
+    if (rc < 0)
+        nd_installs_abort(seals, n);
+    else
+        rc = adopt_installed_slices(seals, n);
+    s->ckpt.is_install_committing = false;
     nd_ckpt_notify_dropped_slices(&s->ckpt);
     return rc;
 }
 
 int nd_install_commit(nd_install *in, uint64_t applied_index, uint64_t count, uint64_t hash)
 {
-    return nd_installs_commit(&(nd_install_seal){in, applied_index, count, hash}, 1, NULL);
+    const nd_install_seal seal = {in, applied_index, count, hash};
+    const int rc = nd_installs_commit_begin(&seal, 1);
+    return nd_installs_commit_end(&seal, 1, rc < 0 ? rc : nd_installs_commit_write(&seal, 1, NULL));
 }
 
 static int install_drop(nd_wtx *w, const nd_install *in)

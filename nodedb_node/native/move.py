@@ -86,31 +86,42 @@ class VShardInstaller:
         check(lib.nd_install_commit(handle, *seal), self._what)
 
 
-class RunWriter:
-    """Sorts pieces of rows and writes them in a thread of its own (csrc/store/install.h)."""
+class StoreWriter:
+    """A thread that writes to the store, so that the event loop waits for no sync."""
 
-    def __init__(self, pieces: list[tuple[Any, bytes]]) -> None:
-        """`pieces` has pairs of an nd_install and the rows to write to it."""
-        self._buffers = [ffi.from_buffer("uint8_t[]", rows) for _, rows in pieces]
-        fields = [(install, rows, len(rows)) for (install, _), rows in zip(pieces, self._buffers, strict=True)]
-        self._pieces = ffi.new("nd_run_piece[]", fields)
+    def __init__(self) -> None:
         self._stopping = False
         self.awaited = False
         self.result = 0  # a negative errno after a failure
         self._thread = threading.Thread(target=self._write, name="install", daemon=True)
         try:
             self._thread.start()
-        except RuntimeError as error:
-            raise OSError(errno.EAGAIN, f"install: {error}") from error
+        except RuntimeError:
+            self.result = -errno.EAGAIN
 
     @property
     def running(self) -> bool:
         return self._thread.is_alive()
 
     def stop(self) -> None:
-        """Waits for the running transaction, and skips the remaining rows."""
+        """Waits for the running transaction, and skips any further ones."""
         self._stopping = True
-        self._thread.join()
+        if self.running:
+            self._thread.join()
+
+    def _write(self) -> None:
+        raise NotImplementedError
+
+
+class RunWriter(StoreWriter):
+    """Sorts pieces of rows and writes them (csrc/store/install.h)."""
+
+    def __init__(self, pieces: list[tuple[Any, bytes]]) -> None:
+        """`pieces` has pairs of an nd_install and the rows to write to it."""
+        self._buffers = [ffi.from_buffer("uint8_t[]", rows) for _, rows in pieces]
+        fields = [(install, rows, len(rows)) for (install, _), rows in zip(pieces, self._buffers, strict=True)]
+        self._pieces = ffi.new("nd_run_piece[]", fields)
+        super().__init__()
 
     def _write(self) -> None:
         run = ffi.new("nd_run **")
@@ -122,6 +133,18 @@ class RunWriter:
             lib.nd_install_run_close(run[0])
 
 
+class CommitWriter(StoreWriter):
+    """Writes the transaction that switches vShards to their installed rows."""
+
+    def __init__(self, seals: Any, group: int, header: GroupHeader | None) -> None:
+        self._seals, self._group, self._header = seals, group, header
+        super().__init__()
+
+    def _write(self) -> None:
+        row = ffi.NULL if self._header is None else _header_row(self._group, self._header)
+        self.result = lib.nd_installs_commit_write(self._seals, len(self._seals), row)
+
+
 class GroupInstaller:
     """The installs of several vShards of a group, which share their transactions. Leaving it undoes those that are not
     committed. Rows wait in memory until `write`, and more can be added while a thread writes those."""
@@ -130,7 +153,7 @@ class GroupInstaller:
         self._store, self._group = target, group
         self._open: list[tuple[Any, VShardSummary]] = []
         self._pieces: list[tuple[Any, bytes]] = []
-        self._writer: RunWriter | None = None
+        self._writer: StoreWriter | None = None
         self.waiting_bytes = 0
 
     def __enter__(self) -> Self:
@@ -175,15 +198,34 @@ class GroupInstaller:
         self._stop_writer()
         check(writer.result, f"install of group {self._group}")
 
-    def commit(self, count: int, header: GroupHeader | None = None) -> None:
+    def commit(self, count: int, header: GroupHeader | None = None) -> Iterator[None]:
         """Makes the first `count` vShards visible, after their rows are written, in one transaction with the group's
-        `header`. Raises OSError (EBADMSG), changing nothing, if any of them does not match its seal."""
+        `header`. Raises OSError (EBADMSG), changing nothing, if any of them does not match its seal.
+
+        It yields while a thread writes the transaction, and no checkpoint can begin meanwhile. The vShards switch in
+        the last step, or when the generator is closed.
+        """
         assert self._writer is None, "wait for it first"
-        if count:
-            row = ffi.NULL if header is None else _header_row(self._group, header)
-            check(lib.nd_installs_commit(*self._take_seals(count), row), f"install of group {self._group}")
-        elif header is not None:
-            write_group_header(self._store, self._group, header)
+        if not count:
+            if header is not None:
+                write_group_header(self._store, self._group, header)
+            return
+        seals, _ = self._take_seals(count)
+        result = lib.nd_installs_commit_begin(seals, count)
+        if result == 0:
+            self._store.writer = self._writer = writer = CommitWriter(seals, self._group, header)
+            self._store.install_is_committing = writer.awaited = True
+            try:
+                while writer.running:
+                    yield
+            finally:
+                self._stop_writer()
+                self._store.install_is_committing = False
+                if self._store.handle is not None:
+                    result = lib.nd_installs_commit_end(seals, count, writer.result)
+        else:
+            lib.nd_installs_commit_end(seals, count, result)
+        check(result, f"install of group {self._group}")
 
     def _stop_writer(self) -> None:
         if self._writer is not None:

@@ -142,6 +142,7 @@ class Store:
         self.handle: Any = out[0]
         self.txn_bytes_max = config.txn_bytes_max
         self.writer: WriterThread | None = None  # the thread that writes an install's rows
+        self.install_is_committing = False  # that thread switches vShards, so no checkpoint can begin
         self.checkpoint_is_awaited = False  # an install or a copy waits for the running checkpoint, or for the next
         self.snapshot_awaits_pages = False
         self.stats: Any = ffi.new("nd_store_stats *")
@@ -323,6 +324,7 @@ class Store:
 
     def checkpoint_begin(self, cuts: list[GroupCut]) -> None:
         """Freeze all vShards and start writing them; the groups' headers go in with the last transaction."""
+        assert not self.install_is_committing, "it would store the vShards' old headers"
         groups = ffi.new("nd_store_group[]", len(cuts))
         states = [ffi.from_buffer(cut.state) for cut in cuts]
         for row, cut, state in zip(groups, cuts, states, strict=True):

@@ -100,11 +100,11 @@ def test_the_next_start_has_the_group_before_or_behind_the_snapshot(arrived: Any
     died = die(where, step)
     with open_store(where / "store", [GROUP]) as store:
         at = store.group(GROUP).applied_index
-        assert at == (OLD if died else INDEX)
+        assert at in (OLD, INDEX) if died else at == INDEX  # the last step only waits for the commit
         log, got = start(where, store)
         assert got == []
         last = log.last(GROUP)[0]
-        assert last > INDEX if not died else OLD < last < INDEX
+        assert last > INDEX if at == INDEX else OLD < last < INDEX
         log.close(mark=False)
         log, _ = start(where, store)  # and the log's own word is enough from here on
         assert log.last(GROUP)[0] == last + 1

@@ -8,6 +8,7 @@ import os
 import random
 import re
 import struct
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.snapshot.messages import Manifest
 from nodedb_node.multiraft.snapshot.spools import MANIFEST_BYTES, SLOT, IncomingSnapshotFile, OutgoingSnapshotFile
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
-from nodedb_node.native.move import GroupInstaller, VShardInstaller, VShardSnapshot, copy_vshard
+from nodedb_node.native.move import CommitWriter, GroupInstaller, VShardInstaller, VShardSnapshot, copy_vshard
 from nodedb_node.native.store import GroupCut, GroupHeader, Store
 from tests.storage.rows import checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
 
@@ -324,8 +325,26 @@ def test_one_wrong_vshard_switches_none_of_its_transaction(source: Store, target
             installs.add({"repeated rows": rows * 2, "cut row": rows[:-1]}.get(wrong, rows))
         installs.write(3 if fault == "unwritten rows" else 4)
         list(installs.wait())
-        installs.commit(4)
+        list(installs.commit(4))
     assert refused.value.errno == errno.EBADMSG and contents(target, GROUP) == before
+
+
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_the_loop_goes_on_while_a_commit_waits_for_the_disk(
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store, monkeypatch, is_abandoned: bool
+) -> None:
+    written, may_end, write = threading.Event(), threading.Event(), CommitWriter._write
+    monkeypatch.setattr(CommitWriter, "_write", lambda self: (write(self), written.set(), may_end.wait(60)))
+    before = contents(target, GROUP)
+    steps = receive(spool, tmp_path / "in", shuffled(spool)).install(target, STATE)
+    while not written.is_set():
+        next(steps)
+    next(steps)
+    assert contents(target, GROUP) == before and not target.wants_checkpoint(True)
+    may_end.set()
+    steps.close() if is_abandoned else list(steps)
+    switched = slice(1 if is_abandoned else None)  # the first commit has only one vShard
+    assert contents(target, GROUP)[switched] == contents(source, GROUP)[switched] and target.wants_checkpoint(True)
 
 
 def test_a_spool_given_up_half_way_leaves_nothing(tmp_path: Path, source: Store) -> None:

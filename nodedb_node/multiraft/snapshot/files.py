@@ -152,13 +152,14 @@ class SnapshotFiles:
         return self.splits is None or self.splits.settled
 
     def _pause_during_splits(self, steps: Iterator[None]) -> Iterator[None]:
-        """Runs `steps`, but pauses whenever a group split has been applied and no checkpoint includes it yet."""
+        """Runs `steps`, but pauses whenever a group split has been applied and no checkpoint includes it yet. A
+        commit that has begun goes on, because that checkpoint waits for it."""
         while (writer := self._store.writer) is not None and writer.running:  # it writes rows for stage()
             writer.awaited = True
             yield
         for _ in chain([None], steps):
             yield
-            while not self._are_splits_checkpointed():
+            while not (self._are_splits_checkpointed() or self._store.install_is_committing):
                 yield
 
     def discard(self, manifest: Manifest) -> None:

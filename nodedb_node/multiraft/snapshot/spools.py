@@ -371,7 +371,8 @@ class _Installer:
             with self._installs:
                 for _ in range(vshards):
                     yield from self._read_section()
-                yield from self._write_waiting_rows(is_last_whole=True)
+                if len(self._installs) > self._whole:  # otherwise the last run shares the header's transaction
+                    yield from self._write_waiting_rows(is_last_whole=True)
                 self._is_written = True
                 while self.header is None:
                     yield
@@ -379,7 +380,7 @@ class _Installer:
                     raise SnapshotDamaged("bytes follow its end")
                 yield from self._installs.wait()
                 yield from _until_no_checkpoint_runs(self._store)
-                self._installs.commit(self._whole, self.header)
+                yield from self._installs.commit(self._whole, self.header)
         except OSError as error:
             if error.errno == errno.EBADMSG:
                 raise SnapshotDamaged("the rows of a vShard are not what its section says") from error
@@ -411,8 +412,9 @@ class _Installer:
         yield from self._installs.wait()
         if self.header is not None and self._whole:
             yield from _until_no_checkpoint_runs(self._store)
-            self._installs.commit(self._whole)
+            yield from self._installs.commit(self._whole)
             self._whole = 0
+            yield  # the caller may have to pause before the next commit
 
 
 def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
@@ -425,7 +427,7 @@ def clear_group(store: Store, group: int, vshards: Sequence[int]) -> Iterator[No
         for vshard in vshards:
             installs.begin(vshard, VShardSummary(0, 0, 0))
         yield from _until_no_checkpoint_runs(store)
-        installs.commit(len(installs), GroupHeader(0, 0, b""))
+        yield from installs.commit(len(installs), GroupHeader(0, 0, b""))
 
 
 def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
