@@ -16,7 +16,7 @@ class SnapshotLimits(NamedTuple):
     window_chunks: int = 8  # in flight per transfer: 2 MiB unacknowledged
     size_bytes_max: int = 1 << 40
     outgoing_max: int = 2  # concurrent outgoing transfers; the others are queued
-    per_peer_max: int = 1  # transfers to one peer at a time
+    per_peer_max: int = 1  # transfers that send chunks to one peer at a time
     waiting_max: int = 1024
     incoming_max: int = 4
     rate_bytes_per_s: int = 64 << 20  # for all outgoing transfers together; set_rate overrides this default

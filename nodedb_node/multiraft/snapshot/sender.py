@@ -83,9 +83,15 @@ class _Transfer:
         self.offers = 0
         self.deadline_us = 0
 
+    @property
+    def has_arrived(self) -> bool:
+        """Whether the receiver has all chunks, and is installing them."""
+        return self.reached == self.manifest.chunks > 0
+
 
 class SnapshotSender:
-    """Runs transfers in the order they were started: outgoing_max at a time, and per_peer_max to any one peer."""
+    """Runs transfers in the order they were started: outgoing_max at a time, of which per_peer_max send chunks to any
+    one peer. So a peer receives the next snapshot while it installs the last."""
 
     def __init__(self, limits: SnapshotLimits, first_transfer: int, now_us: int) -> None:
         """first_transfer: the first transfer number, derived from the process generation so that none is reused."""
@@ -249,7 +255,8 @@ class SnapshotSender:
         for transfer in list(self._waiting):
             if len(self._active) >= self._limits.outgoing_max:
                 return
-            if sum(row.peer == transfer.peer for row in self._active.values()) < self._limits.per_peer_max:
+            sending = sum(row.peer == transfer.peer and not row.has_arrived for row in self._active.values())
+            if sending < self._limits.per_peer_max:
                 self._waiting.remove(transfer)
                 self._active[transfer.number] = transfer
                 self._send_offer(now_us, transfer)
@@ -290,6 +297,8 @@ class SnapshotSender:
             transfer.offers = 0
             transfer.deadline_us = now_us + self._limits.stall_us
         transfer.reached = next_chunk
+        if transfer.has_arrived:
+            self._start_queued_transfers(now_us)
 
     def _fill_send_window(self, now_us: int, transfer: _Transfer) -> None:
         """Requests chunk reads as far as the send window and the rate limit allow."""

@@ -271,6 +271,25 @@ def test_one_snapshot_is_made_ahead_for_each_peer_that_is_served() -> None:
     assert not sending.has_free_slot(2, [])
 
 
+def test_the_next_snapshot_is_sent_while_the_peer_installs_the_last() -> None:
+    sending = sender.SnapshotSender(LIMITS, 1, 0)
+
+    def offered() -> list[int]:
+        messages = [row.message for row in sending.take_outputs() if isinstance(row, sender.SendMessage)]
+        return [message.group for message in messages if isinstance(message, Offer)]
+
+    first, second, _ = (sending.start(0, 2, 0, 5, manifest_of(bytes(2000), group)) for group in (1, 2, 3))
+    sending.on_message(0, 2, Accept(1, 5, first, 0))
+    sending.on_message(0, 2, ChunkAck(1, 5, first, 1, ()))
+    assert offered() == [1]
+    sending.on_message(0, 2, ChunkAck(1, 5, first, 2, ()))
+    assert offered() == [2]
+    sending.on_message(0, 2, Accept(2, 5, second, 2))
+    assert offered() == []
+    sending.on_message(0, 2, Done(1, 5, first))
+    assert offered() == [3]
+
+
 def test_a_peer_that_is_gone_holds_no_place() -> None:
     """Each of its groups took a place until its patience ended; a living peer waited for all of them."""
     sending, live = sender.SnapshotSender(LIMITS, 1, 0), 7
