@@ -7,7 +7,6 @@ BootParams with the next generation. Nothing secret is on the command line. Read
 """
 
 import hashlib
-import os
 from typing import Literal
 
 import msgspec
@@ -53,7 +52,7 @@ class BootParams(Struct, frozen=True, kw_only=True):
     node_id: str  # 40 hex digits
     cluster_id: str  # 32 hex digits
     node_generation: int  # number of starts of this data directory
-    node_nonce: bytes = msgspec.field(default_factory=lambda: os.urandom(16))  # differs between copies of a directory
+    node_nonce: bytes = b""  # random for each start of the node, so that copies of a directory differ
     groups: int
     data_dir: str  # absolute, as all paths here
     layout_dir: str

@@ -293,6 +293,7 @@ class Supervisor:
             node_id=data.node.node_id,
             cluster_id=data.node.cluster_id,
             node_generation=data.node.generation,
+            node_nonce=os.urandom(16),
             groups=data.layout.groups,
             data_dir=data.path,
             layout_dir=data.layout_dir,
