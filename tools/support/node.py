@@ -30,8 +30,6 @@ READY_S = 60.0
 REPLY_S = 90.0  # by default, redis-py sends a command again after 5 s
 VERB_S = 600.0
 PROGRAM = ("-P", "-m", "nodedb_node")
-# Tests and drills kill a node many times, and then wait until it leads again.
-FAILS_ON_PURPOSE = {"NODEDB_PLACEMENT_FLAPPING_WAIT_MS": "0"}
 T = TypeVar("T")
 
 
@@ -108,9 +106,7 @@ class Node:
 
     def environment(self) -> dict[str, str]:
         env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
-        if self.extra_env.get("PYTHONPATH", str(ROOT)) == str(ROOT):  # an earlier release refuses the setting
-            env |= FAILS_ON_PURPOSE
-        env |= dict(self.defaults)
+        env |= _without_flapping_wait(self.extra_env.get("PYTHONPATH", str(ROOT))) | dict(self.defaults)
         env |= {
             f"NODEDB_{key.replace('.', '_').upper()}": _format_setting(value) for key, value in self.settings.items()
         }
@@ -229,6 +225,13 @@ def reported_differences(log_file: Path) -> str:
     """Returns the lines in which a node has said that replicas differ. Healing must not hide such a fault."""
     lines = log_file.read_text(errors="replace").splitlines() if log_file.is_file() else []
     return "".join(f"{log_file.name}: {line}\n" for line in lines if "replicas differ, and" in line)
+
+
+def _without_flapping_wait(checkout: str) -> dict[str, str]:
+    """Tests and drills kill a node many times, and wait until it leads again. Older versions refuse the setting."""
+    settings = Path(checkout, "nodedb_node/config.py")
+    is_known = settings.is_file() and "flapping_wait_ms" in settings.read_text()
+    return {"NODEDB_PLACEMENT_FLAPPING_WAIT_MS": "0"} if is_known else {}
 
 
 def _format_setting(value: object) -> str:
